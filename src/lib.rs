@@ -35,6 +35,9 @@
 //! Requests of clients:
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`
 //! - MOVED, CROSSSLOT and CLUSTERDOWN: `command/dispatch/route.rs` decides with `cluster/routing.rs`
+//! - replies that wait for replicas: `command/dispatch/acks.rs` and the rule in a command's row, then
+//!   `server/connection/held.rs`
+//! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/copy_reads.rs` selects the slots
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`
 //! - a slot with blocked, subscribed or caching clients moves away: `peer/slots/client_notices.rs`
 //! - scripts that run for long: `command/scripting/run_control.rs`, then `server/script_thread.rs` or
@@ -45,9 +48,10 @@
 //! - clients without cluster support: `server/gateway`; its `feeds.rs` gets the invalidations of other nodes
 //!
 //! Data:
-//! - the key to evict at `maxmemory`: `store/eviction`
+//! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
 //! - expired keys and hash fields: `store/expiry`; its `active.rs` removes those that no command reads
 //! - the encoding of a data type: `store/value`
+//! - the changes that replicas receive: `store/replication`
 //!
 //! Clusters; `cluster/README.md` explains the design and its guarantees:
 //! - the first start: `cluster/bootstrap` decides, `peer/control/bootstrap.rs` executes
@@ -55,7 +59,10 @@
 //! - a node may serve a slot: `peer/slots/ownership.rs`, while it has a lease
 //! - a node's lease: `peer/lease/holder.rs` renews it, `peer/lease/expiry.rs` handles its end
 //! - slots get a new owner: `cluster/placement.rs` and `cluster/rebalance.rs` decide, `peer/migration` executes
+//! - the replicas of a slot: `cluster/replica_placement.rs` chooses them, `cluster/slot_table/in_sync.rs` says
+//!   which of them can take over
 //! - a new node has one slot until clients know the node: `cluster/owner_ages.rs`
+//! - copies and changes on their way to replicas: `peer/replication`
 //! - the pause at the end of a migration: `peer/migration/source.rs`
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
@@ -80,9 +87,10 @@
 //! - **offload**: a long-running script moves from its worker to the script thread.
 //! - **old copy**: the keys of a slot that its former owner still has after it was declared dead.
 //! - **pause**: the last step of a migration, in which commands on its slots wait.
-//! - **primary**: the owner of a slot. Every node is one, since there are no replicas.
+//! - **primary**: the owner of a slot. Every node is the primary of its share.
 //! - **quorum**: more than half of the voters.
 //! - **recovery**: an operator restores a cluster that has lost its quorum.
+//! - **replica**: a node with a copy of a slot, which follows the changes of the primary.
 //! - **seed**: an address of `cluster-seeds`, at which a node looks for others.
 //! - **shard**: a part of one node's store with its own lock; not a shard of Redis Cluster.
 //! - **slot**: one of 16,384 parts of the key space, by the CRC16 of the key or its hash tag.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::lock::Mutex;
-use crate::command::cluster::{misplaced_slots, owned_slot_count, reachable_member_count};
+use crate::command::cluster::{copied_slot_count, misplaced_slots, owned_slot_count, reachable_member_count};
 use crate::command::core::registry;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
@@ -33,7 +33,8 @@ pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> Result<Option<HttpSer
 /// Readiness for `/readyz`; the error is the reason.
 ///
 /// A server is not ready while it shuts down. A cluster node is not ready before it has received its share of the
-/// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys.
+/// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys, and for
+/// the replicas of all slots.
 pub fn readiness(hub: &Hub) -> Result<(), String> {
     if hub.shutdown_signal.requested().is_some() {
         return Err("stopping".to_owned());
@@ -44,6 +45,11 @@ pub fn readiness(hub: &Hub) -> Result<(), String> {
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
         (NodeState::Serving, _) if hub.cluster.has_received_share() => Ok(()),
+        (NodeState::Serving, _)
+            if vitals.lacks_replicas && misplaced_slots(&hub.cluster.router.view()) == 0 =>
+        {
+            Err("waiting for the replicas of all slots".to_owned())
+        }
         (NodeState::Serving, _) => Err("receiving its share of the slots".to_owned()),
         (state, "") => Err(state.name().to_owned()),
         (state, reason) => Err(format!("{}: {reason}", state.name())),
@@ -151,6 +157,11 @@ fn cluster(hub: &Hub) -> ClusterSample {
         slots_owned: owned_slot_count(&view.table, view.node_id).into(),
         lease_seconds: left_ns as f64 / 1e9,
         slots_to_move: misplaced_slots(&view),
+        slots_copied: copied_slot_count(&view.table, view.node_id).into(),
+        slots_under_replicated: view.table.under_replicated() as u64,
+        replicas: hub.replication.nodes() as u64,
+        pressure_bytes: hub.keyspace.pressure_bytes(),
+        replica_lag_seconds: vitals.replica_lag_ms as f64 / 1e3,
         migrations_active: view.table.migrations.len() as u64,
         slot_pauses: hub.cluster.pause_times(),
         counters: [

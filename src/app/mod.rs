@@ -25,6 +25,7 @@ use crate::hub::cluster::ClusterHandle;
 use crate::hub::process::ProcessState;
 use crate::hub::pubsub::keyspace_events::EventDispatcher;
 use crate::hub::pubsub::keyspace_notifications;
+use crate::hub::replication::Replication;
 use crate::hub::stats::Stats;
 use crate::hub::tracking::Tracking;
 use crate::metrics::allocator;
@@ -130,6 +131,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     let pubsub =
         keyspace_notifications::create_pubsub(&store, &keyspace, &events, &clock, config.worker_count());
     let tracking = Tracking::new(keyspace.shards());
+    let replication = Replication::new(keyspace.shard_map());
     let run_id = (0..5).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
     Arc::new(Hub {
         config: store,
@@ -144,6 +146,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         } else {
             SlotRouter::standalone()
         }),
+        replication,
         stats: Stats::new(config.worker_count(), families::table().count()),
         process: ProcessState::new(run_id, clock.wall_ms()),
         shutdown_signal: Default::default(),

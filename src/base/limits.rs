@@ -78,6 +78,8 @@ pub const UNAUTHENTICATED_OUTPUT_BYTES: u64 = 16 * 1024;
 pub const OUTPUT_UNCOUNTED_BYTES: u64 = 16 * 1024;
 /// Buffers in one vectored write.
 pub const WRITE_SLICES: usize = 32;
+/// Batches of a connection's replies that wait for replicas one by one. Further ones join the last.
+pub const HELD_BATCHES_MAX: usize = 64;
 /// Capacity in frames that a client's empty outbox keeps.
 pub const OUTBOX_RETAINED_FRAMES: usize = 16;
 /// Outbox size that wakes the owning connection at once.
@@ -116,6 +118,8 @@ pub const DESCRIPTORS_RESERVED: u64 = 32;
 pub const DESCRIPTORS_PER_WORKER: u64 = 4;
 /// Most nodes of a cluster.
 pub const CLUSTER_NODES_MAX: usize = 1024;
+/// Most replicas of a slot.
+pub const REPLICAS_MAX: usize = 3;
 /// Concurrent slot migrations of a cluster.
 pub const MIGRATIONS_MAX: usize = 64;
 /// Concurrent migrations with the same node as source or target.
@@ -148,10 +152,12 @@ pub const PEER_HELLO_MAX_BYTES: usize = 512;
 pub const CLUSTER_NAME_MAX_BYTES: usize = 255;
 /// Longest message with published messages, without its header.
 pub const PEER_PUBLISH_MAX_BYTES: usize = 16 * 1024 * 1024;
+/// Longest message with changes for a replica, without its header.
+pub const PEER_REPLICATION_MAX_BYTES: usize = 1024 * 1024;
 /// Most outgoing links: one of each class to every node.
-pub const PEER_OUTBOUND_MAX: usize = 3 * CLUSTER_NODES_MAX;
+pub const PEER_OUTBOUND_MAX: usize = 4 * CLUSTER_NODES_MAX;
 /// Most incoming links: one of each class from every node.
-pub const PEER_INBOUND_MAX: usize = 3 * CLUSTER_NODES_MAX;
+pub const PEER_INBOUND_MAX: usize = 4 * CLUSTER_NODES_MAX;
 /// Concurrent handshakes of accepted links. Further connections are closed.
 pub const PEER_HANDSHAKES_MAX: usize = 256;
 /// Timeout of a handshake.

@@ -16,7 +16,7 @@ pub mod import;
 pub mod logging;
 pub mod probe;
 
-use crate::base::limits::CLUSTER_NODES_MAX;
+use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use crate::base::version;
 use crate::cli::cluster::{ClusterCommand, ClusterTask};
 use crate::cli::connection::ServerTarget;
@@ -280,6 +280,10 @@ fn cluster_command() -> Command {
         .required(true)
         .action(ArgAction::SetTrue)
         .help("Confirm that most voters are permanently lost; data on them is discarded");
+    let replicas = Arg::new("COUNT")
+        .required(true)
+        .value_parser(value_parser!(u64).range(0..=REPLICAS_MAX as u64))
+        .help("Number of nodes that have a copy of each slot, besides its owner; 0 for none");
     let size = Arg::new("size")
         .long("size")
         .value_name("N")
@@ -319,6 +323,10 @@ fn cluster_command() -> Command {
                 Command::new("recover").about("Recover from quorum loss with the slot table of one node"),
             )
             .arg(force),
+        )
+        .subcommand(
+            with_connection_flags(Command::new("replicas").about("Set the number of replicas of each slot"))
+                .arg(replicas),
         )
         .subcommand(
             with_connection_flags(
@@ -435,7 +443,7 @@ fn probe(name: &str, matches: &ArgMatches, environment: &Environment) -> Result<
 fn cluster_call(matches: &ArgMatches, environment: &Environment) -> Result<ClusterCommand, String> {
     let Some((name, matches)) = matches.subcommand() else {
         return Err(String::from(
-            "cluster: missing subcommand; expected status, drain, undrain, recover or wait",
+            "cluster: missing subcommand; expected status, drain, undrain, recover, replicas or wait",
         ));
     };
     let (target, _) = target(matches, environment)?;
@@ -447,6 +455,7 @@ fn cluster_call(matches: &ArgMatches, environment: &Environment) -> Result<Clust
         },
         "undrain" => ClusterTask::Undrain { node: matches.get_one::<String>("NODE").cloned() },
         "recover" => ClusterTask::Recover,
+        "replicas" => ClusterTask::SetReplicas { count: number("COUNT") },
         "wait" => {
             ClusterTask::Wait { size: number("size") as usize, limit: Duration::from_secs(number("timeout")) }
         }

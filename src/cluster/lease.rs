@@ -138,13 +138,23 @@ impl LeaseTable {
         }
     }
 
-    /// Processes whose leases have certainly expired. Pauses of the leader at most double a timeout, or a
-    /// leader with too little processor time would never remove a dead node.
+    /// Processes that have renewed no lease for half of their timeout. They may be dead, too.
+    pub fn overdue(&self, now_ns: u64) -> Vec<(NodeId, u64)> {
+        self.without_grant(now_ns, 2).collect()
+    }
+
+    /// Processes whose leases have certainly expired.
     fn expired_leases(&self, now_ns: u64) -> impl Iterator<Item = (NodeId, u64)> + '_ {
+        self.without_grant(now_ns, 1)
+    }
+
+    /// Processes without a grant for their timeout divided by `parts`. Pauses of the leader at most double that
+    /// time, or a leader with too little processor time would never remove a dead node.
+    fn without_grant(&self, now_ns: u64, parts: u64) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         self.granted
             .iter()
             .filter(move |(id, grant)| {
-                let timeout_ns = self.failure_timeout_ns(**id);
+                let timeout_ns = self.failure_timeout_ns(**id) / parts;
                 let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
                 now_ns >= grant.granted_at_ns.saturating_add(timeout_ns + paused_ns)
             })
@@ -190,6 +200,8 @@ mod tests {
         let expired: Vec<_> = leases.expired_leases(100 + timeout_ns).collect();
         assert_eq!(expired, [(member(0).id, 1)]);
         assert_eq!(leases.expired_leases(1_000 + timeout_ns).count(), 2);
+        assert!(leases.grant(&member(1), timeout_ns / 2 + 100));
+        assert_eq!(leases.overdue(timeout_ns + 99), [(member(0).id, 1)], "it has missed some renewals");
     }
 
     /// The leader runs for a tenth of the time, as if suspended again and again. No pause alone is long enough to

@@ -62,8 +62,8 @@ impl MigrationBackoff {
             let SlotMigration { start, end, source, target, .. } = migration;
             let failures = self.remove_range(start, end);
             let is_alive = |id, incarnation| table.current_member(id, incarnation).is_some();
-            let has_arrived =
-                table.range_containing(start).is_some_and(|range| range.migration_id == migration.id);
+            let is_new = table.range_containing(start).is_some_and(|range| range.epoch > migration.id);
+            let has_arrived = is_new && table.owner(start).is_some_and(|owner| owner.id == target);
             if has_arrived {
                 self.pairs.retain(|pair| (pair.source, pair.target) != (source, target));
             } else if is_alive(source, migration.source_incarnation)

@@ -2,14 +2,15 @@
 //!
 //! They have no sockets, tasks, clock or randomness. So all nodes reach the same decision from the same input,
 //! and the models and simulations of the tests run the production code. `src/peer` executes the decisions.
-//! `README.md` explains the design and defines the rules R1 to R11, to which the code refers.
+//! `README.md` explains the design and defines the rules R1 to R15, to which the code refers.
 //!
 //! - [`id`]: ids of nodes and clusters.
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
 //! - [`slot_table`]: members, slot owners and running migrations, and the changes that Raft replicates.
 //! - [`generation`]: numbers of recoveries after the loss of most voters.
 //! - [`placement`]: the owner that each slot should have.
-//! - [`rebalance`]: the migrations that lead there.
+//! - [`replica_placement`]: the replicas that each slot should have.
+//! - [`rebalance`]: the migrations that lead to the placement.
 //! - [`owner_ages`]: delays the share of a new node until clients know the node.
 //! - [`migration_backoff`]: waits before failed migrations are retried.
 //! - [`forecast`]: the keys that will not fit into the other nodes if a node leaves.
@@ -26,6 +27,7 @@ pub mod migration_backoff;
 pub mod owner_ages;
 pub mod placement;
 pub mod rebalance;
+pub mod replica_placement;
 pub mod routing;
 pub mod slot_table;
 pub mod voters;

@@ -26,6 +26,8 @@ pub struct Candidate {
     pub id: [u8; 20],
     /// Share of slots relative to the other candidates; 0 for none.
     pub weight: u64,
+    /// Hash of the failure domain. Only the placement of replicas considers it.
+    pub zone: u64,
 }
 
 /// Computes the owner of each slot as an index into `candidates`, or [`NO_OWNER`] for all if every weight is 0.
@@ -89,16 +91,20 @@ fn ring_order(candidates: &[Candidate]) -> Vec<usize> {
     order
 }
 
-/// Position of an id on the ring, hashed by splitmix64 so that consecutive ids spread.
-fn ring_position(id: &[u8; 20]) -> u64 {
+/// Position of an id on the ring, hashed so that consecutive ids spread.
+pub(super) fn ring_position(id: &[u8; 20]) -> u64 {
     id.chunks(8).fold(0, |hash, chunk| {
         let mut word = [0; 8];
         word[..chunk.len()].copy_from_slice(chunk);
-        let mut mixed = (hash ^ u64::from_le_bytes(word)).wrapping_add(0x9E37_79B9_7F4A_7C15);
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        mixed ^ (mixed >> 31)
+        splitmix64(hash ^ u64::from_le_bytes(word))
     })
+}
+
+pub(super) fn splitmix64(value: u64) -> u64 {
+    let mut mixed = value.wrapping_add(0x9E37_79B9_7F4A_7C15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    mixed ^ (mixed >> 31)
 }
 
 /// Maximal ranges of slots with the same owner, ascending.
@@ -248,7 +254,7 @@ mod tests {
     fn candidate(node: u32, weight: u64) -> Candidate {
         let mut id = [0; 20];
         id[16..].copy_from_slice(&node.to_be_bytes());
-        Candidate { id, weight }
+        Candidate { id, weight, zone: 0 }
     }
 
     fn candidates_of(weights: &[u64]) -> Vec<Candidate> {

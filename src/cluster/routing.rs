@@ -24,7 +24,7 @@ use crate::cluster::slot_table::{ClientNetwork, Member, SlotTable};
 const WORDS: usize = SLOT_COUNT / 64;
 
 /// Replies that are cached for each table, by command, protocol version and client network.
-pub const CACHED_REPLY_KINDS: usize = 12;
+pub const CACHED_REPLY_KINDS: usize = 16;
 
 /// Slot table as seen by this node, with replies derived from it.
 #[derive(Debug)]
@@ -135,6 +135,8 @@ pub struct SlotRouter {
     served: Box<[AtomicU64]>,
     /// Slots whose keys have all arrived, while the table still names the source as the owner.
     importing: Box<[AtomicU64]>,
+    /// Slots of which this node is an in-sync replica.
+    copied: Box<[AtomicU64]>,
     /// `CLOCK_BOOTTIME`, which includes suspension; `u64::MAX` without a cluster.
     lease_until_ns: AtomicU64,
     /// Whether a migration from this node is in its final pause.
@@ -160,6 +162,7 @@ impl SlotRouter {
             clustered,
             served: (0..WORDS).map(|_| AtomicU64::new(bits)).collect(),
             importing: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
+            copied: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             lease_until_ns: AtomicU64::new(bits),
             has_paused_slots: AtomicBool::new(false),
             view: RwLock::new(Arc::new(RoutingView::new(Arc::default(), NodeId::default()))),
@@ -178,6 +181,21 @@ impl SlotRouter {
     pub fn serves(&self, slot: Slot) -> bool {
         let number = slot.number();
         self.served[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0
+    }
+
+    /// Whether this node has a copy of the slot from which clients may read, if outdated values are acceptable.
+    /// Call it under the lock of the slot's shard.
+    pub fn has_copy(&self, slot: Slot) -> bool {
+        let number = slot.number();
+        self.copied[number as usize / 64].load(Ordering::Acquire) >> (number % 64) & 1 != 0
+    }
+
+    /// Replaces the set of slots from whose copies clients may read. Before the keys of other slots are changed
+    /// otherwise than by the stream of their primary, the locks of their shards must be acquired.
+    pub fn set_copies(&self, slots: &SlotSet) {
+        for (word, bits) in self.copied.iter().zip(&slots.0) {
+            word.store(*bits, Ordering::Release);
+        }
     }
 
     /// Whether the lease is valid at `boot_ns` (`CLOCK_BOOTTIME`).

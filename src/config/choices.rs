@@ -138,6 +138,21 @@ impl Choice for LogFormat {
     const NAMES: &'static [(&'static str, Self)] = &[("text", Self::Text), ("json", Self::Json)];
 }
 
+/// Writes whose replies wait until all in-sync replicas have them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WriteAcks {
+    /// The command decides: see `AckRule` in `command/core/spec/rules.rs`.
+    #[default]
+    Auto,
+    All,
+    None,
+}
+
+impl Choice for WriteAcks {
+    const NAMES: &'static [(&'static str, Self)] =
+        &[("auto", Self::Auto), ("all", Self::All), ("none", Self::None)];
+}
+
 /// Clients that may run a protected command, as in `enable-debug-command`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {

@@ -5,7 +5,9 @@
 //! names the replacement.
 
 use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
-use crate::config::choices::{Allowed, AppendFsync, EvictionPolicy, KeyspaceEvents, LogFormat, LogLevel};
+use crate::config::choices::{
+    Allowed, AppendFsync, EvictionPolicy, KeyspaceEvents, LogFormat, LogLevel, WriteAcks,
+};
 use crate::config::container;
 use crate::config::param::{Access, Param};
 use crate::config::types::{
@@ -213,6 +215,14 @@ parameters! {
         /// Time, in seconds, for which a new node has only one slot before it gets its share of the slots. Clients
         /// that refresh their slot table periodically find the node in that time. 0 for none.
         cluster_join_delay: u64 = Param::integer("cluster-join-delay", 0, 3600, "6").mutable();
+        /// Number of replicas of each slot: nodes that have a copy of its keys. The nodes that bootstrap a cluster
+        /// determine it. 0 for none.
+        cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "0");
+        /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
+        /// those on whose reply a client relies, such as SET with NX.
+        cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();
+        /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
+        cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();
         /// Directory for the cluster state that survives a restart: node id and slot table, never keys. Empty for
         /// none; the node then restarts as a new one.
         dir: String = Param::plain("dir", "");

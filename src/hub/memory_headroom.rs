@@ -61,9 +61,10 @@ impl MemoryHeadroom {
         self.baseline_bytes + used_bytes
     }
 
-    /// Adjusts the reserve to the present resident memory, and returns the number of keys evicted since the last
-    /// call. Call it from one thread, a few times per second.
+    /// Adjusts the reserve to the present resident memory, and the part that replicas take. Returns the number of
+    /// keys evicted since the last call. Call it from one thread, a few times per second.
     pub fn adjust(&self, keyspace: &Keyspace) -> u64 {
+        keyspace.balance_roles();
         let limit_bytes = keyspace.limit_bytes();
         let is_new = self.limit_bytes.swap(limit_bytes, Ordering::Relaxed) != limit_bytes;
         let before_bytes =

@@ -9,6 +9,7 @@
 //! stats/           statistics of INFO, SLOWLOG and LATENCY
 //! process          identity of this process, and its memory headroom
 //! memory_headroom  reserve of maxmemory against fragmentation
+//! replication      progress of the replicas, for replies that wait for them
 //! import_monitor   warns of imports that do not fit into memory
 //! shutdown_signal  requests to shut down
 //! ```
@@ -19,6 +20,7 @@ pub mod import_monitor;
 pub mod memory_headroom;
 pub mod process;
 pub mod pubsub;
+pub mod replication;
 pub mod scripting;
 pub mod shutdown_signal;
 pub mod stats;
@@ -43,6 +45,7 @@ pub struct Hub {
     pub scripting: scripting::Scripting,
     /// Empty without cluster support.
     pub cluster: cluster::ClusterHandle,
+    pub replication: replication::Replication,
     pub stats: stats::Stats,
     pub process: process::ProcessState,
     pub shutdown_signal: shutdown_signal::ShutdownSignal,

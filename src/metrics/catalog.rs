@@ -155,6 +155,17 @@ catalog! {
         "Duration of the final pause of a slot migration, until the slots are served again.";
     CLUSTER_MISPLACED = Gauge "larder_cluster_slots_misplaced" []
         "Slots in the whole cluster that still have to migrate to their assigned node.";
+    CLUSTER_COPIED = Gauge "larder_cluster_slots_copied" []
+        "Slots of other nodes of which this node is a replica in sync.";
+    CLUSTER_UNDER_REPLICATED = Gauge "larder_cluster_slots_under_replicated" []
+        "Slots in the whole cluster with fewer replicas in sync than cluster-replicas, or than there are other \
+         nodes.";
+    CLUSTER_REPLICAS = Gauge "larder_cluster_replicas" []
+        "Nodes that have copies of this node's slots.";
+    CLUSTER_REPLICA_LAG = Gauge "larder_cluster_replica_lag_seconds" []
+        "Longest time for which a replica of this node has made no progress although there are changes.";
+    CLUSTER_REPLICA_PRESSURE = Gauge "larder_cluster_replica_pressure_bytes" []
+        "Memory above maxmemory that this node, as a replica, asks other nodes to free.";
     CLUSTER_MIGRATING = Gauge "larder_cluster_migrations_active" []
         "Slot migrations in progress in the whole cluster.";
     CLUSTER_MIGRATIONS = Counter "larder_cluster_migrations_total" ["outcome"]

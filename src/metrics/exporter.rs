@@ -155,6 +155,16 @@ pub struct ClusterSample {
     pub lease_seconds: f64,
     /// Misplaced slots in the whole cluster.
     pub slots_to_move: u64,
+    /// Slots of which this node is a replica in sync.
+    pub slots_copied: u64,
+    /// Slots in the whole cluster without enough replicas in sync.
+    pub slots_under_replicated: u64,
+    /// Nodes that replicate slots of this one.
+    pub replicas: u64,
+    /// Bytes that this node, as a replica, asks others to free.
+    pub pressure_bytes: u64,
+    /// Longest time without progress of a replica that lacks changes.
+    pub replica_lag_seconds: f64,
     /// In the whole cluster.
     pub migrations_active: u64,
     /// Duration of the final pauses, with this node as source.
@@ -317,12 +327,17 @@ impl Exporter {
             (&catalog::CLUSTER_RECOVERIES, cluster.generation),
             (&catalog::CLUSTER_SLOTS, cluster.slots_owned),
             (&catalog::CLUSTER_MISPLACED, cluster.slots_to_move),
+            (&catalog::CLUSTER_COPIED, cluster.slots_copied),
+            (&catalog::CLUSTER_UNDER_REPLICATED, cluster.slots_under_replicated),
+            (&catalog::CLUSTER_REPLICAS, cluster.replicas),
+            (&catalog::CLUSTER_REPLICA_PRESSURE, cluster.pressure_bytes),
             (&catalog::CLUSTER_MIGRATING, cluster.migrations_active),
             (&catalog::GATEWAY_UPSTREAMS, cluster.gateway_upstreams),
         ] {
             self.gauge(metric, &[], number as f64);
         }
         self.gauge(&catalog::CLUSTER_LEASE_REMAINING, &[], cluster.lease_seconds);
+        self.gauge(&catalog::CLUSTER_REPLICA_LAG, &[], cluster.replica_lag_seconds);
         for (reason, count) in &cluster.dropped {
             self.counter(&catalog::CLUSTER_PEER_ERRORS, &[reason], *count);
         }

@@ -39,7 +39,7 @@ impl RpcServer {
 
 impl RequestHandler for RpcServer {
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        let (node, from) = (Arc::clone(&self.node), from.node_id);
+        let (node, from) = (Arc::clone(&self.node), (from.node_id, from.incarnation));
         Box::pin(async move {
             let (response, payload) = match message::decode::<RpcRequest>(&body) {
                 Some((request, payload)) => handle_request(&node, from, request, payload).await,
@@ -63,6 +63,16 @@ impl RequestHandler for RpcServer {
                 let filter = &self.pubsub_filter;
                 pubsub::receive(self.node.hub(), filter, from, number, (scope, messages), records);
             }
+            RpcRequest::Blocks { .. } => {
+                let start = body.len() - payload.len();
+                let changes = Bytes::from(body).slice(start..);
+                if let Err(error) = self.node.receiver().receive(from, &request, changes) {
+                    self.node.rpc().pool().peer_errors().record(error, from.peer_addr);
+                }
+            }
+            RpcRequest::Applied { .. } => {
+                self.node.streams().receive_applied((from.node_id, from.incarnation), &request);
+            }
             RpcRequest::TableUpdate => {
                 if let Some(table) = decode_table(payload) {
                     self.node.tables().install(Arc::new(table));
@@ -79,10 +89,11 @@ impl RequestHandler for RpcServer {
 
 async fn handle_request(
     node: &Arc<Node>,
-    from: NodeId,
+    process: (NodeId, u64),
     request: RpcRequest,
     payload: &[u8],
 ) -> (RpcResponse, Vec<u8>) {
+    let (from, _) = process;
     let response = match request {
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
         RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request).await,
@@ -97,7 +108,20 @@ async fn handle_request(
         }
         RpcRequest::CompleteImport { id, messages } => node.imports().complete(id, from, messages).await,
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
-        RpcRequest::Bootstrap(_) | RpcRequest::Publish { .. } => RpcResponse::Malformed,
+        RpcRequest::Attach { table, .. } => {
+            let own = node.ownership().table().full_version();
+            if table > own {
+                node.tables().fetch(from, own).await;
+            }
+            node.receiver().handle(process, &request, payload).await
+        }
+        RpcRequest::PrepareCopy { .. } | RpcRequest::CopyRecords { .. } | RpcRequest::CompleteCopy { .. } => {
+            node.receiver().handle(process, &request, payload).await
+        }
+        RpcRequest::Bootstrap(_)
+        | RpcRequest::Publish { .. }
+        | RpcRequest::Blocks { .. }
+        | RpcRequest::Applied { .. } => RpcResponse::Malformed,
     };
     (response, Vec::new())
 }

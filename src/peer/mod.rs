@@ -12,6 +12,7 @@
 //! - `raft`: consensus on the slot table
 //! - `slots`: the current slot table, and the slots that this node serves
 //! - `migration`: slot migration, source and target side
+//! - `replication`: changes of slots, from their primary to their replicas
 //! - `lease`: grants and renewals of leases
 //! - `control`: bootstrap, recovery, the decisions of the leader, and this node's membership
 //!
@@ -37,6 +38,7 @@ pub mod node;
 pub mod pubsub;
 pub mod pubsub_state;
 pub mod raft;
+pub mod replication;
 pub mod rpc;
 pub mod slots;
 pub mod start;

@@ -21,6 +21,8 @@ use crate::peer::local_member::LocalMember;
 use crate::peer::migration::progress::ExportRegistry;
 use crate::peer::migration::target::ImportRegistry;
 use crate::peer::raft::Consensus;
+use crate::peer::replication::receiver::ReplicaReceiver;
+use crate::peer::replication::streams::ReplicaStreams;
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::{LeaseRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
@@ -54,6 +56,8 @@ pub struct Node {
     tables: TableClient,
     imports: Arc<ImportRegistry>,
     exports: ExportRegistry,
+    streams: ReplicaStreams,
+    receiver: Arc<ReplicaReceiver>,
 }
 
 impl Node {
@@ -72,6 +76,8 @@ impl Node {
             imports: Arc::clone(&imports),
             leader_hint: LeaderHint::new(member.id, rng),
         };
+        let streams = ReplicaStreams::new(Arc::clone(&hub));
+        let receiver = ReplicaReceiver::new(Arc::clone(&hub), Arc::clone(&ownership), Arc::clone(&rpc));
         Arc::new(Self {
             hub,
             local: LocalMember::new(member),
@@ -84,6 +90,8 @@ impl Node {
             tables,
             imports,
             exports: ExportRegistry::default(),
+            streams,
+            receiver: Arc::new(receiver),
         })
     }
 
@@ -155,6 +163,16 @@ impl Node {
     /// Slot migrations from this node.
     pub fn exports(&self) -> &ExportRegistry {
         &self.exports
+    }
+
+    /// Streams of changes to the replicas of this node's slots.
+    pub fn streams(&self) -> &ReplicaStreams {
+        &self.streams
+    }
+
+    /// Copies of slots that this node has as a replica.
+    pub fn receiver(&self) -> &Arc<ReplicaReceiver> {
+        &self.receiver
     }
 
     /// The properties to register. The state comes from the slot table, so that a node that drains goes on

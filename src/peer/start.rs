@@ -35,6 +35,7 @@ use crate::peer::migration::source;
 use crate::peer::pubsub;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::node_identity;
+use crate::peer::replication::{handover, in_sync, sender};
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::RpcRequest;
 use crate::peer::slots::client_notices;
@@ -258,6 +259,7 @@ async fn listen(net: &dyn Net, addresses: &[SocketAddr]) -> Result<Vec<Box<dyn P
 /// Starts the tasks that run as long as the node.
 fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) {
     let (hub, ownership) = (Arc::clone(node.hub()), Arc::clone(node.ownership()));
+    hub.keyspace.set_expiry_delay_ms(u64::from(node.member().lease_ms));
     let queues = Arc::new(PeerQueues::default());
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
@@ -266,6 +268,9 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(holder::renew_forever(Arc::clone(node)));
     tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), (node.id(), node.incarnation())));
     tokio::spawn(source::run(Arc::clone(node)));
+    tokio::spawn(sender::seal_blocks(Arc::clone(node)));
+    tokio::spawn(in_sync::run(Arc::clone(node)));
+    tokio::spawn(handover::run(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
     tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(client_notices::run(hub, Arc::clone(ownership.loss_notifier())));

@@ -71,6 +71,11 @@ impl Output {
         }
     }
 
+    /// The start of the pending output.
+    pub fn start(&self) -> OutputMark {
+        OutputMark { copied: self.dropped + self.head as u64, shared: self.shared_dropped }
+    }
+
     /// Removes the output since `mark`, none of which may be sent.
     ///
     /// # Panics
@@ -110,29 +115,34 @@ impl Output {
 
     /// Fills `slices` with pending output in order, without empty slices. Returns the number of slices filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let mut filled = 0;
+        self.slices_within(usize::MAX, slices)
+    }
+
+    /// Like [`Output::slices`], with at most `max_bytes` bytes.
+    pub fn slices_within<'a>(&'a self, max_bytes: usize, slices: &mut [IoSlice<'a>]) -> usize {
+        let (mut filled, mut bytes_left) = (0, max_bytes);
+        let mut put = |piece: &'a [u8]| {
+            let piece = &piece[..piece.len().min(bytes_left)];
+            if piece.is_empty() {
+                return bytes_left > 0;
+            }
+            let Some(slot) = slices.get_mut(filled) else { return false };
+            *slot = IoSlice::new(piece);
+            bytes_left -= piece.len();
+            filled += 1;
+            true
+        };
         let mut at = self.head;
         let mut skip = self.shared_head;
         for segment in &self.shared {
             let end = (segment.at - self.dropped) as usize;
-            for piece in [&self.copied[at..end], &segment.bytes[skip..]] {
-                if !piece.is_empty() {
-                    let Some(slot) = slices.get_mut(filled) else {
-                        return filled;
-                    };
-                    *slot = IoSlice::new(piece);
-                    filled += 1;
-                }
+            if !put(&self.copied[at..end]) || !put(&segment.bytes[skip..]) {
+                return filled;
             }
             at = end;
             skip = 0;
         }
-        if at < self.copied.len()
-            && let Some(slot) = slices.get_mut(filled)
-        {
-            *slot = IoSlice::new(&self.copied[at..]);
-            filled += 1;
-        }
+        put(&self.copied[at..]);
         filled
     }
 
@@ -347,6 +357,25 @@ mod tests {
             reply.advance(1009);
         }
         assert!(reply.allocated_bytes() < 8 * REPLY_RETAINED_BYTES);
+    }
+
+    #[test]
+    fn a_part_of_the_output_can_be_kept_back() {
+        let mut reply = Reply::new(Proto::Resp2);
+        reply.ok();
+        reply.bulk_shared(Bytes::from(vec![b'x'; SHARED_REPLY_MIN]));
+        let all = pending(&reply);
+        for kept_bytes in [0, 1, 2, 3, SHARED_REPLY_MIN, all.len() - 1, all.len()] {
+            let mut slices = [IoSlice::new(&[]); 8];
+            let filled = reply.slices_within(all.len() - kept_bytes, &mut slices);
+            let sent: Vec<u8> = slices[..filled].iter().flat_map(|slice| slice.to_vec()).collect();
+            assert_eq!(sent, all[..all.len() - kept_bytes]);
+        }
+        reply.advance(2);
+        let start = reply.start();
+        assert_eq!(reply.bytes_since(start), reply.pending_bytes());
+        reply.integer(7);
+        assert_eq!(reply.bytes_since(start), reply.pending_bytes(), "later output is behind the start");
     }
 
     proptest! {

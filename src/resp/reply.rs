@@ -260,6 +260,11 @@ impl Reply {
         self.out.insert_header(mark, header.as_bytes());
     }
 
+    /// See [`Output::start`].
+    pub fn start(&self) -> OutputMark {
+        self.out.start()
+    }
+
     /// See [`Output::mark`].
     #[inline]
     pub fn mark(&self) -> OutputMark {
@@ -312,6 +317,11 @@ impl Reply {
     /// See [`Output::slices`].
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         self.out.slices(slices)
+    }
+
+    /// See [`Output::slices_within`].
+    pub fn slices_within<'a>(&'a self, max_bytes: usize, slices: &mut [IoSlice<'a>]) -> usize {
+        self.out.slices_within(max_bytes, slices)
     }
 
     /// See [`Output::advance`].

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cluster::forecast::Shortfall;
+use crate::cluster::slot_table::in_sync::NO_REPLICAS;
 use crate::hub::Hub;
 use crate::hub::clients;
 use crate::hub::cluster::{AdminError, AdminRequest, node_memory};
@@ -100,8 +101,12 @@ pub async fn leave_cluster(hub: &Hub) {
     }
 }
 
-/// The keys of this node that will not fit into the other nodes.
+/// The keys of this node that will not fit into the other nodes. Replicas have the keys already.
 fn drain_shortfall(hub: &Hub) -> Option<Shortfall> {
+    let view = hub.cluster.router.view();
+    if view.table.owned_ranges(view.node_id).all(|range| range.in_sync != NO_REPLICAS) {
+        return None;
+    }
     // A script can hold a shard for long, and must not delay the shutdown.
     let shards = (0..hub.keyspace.shards()).filter_map(|shard| hub.keyspace.try_lock(shard));
     let keys = shards.map(|shard| shard.dbs().map(|(_, db)| db.entries() as u64).sum::<u64>()).sum();

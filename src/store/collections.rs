@@ -12,7 +12,7 @@ use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX};
 use super::key::Key;
 use super::value::{Typed, Value, ValueRef, ValueType};
 use crate::store::memory::arena::{ArenaFull, Handle, SLOT_BYTES_MAX};
-use crate::store::observe::observers::KeyState;
+use crate::store::observe::change::Edit;
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than copying.
 pub const PACKED_INLINE_MAX: usize = 1024;
@@ -221,8 +221,11 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
+        if self.observers.is_some() {
+            self.track_logged_edit(key, found);
+        }
         let slot = self.arena.slot(self.handle(found));
-        let (number, state) = (entry::object_number(slot), KeyState::of(self.expires_at_ms(found)));
+        let number = entry::object_number(slot);
         let has_fields = T::TYPE == ValueType::Hash;
         let fields_ms = if has_fields { self.next_field_expiry_ms(self.handle(found)) } else { None };
         let edited = self.objects.edit(number, |object| {
@@ -250,11 +253,8 @@ impl Db {
             return Ok((edited.result, KeyOutcome::Removed));
         }
         self.touch(found, now_ms);
-        if edited.preserves_watches {
-            self.notify_unwatched_change(key.hashed.slot, key.bytes, state, state);
-        } else {
-            self.notify_change(key.hashed.slot, key.bytes, state, state);
-        }
+        let part = if edited.preserves_watches { Edit::Unwatched } else { Edit::Elements };
+        self.notify_edit(key, found, part);
         Ok((edited.result, KeyOutcome::Changed))
     }
 

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Queue};
+use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX};
 use super::expiry::ExpiryIndex;
 use super::index::{EntryLocation, Index, KeyHash};
 use super::key::{Key, ShardMap};
@@ -24,8 +24,9 @@ use crate::store::memory::arena::{Arena, ArenaFull, Handle, SLOT_BYTES_MAX, is_g
 use crate::store::memory::object::{Object, ObjectTable};
 use crate::store::memory::sparse_blocks::DefragState;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
+use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::KeyEvent;
-use crate::store::observe::observers::{KeyState, Observers};
+use crate::store::observe::observers::Observers;
 
 /// Leading bytes of an entry that are prefetched; the processor's own prefetcher continues with longer ones.
 const PREFETCH_BYTES: usize = 256;
@@ -199,7 +200,12 @@ impl Db {
     /// The string that an entry holds; empty if the value has another type.
     #[inline]
     pub fn string(&self, found: Found) -> &[u8] {
-        let slot = self.arena.slot(self.handle(found));
+        self.string_at(self.handle(found))
+    }
+
+    #[inline]
+    pub(super) fn string_at(&self, handle: Handle) -> &[u8] {
+        let slot = self.arena.slot(handle);
         match entry::kind(slot) {
             EntryKind::Inline => entry::payload(slot),
             EntryKind::Object | EntryKind::Packed => self.shared_of(slot).map_or(&[], |bytes| bytes.as_ref()),
@@ -339,7 +345,14 @@ impl Db {
         if self.observers.is_some() {
             let before = KeyState::of(self.expires_at_ms(found));
             let key: Box<[u8]> = self.key_of(handle).into();
-            self.notify_change(hashed.slot, &key, before, KeyState::Absent);
+            self.notify_change(Change {
+                slot: hashed.slot,
+                key: &key,
+                before,
+                after: KeyState::Absent,
+                entry: None,
+                edit: Edit::Whole,
+            });
         }
         let bytes = self.footprint(handle);
         self.queues.remove(&mut self.arena, handle, bytes);
@@ -387,11 +400,6 @@ impl Db {
     /// Bytes of slot and object.
     pub(super) fn footprint(&self, handle: Handle) -> usize {
         footprint(&self.arena, &self.objects, handle)
-    }
-
-    /// Whether the policy may evict an entry with this expiration.
-    pub(super) fn is_evictable(&self, expires_at_ms: Option<u64>) -> bool {
-        !self.policy.is_volatile() || expires_at_ms.is_some()
     }
 
     pub(super) fn resolve_expiry(&self, found: Option<Found>, expiry: ExpiryUpdate) -> Option<u64> {
@@ -449,6 +457,33 @@ impl Db {
         Ok(())
     }
 
+    /// Writes a new entry of this length.
+    #[inline]
+    fn insert_entry(
+        &mut self,
+        key: &Key<'_>,
+        content: EntryContent<'_>,
+        length: usize,
+        access_clock: Option<u16>,
+    ) -> Result<(), ArenaFull> {
+        self.has_changed = true;
+        let handle = self.arena.allocate(length)?;
+        let slot = self.arena.slot_mut(handle);
+        entry::reset(slot, access_clock.unwrap_or(0));
+        entry::write(slot, content, self.expiry_origin_ms);
+        self.link_entry(key, handle, content.expires_at_ms)?;
+        self.reindex_fields(handle, None, handle);
+        self.notify_change(Change {
+            slot: key.hashed.slot,
+            key: key.bytes,
+            before: KeyState::Absent,
+            after: KeyState::of(content.expires_at_ms),
+            entry: Some(handle),
+            edit: Edit::Whole,
+        });
+        Ok(())
+    }
+
     /// Writes an entry into its slot, or into a new one if the size no longer fits. Updates index, queues and
     /// expiry index.
     fn write_entry(
@@ -462,20 +497,7 @@ impl Db {
         let length =
             entry::entry_bytes(content.key.len(), content.expires_at_ms, content.payload.len(), origin_ms);
         let Some(found) = found else {
-            self.has_changed = true;
-            let handle = self.arena.allocate(length)?;
-            let slot = self.arena.slot_mut(handle);
-            entry::reset(slot, access_clock.unwrap_or(0));
-            entry::write(slot, content, origin_ms);
-            self.link_entry(key, handle, content.expires_at_ms)?;
-            self.reindex_fields(handle, None, handle);
-            self.notify_change(
-                key.hashed.slot,
-                key.bytes,
-                KeyState::Absent,
-                KeyState::of(content.expires_at_ms),
-            );
-            return Ok(());
+            return self.insert_entry(key, content, length, access_clock);
         };
         let old = self.handle(found);
         let (old_expires_at_ms, old_fields_ms) =
@@ -511,12 +533,15 @@ impl Db {
         if new != old || old_expires_at_ms.is_some() != content.expires_at_ms.is_some() {
             self.update_queue_membership(new, bytes);
         }
-        self.notify_change(
-            key.hashed.slot,
-            key.bytes,
-            KeyState::of(old_expires_at_ms),
-            KeyState::of(content.expires_at_ms),
-        );
+        self.notify_change(Change {
+            slot: key.hashed.slot,
+            key: key.bytes,
+            before: KeyState::of(old_expires_at_ms),
+            after: KeyState::of(content.expires_at_ms),
+            entry: Some(new),
+            // A new value counts as an access.
+            edit: if access_clock.is_some() { Edit::Whole } else { Edit::Expiry },
+        });
         Ok(())
     }
 
@@ -551,23 +576,11 @@ impl Db {
             let expiry_of = |handle| entry::expires_at_ms(arena.slot(handle), *expiry_origin_ms).unwrap_or(0);
             self.expiry.insert(expires_at_ms, handle, expiry_of);
         }
-        if self.is_evictable(expires_at_ms) {
+        if self.is_evictable(key.hashed.slot, expires_at_ms) {
             let bytes = self.footprint(handle);
             self.queues.admit(&mut self.arena, handle, key.hashed.hash, bytes);
         }
         Ok(())
-    }
-
-    /// Adds or removes an entry from the eviction queues. Under a volatile policy this follows its expiration.
-    pub(super) fn update_queue_membership(&mut self, handle: Handle, bytes: usize) {
-        let slot = self.arena.slot(handle);
-        let evictable = self.is_evictable(self.handle_expires_at_ms(handle));
-        match (evictable, entry::queue(slot)) {
-            (true, Queue::None) => self.queues.push(&mut self.arena, Queue::Small, handle, bytes),
-            (false, Queue::Small | Queue::Main) => self.queues.remove(&mut self.arena, handle, bytes),
-            _ => return,
-        }
-        self.has_changed = true;
     }
 
     /// Checks every invariant; for tests.
@@ -586,7 +599,7 @@ impl Db {
                 assert!(self.find_by_handle(handle).is_some(), "an entry is missing in the index");
                 let slot = self.arena.slot(handle);
                 with_ttl += usize::from(self.handle_expires_at_ms(handle).is_some());
-                evictable += usize::from(self.is_evictable(self.handle_expires_at_ms(handle)));
+                evictable += usize::from(self.is_handle_evictable(handle));
                 objects += usize::from(entry::kind(slot) == EntryKind::Object);
             }
         }

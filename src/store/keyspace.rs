@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::panicking;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
@@ -25,6 +26,7 @@ use crate::base::lock::{Mutex, MutexGuard};
 use crate::store::eviction::policy::Policy;
 use crate::store::expiry::active::EXPIRED_PER_SLICE;
 use crate::store::memory::object::{BACKGROUND_DROP_BYTES, Object};
+use crate::store::memory::role_state::Roles;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 use crate::store::observe::invalidation::{ModifiedKeys, PendingModifiedKeys};
 
@@ -88,6 +90,7 @@ pub struct Keyspace {
     peak: AtomicU64,
     pub(super) policy: Mutex<Policy>,
     evicts: AtomicBool,
+    pub(super) roles: Roles,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
     /// SET-ACTIVE-EXPIRE).
     active_expire: AtomicBool,
@@ -98,6 +101,8 @@ pub struct Keyspace {
     reserved_shards: AtomicU64,
     /// Bits of shards with events of background work.
     pub(super) shards_with_events: AtomicU64,
+    /// Bits of shards whose replication log may have new changes.
+    logged_shards: AtomicU64,
     pub(super) pending_modified_keys: PendingModifiedKeys,
 }
 
@@ -130,11 +135,13 @@ impl Keyspace {
             peak: AtomicU64::new(0),
             policy: Mutex::new(policy),
             evicts: AtomicBool::new(policy != Policy::NoEviction),
+            roles: Roles::default(),
             active_expire: AtomicBool::new(true),
             dropper: spawn_dropper(Arc::clone(&drops_pending)),
             drops_pending,
             reserved_shards: AtomicU64::new(0),
             shards_with_events: AtomicU64::new(0),
+            logged_shards: AtomicU64::new(0),
             pending_modified_keys: PendingModifiedKeys::default(),
         };
         for number in 0..keyspace.shards() {
@@ -165,6 +172,11 @@ impl Keyspace {
         Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_lock()?))
     }
 
+    /// Locks a shard; `None` if its lock stays taken for this long.
+    pub fn try_lock_for(&self, shard: usize, limit: Duration) -> Option<ShardGuard<'_>> {
+        Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_lock_for(limit)?))
+    }
+
     /// Locks the shards whose bits are set, in ascending order.
     pub fn lock_set(&self, mut mask: u64) -> SmallVec<[ShardGuard<'_>; 4]> {
         let mut guards = SmallVec::new();
@@ -191,6 +203,11 @@ impl Keyspace {
     #[inline]
     pub fn reserved_shards(&self) -> u64 {
         self.reserved_shards.load(Ordering::Relaxed)
+    }
+
+    /// Takes the bits of the shards whose replication log may have new changes.
+    pub fn take_logged_shards(&self) -> u64 {
+        self.logged_shards.swap(0, Ordering::Relaxed)
     }
 
     /// A mask of all shards.
@@ -227,6 +244,11 @@ impl Keyspace {
         }
     }
 
+    /// Whether the policy evicts keys.
+    pub(super) fn evicts(&self) -> bool {
+        self.evicts.load(Ordering::Relaxed)
+    }
+
     /// Turns active expiry on or off.
     pub fn set_active_expire(&self, on: bool) {
         self.active_expire.store(on, Ordering::Relaxed);
@@ -250,10 +272,12 @@ impl Keyspace {
         }
     }
 
-    /// Whether memory usage exceeds the limit, by one or two atomic loads.
+    /// Whether memory usage exceeds the limit. That takes one or two atomic loads, and a third if it does. A
+    /// replica may exceed the limit a little ([`crate::store::memory::roles`]).
     #[inline]
     pub fn is_over_limit(&self) -> bool {
-        self.excess_bytes() > 0
+        let excess = self.excess_bytes();
+        excess > 0 && excess > self.tolerated_bytes()
     }
 
     /// Memory usage that counts towards the limit: resident bytes without the free slots that count as available.
@@ -277,7 +301,7 @@ impl Keyspace {
 
     /// Bytes above the effective limit; negative if memory is available.
     #[inline]
-    fn excess_bytes(&self) -> i64 {
+    pub(super) fn excess_bytes(&self) -> i64 {
         let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
         if limit == 0 {
             return i64::MIN;
@@ -294,12 +318,24 @@ impl Keyspace {
     /// The work is bounded by the size of the write. If the bound is reached first, the write proceeds, and later
     /// writes and maintenance ticks evict further. The write fails only if no entry may be evicted.
     pub fn evict_for(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        self.evict_to(self.tolerated_bytes(), shard, wanted_bytes)
+    }
+
+    /// As [`Keyspace::evict_for`], for a change that another node sends. It may exceed the limit a little if this
+    /// node is a replica ([`crate::store::memory::roles`]).
+    pub fn evict_for_import(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes)
+    }
+
+    /// Evicts entries until a write of `wanted_bytes` will exceed the limit by at most `tolerated`.
+    fn evict_to(&self, tolerated: i64, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let wanted = wanted_bytes.min(i64::MAX as usize / 2) as i64;
-        if self.excess_bytes().saturating_add(wanted) <= 0 {
+        let excess_bytes = || self.excess_bytes().saturating_add(wanted).saturating_sub(tolerated);
+        if excess_bytes() <= 0 {
             return Ok(());
         }
-        if !self.evicts.load(Ordering::Relaxed) {
-            return if self.is_over_limit() { Err(OutOfMemory) } else { Ok(()) };
+        if !self.evicts() {
+            return if self.excess_bytes() > tolerated { Err(OutOfMemory) } else { Ok(()) };
         }
         let limit = self.limit_bytes() as i64;
         if wanted > limit {
@@ -309,7 +345,7 @@ impl Keyspace {
         let reserved = self.reserved_shards();
         let mut tried = reserved;
         let mut slices = SLICES_MIN + wanted_bytes / SLICE_BYTES;
-        while slices > 0 && self.excess_bytes().saturating_add(wanted) > 0 {
+        while slices > 0 && excess_bytes() > 0 {
             slices -= 1;
             let Some(victim) = self.victim_shard(shard, tried) else {
                 // Reserved shards may free memory later, so the write proceeds.
@@ -323,9 +359,8 @@ impl Keyspace {
             guard.exact = true;
             // Excess free slots are recovered by emptying blocks, not by evicting more.
             let fragmented = self.reusable.load(Ordering::Relaxed) > self.room_in_blocks(limit);
-            let excess = self.excess_bytes().saturating_add(wanted);
             let compacted = fragmented && guard.defrag_if_sparse();
-            if !compacted && !guard.evict_bytes(excess) {
+            if !compacted && !guard.evict_bytes(excess_bytes()) {
                 tried |= 1 << victim;
                 slices += 1;
             }
@@ -352,8 +387,16 @@ impl Keyspace {
         let (mut removals, mut housekeeping) = (false, false);
         let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);
         for db in guard.dbs_mut() {
-            removals |= expire && db.expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
-            removals |= expire && db.expire_fields(now_ms, FIELDS_PER_SLICE);
+            if db.follows_any() {
+                let delay_ms = self.roles.note_copies();
+                removals |= expire && db.expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);
+                // There are few hashes with such fields, so all of them are late.
+                let late_ms = now_ms.saturating_sub(delay_ms);
+                removals |= expire && db.expire_fields(late_ms, FIELDS_PER_SLICE);
+            } else if expire {
+                removals |= db.expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
+                removals |= db.expire_fields(now_ms, FIELDS_PER_SLICE);
+            }
             housekeeping |= db.rebuild_queues_slice();
         }
         // During mass removals, most entries that defragmentation would move are about to be removed.
@@ -361,9 +404,10 @@ impl Keyspace {
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);
         housekeeping |= !removals && (!in_burst || is_tight) && guard.defrag_if_sparse();
         drop(guard);
-        if may_remove && self.is_over_limit() && self.evicts.load(Ordering::Relaxed) {
+        if may_remove && self.is_over_limit() && self.evicts() {
             removals |= self.evict_for(shard, 0).is_ok();
         }
+        removals |= may_remove && self.evict_for_replicas(shard);
         match (removals || housekeeping && is_tight, housekeeping) {
             (true, _) => Backlog::MemoryPressure,
             (false, true) => Backlog::Housekeeping,
@@ -466,6 +510,11 @@ impl ShardGuard<'_> {
         let delta = self.take_deltas(&mut garbage);
         if self.events_enabled && self.trim_events() {
             self.keyspace.shards_with_events.fetch_or(1 << self.number, Ordering::Relaxed);
+        }
+        // If the bit is set, the task that takes it has yet to lock this shard. So most writes only read it.
+        let bit = 1 << self.number;
+        if self.has_log && self.keyspace.logged_shards.load(Ordering::Relaxed) & bit == 0 {
+            self.keyspace.logged_shards.fetch_or(bit, Ordering::Relaxed);
         }
         if self.modified_keys_enabled {
             let mut modified = ModifiedKeys::default();

@@ -23,6 +23,7 @@
 //! eviction/    policies and S3-FIFO
 //! observe/     WATCH, blocked clients, keyspace events and client-side caching
 //! migration/   moving slots to and from other nodes
+//! replication/ the log of changes for replicas
 //! ```
 
 pub mod collections;
@@ -40,6 +41,7 @@ pub mod migration;
 pub mod observe;
 mod recovery;
 pub mod rename;
+pub mod replication;
 pub mod shard;
 pub mod string_edit;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use super::db::{Db, ExpiryUpdate, Found, NewString};
 use super::key::Key;
 use super::value::Value;
+use super::value::dirty_elements::Tracker;
 use crate::store::memory::arena::ArenaFull;
 
 /// A value with its expiration, detached from any key.
@@ -63,7 +64,7 @@ impl Db {
         let detached = match self.take_value(found) {
             Some(mut value) => {
                 // Changes are tracked by key, and the key changes.
-                value.stop_tracking();
+                Tracker::ALL.into_iter().for_each(|tracker| value.stop_tracking(tracker));
                 DetachedEntry { payload: DetachedValue::Value(value), expires_at_ms, raw }
             }
             None => self.copy_out(found),

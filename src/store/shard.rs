@@ -34,6 +34,10 @@ pub struct Shard {
     /// Whether slots record their removals ([`crate::store::migration::removals`]). After the end of the record,
     /// it stays true until the next write.
     pub(super) records_removals: bool,
+    /// Whether a database has a [replication log](crate::store::replication).
+    pub(super) has_log: bool,
+    /// Number of the first block of the next log. No number is used twice.
+    pub(super) next_block: u64,
     /// One bit for each database that was accessed mutably since the lock was taken.
     pub(super) touched_dbs: u16,
     /// Change of memory usage that was not published yet.
@@ -55,6 +59,8 @@ impl Shard {
             events_enabled: false,
             modified_keys_enabled: false,
             records_removals: false,
+            has_log: false,
+            next_block: 1,
             touched_dbs: 0,
             unpublished_usage: MemoryUsage::default(),
             deletion_burst: DeletionBurst::default(),

@@ -2,7 +2,7 @@
 //!
 //! An edited string is `raw` to OBJECT ENCODING.
 
-use std::ops::DerefMut;
+use std::ops::{Deref, DerefMut, Range};
 
 use bytes::{Bytes, BytesMut};
 
@@ -12,7 +12,7 @@ use super::key::Key;
 use super::value::Value;
 use crate::store::memory::arena::{ArenaFull, SLOT_BYTES_MAX};
 use crate::store::memory::object::Object;
-use crate::store::observe::observers::KeyState;
+use crate::store::observe::change::Edit;
 
 /// The buffer of a string that is being edited.
 pub trait StringBuffer: DerefMut<Target = [u8]> {
@@ -42,13 +42,57 @@ impl StringBuffer for Vec<u8> {
     }
 }
 
-impl StringBuffer for BytesMut {
+/// A long string that is being edited in place.
+struct LongString {
+    bytes: BytesMut,
+    /// The part that may have changed.
+    changed: Option<Range<usize>>,
+}
+
+impl LongString {
+    fn new(bytes: BytesMut) -> Self {
+        Self { bytes, changed: None }
+    }
+
+    fn mark_changed(&mut self, part: Range<usize>) {
+        let both = |earlier: Range<usize>| earlier.start.min(part.start)..earlier.end.max(part.end);
+        self.changed = Some(self.changed.take().map_or(part.clone(), both));
+    }
+}
+
+impl Deref for LongString {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl DerefMut for LongString {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        self.mark_changed(0..self.bytes.len());
+        &mut self.bytes
+    }
+}
+
+impl StringBuffer for LongString {
     fn append(&mut self, bytes: &[u8]) {
-        self.extend_from_slice(bytes);
+        self.mark_changed(self.bytes.len()..self.bytes.len() + bytes.len());
+        self.bytes.extend_from_slice(bytes);
     }
 
     fn pad(&mut self, length: usize) {
-        self.resize(length, 0);
+        self.mark_changed(self.bytes.len()..length);
+        self.bytes.resize(length, 0);
+    }
+
+    fn write_at(&mut self, offset: usize, bytes: &[u8]) {
+        let part = offset..offset + bytes.len();
+        if self.bytes.len() < part.end {
+            self.pad(part.end);
+        }
+        self.mark_changed(part.clone());
+        self.bytes[part].copy_from_slice(bytes);
     }
 }
 
@@ -104,8 +148,10 @@ impl Db {
             self.objects.insert(object);
             return Err(ArenaFull);
         };
-        let mut buffer = bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
-        edit(&mut buffer);
+        let buffer = bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+        let mut string = LongString::new(buffer);
+        edit(&mut string);
+        let LongString { bytes: buffer, changed } = string;
         let length = buffer.len();
         let spare_bytes = buffer.capacity() - length;
         let value = Value::Str(buffer.freeze());
@@ -122,7 +168,8 @@ impl Db {
         entry::touch(self.arena.slot_mut(self.handle(found)), access_clock(now_ms));
         let after = self.footprint(self.handle(found));
         self.queues.resized(&self.arena, self.handle(found), before, after);
-        self.notify_change(key.hashed.slot, key.bytes, KeyState::Persistent, KeyState::Persistent);
+        let changed = changed.unwrap_or_default();
+        self.notify_edit(key, found, Edit::Range(changed.start, changed.len()));
         Ok(length)
     }
 
@@ -135,7 +182,7 @@ impl Db {
         }
         entry::payload_mut(slot).copy_from_slice(value);
         entry::touch(slot, access_clock(now_ms));
-        self.notify_change(key.hashed.slot, key.bytes, KeyState::Persistent, KeyState::Persistent);
+        self.notify_edit(key, found, Edit::Whole);
         true
     }
 
@@ -149,7 +196,8 @@ impl Db {
         bytes: &[u8],
         now_ms: u64,
     ) -> bool {
-        let patched = self.edit_in_place(key, found, now_ms, |string| {
+        let range = Edit::Range(offset, bytes.len());
+        let patched = self.edit_part(key, found, now_ms, range, |string| {
             let part = string.get_mut(offset..).and_then(|rest| rest.get_mut(..bytes.len()));
             part.map_or(0, |part| {
                 part.copy_from_slice(bytes);
@@ -168,6 +216,18 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut [u8]) -> u64,
     ) -> Option<u64> {
+        self.edit_part(key, found, now_ms, Edit::Whole, edit)
+    }
+
+    /// As [`Db::edit_in_place`]. `part` tells the observers which bytes `edit` may change.
+    fn edit_part(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        now_ms: u64,
+        part: Edit,
+        edit: impl FnOnce(&mut [u8]) -> u64,
+    ) -> Option<u64> {
         let slot = self.arena.slot_mut(self.handle(found));
         let changes = match entry::kind(slot) {
             EntryKind::Inline => edit(entry::payload_mut(slot)),
@@ -181,7 +241,7 @@ impl Db {
         entry::touch(slot, access_clock(now_ms));
         if changes > 0 {
             entry::set_raw(slot);
-            self.notify_change(key.hashed.slot, key.bytes, KeyState::Persistent, KeyState::Persistent);
+            self.notify_edit(key, found, part);
         }
         Some(changes)
     }

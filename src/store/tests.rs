@@ -33,7 +33,7 @@ const START_MS: u64 = 1_800_000_000_000;
 type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
 /// Runs `test` for each seed, in a thread named after it.
-fn each_seed(seeds: std::ops::Range<u64>, test: fn(u64)) {
+pub(super) fn each_seed(seeds: std::ops::Range<u64>, test: fn(u64)) {
     for seed in seeds {
         let thread = std::thread::Builder::new().name(format!("seed {seed}"));
         let joined = thread.spawn(move || test(seed)).expect("a thread starts").join();

@@ -147,12 +147,36 @@ fn times(millions: f64) {
         set(&keyspace, number, &BYTES[..20 + sizes.below(24) as usize], ExpiryUpdate::Clear)
     });
     line("set, other size", other);
+    line("set, replicated", logged_sets(&keyspace, keys));
     let mut delays = Rng::seeded(7);
     let due = each(keys, |number| {
         set(&keyspace, number, &BYTES[..32], ExpiryUpdate::At(NOW_MS + 1 + delays.below(1000)));
     });
     line("set, with due time", due);
     expire(&keyspace);
+}
+
+/// The cost of a set in a slot with a replica, and of its share of sealing the log.
+fn logged_sets(keyspace: &Keyspace, keys: u64) -> f64 {
+    const SETS_PER_BLOCK: usize = 256;
+    let slots: Vec<u32> = (0..keyspace.shard_map().slots_per_shard() as u32).collect();
+    for shard in 0..keyspace.shards() {
+        keyspace.lock(shard).log_slots(&slots);
+    }
+    let mut sets = 0;
+    let ns = each(keys, |number| {
+        set(keyspace, number, &BYTES[..32], ExpiryUpdate::Clear);
+        sets += 1;
+        if sets % SETS_PER_BLOCK == 0 {
+            let mut shard = keyspace.lock(sets / SETS_PER_BLOCK % keyspace.shards());
+            black_box(shard.seal());
+            shard.release_blocks(u64::MAX);
+        }
+    });
+    for shard in 0..keyspace.shards() {
+        keyspace.lock(shard).unlog_slots(&slots);
+    }
+    ns
 }
 
 fn expire(keyspace: &Keyspace) {

@@ -1,5 +1,6 @@
 //! Commands on a running server, with one module for each family, over RESP2 and RESP3.
 
+mod acks;
 mod allocations;
 mod bitmaps;
 mod blocking;

@@ -34,7 +34,7 @@ pub fn client_of(hub: &Hub) -> Arc<Client> {
 pub struct EmbeddedServer {
     pub hub: Arc<Hub>,
     worker: WorkerLocal,
-    session: Session,
+    pub session: Session,
     reply: Reply,
 }
 

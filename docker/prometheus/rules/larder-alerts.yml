@@ -275,7 +275,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A node failed. Its slots were reassigned, and its keys are lost.
+          summary: A node failed. Its slots were reassigned, and its keys without a replica are lost.
           description: >-
             {{ $value | humanize }} in 15 minutes. Expect misses until the keys are written again. The leader's log names
             the node; that node's own log, or the kernel's (out of memory), says why. A node that is stopped by SIGTERM
@@ -331,10 +331,22 @@ groups:
             reach each other and that the target has memory left. No key is lost: the source serves its slots until the
             migration is complete.
 
+      - alert: LarderReplicasMissing
+        expr: max by (job) (larder_cluster_slots_under_replicated) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Slots have fewer replicas than the cluster should keep.
+          description: >-
+            {{ $value }} slots would lose keys if their node crashed now. `larder cluster status` shows how many copies each
+            node has. Full nodes make room after five minutes, except under noeviction: add nodes or memory, or lower the
+            number with `larder cluster replicas`.
+
       - alert: LarderPeerConnectionsRejected
         expr: >-
           sum by (job, instance, reason) (
-            increase(larder_cluster_peer_errors_total{reason!~"unresponsive|self_connection|replaced|handshake_timeout|truncated"}[5m])
+            increase(larder_cluster_peer_errors_total{reason!~"unresponsive|self_connection|replaced|handshake_timeout|truncated|old_stream|missing_blocks|foreign_slot"}[5m])
           ) > 0
         for: 2m
         labels:

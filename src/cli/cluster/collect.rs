@@ -115,9 +115,17 @@ impl ClusterReport {
             .flat_map(|node_report| &node_report.migrations)
     }
 
-    /// The keys of a node that will not fit into the others if it leaves. `None` if they fit, or if the node does not
-    /// answer.
+    /// Whether the cluster replicates its slots.
+    pub fn has_replicas(&self) -> bool {
+        !matches!(self.field("cluster_replicas"), "" | "0")
+    }
+
+    /// The keys of a node that will not fit into the others if it leaves. `None` if they fit or are there already, or
+    /// if the node does not answer.
     pub fn shortfall(&self, leaving: &NodeEntry) -> Option<Shortfall> {
+        if self.has_replicas() && self.field("cluster_slots_under_replicated") == "0" {
+            return None;
+        }
         let (mut own, mut targets) = (None, Vec::new());
         for (node, node_report) in &self.nodes {
             let Ok(node_report) = node_report else { continue };
@@ -148,7 +156,7 @@ impl ClusterReport {
             .count()
     }
 
-    /// The first reason why fewer than `size` nodes serve, or why slots are not balanced.
+    /// The first reason why fewer than `size` nodes serve, or why slots are not balanced or lack replicas.
     pub fn first_problem(&self, size: usize) -> Option<String> {
         if self.field("cluster_state") != "ok" {
             let why = [self.field("cluster_node_state"), self.field("cluster_node_state_reason")].join(" ");
@@ -177,8 +185,11 @@ impl ClusterReport {
         }
         let (migrations, misplaced) =
             (self.field("cluster_migrations_active"), self.field("cluster_slots_misplaced"));
-        (migrations != "0" || misplaced != "0")
-            .then(|| format!("{misplaced} slots are misplaced, {migrations} migrations are in progress"))
+        if migrations != "0" || misplaced != "0" {
+            return Some(format!("{misplaced} slots are misplaced, {migrations} migrations are in progress"));
+        }
+        let lacking = self.field("cluster_slots_under_replicated");
+        (!matches!(lacking, "" | "0")).then(|| format!("{lacking} slots have too few replicas in sync"))
     }
 }
 
@@ -305,6 +316,8 @@ mod tests {
         assert_eq!(report.nodes_with_same_table(), 1);
         report.nodes[1].1 = node_report(good);
         assert_eq!((report.first_problem(2), report.nodes_with_same_table()), (None, 2));
+        report.info = info(&format!("{good}cluster_slots_under_replicated:5\r\n"));
+        assert!(report.first_problem(2).is_some_and(|why| why.starts_with("5 slots")));
         report.info = info(&good.replace("misplaced:0", "misplaced:7"));
         assert!(report.first_problem(2).is_some_and(|why| why.starts_with("7 slots")));
     }

@@ -1,5 +1,5 @@
-//! `larder cluster status`, `drain`, `undrain`, `recover` and `wait`: cluster administration through the nodes'
-//! client ports.
+//! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas` and `wait`: cluster administration through the
+//! nodes' client ports.
 //!
 //! Flags name one node, which lists the others. A node that does not answer is shown with its error; the command
 //! continues.
@@ -35,7 +35,9 @@ pub enum ClusterTask {
     },
     /// Recovers the cluster from the contacted node's slot table.
     Recover,
-    /// Waits until at least `size` nodes serve and slots are balanced.
+    /// Sets the number of replicas of each slot.
+    SetReplicas { count: u64 },
+    /// Waits until at least `size` nodes serve, slots are balanced, and no replica is missing.
     Wait { size: usize, limit: Duration },
 }
 
@@ -62,6 +64,7 @@ impl ClusterCommand {
             ClusterTask::Drain { node, force } => self.drain(node, *force),
             ClusterTask::Undrain { node } => self.undrain(node.as_deref()),
             ClusterTask::Recover => self.recover(),
+            ClusterTask::SetReplicas { count } => self.set_replicas(*count),
             ClusterTask::Wait { size, limit } => self.wait(*size, *limit),
         }
     }
@@ -97,6 +100,12 @@ impl ClusterCommand {
         Ok(String::from(
             "recovering the cluster from this node's slot table; `larder cluster status` shows the progress\n",
         ))
+    }
+
+    fn set_replicas(&self, count: u64) -> Result<String, String> {
+        let count = count.to_string();
+        ServerConnection::open(&self.target)?.call(&["CLUSTER", "SET-REPLICAS", &count])?;
+        Ok(format!("each slot will have {count} replicas; `larder cluster status` shows the progress\n"))
     }
 
     fn wait(&self, size: usize, limit: Duration) -> Result<String, String> {

@@ -4,9 +4,12 @@ use crate::base::slot::SLOT_COUNT;
 use crate::cli::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport};
 use crate::cluster::forecast::Shortfall;
 use std::fmt::Write;
+use std::ops::Range;
 
 /// Digits of a node id in tables.
 const ID_SHOWN: usize = 8;
+/// Columns of a cluster with replicas: the slots of which a node is a replica, and the lag of its own replicas.
+const REPLICA_COLUMNS: Range<usize> = 4..6;
 
 /// The human-readable report: a summary, a table of nodes and one of migrations.
 pub fn text(report: &ClusterReport) -> String {
@@ -45,6 +48,10 @@ pub fn text(report: &ClusterReport) -> String {
             left
         ),
     );
+    if report.has_replicas() {
+        let (wanted, lacking) = (field("cluster_replicas"), field("cluster_slots_under_replicated"));
+        line("replicas", format!("{wanted} of each slot, {lacking} slots have fewer in sync"));
+    }
     if let Some((node, shortfall)) = largest_shortfall(report) {
         line("memory", format!("if {} leaves, {shortfall}", short(&node.id)));
     }
@@ -83,8 +90,9 @@ fn voters(report: &ClusterReport) -> Vec<String> {
 }
 
 fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
-    let mut rows =
-        vec![row(["node", "address", "slots", "share", "keys", "memory", "table", "role", "state"])];
+    let mut rows = vec![row([
+        "node", "address", "slots", "share", "copies", "lag", "keys", "memory", "table", "role", "state",
+    ])];
     for (node, node_report) in &report.nodes {
         let share = format!("{:.1} %", node.slots as f64 * 100.0 / SLOT_COUNT as f64);
         let known = node_report.as_ref().ok();
@@ -96,6 +104,8 @@ fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
             node.address.clone(),
             node.slots.to_string(),
             share,
+            field("cluster_slots_copied").to_owned(),
+            field("cluster_replica_lag_ms").parse().map_or_else(|_| "-".to_owned(), seconds),
             number(known.and_then(|node_report| node_report.keys)),
             known.and_then(|node_report| node_report.memory_bytes).map_or_else(|| "-".to_owned(), bytes),
             field("cluster_table_version").to_owned(),
@@ -105,6 +115,9 @@ fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
                 Err(why) => why.clone(),
             },
         ]);
+    }
+    if !report.has_replicas() {
+        rows.iter_mut().for_each(|row| drop(row.drain(REPLICA_COLUMNS)));
     }
     rows
 }
@@ -188,6 +201,8 @@ pub fn json(report: &ClusterReport) -> String {
         ("generation", "cluster_generation"),
         ("slots_assigned", "cluster_slots_assigned"),
         ("slots_displaced", "cluster_slots_misplaced"),
+        ("replicas", "cluster_replicas"),
+        ("slots_under_replicated", "cluster_slots_under_replicated"),
         ("rebalance_eta_ms", "cluster_rebalance_eta_ms"),
         ("migrations_active", "cluster_migrations_active"),
     ] {
@@ -209,6 +224,8 @@ fn node_json(report: &ClusterReport, node: &NodeEntry, node_report: &Result<Node
     object.text("role", role(report, node));
     object.number("slots", Some(node.slots as u64));
     object.list("ranges", node.ranges.iter().map(|range| quoted(range)));
+    object.number("copies", field("cluster_slots_copied").and_then(|slots| slots.parse().ok()));
+    object.number("replica_lag_ms", field("cluster_replica_lag_ms").and_then(|ms| ms.parse().ok()));
     object.number("keys", known.and_then(|node_report| node_report.keys));
     object.number("memory_bytes", known.and_then(|node_report| node_report.memory_bytes));
     let shortfall = report.shortfall(node);

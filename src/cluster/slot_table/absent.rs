@@ -10,7 +10,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, Member, SlotEntry, SlotTable, UNOWNED};
+use super::entries::SlotEntry;
+use super::{ChangeError, Member, SlotTable};
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::Candidate;
 
@@ -78,35 +79,38 @@ impl SlotTable {
         let is_own = |copy: &OldCopy| {
             self.holder(*copy).is_some_and(|holder| (holder.id, holder.incarnation) == (id, incarnation))
         };
+        let entry = SlotEntry::assigned_to(owner, self.version + 1);
         match slot.old_copy.filter(is_own) {
-            Some(copy) => SlotEntry { owner, epoch: copy.epoch, ..UNOWNED },
-            None => SlotEntry { owner, epoch: self.version + 1, ..slot },
+            Some(copy) => SlotEntry { epoch: copy.epoch, ..entry },
+            None => SlotEntry { old_copy: slot.old_copy, ..entry },
         }
     }
 
     /// Removes processes from the list that have no copy any more, have restarted, or are too many, and their
-    /// copies from the slots.
-    pub(super) fn forget_outdated_copies(&mut self, slots: &mut [SlotEntry]) {
+    /// copies from the ranges.
+    pub(super) fn forget_outdated_copies(&mut self) {
         let mut absent = std::mem::take(&mut self.absent);
         absent.retain(|process| {
             let is_replaced =
                 self.member(process.id).is_some_and(|member| member.incarnation != process.incarnation);
             let is_copy = |copy: OldCopy| copy.removed_at == process.removed_at;
-            !is_replaced && slots.iter().any(|slot| slot.old_copy.is_some_and(is_copy))
+            !is_replaced && self.ranges.iter().any(|range| range.old_copy.is_some_and(is_copy))
         });
         let surplus = absent.len().saturating_sub(ABSENT_MAX);
         absent.drain(..surplus);
-        self.absent = absent;
-        for slot in slots {
-            slot.old_copy = slot.old_copy.filter(|copy| self.holder(*copy).is_some());
+        for range in &mut self.ranges {
+            let is_known =
+                |copy: &OldCopy| absent.iter().any(|process| process.removed_at == copy.removed_at);
+            range.old_copy = range.old_copy.filter(is_known);
         }
+        self.absent = absent;
     }
 
     /// Drops the copies of one removal.
     pub(super) fn forget_absent(&mut self, removed_at: u64) -> Result<(), ChangeError> {
         let at = self.absent.iter().position(|process| process.removed_at == removed_at);
         self.absent.remove(at.ok_or(ChangeError::NoChange)?);
-        self.set_slots(self.slots());
+        self.set_ranges(self.ranges.clone());
         Ok(())
     }
 
@@ -161,13 +165,18 @@ mod tests {
     fn the_only_data_node_continues_its_epochs() {
         let mut table = SlotTable::default();
         let members = vec![Member { weight: 0, ..member(0) }, member(1)];
-        table.apply(&TableChange::Bootstrap { cluster: ClusterId(1), members }).expect("the first change");
-        let before = table.ranges.clone();
+        table
+            .apply(&TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 })
+            .expect("the first change");
+        let epochs = |table: &SlotTable| -> Vec<(u16, u64)> {
+            table.ranges.iter().map(|range| (range.owner, range.epoch)).collect()
+        };
+        let before = epochs(&table);
         table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 }).expect("a member");
         assert!(table.owner(0).is_none());
         let without = table.clone();
         table.apply(&TableChange::Join(member(1))).expect("the same process");
-        assert_eq!(table.ranges, before);
+        assert_eq!(epochs(&table), before);
 
         table = without;
         let version = table.apply(&TableChange::Join(member(2))).expect("a new member");
@@ -226,7 +235,8 @@ mod tests {
             let slots: Vec<u16> = (0..8).map(|number| number * (SLOT_COUNT / 8) as u16).collect();
             let mut table = SlotTable::default();
             let members = (0..5).map(member).collect();
-            table.apply(&TableChange::Bootstrap { cluster: ClusterId(1), members }).expect("the first change");
+            let bootstrap = TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 };
+            table.apply(&bootstrap).expect("the first change");
             let mut incarnations = [1; 5];
             let mut copies: Vec<Option<Ownership>> = vec![None; slots.len()];
             let mut was_full = false;

@@ -12,9 +12,13 @@
 //! - Ranges are ascending, disjoint and cover all slots.
 //! - Owners are members, and no member is listed twice.
 //! - The slots of a migration belong to its source, and no slot is in two migrations.
-//! - Each old copy names the removal of an absent member that the table lists: see [`absent`].
+//! - Each copy of an absent member names a removal that the table lists: see [`absent`].
+//! - The in-sync members of a slot are members other than its owner: see [`in_sync`].
 
 pub mod absent;
+mod entries;
+pub mod in_sync;
+mod migrations;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -23,10 +27,11 @@ use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::id::{ClusterId, NodeId};
-use crate::base::limits::{CLUSTER_NODES_MAX, MIGRATIONS_MAX};
+use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use crate::base::slot::SLOT_COUNT;
 use crate::cluster::placement::{self, Candidate, NO_OWNER};
-use absent::{AbsentMember, OldCopy};
+use absent::{OldCopy, AbsentMember};
+use entries::{SlotEntry, UNOWNED};
 
 /// Network from which a client sees the cluster. It decides which addresses the client is given.
 ///
@@ -111,7 +116,7 @@ impl Member {
     }
 }
 
-/// Consecutive slots with the same owner, epoch, migration and old copy.
+/// Consecutive slots with the same state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRange {
     pub start: u16,
@@ -121,8 +126,17 @@ pub struct SlotRange {
     pub owner: u16,
     /// Table version at which the owner received the slots.
     pub epoch: u64,
-    /// Migration that brought the slots with their keys; 0 if they started empty.
+    /// Migration that brought the slots with their keys; 0 for none.
     pub migration_id: u64,
+    /// Epoch whose keys the owner took over as an in-sync replica; 0 for none. Without a migration either, the
+    /// slots started empty.
+    pub continues: u64,
+    /// Members that have all acknowledged writes, as ascending indices into [`SlotTable::members`]. The owner is
+    /// not among them. Unused places have [`NO_OWNER`].
+    #[serde(with = "in_sync::encoding")]
+    pub in_sync: [u16; REPLICAS_MAX],
+    /// Table version of the last decision on the owner or the in-sync members.
+    pub decided_at: u64,
     /// Copy of the absent member that owned the slots before, while it is valid.
     pub old_copy: Option<OldCopy>,
 }
@@ -152,10 +166,16 @@ pub struct SlotMigration {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TableChange {
     /// First change: names the cluster and distributes the slots.
-    Bootstrap { cluster: ClusterId, members: Vec<Member> },
+    Bootstrap {
+        cluster: ClusterId,
+        members: Vec<Member>,
+        /// Number of replicas of each slot.
+        replicas: u8,
+    },
     /// Adds a member, replaces its process after a restart, or updates its metadata.
     Join(Member),
-    /// Removes a dead or drained process. The others get its slots, empty.
+    /// Removes a dead or drained process. Its in-sync replicas take over its slots with their keys. The others
+    /// get the remaining slots, empty.
     Leave { id: NodeId, incarnation: u64 },
     /// Starts or cancels a drain.
     SetMemberState { id: NodeId, incarnation: u64, state: MembershipState },
@@ -174,6 +194,37 @@ pub enum TableChange {
     CancelMigration { id: u64 },
     /// Drops the copies of an [`AbsentMember`] that has not returned in time.
     ForgetAbsent { removed_at: u64 },
+    /// Sets the number of replicas of each slot, at most [`REPLICAS_MAX`].
+    SetReplicas(u8),
+    /// Adds a replica to the in-sync members of slots, or removes it. Only the primary of the slots proposes
+    /// that.
+    ///
+    /// Slots of other members are left out, and so are those with a decision after the version `known`. If the
+    /// replica has the proposed state already, this is a new decision all the same. It invalidates earlier
+    /// proposals whose result is unknown.
+    SetInSync {
+        /// Primary.
+        id: NodeId,
+        incarnation: u64,
+        replica: NodeId,
+        replica_incarnation: u64,
+        joins: bool,
+        /// First and last slots of ascending ranges.
+        slots: Vec<(u16, u16)>,
+        /// Version of the table on which the primary based the proposal.
+        known: u64,
+    },
+    /// Makes in-sync replicas the owners of slots. The primary has paused the slots, and the replicas have all
+    /// writes. Slots are left out as by [`Self::SetInSync`].
+    HandOver {
+        /// Primary.
+        id: NodeId,
+        incarnation: u64,
+        /// First and last slots of ascending ranges, with their new owners.
+        slots: Vec<(u16, u16, NodeId)>,
+        /// Version of the table on which the primary based the proposal.
+        known: u64,
+    },
     /// Recovers the cluster after the loss of most voters: `table` continues in a new generation.
     Recover {
         /// Must be later than all before.
@@ -196,6 +247,8 @@ pub enum ChangeError {
     NotMigratable,
     /// The migration has ended, or never existed.
     UnknownMigration,
+    /// The ranges of slots are not ascending.
+    InvalidSlots,
 }
 
 impl fmt::Display for ChangeError {
@@ -208,6 +261,7 @@ impl fmt::Display for ChangeError {
             Self::TooManyMigrations => "too many slot migrations are running",
             Self::NotMigratable => "the slots cannot be migrated between these nodes",
             Self::UnknownMigration => "the slot migration has ended",
+            Self::InvalidSlots => "the slot ranges are not ascending",
         })
     }
 }
@@ -239,24 +293,8 @@ pub struct SlotTable {
     pub migrations: Vec<SlotMigration>,
     /// Ascending by removal; at most [`absent::ABSENT_MAX`].
     pub absent: Vec<AbsentMember>,
-}
-
-/// Slot during a change, when ranges are expanded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct SlotEntry {
-    owner: u16,
-    epoch: u64,
-    migration_id: u64,
-    old_copy: Option<OldCopy>,
-}
-
-const UNOWNED: SlotEntry = SlotEntry { owner: NO_OWNER, epoch: 0, migration_id: 0, old_copy: None };
-
-impl From<&SlotRange> for SlotEntry {
-    fn from(range: &SlotRange) -> Self {
-        let SlotRange { owner, epoch, migration_id, old_copy, .. } = *range;
-        Self { owner, epoch, migration_id, old_copy }
-    }
+    /// Number of replicas that each slot should have; 0 for none.
+    pub replicas: u8,
 }
 
 impl SlotTable {
@@ -271,7 +309,9 @@ impl SlotTable {
             return Err(ChangeError::Stale);
         }
         match change {
-            TableChange::Bootstrap { cluster, members } => self.bootstrap(*cluster, members)?,
+            TableChange::Bootstrap { cluster, members, replicas } => {
+                self.bootstrap(*cluster, members, *replicas)?
+            }
             TableChange::Join(member) => self.join(member)?,
             TableChange::Leave { id, incarnation } => self.leave(*id, *incarnation)?,
             TableChange::SetMemberState { id, incarnation, state } => {
@@ -285,6 +325,14 @@ impl SlotTable {
                 self.take_migration(*id)?;
             }
             TableChange::ForgetAbsent { removed_at } => self.forget_absent(*removed_at)?,
+            TableChange::SetReplicas(replicas) => self.set_replicas(*replicas)?,
+            TableChange::SetInSync { id, incarnation, replica, replica_incarnation, joins, slots, known } => {
+                let replica = (*replica, *replica_incarnation);
+                self.set_in_sync((*id, *incarnation), replica, *joins, slots, *known)?
+            }
+            TableChange::HandOver { id, incarnation, slots, known } => {
+                self.hand_over((*id, *incarnation), slots, *known)?
+            }
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
         self.version += 1;
@@ -379,10 +427,7 @@ impl SlotTable {
 
     /// FNV-1a hash of the encoded table, to compare the tables of two nodes.
     pub fn digest(&self) -> u64 {
-        let encoded = postcard::to_allocvec(self).unwrap_or_default();
-        encoded.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01B3)
-        })
+        fnv1a(&postcard::to_allocvec(self).unwrap_or_default())
     }
 
     /// Checks the invariants of the module documentation.
@@ -410,34 +455,11 @@ impl SlotTable {
             return Err(format!("the slots from {next} on are missing"));
         }
         self.validate_absent()?;
+        self.validate_in_sync()?;
         self.validate_migrations()
     }
 
-    fn validate_migrations(&self) -> Result<(), String> {
-        if self.migrations.len() > MIGRATIONS_MAX {
-            return Err("there are too many migrations".to_owned());
-        }
-        let mut moving = vec![false; SLOT_COUNT];
-        for migration in &self.migrations {
-            for slot in migration.start..=migration.end {
-                let owned = self.owner(slot).is_some_and(|owner| owner.id == migration.source);
-                let twice =
-                    moving.get_mut(slot as usize).is_none_or(|moving| std::mem::replace(moving, true));
-                if !owned || twice {
-                    return Err(format!(
-                        "the source of migration {} does not own slot {slot}, or the slot migrates twice",
-                        migration.id
-                    ));
-                }
-            }
-            if self.current_member(migration.target, migration.target_incarnation).is_none() {
-                return Err(format!("the target of migration {} is not a member", migration.id));
-            }
-        }
-        Ok(())
-    }
-
-    fn bootstrap(&mut self, cluster: ClusterId, members: &[Member]) -> Result<(), ChangeError> {
+    fn bootstrap(&mut self, cluster: ClusterId, members: &[Member], replicas: u8) -> Result<(), ChangeError> {
         if self.cluster.is_bootstrapped() {
             return Err(ChangeError::AlreadyBootstrapped);
         }
@@ -445,12 +467,13 @@ impl SlotTable {
             return Err(ChangeError::TooManyNodes);
         }
         self.cluster = cluster;
+        self.replicas = replicas.min(REPLICAS_MAX as u8);
         self.members = members.to_vec();
         self.members.sort_by_key(|member| member.id);
         self.members.dedup_by_key(|member| member.id);
         let mut slots = self.slots();
         self.assign_unowned_slots(&mut slots);
-        self.set_slots(slots);
+        self.set_slots(&slots);
         Ok(())
     }
 
@@ -460,21 +483,18 @@ impl SlotTable {
             Err(_) if self.members.len() >= CLUSTER_NODES_MAX => Err(ChangeError::TooManyNodes),
             Err(at) => {
                 let mut slots = self.slots();
-                for slot in &mut slots {
-                    if slot.owner != NO_OWNER && slot.owner as usize >= at {
-                        slot.owner += 1;
-                    }
-                }
+                entries::renumber_members(&mut slots, |index| index + u16::from(usize::from(index) >= at));
                 self.members.insert(at, member.clone());
                 self.assign_unowned_slots(&mut slots);
-                self.set_slots(slots);
+                self.set_slots(&slots);
                 Ok(())
             }
         }
     }
 
-    /// A new process has none of the old keys, so it keeps the slots, empty, in a new epoch. The same process
-    /// keeps its state: its metadata may have been sent before its drain began.
+    /// A new process has none of the old keys. In-sync replicas take over its slots, and it keeps the others,
+    /// empty, in a new epoch. The same process keeps its state: its metadata may have been sent before its drain
+    /// began.
     fn rejoin(&mut self, at: usize, member: &Member) -> Result<(), ChangeError> {
         let known = &self.members[at];
         if member.incarnation < known.incarnation {
@@ -491,12 +511,19 @@ impl SlotTable {
         let mut slots = self.slots();
         if is_new {
             self.cancel_migrations_of(id);
-            for slot in slots.iter_mut().filter(|slot| slot.owner as usize == at) {
-                *slot = SlotEntry { owner: slot.owner, epoch: self.version + 1, ..UNOWNED };
+            let version = self.version + 1;
+            for slot in &mut slots {
+                slot.remove_replica(at, version);
+                if usize::from(slot.owner) == at {
+                    *slot = match slot.has_replicas() {
+                        true => slot.without_owner(),
+                        false => SlotEntry::assigned_to(slot.owner, version),
+                    };
+                }
             }
         }
         self.assign_unowned_slots(&mut slots);
-        self.set_slots(slots);
+        self.set_slots(&slots);
         Ok(())
     }
 
@@ -505,20 +532,18 @@ impl SlotTable {
         let removed_at = self.version + 1;
         let mut slots = self.slots();
         for slot in &mut slots {
-            match slot.owner {
-                owner if owner == NO_OWNER || (owner as usize) < at => {}
-                owner if owner as usize == at => {
-                    let copy = OldCopy { removed_at, epoch: slot.epoch };
-                    *slot = SlotEntry { old_copy: Some(copy), ..UNOWNED };
-                }
-                _ => slot.owner -= 1,
+            slot.remove_replica(at, removed_at);
+            if usize::from(slot.owner) == at {
+                let old_copy = Some(OldCopy { removed_at, epoch: slot.epoch });
+                *slot = SlotEntry { old_copy, ..slot.without_owner() };
             }
         }
+        entries::renumber_members(&mut slots, |index| index - u16::from(usize::from(index) > at));
         self.cancel_migrations_of(id);
         self.members.remove(at);
         self.absent.push(AbsentMember { id, incarnation, removed_at });
         self.assign_unowned_slots(&mut slots);
-        self.set_slots(slots);
+        self.set_slots(&slots);
         Ok(())
     }
 
@@ -535,54 +560,7 @@ impl SlotTable {
         self.members[at].state = state;
         let mut slots = self.slots();
         self.assign_unowned_slots(&mut slots);
-        self.set_slots(slots);
-        Ok(())
-    }
-
-    fn start_migration(
-        &mut self,
-        start: u16,
-        end: u16,
-        source: NodeId,
-        target: NodeId,
-    ) -> Result<(), ChangeError> {
-        if self.migrations.len() >= MIGRATIONS_MAX {
-            return Err(ChangeError::TooManyMigrations);
-        }
-        if start > end || end as usize >= SLOT_COUNT || source == target {
-            return Err(ChangeError::NotMigratable);
-        }
-        let source_index = self.index_of(source).ok_or(ChangeError::Stale)?;
-        let target_index = self.index_of(target).ok_or(ChangeError::Stale)?;
-        let slots = &self.slots()[start as usize..=end as usize];
-        let is_migrating = self.migrations.iter().any(|other| other.start <= end && start <= other.end);
-        if is_migrating
-            || slots.iter().any(|slot| slot.owner as usize != source_index)
-            || self.members[target_index].state != MembershipState::Active
-        {
-            return Err(ChangeError::NotMigratable);
-        }
-        self.migrations.push(SlotMigration {
-            id: self.version + 1,
-            start,
-            end,
-            source,
-            source_incarnation: self.members[source_index].incarnation,
-            target,
-            target_incarnation: self.members[target_index].incarnation,
-        });
-        Ok(())
-    }
-
-    fn commit_migration(&mut self, id: u64) -> Result<(), ChangeError> {
-        let migration = self.take_migration(id)?;
-        let target = self.current_index(migration.target, migration.target_incarnation)?;
-        let mut slots = self.slots();
-        for slot in &mut slots[migration.start as usize..=migration.end as usize] {
-            let epoch = self.version + 1;
-            *slot = SlotEntry { owner: target as u16, epoch, migration_id: id, old_copy: None };
-        }
-        self.set_slots(slots);
+        self.set_slots(&slots);
         Ok(())
     }
 
@@ -595,9 +573,15 @@ impl SlotTable {
         self.generation = generation;
         self.version = version;
         self.migrations.clear();
-        // The lost voters may have agreed on later owners.
-        self.absent.clear();
-        self.ranges.iter_mut().for_each(|range| range.old_copy = None);
+        // The lost voters may have agreed on later owners and in-sync members.
+        let forget = |slot: SlotEntry| SlotEntry {
+            owner: slot.owner,
+            epoch: slot.epoch,
+            migration_id: slot.migration_id,
+            decided_at: version,
+            ..UNOWNED
+        };
+        self.set_slots(&self.slots().into_iter().map(forget).collect::<Vec<_>>());
         Ok(version)
     }
 
@@ -606,26 +590,14 @@ impl SlotTable {
         if self.members[at].incarnation == incarnation { Ok(at) } else { Err(ChangeError::Stale) }
     }
 
-    fn take_migration(&mut self, id: u64) -> Result<SlotMigration, ChangeError> {
-        let at = self
-            .migrations
-            .iter()
-            .position(|migration| migration.id == id)
-            .ok_or(ChangeError::UnknownMigration)?;
-        Ok(self.migrations.remove(at))
-    }
-
-    fn cancel_migrations_of(&mut self, id: NodeId) {
-        self.migrations.retain(|migration| migration.source != id && migration.target != id);
-    }
-
-    /// Assigns slots without an owner to members that can own slots. They start empty, unless their last owner
-    /// has returned.
+    /// Assigns slots without an owner to their in-sync members, and all others to members that can own slots. The
+    /// others start empty, unless their last owner has returned.
     fn assign_unowned_slots(&self, slots: &mut [SlotEntry]) {
         if slots.iter().all(|slot| slot.owner != NO_OWNER) {
             return;
         }
         let target_owners = self.place(slots);
+        self.promote_replicas(slots, &target_owners);
         for (slot, owner) in slots.iter_mut().zip(target_owners) {
             if slot.owner == NO_OWNER && owner != NO_OWNER {
                 *slot = self.assigned(*slot, owner);
@@ -640,32 +612,19 @@ impl SlotTable {
             MembershipState::Draining if has_active => 0,
             _ => member.weight,
         };
-        self.members.iter().map(|member| Candidate { id: member.id.0, weight: weight(member) }).collect()
+        let candidate = |member: &Member| Candidate {
+            id: member.id.0,
+            weight: weight(member),
+            zone: fnv1a(member.zone.as_bytes()),
+        };
+        self.members.iter().map(candidate).collect()
     }
+}
 
-    fn slots(&self) -> Vec<SlotEntry> {
-        let mut slots = Vec::with_capacity(SLOT_COUNT);
-        for range in &self.ranges {
-            slots.extend((range.start..=range.end).map(|_| SlotEntry::from(range)));
-        }
-        slots.resize(SLOT_COUNT, UNOWNED);
-        slots
-    }
-
-    fn set_slots(&mut self, mut slots: Vec<SlotEntry>) {
-        self.forget_outdated_copies(&mut slots);
-        self.ranges.clear();
-        for (number, slot) in (0..).zip(slots) {
-            match self.ranges.last_mut() {
-                Some(range) if SlotEntry::from(&*range) == slot => range.end = number,
-                _ => {
-                    let SlotEntry { owner, epoch, migration_id, old_copy } = slot;
-                    let (start, end) = (number, number);
-                    self.ranges.push(SlotRange { start, end, owner, epoch, migration_id, old_copy });
-                }
-            }
-        }
-    }
+fn fnv1a(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01B3)
+    })
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(crate) fn member(number: u8) -> Member {
 /// Table after node 0 has created the cluster, the others have joined one by one, and all slots have migrated.
 pub(crate) fn table_of(count: u8) -> SlotTable {
     let mut table = SlotTable::default();
-    let bootstrap = TableChange::Bootstrap { cluster: ClusterId(7), members: vec![member(0)] };
+    let bootstrap = TableChange::Bootstrap { cluster: ClusterId(7), members: vec![member(0)], replicas: 0 };
     table.apply(&bootstrap).expect("the first change");
     for number in 1..count {
         table.apply(&TableChange::Join(member(number))).expect("a new member");
@@ -93,12 +93,14 @@ fn slots_are_shared_equally() {
 fn the_first_members_share_the_slots_without_migrations() {
     let mut table = SlotTable::default();
     let members = vec![member(2), member(0), member(1)];
-    table.apply(&TableChange::Bootstrap { cluster: ClusterId(1), members }).expect("the first change");
+    table
+        .apply(&TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 })
+        .expect("the first change");
     table.validate().expect("a valid table");
     assert!(table.slot_counts().iter().all(|count| (5461..=5462).contains(count)));
     assert_eq!(table.ranges.len(), 3, "one range per member");
     assert_eq!(
-        table.apply(&TableChange::Bootstrap { cluster: ClusterId(2), members: vec![] }),
+        table.apply(&TableChange::Bootstrap { cluster: ClusterId(2), members: vec![], replicas: 0 }),
         Err(ChangeError::AlreadyBootstrapped)
     );
 }
@@ -200,6 +202,7 @@ fn a_recovery_outranks_every_version() {
 
 fn any_change() -> impl Strategy<Value = TableChange> {
     let ids = (0..6u8, 0..6u8);
+    let known = 0..80u64;
     let slots = (0..SLOT_COUNT as u16, 0..64u16);
     prop_oneof![
         (0..6u8, 1..4u64, 0..4u64).prop_map(|(number, incarnation, weight)| {
@@ -214,16 +217,42 @@ fn any_change() -> impl Strategy<Value = TableChange> {
                 state: if drains { MembershipState::Draining } else { MembershipState::Active },
             }
         }),
-        (slots, ids).prop_map(|((start, length), (source, target))| TableChange::StartMigration {
-            start,
-            end: start.saturating_add(length),
-            source: member(source).id,
-            target: member(target).id,
+        (slots.clone(), ids.clone()).prop_map(|((start, length), (source, target))| {
+            TableChange::StartMigration {
+                start,
+                end: start.saturating_add(length),
+                source: member(source).id,
+                target: member(target).id,
+            }
         }),
+        (slots.clone(), ids.clone(), known.clone(), any::<bool>()).prop_map(
+            |((start, length), ids, known, joins)| {
+                TableChange::SetInSync {
+                    id: member(ids.0).id,
+                    incarnation: 1,
+                    replica: member(ids.1).id,
+                    replica_incarnation: 1,
+                    joins,
+                    slots: vec![(start, start.saturating_add(length))],
+                    known,
+                }
+            }
+        ),
+        (slots, ids, known).prop_map(|((start, length), ids, known)| TableChange::HandOver {
+            id: member(ids.0).id,
+            incarnation: 1,
+            slots: vec![(start, start.saturating_add(length), member(ids.1).id)],
+            known,
+        }),
+        (0..5u8).prop_map(TableChange::SetReplicas),
         (1..80u64).prop_map(|id| TableChange::CommitMigration { id }),
         (1..80u64).prop_map(|id| TableChange::CancelMigration { id }),
         (1..80u64).prop_map(|removed_at| TableChange::ForgetAbsent { removed_at }),
-        Just(TableChange::Bootstrap { cluster: ClusterId(9), members: (0..3).map(member).collect() }),
+        Just(TableChange::Bootstrap {
+            cluster: ClusterId(9),
+            members: (0..3).map(member).collect(),
+            replicas: 0
+        }),
     ]
 }
 
@@ -233,7 +262,7 @@ property! {
     fn any_changes_leave_a_valid_table(changes in proptest::collection::vec(any_change(), 1..60)) {
         let mut table = SlotTable::default();
         assert_eq!(table.apply(&TableChange::Join(member(0))), Err(ChangeError::Stale), "no cluster exists yet");
-        let bootstrap = TableChange::Bootstrap { cluster: ClusterId(9), members: vec![member(0)] };
+        let bootstrap = TableChange::Bootstrap { cluster: ClusterId(9), members: vec![member(0)], replicas: 0 };
         table.apply(&bootstrap).expect("the first change");
         for change in &changes {
             let before = table.clone();

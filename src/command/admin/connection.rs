@@ -1,7 +1,7 @@
 //! Connection commands: AUTH, HELLO, PING, ECHO, QUIT, RESET, SELECT, READONLY, READWRITE and ASKING.
 //!
-//! READONLY, READWRITE and ASKING have no effect, as there are neither replicas nor `-ASK` redirections. They
-//! fail outside a cluster.
+//! READONLY, READWRITE and ASKING fail outside a cluster. ASKING has no effect, as there are no `-ASK`
+//! redirections.
 //!
 //! The only user is `default`, who needs a password if `requirepass` is set.
 
@@ -128,24 +128,24 @@ pub const COMMANDS: &[Spec] = &[
         .args(&[Arg::integer("index")])
         .reply(Shape::Ok)
         .finish(),
-    Spec::new("readonly", ok_in_cluster)
+    Spec::new("readonly", readonly)
         .arity(1)
         .flags(LOADING | STALE | FAST)
         .group(CommandGroup::Cluster)
         .categories_exactly(crate::command::core::spec::category::CONNECTION)
         .since("3.0.0")
         .complexity("O(1).")
-        .summary("Enables reads from a replica. It has no effect, and fails outside a cluster.")
+        .summary("Enables reads from replicas, whose values may be outdated.")
         .reply(Shape::Ok)
         .finish(),
-    Spec::new("readwrite", ok_in_cluster)
+    Spec::new("readwrite", readwrite)
         .arity(1)
         .flags(LOADING | STALE | FAST)
         .group(CommandGroup::Cluster)
         .categories_exactly(crate::command::core::spec::category::CONNECTION)
         .since("3.0.0")
         .complexity("O(1).")
-        .summary("Disables reads from a replica. It has no effect, and fails outside a cluster.")
+        .summary("Disables reads from replicas.")
         .reply(Shape::Ok)
         .finish(),
     Spec::new("asking", ok_in_cluster)
@@ -315,7 +315,7 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.hub.clients.set_monitor(client, false);
     client.set(flag::NO_TOUCH | flag::NO_EVICT, false);
     client.update_labels(|labels| labels.name.clear());
-    cx.session.no_touch = false;
+    (cx.session.no_touch, cx.session.reads_replicas) = (false, false);
     pubsub::unsubscribe_all(cx.hub, cx.session);
     // As in Redis, CLIENT REPLY SKIP may suppress this reply.
     if cx.session.reply_mode != ReplyMode::Skip {
@@ -342,6 +342,18 @@ fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn select_database(cx: &mut Cx<'_>, index: usize) {
     cx.session.db = index;
     cx.session.client.database.store(index as u32, Ordering::Relaxed);
+}
+
+fn readonly(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    ok_in_cluster(cx, args)?;
+    cx.session.reads_replicas = true;
+    Ok(())
+}
+
+fn readwrite(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    ok_in_cluster(cx, args)?;
+    cx.session.reads_replicas = false;
+    Ok(())
 }
 
 fn ok_in_cluster(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

@@ -1,10 +1,11 @@
 //! Server commands: TIME, LASTSAVE, ROLE, WAIT, WAITAOF, MODULE and LOLWUT.
 //!
-//! There are no replicas, files or modules. The replies say so in the format that clients expect.
+//! There are no files or modules. The replies say so in the format that clients expect.
 
 use crate::base::num::parse_i64;
 use crate::base::version::LARDER_VERSION;
 use crate::command::admin::introspect::help_row;
+use crate::command::cluster::own_replicas;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
@@ -45,7 +46,9 @@ pub const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Server)
         .since("2.8.12")
         .complexity("O(1).")
-        .summary("Returns the replication role: always a master without replicas.")
+        .summary(
+            "Returns the replication role: always a master, with the nodes that are replicas of some of its slots.",
+        )
         .reply(Shape::Tuple(&[Shape::Bulk, Shape::Integer, Shape::Array(&Shape::Any)]))
         .finish(),
     Spec::new("wait", wait)
@@ -56,7 +59,7 @@ pub const COMMANDS: &[Spec] = &[
         .since("3.0.0")
         .gateway(GatewayRule::ThisNode)
         .complexity("O(1).")
-        .summary("Returns the number of replicas that have received the writes: always 0, at once.")
+        .summary("Waits until a number of replicas have all writes of the client, and returns how many do.")
         .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")])
         .reply(Shape::Integer)
         .finish(),
@@ -121,23 +124,52 @@ fn lastsave(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn role(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    let replicas = own_replicas(cx);
     cx.reply.array(3);
     cx.reply.bulk_str("master");
     cx.reply.integer(0);
-    cx.reply.array(0);
+    cx.reply.array(replicas.len());
+    for (host, port) in replicas {
+        cx.reply.array(3);
+        cx.reply.bulk_str(&host);
+        cx.reply.bulk_display(port);
+        cx.reply.bulk_str("0");
+    }
     Ok(())
 }
 
+/// Replies at once within a transaction or script, and if no node replicates this one. A client of the gateway has
+/// writes on other nodes, so it gets 0.
+///
+/// Otherwise the connection repeats the command until enough replicas have the writes, or the timeout expires.
 fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    parse_i64(&args[1]).ok_or(Error::NotAnInteger)?;
-    check_timeout(&args[2])?;
-    cx.reply.integer(0);
+    let wanted = parse_i64(&args[1]).ok_or(Error::NotAnInteger)?;
+    let timeout_ms = parse_timeout_ms(&args[2])?;
+    if !cx.hub.replication.is_active() || cx.session.via_gateway {
+        cx.reply.integer(0);
+        return Ok(());
+    }
+    let writes = cx.session.replicated_writes.get_or_insert_default();
+    let copies = writes.copies(&cx.hub.replication, &cx.session.client);
+    let since_ms = &mut cx.session.retrying_since_ms;
+    if *since_ms == 0 {
+        *since_ms = cx.now_ms.max(1);
+    }
+    let has_expired = timeout_ms != 0 && cx.now_ms >= since_ms.saturating_add(timeout_ms);
+    let is_waiting = copies.is_some_and(|copies| (copies as i64) < wanted);
+    if is_waiting && !has_expired && !cx.data.keeps_locks {
+        cx.must_retry = true;
+        return Err(Error::SlotNotServed);
+    }
+    // After a failover, the writes may be lost, and waiting does not help.
+    cx.reply.integer(copies.unwrap_or(0) as i64);
     Ok(())
 }
 
-fn check_timeout(text: &[u8]) -> Result<(), Error> {
+/// Parses a timeout in ms; 0 for none.
+fn parse_timeout_ms(text: &[u8]) -> Result<u64, Error> {
     let timeout_ms = parse_i64(text).ok_or(Error::TimeoutNotAnInteger)?;
-    if timeout_ms < 0 { Err(Error::TimeoutNegative) } else { Ok(()) }
+    u64::try_from(timeout_ms).map_err(|_| Error::TimeoutNegative)
 }
 
 fn waitaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -146,7 +178,7 @@ fn waitaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Fixed("ERR value is out of range, value must between 0 and 1"));
     }
     parse_i64(&args[2]).filter(|&replicas| replicas >= 0).ok_or(Error::MustBePositive)?;
-    check_timeout(&args[3])?;
+    parse_timeout_ms(&args[3])?;
     if local > 0 {
         return Err(Error::Fixed(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",

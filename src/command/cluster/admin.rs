@@ -1,10 +1,12 @@
-//! Subcommands that change the cluster. DRAIN, UNDRAIN and RECOVER pass a request to the node's tasks and
-//! reply once it is accepted. CLUSTER INFO and the log show the outcome. Subcommands that assign slots by
+//! Subcommands that change the cluster. DRAIN, UNDRAIN, RECOVER and SET-REPLICAS pass a request to the node's
+//! tasks and reply once it is accepted. CLUSTER INFO and the log show the outcome. Subcommands that assign slots by
 //! hand return an error.
 
 use super::specs::UNSUPPORTED;
 use super::state::unknown_node;
 use super::{is_leased, my_id, require_cluster};
+use crate::base::limits::REPLICAS_MAX;
+use crate::base::num::parse_i64;
 use crate::cluster::id::NodeId;
 use crate::command::admin::introspect;
 use crate::command::core::context::Cx;
@@ -55,6 +57,17 @@ pub(super) fn recover(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::err(AdminError::HasLeader));
     }
     submit(cx, AdminRequest::Recover)
+}
+
+pub(super) fn set_replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_cluster(cx)?;
+    let replicas = parse_i64(&args[2]).and_then(|replicas| u8::try_from(replicas).ok());
+    match replicas.filter(|replicas| usize::from(*replicas) <= REPLICAS_MAX) {
+        Some(replicas) => submit(cx, AdminRequest::SetReplicas(replicas)),
+        None => Err(Error::err(format_args!(
+            "the number of replicas must be an integer from 0 to {REPLICAS_MAX}"
+        ))),
+    }
 }
 
 /// Passes a request to the node's tasks. A command cannot wait, so it reports an error only if one is

@@ -1,4 +1,4 @@
-//! Specs of CLUSTER's subcommands. Names and numbers are Redis's. DRAIN, UNDRAIN, RECOVER and
+//! Specs of CLUSTER's subcommands. Names and numbers are Redis's. DRAIN, UNDRAIN, RECOVER, SET-REPLICAS and
 //! GETSLOTMIGRATIONS do not exist in Redis 7.
 
 use super::{keys, state, topology};
@@ -22,7 +22,8 @@ pub const SUBCOMMANDS: &[Spec] = &[
             ("7.0.0", "Added further address information as the fourth element."),
         ])
         .deprecated("7.0.0", "`CLUSTER SHARDS`")
-        .reply(Shape::Array(&Shape::Tuple(&[Shape::Integer, Shape::Integer, SLOT_OWNER])))
+        // First and last slot, the owner, and perhaps replicas.
+        .reply(Shape::Array(&Shape::Array(&Shape::OneOf(&[Shape::Integer, SLOT_NODE]))))
         .finish(),
     Spec::new("shards", topology::shards)
         .arity(2)
@@ -129,13 +130,19 @@ pub const SUBCOMMANDS: &[Spec] = &[
         "replicas",
         state::replicas,
         "5.0.0",
-        "Lists the replicas of a node; always empty.",
+        "Lists the nodes that are replicas of some slots of a node.",
         NODE_LINES,
     )
     .finish(),
-    node_spec("slaves", state::replicas, "3.0.0", "Lists the replicas of a node; always empty.", NODE_LINES)
-        .deprecated("5.0.0", "`CLUSTER REPLICAS`")
-        .finish(),
+    node_spec(
+        "slaves",
+        state::replicas,
+        "3.0.0",
+        "Lists the nodes that are replicas of some slots of a node.",
+        NODE_LINES,
+    )
+    .deprecated("5.0.0", "`CLUSTER REPLICAS`")
+    .finish(),
     node_spec(
         "count-failure-reports",
         state::failure_reports,
@@ -188,6 +195,16 @@ pub const SUBCOMMANDS: &[Spec] = &[
     .args(&[Arg::flag("force", "FORCE").optional()])
     .reply(Shape::Ok)
     .finish(),
+    admin_spec(
+        "set-replicas",
+        admin::set_replicas,
+        3,
+        "0.1.0",
+        "Sets the number of replicas of each slot, from 0 to 3, for the whole cluster.",
+    )
+    .args(&[Arg::integer("count")])
+    .reply(Shape::Ok)
+    .finish(),
     unsupported_spec("addslots", -3, "3.0.0", BY_WEIGHT, &[Arg::integer("slot").multiple()]),
     unsupported_spec("addslotsrange", -4, "7.0.0", BY_WEIGHT, RANGES),
     unsupported_spec("delslots", -3, "3.0.0", BY_DRAIN, &[Arg::integer("slot").multiple()]),
@@ -218,7 +235,7 @@ pub const SUBCOMMANDS: &[Spec] = &[
             Arg::integer("cluster_bus_port").optional().since("4.0.0"),
         ],
     ),
-    unsupported_spec("replicate", 3, "3.0.0", "Not supported: the cluster has no replicas.", NODE_ID),
+    unsupported_spec("replicate", 3, "3.0.0", "Not supported: the cluster places the replicas.", NODE_ID),
     base_spec(
         "reset",
         admin::unsupported,
@@ -264,7 +281,7 @@ const BY_WEIGHT: &str = "Not supported: the cluster assigns slots by weight; see
 const BY_DRAIN: &str = "Not supported: the cluster assigns slots itself; use CLUSTER DRAIN to empty a node.";
 
 /// Host, port, ID, further address information.
-const SLOT_OWNER: Shape =
+const SLOT_NODE: Shape =
     Shape::Tuple(&[Shape::Bulk, Shape::Integer, Shape::Bulk, Shape::Map(&Shape::Bulk, &Shape::Bulk)]);
 const NODE_LINES: Shape = Shape::Array(&Shape::Bulk);
 

@@ -4,7 +4,9 @@
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
 
-use super::topology::{digest, epoch_of, is_fully_assigned, misplaced_slots, unreachable_members};
+use super::topology::{
+    digest, epoch_of, is_fully_assigned, misplaced_slots, replica_lines, unreachable_members,
+};
 use super::{is_leased, my_id as id_of, require_cluster};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
@@ -91,6 +93,10 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_slots_owned", owned_slot_count(table, id_of(cx.hub, view)));
     lines.field("cluster_slots_served", routes.served().len());
     lines.field("cluster_slots_misplaced", misplaced_slots(view));
+    lines.field("cluster_replicas", table.replicas);
+    lines.field("cluster_slots_copied", copied_slot_count(table, id_of(cx.hub, view)));
+    lines.field("cluster_slots_under_replicated", table.under_replicated());
+    lines.field("cluster_replica_lag_ms", status.replica_lag_ms);
     lines.field(
         "cluster_rebalance_eta_ms",
         rebalance_eta_ms(cx, view).map_or_else(String::new, |ms| ms.to_string()),
@@ -130,6 +136,13 @@ pub fn owned_slot_count(table: &SlotTable, id: NodeId) -> u32 {
     table.index_of(id).map_or(0, |place| table.slot_counts()[place])
 }
 
+/// Counts the slots of which a member is a replica in sync.
+pub fn copied_slot_count(table: &SlotTable, id: NodeId) -> u32 {
+    let Some(own) = table.index_of(id) else { return 0 };
+    let copied = table.ranges.iter().filter(|run| run.in_sync.contains(&(own as u16)));
+    copied.map(|run| u32::from(run.end - run.start) + 1).sum()
+}
+
 /// Replaces line ends and colons, which would start another field.
 fn sanitize_value(text: &str) -> String {
     text.replace(['\r', '\n', ':'], " ")
@@ -167,8 +180,10 @@ pub(super) fn unknown_node(id: &[u8]) -> Error {
 }
 
 pub(super) fn replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    parse_member(cx, args)?;
-    cx.reply.array(0);
+    let id = parse_member(cx, args)?;
+    let lines = replica_lines(cx, &cx.hub.cluster.router.view(), id);
+    cx.reply.array(lines.len());
+    lines.iter().for_each(|line| cx.reply.bulk_str(line));
     Ok(())
 }
 

@@ -4,11 +4,13 @@
 //! table. NODES differs in `myself`. SHARDS and NODES also flag unreachable nodes; such replies are not
 //! cached.
 //!
-//! - Each node is the master of its slots and has no replicas.
+//! - Each node is the master of its slots. SLOTS also lists the replicas in sync, if `cluster-announce-replicas`
+//!   is set.
 //! - Slots are in ascending order, and adjacent ranges with the same owner are merged.
 //! - A host is never empty.
 //! - The map is always complete, because a client would keep a partial one.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::io::IoSlice;
 
@@ -26,14 +28,15 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::{Proto, Reply};
 
-/// Indexes of cached replies in a view. The first two kinds have a second entry for RESP3. Clients on the
+/// Indexes of cached replies in a view. The first three kinds have a second entry for RESP3. Clients on the
 /// external network have entries of their own, at an offset of [`EXTERNAL`].
 const SLOTS: usize = 0;
-const SHARDS: usize = 2;
-const NODES: usize = 4;
-const MISPLACED: usize = 5;
-const DIGEST: usize = 6;
-const EXTERNAL: usize = 7;
+const SLOTS_WITH_REPLICAS: usize = 2;
+const SHARDS: usize = 4;
+const NODES: usize = 6;
+const MISPLACED: usize = 7;
+const DIGEST: usize = 8;
+const EXTERNAL: usize = 9;
 const _: () = assert!(DIGEST < EXTERNAL && NODES + EXTERNAL < CACHED_REPLY_KINDS);
 
 /// Default of cluster-port, as an offset from the clients' port.
@@ -47,8 +50,10 @@ pub(super) fn slots(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let view = cx.hub.cluster.router.view();
     require_fully_assigned(&view.table)?;
     let (proto, network) = (cx.reply.proto(), cx.session.network);
-    let cached = view.cached_replies[cache_index(SLOTS, proto, network)]
-        .get_or_init(|| encode_reply(proto, |reply| write_slots(reply, &view.table, network)));
+    let has_replicas = cx.worker.config().cluster_announce_replicas;
+    let kind = if has_replicas { SLOTS_WITH_REPLICAS } else { SLOTS };
+    let cached = view.cached_replies[cache_index(kind, proto, network)]
+        .get_or_init(|| encode_reply(proto, |reply| write_slots(reply, &view.table, network, has_replicas)));
     cx.reply.raw_shared(cached.clone());
     Ok(())
 }
@@ -155,38 +160,47 @@ fn encode_reply(proto: Proto, write: impl FnOnce(&mut Reply)) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Returns the slot ranges in ascending order, with adjacent ranges of the same owner merged.
-fn owned_ranges(table: &SlotTable) -> Vec<(u16, u16, &Member)> {
-    let mut ranges: Vec<(u16, u16, &Member)> = Vec::new();
+/// Returns the slot ranges in ascending order, each with its owner and, if wanted, its replicas in sync. Adjacent
+/// ranges of the same nodes are merged.
+fn owned_ranges(table: &SlotTable, has_replicas: bool) -> Vec<(u16, u16, Vec<&Member>)> {
+    let mut ranges: Vec<(u16, u16, Vec<&Member>)> = Vec::new();
     for run in &table.ranges {
         let Some(owner) = table.members.get(run.owner as usize) else { continue };
+        let mut nodes = vec![owner];
+        if has_replicas {
+            nodes.extend(run.in_sync.iter().filter_map(|index| table.members.get(usize::from(*index))));
+        }
         match ranges.last_mut() {
-            Some((_, end, before)) if before.id == owner.id && *end + 1 == run.start => *end = run.end,
-            _ => ranges.push((run.start, run.end, owner)),
+            Some((_, end, before)) if *end + 1 == run.start && *before == nodes => *end = run.end,
+            _ => ranges.push((run.start, run.end, nodes)),
         }
     }
     ranges
 }
 
-fn write_slots(reply: &mut Reply, table: &SlotTable, network: ClientNetwork) {
-    let ranges = owned_ranges(table);
+fn write_slots(reply: &mut Reply, table: &SlotTable, network: ClientNetwork, has_replicas: bool) {
+    let ranges = owned_ranges(table, has_replicas);
     reply.array(ranges.len());
-    for (start, end, owner) in ranges {
-        reply.array(3);
+    for (start, end, nodes) in ranges {
+        reply.array(2 + nodes.len());
         reply.integer(start.into());
         reply.integer(end.into());
-        reply.array(4);
-        let (host, port) = owner.client_address.endpoint_for(network);
-        reply.bulk_str(host);
-        reply.integer(port.into());
-        reply.bulk_display(owner.id);
-        match owner.client_address.hostname_for(network) {
-            None => reply.map(0),
-            Some(name) => {
-                reply.map(1);
-                reply.bulk_str("hostname");
-                reply.bulk_str(name);
-            }
+        nodes.into_iter().for_each(|node| write_node(reply, node, network));
+    }
+}
+
+fn write_node(reply: &mut Reply, node: &Member, network: ClientNetwork) {
+    reply.array(4);
+    let (host, port) = node.client_address.endpoint_for(network);
+    reply.bulk_str(host);
+    reply.integer(port.into());
+    reply.bulk_display(node.id);
+    match node.client_address.hostname_for(network) {
+        None => reply.map(0),
+        Some(name) => {
+            reply.map(1);
+            reply.bulk_str("hostname");
+            reply.bulk_str(name);
         }
     }
 }
@@ -228,27 +242,57 @@ fn write_shards(reply: &mut Reply, table: &SlotTable, network: ClientNetwork, un
     }
 }
 
+/// Returns the client addresses of this node's replicas: host and port.
+pub fn own_replicas(cx: &Cx<'_>) -> Vec<(String, u16)> {
+    let view = cx.hub.cluster.router.view();
+    let replicas = replicas_of(&view.table, view.node_id).into_iter();
+    let addresses = replicas.map(|replica| replica.client_address.endpoint_for(cx.session.network));
+    addresses.map(|(host, port)| (host.to_owned(), port)).collect()
+}
+
+/// Returns the members that are replicas in sync of some slots of a node, in the table's order.
+fn replicas_of(table: &SlotTable, primary: NodeId) -> Vec<&Member> {
+    let in_sync: BTreeSet<u16> = table.owned_ranges(primary).flat_map(|run| run.in_sync).collect();
+    in_sync.into_iter().filter_map(|index| table.members.get(usize::from(index))).collect()
+}
+
+/// Formats a line of CLUSTER REPLICAS for each replica in sync of some slots of a node.
+pub(super) fn replica_lines(cx: &Cx<'_>, view: &RoutingView, primary: NodeId) -> Vec<String> {
+    let (table, me) = (&view.table, my_id(cx.hub, view));
+    let unreachable = unreachable_members(cx.hub, table);
+    let line = |replica: &Member| {
+        let role =
+            format!("slave{} {primary}", if unreachable.contains(&replica.id) { ",fail?" } else { "" });
+        node_line(table, (replica, cx.session.network), me, &role, &unreachable)
+    };
+    replicas_of(table, primary).into_iter().map(line).collect()
+}
+
+/// Formats a member without its slots. `role` has the flags for its role and state, and its master.
+fn node_line(
+    table: &SlotTable,
+    (member, network): (&Member, ClientNetwork),
+    me: NodeId,
+    role: &str,
+    unreachable: &[NodeId],
+) -> String {
+    let Member { id, client_address: client, peer_address: peer, .. } = member;
+    let myself = if *id == me { "myself," } else { "" };
+    let link = if *id != me && unreachable.contains(id) { "disconnected" } else { "connected" };
+    let (host, port) = client.endpoint_for(network);
+    let hostname = client.hostname_for(network).map_or(String::new(), |name| format!(",{name}"));
+    let epoch = table.index_of(*id).map_or(0, |place| epoch_of(table, place));
+    format!("{id} {host}:{port}@{}{hostname} {myself}{role} 0 0 {epoch} {link}", peer.port())
+}
+
 /// Formats a line per member, in the table's order.
 fn node_lines(table: &SlotTable, network: ClientNetwork, me: NodeId, unreachable: &[NodeId]) -> String {
     let mut text = String::new();
-    for (place, member) in table.members.iter().enumerate() {
-        let Member { id, client_address: client, peer_address: peer, .. } = member;
-        let myself = if *id == me { "myself," } else { "" };
-        let (fails, link) = if unreachable.contains(id) {
-            (",fail?", if *id == me { "connected" } else { "disconnected" })
-        } else {
-            ("", "connected")
-        };
-        let (host, port) = client.endpoint_for(network);
-        let hostname = client.hostname_for(network).map_or(String::new(), |name| format!(",{name}"));
-        // Writing to a string cannot fail.
-        let _ = write!(
-            text,
-            "{id} {host}:{port}@{}{hostname} {myself}master{fails} - 0 0 {} {link}",
-            peer.port(),
-            epoch_of(table, place)
-        );
-        for (start, end) in table.merged_ranges(*id) {
+    for member in &table.members {
+        let role = if unreachable.contains(&member.id) { "master,fail? -" } else { "master -" };
+        text.push_str(&node_line(table, (member, network), me, role, unreachable));
+        for (start, end) in table.merged_ranges(member.id) {
+            // Writing to a string cannot fail.
             let _ = if start == end { write!(text, " {start}") } else { write!(text, " {start}-{end}") };
         }
         text.push('\n');

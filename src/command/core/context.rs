@@ -151,8 +151,9 @@ impl WorkerLocal {
         !self.state.is_cluster_member || !self.state.touched_data || self.is_leased()
     }
 
+    /// Returns whether the node holds its lease now.
     #[inline]
-    fn is_leased(&self) -> bool {
+    pub fn is_leased(&self) -> bool {
         self.hub.cluster.router.is_leased(self.state.clock.boot_ns())
     }
 }

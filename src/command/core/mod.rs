@@ -4,13 +4,14 @@
 //! - `registry`: the table of all commands.
 //! - `keys`: finds the keys of a request.
 //! - `session`: the state of a connection.
-//! - `subscriptions` and `pending_wait`: parts of that state.
+//! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command, with its locked shards.
 
 pub mod context;
 pub mod keys;
 pub mod pending_wait;
 pub mod registry;
+pub mod replicated_writes;
 pub mod session;
 pub mod spec;
 pub mod subscriptions;

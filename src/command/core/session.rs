@@ -8,6 +8,7 @@ use crate::base::slot::Slot;
 use crate::cluster::routing::SlotSet;
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::core::registry::Command;
+use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::subscriptions::Subscriptions;
 use crate::hub::clients::{Client, flag};
 use crate::resp::args::OwnedArgs;
@@ -139,6 +140,8 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     /// Reads do not update a key's access time (CLIENT NO-TOUCH).
     pub no_touch: bool,
+    /// Reads may return outdated values from a replica (READONLY).
+    pub reads_replicas: bool,
     /// Present between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     pub watched: Vec<WatchedKey>,
@@ -168,6 +171,8 @@ pub struct Session {
     /// Set when a watched key changes.
     pub watch_flag: Arc<AtomicBool>,
     pub caching: CachingState,
+    /// Present after the first command on a replicated slot.
+    pub replicated_writes: Option<Box<ReplicatedWrites>>,
 }
 
 impl Session {
@@ -179,6 +184,7 @@ impl Session {
             closing: None,
             reply_mode: ReplyMode::On,
             no_touch: false,
+            reads_replicas: false,
             transaction: None,
             watched: Vec::new(),
             retrying_since_ms: 0,
@@ -195,6 +201,7 @@ impl Session {
             pending_pushes: None,
             watch_flag: Arc::new(AtomicBool::new(false)),
             caching: CachingState::default(),
+            replicated_writes: None,
         }
     }
 

@@ -10,6 +10,7 @@ use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
+use crate::command::dispatch::acks;
 use crate::command::dispatch::invalidation;
 use crate::command::dispatch::missed_deletes;
 use crate::command::dispatch::prefetch::Lookahead;
@@ -109,8 +110,8 @@ pub fn unlock(cx: &mut Cx<'_>) {
     drop(events);
 }
 
-/// Queues keyspace events, and collects changed keys for blocked and tracking clients. The shards must still
-/// be locked.
+/// Queues keyspace events, and collects changed keys for blocked and tracking clients. The shards must still be
+/// locked.
 #[inline(never)]
 fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
     let changes = if cx.data.event_classes != 0 { cx.data.take_events() } else { Vec::new() };
@@ -128,15 +129,23 @@ fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
 /// effect within a transaction or script.
 pub fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.data.keeps_locks {
-        remember_reads(cx, cx.command, args);
-        missed_deletes::record(cx, cx.command, args);
+        record_effects(cx, cx.command, args);
         unlock(cx);
     }
 }
 
-/// Remembers the keys that a tracking client has read, while their shards are locked.
+/// Records the effects of a command while its shards are locked: keys read by a tracking client, missed writes, and
+/// writes that replicas must acknowledge.
 #[inline]
-pub fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+pub fn record_effects(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+    remember_reads(cx, command, args);
+    missed_deletes::record(cx, command, args);
+    acks::record(cx, command, args);
+}
+
+/// Remembers the keys that a tracking client has read.
+#[inline]
+fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if cx.session.caching.on && command.spec.has(READONLY) && cx.data.locked_mask() != 0 {
         invalidation::record_reads(cx, command, args);
     }
@@ -160,6 +169,10 @@ pub fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<(), Error
             route::retry_or_reject(cx.hub, cx.session, cx.now_ms)
         }
         Some(slot) if cx.hub.cluster.router.serves(slot) => return Ok(()),
+        Some(slot) if route::reads_replica(cx.hub, cx.session, cx.command, slot) => {
+            cx.data.keeps_expired = true;
+            return Ok(());
+        }
         Some(slot) => {
             cx.data.unlock();
             route::not_served_here(cx.hub, cx.session, slot, cx.now_ms)

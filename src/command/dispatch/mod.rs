@@ -6,12 +6,14 @@
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
 //! - `missed_deletes`: absent keys that a command would have deleted.
+//! - `acks`: writes and replies that wait for replicas.
 //! - `wait`: how a command blocks its client.
 //! - `blocking`: runs the commands of blocked clients again.
 //! - `invalidation`: messages of client-side caching.
 //! - `prefetch`: loads the keys of pipelined requests into the CPU cache.
 //! - `redact`: hides passwords from MONITOR and SLOWLOG.
 
+pub mod acks;
 pub mod blocking;
 pub mod checks;
 pub mod execute;

@@ -12,7 +12,7 @@ use crate::command::core::context::WorkerLocal;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
-use crate::command::core::spec::flags::{READONLY, WRITE};
+use crate::command::core::spec::flags::{BLOCKING, MAY_REPLICATE, READONLY, WRITE};
 use crate::command::core::spec::rules::MultiRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::hub::Hub;
@@ -71,11 +71,32 @@ pub fn admit(
         return Err(retry_or_reject(&worker.hub, session, worker.state.now_ms));
     }
     match slot {
-        Some(slot) if !worker.hub.cluster.router.serves(slot) => {
+        Some(slot)
+            if !worker.hub.cluster.router.serves(slot)
+                && !reads_replica(&worker.hub, session, command, slot) =>
+        {
             Err(not_served_here(&worker.hub, session, slot, worker.state.now_ms))
         }
         _ => Ok(slot),
     }
+}
+
+/// Returns whether a command may read from this node's copy of a slot that another node serves: after READONLY,
+/// the client accepts outdated values.
+///
+/// Transactions and scripts run at the primary. So do commands whose client waits for changes or caches the keys,
+/// and PFCOUNT, which caches its result in the value.
+#[cold]
+pub fn reads_replica(hub: &Hub, session: &Session, command: &Command, slot: Slot) -> bool {
+    let spec = command.spec;
+    session.reads_replicas
+        && spec.has(READONLY)
+        && !spec.has(BLOCKING)
+        && !spec.has(MAY_REPLICATE)
+        && spec.group != CommandGroup::Scripting
+        && session.transaction.is_none()
+        && !session.caching.on
+        && hub.cluster.router.has_copy(slot)
 }
 
 /// On a link from another node's gateway, later requests to the slot are rejected until the gateway has read

@@ -10,7 +10,7 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::command::core::spec::rules::MultiRule;
-use crate::command::dispatch::{invalidation, locks, missed_deletes, wait};
+use crate::command::dispatch::{invalidation, locks, wait};
 use crate::config::Config;
 use crate::hub::Hub;
 use crate::hub::clients::OutputBufferLimit;
@@ -160,8 +160,7 @@ fn must_keep_expired(hub: &Hub, command: &Command, now_ms: u64) -> bool {
 #[inline]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) -> Result<(), Error> {
     let result = (command.handler)(cx, args);
-    locks::remember_reads(cx, command, args);
-    missed_deletes::record(cx, command, args);
+    locks::record_effects(cx, command, args);
     result
 }
 

@@ -120,6 +120,10 @@ pub struct NodeStatus {
     pub drain_targets: Vec<NodeMemory>,
     pub connections: Vec<PeerConnectionStatus>,
     pub migrations: Vec<MigrationStatus>,
+    /// Whether some slots of the cluster wait for replicas.
+    pub lacks_replicas: bool,
+    /// Longest time for which a replica of this node has made no progress although there are changes.
+    pub replica_lag_ms: u64,
     /// Rejected connections and messages of other nodes, by reason; the list of reasons is constant.
     pub dropped: Vec<(&'static str, u64)>,
 }
@@ -147,6 +151,8 @@ pub enum AdminRequest {
     Undrain(Option<NodeId>),
     /// Continues with this node's slot table after quorum loss.
     Recover,
+    /// Sets the number of replicas of each slot.
+    SetReplicas(u8),
 }
 
 impl fmt::Display for AdminRequest {
@@ -155,6 +161,7 @@ impl fmt::Display for AdminRequest {
             Self::Drain(_) => "CLUSTER DRAIN",
             Self::Undrain(_) => "CLUSTER UNDRAIN",
             Self::Recover => "CLUSTER RECOVER",
+            Self::SetReplicas(_) => "CLUSTER SET-REPLICAS",
         })
     }
 }
@@ -261,7 +268,7 @@ impl ClusterHandle {
         Arc::clone(&self.status.read())
     }
 
-    /// Whether this process has ever owned its whole share of the slots.
+    /// Whether this process has ever owned its whole share of the slots, while all slots had their replicas.
     ///
     /// It stays true. When a node leaves, all others are about to receive some of its slots, and they must not become
     /// unready together.
@@ -271,8 +278,8 @@ impl ClusterHandle {
 
     /// Replaces the status of this node.
     pub fn set_status(&self, status: NodeStatus) {
-        if status.state == NodeState::Serving && !self.has_received_share() && has_share(&self.router.view())
-        {
+        let is_settled = status.state == NodeState::Serving && !status.lacks_replicas;
+        if is_settled && !self.has_received_share() && has_share(&self.router.view()) {
             self.has_received_share.store(true, Ordering::Relaxed);
         }
         *self.status.write() = Arc::new(status);

@@ -1,12 +1,14 @@
-//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN` and `RECOVER`.
+//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN`, `RECOVER` and `SET-REPLICAS`.
 
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::hub::cluster::{AdminRequest, PendingAdminRequest};
+use crate::cluster::slot_table::{ChangeError, TableChange};
+use crate::hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
 use crate::peer::control::{drain, recovery};
 use crate::peer::node::Node;
+use crate::peer::table_client::SubmitError;
 
 /// Performs each request in a task of its own, as a drain takes long and can be cancelled.
 pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingAdminRequest>) {
@@ -17,6 +19,7 @@ pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingA
                 AdminRequest::Drain(id) => drain::drain(&node, id.unwrap_or(node.id())).await,
                 AdminRequest::Undrain(id) => drain::undrain(&node, id.unwrap_or(node.id())).await,
                 AdminRequest::Recover => recovery::recover(&node).await,
+                AdminRequest::SetReplicas(replicas) => set_replicas(&node, replicas).await,
             };
             // A command does not wait for the outcome. The log and CLUSTER INFO report a failure in its
             // place.
@@ -25,5 +28,14 @@ pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingA
                 tracing::warn!("{request} failed: {error}");
             }
         });
+    }
+}
+
+/// Sets the number of replicas. The primaries then add or remove replicas of their slots.
+async fn set_replicas(node: &Node, replicas: u8) -> Result<(), AdminError> {
+    match node.tables().submit(TableChange::SetReplicas(replicas)).await {
+        Ok(_) | Err(SubmitError::Rejected(ChangeError::NoChange)) => Ok(()),
+        Err(SubmitError::Rejected(error)) => Err(AdminError::Rejected(error)),
+        Err(SubmitError::NoLeader) => Err(AdminError::NoLeader),
     }
 }

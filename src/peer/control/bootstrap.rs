@@ -242,7 +242,8 @@ async fn propose_cluster(
     members: Vec<Member>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     node.consensus().initialize(voters).await?;
-    match node.tables().submit(TableChange::Bootstrap { cluster, members }).await {
+    let replicas = node.hub().config.load().cluster_replicas as u8;
+    match node.tables().submit(TableChange::Bootstrap { cluster, members, replicas }).await {
         Ok(_) | Err(SubmitError::Rejected(ChangeError::AlreadyBootstrapped)) => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -116,7 +116,15 @@ pub async fn broadcast_table(node: Arc<Node>) {
 }
 
 async fn expire_nodes(node: &Arc<Node>, table: &Arc<SlotTable>) {
-    for (id, incarnation) in node.lease_grantor().expire(table).await {
+    let expired = node.lease_grantor().expire(table).await;
+    let silent = if expired.is_empty() { Vec::new() } else { node.lease_grantor().overdue() };
+    let removals: Vec<TableChange> =
+        expired.iter().flat_map(|primary| table.silent_replicas(*primary, &silent)).collect();
+    for removal in removals {
+        // Without it, the slots may go to a dead replica, and then lose their keys.
+        let _ = node.consensus().propose(removal).await;
+    }
+    for (id, incarnation) in expired {
         tracing::warn!("node {} is down (lease expired); reassigning its slots", id.short());
         if let Ok(Ok(version)) = node.consensus().propose(TableChange::Leave { id, incarnation }).await {
             increment(&node.hub().cluster.counters.nodes_failed);

@@ -27,15 +27,18 @@ use crate::peer::transport::peer_error::PeerError;
 
 /// Time between two updates of the status.
 const PERIOD_MS: u64 = 100;
+/// Time without a new replica after which missing ones no longer keep nodes unready: the cluster may be full.
+const REPLICATION_STALL_MS: u64 = 30_000;
 /// Minimum time between two announcements of this node's memory.
 const MEMORY_PERIOD_MS: u64 = 1_000;
 
 /// Updates the status periodically. `queues` hold published messages that wait for their connection.
 pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
-    let mut memory_at_ns = 0;
+    let (mut memory_at_ns, mut replicas) = (0, MissingReplicas::default());
     loop {
-        let status = node_status(&node, &queues);
+        let lacking = node.ownership().table().under_replicated();
+        let status = node_status(&node, &queues, replicas.are_coming(lacking, node.clock().boot_ns()));
         if status.state == NodeState::Serving {
             // The reason is outdated, and must not explain a later state.
             node.local().set_status_reason(String::new());
@@ -52,6 +55,23 @@ pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
         copy_gossip_counters(&node);
         node.hub().cluster.set_status(status);
         sleep(Duration::from_millis(PERIOD_MS)).await;
+    }
+}
+
+/// Number of slots without enough replicas, and the time of its last change.
+#[derive(Default)]
+struct MissingReplicas {
+    slots: usize,
+    changed_ns: u64,
+}
+
+impl MissingReplicas {
+    /// Records the present number. Returns whether replicas are missing that are probably about to arrive.
+    fn are_coming(&mut self, slots: usize, now_ns: u64) -> bool {
+        if slots != self.slots {
+            *self = Self { slots, changed_ns: now_ns };
+        }
+        slots > 0 && now_ns < self.changed_ns + REPLICATION_STALL_MS * 1_000_000
     }
 }
 
@@ -104,7 +124,7 @@ fn announce_memory(node: &Arc<Node>) {
     });
 }
 
-fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
+fn node_status(node: &Arc<Node>, queues: &PeerQueues, lacks_replicas: bool) -> NodeStatus {
     let table = node.ownership().table();
     let raft = node.consensus().status().borrow().clone();
     let view = node.gossip().view().borrow().clone();
@@ -137,6 +157,8 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         drain_targets: drain_targets(node.id(), &table, &view),
         connections: connection_status(node, queues),
         migrations: migration_status(node),
+        lacks_replicas,
+        replica_lag_ms: node.streams().lag_ns() / 1_000_000,
         dropped: peer_error_counts(node),
     }
 }
@@ -233,4 +255,18 @@ fn migration_status(node: &Arc<Node>) -> Vec<MigrationStatus> {
         }
     })
     .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MissingReplicas, REPLICATION_STALL_MS};
+
+    #[test]
+    fn replicas_without_room_keep_no_node_unready() {
+        let (mut replicas, stall_ns) = (MissingReplicas::default(), REPLICATION_STALL_MS * 1_000_000);
+        assert!(!replicas.are_coming(0, stall_ns));
+        assert!(replicas.are_coming(9, 2 * stall_ns) && replicas.are_coming(9, 3 * stall_ns - 1));
+        assert!(replicas.are_coming(8, 3 * stall_ns) && replicas.are_coming(8, 4 * stall_ns - 1));
+        assert!(!replicas.are_coming(8, 4 * stall_ns) && !replicas.are_coming(0, 5 * stall_ns));
+    }
 }

@@ -30,6 +30,7 @@ pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: (NodeI
         }
         if expiry.is_confirmed && is_member() {
             hub.invalidate_all_caches();
+            hub.replication.wake_all();
             ownership.loss_notifier().notify_lost(&SlotSet::all());
         }
         sleep(Duration::from_millis(CHECK_MS)).await;

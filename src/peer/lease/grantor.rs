@@ -195,6 +195,12 @@ impl LeaseGrantor {
         }
     }
 
+    /// Returns the processes that have missed several renewals of their lease, and may be dead.
+    pub fn overdue(&self) -> Vec<(NodeId, u64)> {
+        let now_ns = self.clock.boot_ns();
+        self.leadership.lock().as_ref().map_or_else(Vec::new, |current| current.leases.overdue(now_ns))
+    }
+
     /// Grants or refuses a lease. The response includes the current table if the requester has another one.
     pub async fn grant(&self, request: LeaseRequest) -> (RpcResponse, Option<Arc<SlotTable>>) {
         let requested_ns = self.clock.boot_ns();

@@ -56,6 +56,8 @@ const SERVING_MAX_MS: u64 = 2_000;
 const LAST_MESSAGE_MS: u64 = 500;
 // Paused clients wait no longer than this.
 const _: () = assert!(LONG_PAUSE_MAX_MS + LAST_MESSAGE_MS < MIGRATION_PAUSE_MAX_MS);
+/// Time limit until the changes of the slots can be recorded.
+const BEGIN_TIMEOUT_MS: u64 = 1_000;
 /// Time limit for the preparation of the target.
 const PREPARE_TIMEOUT_MS: u64 = 10_000;
 /// Pause before a retry.
@@ -175,8 +177,16 @@ async fn transfer(
     set: &SlotSet,
 ) -> Result<(), MigrationError> {
     let keyspace = &node.hub().keyspace;
-    // The export begins first, because it decides whether the target may keep its old keys.
-    let mut export = SlotExport::begin(keyspace, slots).ok_or(MigrationError::ShardBusy)?;
+    let deadline_ns = node.clock().boot_ns() + BEGIN_TIMEOUT_MS * 1_000_000;
+    // Begins first: the target may keep its old keys only if all changes since are known.
+    let mut export = loop {
+        match SlotExport::begin(keyspace, slots) {
+            Some(export) => break export,
+            // A first copy of the slots for a replica ends when it notices the migration.
+            None if node.clock().boot_ns() < deadline_ns => sleep(Duration::from_millis(RETRY_MS)).await,
+            None => return Err(MigrationError::ShardBusy),
+        }
+    };
     let mut sender = MigrationSender {
         node,
         migration,
@@ -264,7 +274,7 @@ async fn copy_then_pause(
 }
 
 /// Whether a script runs in a shard of these slots without holding its lock.
-fn has_running_script(node: &Node, set: &SlotSet) -> bool {
+pub fn has_running_script(node: &Node, set: &SlotSet) -> bool {
     let keyspace = &node.hub().keyspace;
     let reserved = keyspace.reserved_shards();
     reserved != 0 && set.iter().any(|slot| reserved >> keyspace.shard_map().shard_of(slot) & 1 != 0)

@@ -51,6 +51,9 @@ impl fmt::Display for Proposal {
             TableChange::CommitMigration { .. } => "commit migration",
             TableChange::CancelMigration { .. } => "cancel migration",
             TableChange::ForgetAbsent { .. } => "forget absent member",
+            TableChange::SetReplicas(_) => "set replicas",
+            TableChange::SetInSync { .. } => "set in-sync members",
+            TableChange::HandOver { .. } => "hand over slots",
             TableChange::Recover { .. } => "recover",
         })
     }

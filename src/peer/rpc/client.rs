@@ -136,11 +136,27 @@ impl RpcClient {
     /// # Errors
     /// The node has no known address, or the message was not sent.
     pub async fn publish(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
+        self.notify_with_backpressure(LinkClass::Publish, to, body).await
+    }
+
+    /// Sends changes to a replica: `body` is an encoded [`RpcRequest::Blocks`]. Waits until it is written to the
+    /// connection.
+    ///
+    /// # Errors
+    /// The node has no known address, or the message was not sent.
+    pub async fn replicate(&self, to: NodeId, body: Bytes) -> Result<(), RpcError> {
+        self.notify_with_backpressure(LinkClass::Replication, to, body).await
+    }
+
+    async fn notify_with_backpressure(
+        &self,
+        class: LinkClass,
+        to: NodeId,
+        body: Bytes,
+    ) -> Result<(), RpcError> {
         let address = self.address(to).ok_or(RpcError::UnknownAddress(to))?;
-        let sent = self
-            .pool
-            .notify_with_backpressure(Destination::node(address, to).with_class(LinkClass::Publish), body)
-            .await;
+        let destination = Destination::node(address, to).with_class(class);
+        let sent = self.pool.notify_with_backpressure(destination, body).await;
         sent.map_err(|error| RpcError::Connection { node: to, address, error })
     }
 

@@ -81,6 +81,70 @@ pub enum RpcRequest {
         messages: u64,
         scope: Scope,
     },
+    /// Opens the stream of changes from a primary to a replica, and ends the earlier one.
+    Attach {
+        /// Number of the stream; higher for each later one of the same process.
+        stream: u64,
+        /// Slots of the stream, as ascending ranges. The replica drops its copies of the sender's other slots.
+        slots: Vec<(u16, u16)>,
+        /// Slots whose copies the replica keeps, also without further changes, as ascending ranges. It may take them
+        /// over with all acknowledged writes until the slot table shows that it is not in sync.
+        kept: Vec<(u16, u16)>,
+        /// Number of the first copy in progress, which the replica keeps; 0 for none.
+        copy: u64,
+        /// Version of the sender's slot table. The replica needs this one or a later one: it may own some of the slots
+        /// by now, with the keys of its copies.
+        table: TableVersion,
+    },
+    /// Changes of replicated slots, in the payload: see [`crate::peer::replication::blocks`].
+    Blocks {
+        stream: u64,
+        /// Number of the message within the stream, from 0.
+        sequence: u64,
+        /// The wall clock of the primary, in Unix ms.
+        now_ms: u64,
+        /// Number of lost keys of which the primary has learned in this stream.
+        known_missing: u64,
+    },
+    /// A replica's response to [`Self::Blocks`], as a notification.
+    Applied {
+        stream: u64,
+        /// Number of messages that the replica has applied.
+        messages: u64,
+        /// Bytes that the primary may send beyond these messages.
+        credit: u32,
+        /// Keys that the replica has lost, and needs as a whole. They are repeated until the primary knows them.
+        missing: Vec<Vec<u8>>,
+        /// Number of the first of these keys within the stream, from 0.
+        first_missing: u64,
+        /// Bytes that the replica asks its primaries to free.
+        pressure_bytes: u64,
+        /// The replica refuses all further messages of this stream.
+        is_refused: bool,
+    },
+    /// Start of a first copy: the replica prepares the slots.
+    PrepareCopy {
+        /// Number of the copy; higher for each later one of the same process.
+        copy: u64,
+        /// Ascending ranges.
+        slots: Vec<(u16, u16)>,
+        /// Expected memory of the keys.
+        bytes: u64,
+    },
+    /// Records of a first copy, in the payload.
+    CopyRecords {
+        copy: u64,
+        /// Number of the message within the copy, from 0.
+        sequence: u64,
+        /// The wall clock of the primary, in Unix ms.
+        now_ms: u64,
+    },
+    /// End of the records of a first copy.
+    CompleteCopy {
+        copy: u64,
+        /// Number of messages with records.
+        messages: u64,
+    },
 }
 
 /// Response to a [`RpcRequest`].
@@ -116,6 +180,21 @@ pub enum RpcResponse {
     Malformed,
     /// The records are stored, but large collections in these slots are missing and must be sent again.
     MissingCollections(Vec<u16>),
+    /// A stream of changes is open.
+    Attached {
+        /// Slots of the stream of which the replica has a complete copy, as ascending ranges.
+        slots: Vec<(u16, u16)>,
+        /// For each shard of the primary, the last block that the replica has applied.
+        blocks: Vec<(u8, u64)>,
+        /// Bytes that the primary may send before the replica has applied them.
+        credit: u32,
+        /// The first lost keys of this stream, which the replica needs as a whole.
+        missing: Vec<Vec<u8>>,
+    },
+    /// A first copy is complete, except for these keys, which the replica needs as a whole.
+    CopyCompleted {
+        missing: Vec<Vec<u8>>,
+    },
 }
 
 /// Encodes a message from its header and payload.

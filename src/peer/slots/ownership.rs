@@ -9,12 +9,16 @@
 //! this [copy](crate::cluster::slot_table::absent). A migration completes the copy when the slot returns. For
 //! that, the interim owner records from its first command on which keys it removes.
 //!
+//! A replica of a slot has a hidden copy, too, which [`followed`](super::followed) keeps. It serves the slot with
+//! these keys if the table says that the new owner continues with them.
+//!
 //! A lost slot is withdrawn first. Clients learn of the new owner only when no command runs in the slot any
 //! more. [`crate::peer::slots::client_notices`] then notifies clients that block, subscribe or cache there.
 //!
 //! One lock guards all changes. It is never held across an await, and is taken before the lock of any shard.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
@@ -33,34 +37,49 @@ const DIRTY_SLOTS_PER_STEP: usize = 256;
 
 /// The current slot table and the slots that this node serves; see the module.
 pub struct SlotOwnership {
-    hub: Arc<Hub>,
+    pub(super) hub: Arc<Hub>,
     /// Id and incarnation of this node.
-    process: (NodeId, u64),
+    pub(super) process: (NodeId, u64),
     /// The cluster that this node belonged to before its start, if any.
     known_cluster: ClusterId,
-    state: Mutex<OwnershipState>,
+    pub(super) state: Mutex<OwnershipState>,
     table: watch::Sender<Arc<SlotTable>>,
-    has_dirty_slots: Notify,
+    pub(super) has_dirty_slots: Notify,
     loss_notifier: Arc<SlotLossNotifier>,
 }
 
 /// Conditions of the slots. Each is a set of its own, not a state per slot. A migration pauses, resumes and ends
 /// many slots at once. A lost slot may be dirty here while another node serves it.
-struct OwnershipState {
-    view: Arc<RoutingView>,
+pub(super) struct OwnershipState {
+    pub(super) view: Arc<RoutingView>,
     /// For each slot the epoch of the ownership that its keys belong to; 0 for none.
-    epochs: Vec<u64>,
-    /// For each lost slot the epoch of its old copy; 0 for none. A cancelled migration may have replaced some keys of
-    /// the copy with newer ones.
-    kept: Vec<u64>,
+    pub(super) epochs: Vec<u64>,
+    /// For each lost slot the epoch to which its old copy belongs; 0 for none. An import may have replaced some of
+    /// the keys by later ones.
+    pub(super) kept: Vec<u64>,
+    /// For each slot the copy that this node has as a replica.
+    pub(super) followed: Vec<FollowedCopy>,
+    /// Slots in which a replicated unit was applied in part. They are neither served nor purged before its end.
+    pub(super) in_unit: SlotSet,
     /// Slots that may have stale keys.
-    dirty: SlotSet,
-    /// Slots in the final pause of a migration from this node.
+    pub(super) dirty: SlotSet,
+    /// Slots in the final pause of a migration or hand-over from this node.
     paused: SlotSet,
+    /// Paused slots of which all in-sync members have every write.
+    replicated: SlotSet,
     /// Migrations to this node, by id.
     importing: BTreeMap<u64, ImportingSlots>,
     /// Whether slots record their removals, for an old copy on another node.
     records_removals: bool,
+}
+
+/// Copy of a slot that this node has as a replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct FollowedCopy {
+    /// Epoch of the primary's ownership; 0 for no copy.
+    pub epoch: u64,
+    /// Whether the copy has all keys, so that changes can follow.
+    pub is_complete: bool,
 }
 
 struct ImportingSlots {
@@ -69,8 +88,28 @@ struct ImportingSlots {
 }
 
 impl OwnershipState {
-    fn is_importing(&self, slot: Slot) -> bool {
+    pub(super) fn is_importing(&self, slot: Slot) -> bool {
         self.importing.values().any(|import| import.slots.contains(&slot))
+    }
+
+    /// Drops the copies of slots that have another owner or epoch now, or that migrate to this node. An owner that
+    /// continues with its copy keeps it.
+    fn revoke_followed(&mut self, is_recovery: bool) {
+        let Self { view, followed, dirty, importing, .. } = self;
+        let table = &view.table;
+        for (slot, copy) in all_slots().zip(followed).filter(|(_, copy)| copy.epoch != 0) {
+            let is_valid =
+                table.range_containing(slot.number()).is_some_and(|range| match view.is_local(slot) {
+                    true => copy.is_complete && range.continues == copy.epoch,
+                    false => range.epoch == copy.epoch && !migrates_to(table, view.node_id, slot),
+                });
+            if is_recovery || !is_valid {
+                *copy = FollowedCopy::default();
+                if !importing.values().any(|import| import.slots.contains(&slot)) {
+                    dirty.insert(slot);
+                }
+            }
+        }
     }
 }
 
@@ -83,8 +122,11 @@ impl SlotOwnership {
             view: Arc::new(RoutingView::new(Arc::default(), process.0)),
             epochs: vec![0; SLOT_COUNT],
             kept: vec![0; SLOT_COUNT],
+            followed: vec![FollowedCopy::default(); SLOT_COUNT],
+            in_unit: SlotSet::default(),
             dirty: SlotSet::default(),
             paused: SlotSet::default(),
+            replicated: SlotSet::default(),
             importing: BTreeMap::new(),
             records_removals: false,
         };
@@ -126,8 +168,19 @@ impl SlotOwnership {
             router.end_lease();
         }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.0));
+        let paused = state.paused.clone();
         let lost = self.revoke(&mut state, &view);
         self.stop_serving(&lost);
+        // Another migration may have followed a failover.
+        let is_own = |id: u64| state.view.table.migrations.iter().any(|migration| migration.id == id);
+        let has_migrated = |slot: Slot| {
+            let range = table.range_containing(slot.number());
+            state.replicated.contains(slot)
+                || paused.contains(slot) && range.is_some_and(|range| is_own(range.migration_id))
+        };
+        if !lost.iter().all(has_migrated) {
+            self.hub.replication.record_failover();
+        }
         // DBSIZE and SCAN must not show stale keys until they are purged.
         lost.iter().for_each(|slot| self.hub.keyspace.hide_slot(slot));
         if !lost.is_empty() {
@@ -136,7 +189,10 @@ impl SlotOwnership {
         router.set_has_paused_slots(!state.paused.is_empty());
         router.install_view(Arc::clone(&view));
         self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
+        let is_recovery = view.table.generation != state.view.table.generation;
         state.view = view;
+        state.revoke_followed(is_recovery);
+        self.update_copy_reads(&state);
         self.finish_imports(&mut state);
         self.end_needless_records(&mut state);
         router.serve(&self.acquire(&mut state));
@@ -226,9 +282,9 @@ impl SlotOwnership {
         }
     }
 
-    /// Takes over slots whose keys are in place: empty ones, and those that no process has served since this one.
-    /// Returns all slots that this node may serve.
-    fn acquire(&self, state: &mut OwnershipState) -> SlotSet {
+    /// Takes over slots whose keys are in place: empty ones, those that no process has served since this one, and
+    /// those of which this node was an in-sync replica. Returns all slots that this node may serve.
+    pub(super) fn acquire(&self, state: &mut OwnershipState) -> SlotSet {
         let mut ready = SlotSet::default();
         let (view, keyspace) = (Arc::clone(&state.view), &self.hub.keyspace);
         let slots_of =
@@ -236,11 +292,15 @@ impl SlotOwnership {
         for (slot, range) in view.table.owned_ranges(self.process.0).copied().flat_map(slots_of) {
             let number = slot.number() as usize;
             let is_new = state.epochs[number] != range.epoch;
-            if is_new && !state.dirty.contains(slot) && !state.is_importing(slot) {
+            let is_ready = !state.dirty.contains(slot) && !state.in_unit.contains(slot);
+            if is_new && is_ready && !state.is_importing(slot) {
                 state.epochs[number] = range.epoch;
-                if std::mem::take(&mut state.kept[number]) != 0 {
+                let is_followed = std::mem::take(&mut state.followed[number]).epoch != 0;
+                let is_kept = std::mem::take(&mut state.kept[number]) != 0;
+                if is_kept || is_followed {
                     keyspace.show_slot(slot);
-                } else if range.old_copy.is_some() {
+                }
+                if range.old_copy.is_some() && !is_kept {
                     keyspace.record_removals(slot);
                     state.records_removals = true;
                 }
@@ -260,7 +320,9 @@ impl SlotOwnership {
     /// Purges some stale keys. Returns whether there are more.
     pub fn purge_dirty_some(&self) -> bool {
         let mut state = self.state.lock();
-        let dirty: Vec<Slot> = state.dirty.iter().take(DIRTY_SLOTS_PER_STEP).collect();
+        let in_unit = &state.in_unit;
+        let dirty = state.dirty.iter().filter(|slot| !in_unit.contains(*slot));
+        let dirty: Vec<Slot> = dirty.take(DIRTY_SLOTS_PER_STEP).collect();
         let mut has_own = false;
         for slot in dirty {
             let was_empty = self.hub.keyspace.purge_slot(slot, 0);
@@ -274,7 +336,8 @@ impl SlotOwnership {
                 break;
             }
         }
-        let has_more = !state.dirty.is_empty();
+        // The end of a unit wakes the purge again.
+        let has_more = state.dirty.iter().any(|slot| !state.in_unit.contains(slot));
         if has_own {
             self.hub.cluster.router.serve(&self.acquire(&mut state));
             drop(state);
@@ -297,10 +360,19 @@ impl SlotOwnership {
         true
     }
 
+    /// Records that all in-sync members have every write of paused slots, so that none is lost with the slots.
+    pub fn note_replicated(&self, slots: &SlotSet) {
+        let mut state = self.state.lock();
+        slots.iter().for_each(|slot| state.replicated.insert(slot));
+    }
+
     /// Ends the pause of slots. This node serves those that it still owns.
     pub fn resume(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        slots.iter().for_each(|slot| state.paused.remove(slot));
+        for slot in slots.iter() {
+            state.paused.remove(slot);
+            state.replicated.remove(slot);
+        }
         self.hub.cluster.router.set_has_paused_slots(!state.paused.is_empty());
         self.hub.cluster.router.serve(&self.acquire(&mut state));
         drop(state);
@@ -338,7 +410,9 @@ impl SlotOwnership {
         let state = self.state.lock();
         let import = state.importing.get(&id).filter(|import| !import.complete)?;
         let keyspace = &self.hub.keyspace;
-        let is_empty = import.slots.iter().all(|&slot| keyspace.purge_slot(slot, PURGED_PER_STEP));
+        // The rest of a replicated unit would bring stale keys back.
+        let purge = |slot: Slot| !state.in_unit.contains(slot) && keyspace.purge_slot(slot, PURGED_PER_STEP);
+        let is_empty = import.slots.iter().all(|&slot| purge(slot));
         if is_empty {
             import.slots.iter().for_each(|&slot| keyspace.show_slot(slot));
         }
@@ -384,6 +458,12 @@ fn is_successor(table: &SlotTable, current: &SlotTable, known_cluster: ClusterId
         && table.full_version() > current.full_version()
 }
 
+/// Whether a slot migrates to this target.
+pub(super) fn migrates_to(table: &SlotTable, target: NodeId, slot: Slot) -> bool {
+    let has_slot = |range: RangeInclusive<u16>| range.contains(&slot.number());
+    table.migrations.iter().any(|other| other.target == target && has_slot(other.start..=other.end))
+}
+
 fn to_slot_set(slots: &[Slot]) -> SlotSet {
     let mut set = SlotSet::default();
     slots.iter().for_each(|slot| set.insert(*slot));
@@ -403,7 +483,7 @@ mod tests {
     fn table(cluster: u128, version: u64) -> SlotTable {
         let mut table = SlotTable::default();
         table
-            .apply(&TableChange::Bootstrap { cluster: ClusterId(cluster), members: Vec::new() })
+            .apply(&TableChange::Bootstrap { cluster: ClusterId(cluster), members: Vec::new(), replicas: 0 })
             .expect("the first change");
         table.version = version;
         table

@@ -15,12 +15,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::limits::{
     PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_HELLO_MAX_BYTES, PEER_PUBLISH_MAX_BYTES,
+    PEER_REPLICATION_MAX_BYTES,
 };
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::peer::transport::peer_error::PeerError;
 
 /// Major version of the protocol. Nodes with different ones reject each other.
-pub const PROTOCOL_MAJOR: u16 = 5;
+pub const PROTOCOL_MAJOR: u16 = 6;
 /// Minor version of the protocol, for additions that older nodes ignore.
 pub const PROTOCOL_MINOR: u16 = 0;
 /// Length of the greeting before encryption.
@@ -41,14 +42,16 @@ const _: () = assert!(PEER_PUBLISH_MAX_BYTES <= u32::MAX as usize);
 pub enum LinkClass {
     /// Gossip, Raft and leases: small and urgent.
     Control,
-    /// Keys of slot migrations.
+    /// Keys of slot migrations, and first copies for replicas.
     Bulk,
-    /// Messages that clients publish. Nodes of minor version 0 reject this class.
+    /// Messages that clients publish.
     Publish,
+    /// Changes for replicas, for which replies to clients may wait.
+    Replication,
 }
 
 impl LinkClass {
-    pub const ALL: [Self; 3] = [Self::Control, Self::Bulk, Self::Publish];
+    pub const ALL: [Self; 4] = [Self::Control, Self::Bulk, Self::Publish, Self::Replication];
 
     /// Maximum length of a message body.
     pub fn body_max_bytes(self) -> usize {
@@ -56,6 +59,7 @@ impl LinkClass {
             Self::Control => PEER_CONTROL_MAX_BYTES,
             Self::Bulk => PEER_BULK_MAX_BYTES,
             Self::Publish => PEER_PUBLISH_MAX_BYTES,
+            Self::Replication => PEER_REPLICATION_MAX_BYTES,
         }
     }
 }

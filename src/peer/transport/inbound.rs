@@ -188,8 +188,8 @@ impl InboundReader<'_> {
             match kind {
                 MessageKind::Notification => {
                     self.handler.notify(&self.peer, body);
-                    if self.peer.class == LinkClass::Publish {
-                        // Published messages must not starve the traffic that keeps this node in the cluster.
+                    if matches!(self.peer.class, LinkClass::Publish | LinkClass::Replication) {
+                        // Such messages must not starve the traffic that keeps this node in the cluster.
                         yield_now().await;
                     }
                 }

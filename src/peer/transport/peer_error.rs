@@ -48,11 +48,19 @@ pub enum PeerError {
     InvalidMetadata,
     /// The gossip queue is full. The connection stays open.
     GossipOverload,
+    /// Changes for a replica arrived on an outdated stream. The connection stays open.
+    OldStream,
+    /// Changes for a replica are missing before these. Their primary sends them again.
+    MissingBlocks,
+    /// A node sent changes of a slot that this node does not replicate from it.
+    ForeignSlot,
+    /// A primary sent more changes than this node had allowed.
+    ReplicationOverload,
 }
 
 impl PeerError {
     /// All reasons, in the order of their counters.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 22] = [
         Self::UnknownProtocol,
         Self::WrongVersion,
         Self::WrongClusterName,
@@ -71,6 +79,10 @@ impl PeerError {
         Self::UndecodableGossip,
         Self::InvalidMetadata,
         Self::GossipOverload,
+        Self::OldStream,
+        Self::MissingBlocks,
+        Self::ForeignSlot,
+        Self::ReplicationOverload,
     ];
 
     /// Label of the reason in metrics.
@@ -94,18 +106,35 @@ impl PeerError {
             Self::UndecodableGossip => "undecodable_gossip",
             Self::InvalidMetadata => "invalid_metadata",
             Self::GossipOverload => "gossip_overload",
+            Self::OldStream => "old_stream",
+            Self::MissingBlocks => "missing_blocks",
+            Self::ForeignSlot => "foreign_slot",
+            Self::ReplicationOverload => "replication_overload",
         }
     }
 
     /// Whether the error occurs in normal operation: it is counted, but not logged.
     fn is_expected(self) -> bool {
-        matches!(self, Self::Unresponsive | Self::SelfConnection | Self::Replaced | Self::GossipOverload)
+        matches!(
+            self,
+            Self::Unresponsive
+                | Self::SelfConnection
+                | Self::Replaced
+                | Self::GossipOverload
+                | Self::OldStream
+        )
     }
 
     /// Consequence of the error, for the log.
     fn consequence(self) -> &'static str {
         match self {
-            Self::Undecodable | Self::UndecodableGossip | Self::GossipOverload => "dropped a peer message",
+            Self::Undecodable
+            | Self::UndecodableGossip
+            | Self::GossipOverload
+            | Self::OldStream
+            | Self::MissingBlocks
+            | Self::ForeignSlot
+            | Self::ReplicationOverload => "dropped a peer message",
             Self::InvalidMetadata => "ignored a peer",
             _ => "rejected a peer connection",
         }
@@ -133,6 +162,10 @@ impl fmt::Display for PeerError {
             Self::UndecodableGossip => "undecodable gossip message",
             Self::InvalidMetadata => "undecodable metadata",
             Self::GossipOverload => "gossip queue full",
+            Self::OldStream => "outdated stream of changes",
+            Self::MissingBlocks => "earlier changes are missing",
+            Self::ForeignSlot => "changes of a slot that this node does not replicate from the sender",
+            Self::ReplicationOverload => "more changes than allowed",
         })
     }
 }

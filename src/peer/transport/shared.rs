@@ -117,6 +117,7 @@ pub struct PoolState {
     control: Arc<Traffic>,
     bulk: Arc<Traffic>,
     publish: Arc<Traffic>,
+    replication: Arc<Traffic>,
     pub outgoing: Mutex<HashMap<(SocketAddr, LinkClass), OutboundQueue>>,
     pub accepted: Mutex<AcceptedConnections>,
     pub connections: Arc<ConnectionRegistry>,
@@ -149,6 +150,7 @@ impl PoolState {
             control: Arc::default(),
             bulk: Arc::default(),
             publish: Arc::default(),
+            replication: Arc::default(),
             outgoing: Mutex::default(),
             accepted: Mutex::default(),
             connections: Arc::default(),
@@ -163,6 +165,7 @@ impl PoolState {
             LinkClass::Control => &self.control,
             LinkClass::Bulk => &self.bulk,
             LinkClass::Publish => &self.publish,
+            LinkClass::Replication => &self.replication,
         }
     }
 }

@@ -78,6 +78,10 @@ impl Connection {
         if self.input_ended || self.input.len() - self.consumed < INPUT_BACKLOG_BYTES {
             return self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES);
         }
+        if self.held.is_some() {
+            // The client cannot read replies that wait for replicas.
+            return NextStep::Wait;
+        }
         match &mut self.backpressure {
             Backpressure::Relaxed => return self.read_more(cx, scratch, budget, usize::MAX),
             Backpressure::Normal => {

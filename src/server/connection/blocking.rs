@@ -27,6 +27,7 @@ use crate::resp::args::OwnedArgs;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 use crate::server::connection::blocked_request::BlockedRequest;
+use crate::server::connection::held::hold;
 use crate::server::connection::scratch::{Scratch, reply_buffer};
 
 /// Maximum duration of a timer. Longer waits start another one.
@@ -193,6 +194,8 @@ impl Connection {
     fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         scratch.worker.refresh_now();
         scratch.worker.state.touched_data = true;
+        let reply = self.unsent.as_deref().unwrap_or(&scratch.output);
+        hold(&mut self.held, &mut self.session, None, reply);
         let reply_bytes =
             self.unsent.as_ref().map_or(scratch.output.pending_bytes(), |unsent| unsent.pending_bytes());
         let limits = &scratch.worker.state.config().client_output_buffer_limit;

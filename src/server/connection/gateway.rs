@@ -9,6 +9,7 @@ use crate::base::slot::Slot;
 use crate::command::cluster::gateway::RemoteBlockingCommand;
 use crate::hub::clients::flag;
 use crate::resp::reply::Reply;
+use crate::server::connection::held::hold;
 use crate::server::connection::scratch::{Scratch, reply_buffer};
 use crate::server::gateway::GatewayContext;
 
@@ -18,9 +19,11 @@ impl Connection {
         let Some(pipeline) = &mut self.pipeline else { return };
         let Scratch { worker, output, .. } = scratch;
         let reply = reply_buffer(&mut self.unsent, output, self.protocol);
+        let start = reply.mark();
         let mut context =
             GatewayContext { upstreams: &self.guard.context.upstreams, worker, session: &mut self.session };
         pipeline.collect_replies(cx, &mut context, reply);
+        hold(&mut self.held, &mut self.session, Some(start), reply);
         if pipeline.has_lease_expired() {
             self.state = ConnectionState::Aborted;
             scratch.output = Reply::default();

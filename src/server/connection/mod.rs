@@ -19,6 +19,7 @@ mod batching;
 mod blocked_request;
 mod blocking;
 mod gateway;
+mod held;
 mod offload;
 mod read_buffer;
 pub(in crate::server) mod scratch;
@@ -55,6 +56,7 @@ use crate::server::yield_task::yield_task;
 use crate::server::connection::backpressure::Backpressure;
 use crate::server::connection::batching::BatchedInput;
 use crate::server::connection::blocked_request::BlockedRequest;
+use crate::server::connection::held::{HeldReplies, held_bytes, hold};
 use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 
 /// One client with its socket, polled by a `ConnectionTask`.
@@ -71,6 +73,8 @@ pub struct Connection {
     missing_bytes: usize,
     /// Replies that the socket has not accepted yet.
     unsent: Option<Box<Reply>>,
+    /// Unsent replies that wait for replicas.
+    held: Option<Box<HeldReplies>>,
     backpressure: Backpressure,
     protocol: Proto,
     state: ConnectionState,
@@ -146,6 +150,7 @@ impl Connection {
             batched: None,
             missing_bytes: 0,
             unsent: None,
+            held: None,
             backpressure: Backpressure::Normal,
             protocol: Proto::Resp2,
             state: ConnectionState::Open,
@@ -382,13 +387,13 @@ impl Connection {
         let hard_bytes = self.guard.client.output_limit(&config.client_output_buffer_limit).hard_bytes;
         self.missing_bytes = 0;
         let mut unsent = self.unsent.take();
+        let start = unsent.as_deref().map(Reply::mark);
         let reply = reply_buffer(&mut unsent, output, self.protocol);
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.begin_batch(&worker.hub, reply, pause_bytes);
         }
-        let mut at = 0;
         // The first request is executed at once. Any further ones are a pipeline, for which prefetching pays.
-        let mut prefetched_until = 1;
+        let (mut at, mut prefetched_until) = (0, 1);
         worker.state.lookahead.clear();
         while at < input.len()
             && budget.requests > 0
@@ -431,9 +436,9 @@ impl Connection {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.finish_batch(&worker.hub, reply);
         }
-        let reply_bytes = reply.pending_bytes();
+        hold(&mut self.held, &mut self.session, start, reply);
+        self.check_output(worker, reply.pending_bytes(), hard_bytes);
         self.unsent = unsent;
-        self.check_output(worker, reply_bytes, hard_bytes);
         worker.state.stats.busy_ns.add(worker.state.last_end_ns - started_ns);
         at
     }
@@ -488,11 +493,13 @@ impl Connection {
             (CommandOutcome::Done, None) => {}
             (CommandOutcome::Blocked, _) => {
                 let args = args.to_owned();
+                hold(&mut self.held, &mut self.session, None, reply);
                 self.block(worker, reply, args);
                 return true;
             }
             (CommandOutcome::Offload, _) => {
                 let args = args.to_owned();
+                hold(&mut self.held, &mut self.session, None, reply);
                 self.offload(worker, reply, args);
                 return true;
             }
@@ -544,8 +551,13 @@ impl Connection {
         let Scratch { worker, output, .. } = scratch;
         let stats = &worker.state.stats;
         let reply = self.unsent.as_deref_mut().unwrap_or(output);
+        let Ok(held_bytes) = held_bytes(&mut self.held, worker, &self.guard.client, reply) else {
+            *output = Reply::default();
+            self.state = ConnectionState::Aborted;
+            return;
+        };
         let previous_bytes = reply.pending_bytes();
-        let outcome = write(&mut self.stream, cx, reply);
+        let outcome = write(&mut self.stream, cx, reply, held_bytes);
         let remaining_bytes = reply.pending_bytes();
         if remaining_bytes < previous_bytes {
             stats.writes_processed.add(1);
@@ -597,15 +609,21 @@ impl Connection {
     }
 }
 
-/// Writes until the reply is empty, the socket accepts no more, or the poll's share is written. In the last two
-/// cases the task is woken when it can continue.
-fn write(stream: &mut ClientStream, cx: &mut Context<'_>, reply: &mut Reply) -> Poll<io::Result<()>> {
+/// Writes all but the last `held_bytes` of the reply, until the socket accepts no more or the poll's share is
+/// written. In these cases the task is woken when it can continue.
+fn write(
+    stream: &mut ClientStream,
+    cx: &mut Context<'_>,
+    reply: &mut Reply,
+    held_bytes: usize,
+) -> Poll<io::Result<()>> {
     for _ in 0..YIELD_AFTER_WRITES {
-        if reply.is_empty() {
-            return Poll::Ready(Ok(()));
+        let sendable_bytes = reply.pending_bytes() - held_bytes;
+        if sendable_bytes == 0 {
+            return if held_bytes == 0 { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
         let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
-        let filled = reply.slices(&mut slices);
+        let filled = reply.slices_within(sendable_bytes, &mut slices);
         let written = ready!(stream.poll_write(cx, &slices[..filled]))?;
         if written == 0 {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));

@@ -25,6 +25,7 @@ use crate::hub::clients::Client;
 use crate::resp::reply::{Proto, Reply};
 use crate::resp::request::Scanner;
 use crate::server::connection::blocked_request::BlockedRequest;
+use crate::server::connection::held::HeldReplies;
 use crate::server::connection::scratch::{ClientGuard, WorkerContext};
 use crate::server::net::listener::{Handoff, HandoffOrigin};
 use crate::server::net::stream::ClientStream;
@@ -123,6 +124,7 @@ pub struct MovedConnection {
     consumed: usize,
     missing_bytes: usize,
     unsent: Option<Box<Reply>>,
+    held: Option<Box<HeldReplies>>,
     protocol: Proto,
     state: ConnectionState,
     draining: bool,
@@ -172,6 +174,7 @@ impl Connection {
             consumed: self.consumed,
             missing_bytes: self.missing_bytes,
             unsent: self.unsent,
+            held: self.held,
             protocol: self.protocol,
             state: self.state,
             draining: self.draining,
@@ -192,6 +195,7 @@ impl Connection {
         connection.consumed = moved.consumed;
         connection.missing_bytes = moved.missing_bytes;
         connection.unsent = moved.unsent;
+        connection.held = moved.held;
         connection.protocol = moved.protocol;
         connection.state = moved.state;
         connection.draining = moved.draining;

@@ -30,6 +30,9 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
     while at < part.bytes.len() {
         let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else { return None };
         let outcome = execute(context.worker, &mut session, &mut reply, scanner.args(&part.bytes[at..]));
+        if let Some(writes) = session.replicated_writes.take() {
+            context.session.replicated_writes.get_or_insert_default().append(*writes);
+        }
         if outcome != CommandOutcome::Done {
             transaction::discard(&context.worker.hub, &mut session);
             return None;

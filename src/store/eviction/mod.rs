@@ -1,5 +1,8 @@
 //! Eviction: frees memory by the policy, in slices that are bounded because they run under the shard's lock.
 //!
+//! A replica evicts no entry of its primary's slots: the primary does, and sends the removal. The S3-FIFO queues
+//! have exactly the entries that this node may evict, whatever the policy. So they also say whether there are any.
+//!
 //! ```text
 //! policy  the maxmemory policies         fifo    one queue of entries
 //! s3fifo  the algorithm behind most      ghost   fingerprints of evicted keys
@@ -11,8 +14,9 @@ pub mod policy;
 pub mod s3fifo;
 
 use super::db::{Db, footprint};
-use super::entry;
+use super::entry::{self, Queue};
 use crate::base::rng::Rng;
+use crate::base::slot::slot_of;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
 use crate::store::memory::arena::Handle;
@@ -20,20 +24,14 @@ use crate::store::observe::events::KeyEvent;
 
 /// Entries that one slice of the queue rebuild visits at most.
 const REQUEUED_PER_SLICE: usize = 1024;
+/// Entries that a replica draws at random to find one that it may evict.
+const DRAWN_MAX: usize = 16;
 
 impl Db {
     /// Evicts one entry by the policy and returns the bytes of its slot and object. `None` if no entry may be
     /// evicted or the slice is exhausted.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
-        let handle = match self.policy {
-            Policy::NoEviction => None,
-            Policy::AllkeysRandom => self.random_handle(rng, |slot| self.index.next_occupied(slot)),
-            Policy::VolatileRandom => self.expiry.sample(rng.next_u64()),
-            Policy::VolatileTtl => {
-                self.expiry.next_to_expire(|handle| self.handle_expires_at_ms(handle).unwrap_or(0))
-            }
-            _ => self.queued_victim(slice),
-        }?;
+        let handle = if self.follows_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
         let queue = entry::queue(self.arena.slot(handle));
         let bytes = self.footprint(handle);
         let (hashed, found) = self.find_by_handle(handle)?;
@@ -47,6 +45,75 @@ impl Db {
         Some(bytes)
     }
 
+    /// The next victim of the policy among all entries.
+    fn victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
+        match self.policy {
+            Policy::NoEviction => None,
+            Policy::AllkeysRandom => self.random_handle(rng, |_| true),
+            Policy::VolatileRandom => self.expiry.sample(rng.next_u64()),
+            Policy::VolatileTtl => {
+                self.expiry.next_to_expire(|handle| self.handle_expires_at_ms(handle).unwrap_or(0))
+            }
+            _ => self.queued_victim(slice),
+        }
+    }
+
+    /// The next victim among the entries of slots that this node does not follow. The policies without queues draw
+    /// at random, and take the oldest such entry if they draw none.
+    fn own_victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
+        if self.queues.entries() == 0 && self.queue_rebuild_block.is_none() {
+            return None;
+        }
+        let db = &*self;
+        let mut drawn = (0..DRAWN_MAX)
+            .filter_map(|_| match db.policy {
+                Policy::AllkeysRandom => db.random_handle(rng, |_| true),
+                _ => db.expiry.sample(rng.next_u64()),
+            })
+            .filter(|&handle| !db.is_handle_followed(handle));
+        let victim = match db.policy {
+            Policy::NoEviction => return None,
+            Policy::AllkeysRandom | Policy::VolatileRandom => drawn.next(),
+            Policy::VolatileTtl => drawn.min_by_key(|&handle| db.handle_expires_at_ms(handle)),
+            _ => None,
+        };
+        victim.or_else(|| self.queued_victim(slice))
+    }
+
+    /// Whether this node may evict an entry with this expiration. The slot is numbered within the shard. If this
+    /// node is a replica of it, only the primary evicts.
+    #[inline]
+    pub(in crate::store) fn is_evictable(&self, slot: u32, expires_at_ms: Option<u64>) -> bool {
+        (!self.policy.is_volatile() || expires_at_ms.is_some()) && !self.is_followed(slot)
+    }
+
+    /// As [`Db::is_evictable`], for an existing entry.
+    pub(in crate::store) fn is_handle_evictable(&self, handle: Handle) -> bool {
+        (!self.policy.is_volatile() || self.handle_expires_at_ms(handle).is_some())
+            && !self.is_handle_followed(handle)
+    }
+
+    /// Whether an entry is in a followed slot. The slot is computed only if this node follows any.
+    pub(in crate::store) fn is_handle_followed(&self, handle: Handle) -> bool {
+        self.follows_any() && self.is_followed(self.shard_map.slot_in_shard(slot_of(self.key_of(handle))))
+    }
+
+    /// Adds or removes an entry from the eviction queues, which have exactly the evictable entries.
+    pub(in crate::store) fn update_queue_membership(&mut self, handle: Handle, bytes: usize) {
+        self.update_queue(handle, bytes, Queue::Small);
+    }
+
+    /// As [`Db::update_queue_membership`], with the queue for an entry that is in none.
+    fn update_queue(&mut self, handle: Handle, bytes: usize, new_queue: Queue) {
+        let queue = entry::queue(self.arena.slot(handle));
+        match (self.is_handle_evictable(handle), queue) {
+            (true, Queue::None) => self.queues.push(&mut self.arena, new_queue, handle, bytes),
+            (false, Queue::Small | Queue::Main) => self.queues.remove(&mut self.arena, handle, bytes),
+            _ => return,
+        }
+        self.has_changed = true;
+    }
+
     /// The next victim of the S3-FIFO queues. Entries that a changed policy no longer evicts leave the queues
     /// here.
     fn queued_victim(&mut self, slice: &mut EvictionSlice) -> Option<Handle> {
@@ -54,8 +121,13 @@ impl Db {
         loop {
             let objects = &self.objects;
             let footprint = |arena: &_, handle| footprint(arena, objects, handle);
-            let handle = self.queues.next_victim(&mut self.arena, slice, footprint)?;
-            if self.is_evictable(self.handle_expires_at_ms(handle)) {
+            let Some(handle) = self.queues.next_victim(&mut self.arena, slice, footprint) else {
+                if self.refill_queues(slice) {
+                    continue;
+                }
+                return None;
+            };
+            if self.is_handle_evictable(handle) {
                 return Some(handle);
             }
             let bytes = self.footprint(handle);
@@ -64,6 +136,18 @@ impl Db {
                 return None;
             }
         }
+    }
+
+    /// Continues a queue rebuild if it has left the queues empty. Returns whether they have entries now. If work
+    /// remains, the slice counts as exhausted, so that the caller tries again.
+    fn refill_queues(&mut self, slice: &mut EvictionSlice) -> bool {
+        if self.queues.entries() > 0 || self.queue_rebuild_block.is_none() {
+            return false;
+        }
+        if self.rebuild_queues_slice() {
+            slice.exhaust();
+        }
+        self.queues.entries() > 0
     }
 
     /// Changes the policy. [`Db::rebuild_queues_slice`] then updates the queues.
@@ -76,8 +160,8 @@ impl Db {
         }
     }
 
-    /// Updates the queue membership of a bounded number of entries after a change of policy. Returns true while
-    /// work remains.
+    /// Updates the queue membership of a bounded number of entries, after a change of the policy or of the
+    /// followed slots. Entries that were accessed join the main queue. Returns true while work remains.
     pub fn rebuild_queues_slice(&mut self) -> bool {
         let Some(mut block) = self.queue_rebuild_block else { return false };
         let mut visited = 0;
@@ -91,7 +175,8 @@ impl Db {
             handles.extend(self.arena.used_slots(block, 0));
             for &handle in &handles {
                 let bytes = self.footprint(handle);
-                self.update_queue_membership(handle, bytes);
+                let was_accessed = entry::frequency(self.arena.slot(handle)) > 0;
+                self.update_queue(handle, bytes, if was_accessed { Queue::Main } else { Queue::Small });
             }
             visited += handles.len().max(1);
             self.handle_buffer = handles;
@@ -110,6 +195,7 @@ mod tests {
     use crate::store::eviction::s3fifo::CANDIDATES_MAX;
     use crate::store::key::ShardMap;
     use crate::store::keyspace::Keyspace;
+    use crate::store::shard::Shard;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const ENTRIES: usize = 10_000;
@@ -156,5 +242,61 @@ mod tests {
         });
         assert!(slices.is_some_and(|slices| slices > 1));
         assert!((0..ENTRIES).any(|_| !shard.evict_bytes(i64::MAX)), "no volatile entry is left");
+    }
+
+    /// One shard in which every second entry has an expiration.
+    fn half_volatile(policy: Policy) -> Keyspace {
+        let keyspace = Keyspace::new(ShardMap::seeded(0, 1), policy, 0, 1, NOW_MS);
+        for number in 0..ENTRIES as u64 {
+            let name = number.to_string();
+            let key = keyspace.shard_map().key(name.as_bytes());
+            let is_volatile = number.is_multiple_of(2);
+            let expiry =
+                if is_volatile { ExpiryUpdate::At(NOW_MS + 1000 + number) } else { ExpiryUpdate::Clear };
+            let new = NewString { bytes: b"value", raw: false };
+            keyspace.lock(0).db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
+        }
+        keyspace
+    }
+
+    /// Evicts until no entry may be evicted. Returns the number of entries in followed slots.
+    fn evict_all(shard: &mut Shard) -> usize {
+        assert!((0..ENTRIES).any(|_| !shard.evict_bytes(i64::MAX)), "an evictable entry is left");
+        let db = shard.db(0);
+        while db.rebuild_queues_slice() {}
+        db.validate();
+        let mut handles = (0..db.arena.block_count()).flat_map(|block| db.arena.used_slots(block, 0));
+        assert!(!handles.any(|handle| db.is_handle_evictable(handle)));
+        db.hidden_counts().0
+    }
+
+    #[test]
+    fn followed_entries_are_not_evicted() {
+        for policy in [
+            Policy::AllkeysLru,
+            Policy::AllkeysLfu,
+            Policy::AllkeysRandom,
+            Policy::VolatileLru,
+            Policy::VolatileLfu,
+            Policy::VolatileRandom,
+            Policy::VolatileTtl,
+        ] {
+            let keyspace = half_volatile(policy);
+            let followed = (0..keyspace.shard_map().slots_per_shard() as u32).step_by(2);
+            let mut shard = keyspace.lock(0);
+            for slot in followed.clone() {
+                shard.db(0).hide_slot(slot);
+                shard.db(0).set_followed(slot, true);
+            }
+            let copies = shard.db(0).hidden_counts().0;
+            assert!(copies > ENTRIES / 3, "{copies} entries are followed");
+            assert_eq!(evict_all(&mut shard), copies, "{policy:?}: only the primaries evict");
+            assert_eq!(shard.db(0).entries() > 0, policy.is_volatile());
+            // The node becomes the primary of these slots.
+            followed.for_each(|slot| shard.db(0).show_slot(slot));
+            assert_eq!(evict_all(&mut shard), 0);
+            let lasting = if policy.is_volatile() { ENTRIES / 2 } else { 0 };
+            assert_eq!(shard.db(0).entries(), lasting, "{policy:?}");
+        }
     }
 }

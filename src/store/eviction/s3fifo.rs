@@ -36,6 +36,11 @@ impl EvictionSlice {
         self.examined >= CANDIDATES_MAX
     }
 
+    /// Ends the slice after its next victim.
+    pub(in crate::store) fn exhaust(&mut self) {
+        self.examined = CANDIDATES_MAX;
+    }
+
     /// Counts an entry that is kept; false if the slice may examine no more.
     pub(in crate::store) fn count_examined(&mut self) -> bool {
         if self.is_exhausted() {

@@ -1,5 +1,8 @@
 //! Active expiry: removes expired keys before a command finds them. Slices are bounded because they run under the
 //! shard's lock.
+//!
+//! A replica removes the expired keys of its primary's slots on its own, which saves their removals in the stream.
+//! It does so late: until then the primary may have prolonged a key, and that change may still be on its way.
 
 use smallvec::SmallVec;
 
@@ -33,17 +36,40 @@ impl Db {
         let (arena, origin_ms) = (&self.arena, self.expiry_origin_ms);
         let expiry_of = |handle| entry::expires_at_ms(arena.slot(handle), origin_ms).unwrap_or(0);
         self.expiry.take_expired(now_ms, max, &mut expired, expiry_of);
-        self.has_changed |= !expired.is_empty();
-        let mode = if expired.len() == max { ShrinkMode::Lazy } else { ShrinkMode::Eager };
-        expired.chunks(EXPIRED_PER_SLICE).for_each(|batch| self.remove_batch(batch, mode));
         let count = expired.len();
-        self.handle_buffer = expired;
+        self.remove_expired(expired, count == max);
         count
     }
 
-    /// Removes expired entries, which are no longer in the expiry index. The steps run for the whole batch in
-    /// turn, so that cache misses overlap: entries first, then the path to their index buckets, then the tags,
-    /// then the handles.
+    /// As [`Db::expire`], but keeps entries of followed slots until `delay_ms` after their expiration. Returns
+    /// whether more remain.
+    pub(in crate::store) fn expire_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
+        if self.expire(now_ms.saturating_sub(delay_ms), max) == max {
+            return true;
+        }
+        let mut expired = std::mem::take(&mut self.handle_buffer);
+        expired.clear();
+        let mut expiry = std::mem::take(&mut self.expiry);
+        let is_own = |handle| {
+            self.handle_expires_at_ms(handle).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+                && !self.is_handle_followed(handle)
+        };
+        let has_more = expiry.take_selected(now_ms, max, &mut expired, is_own);
+        self.expiry = expiry;
+        self.remove_expired(expired, has_more);
+        has_more
+    }
+
+    /// Removes expired entries, which are no longer in the expiry index.
+    fn remove_expired(&mut self, expired: Vec<Handle>, has_more: bool) {
+        self.has_changed |= !expired.is_empty();
+        let mode = if has_more { ShrinkMode::Lazy } else { ShrinkMode::Eager };
+        expired.chunks(EXPIRED_PER_SLICE).for_each(|batch| self.remove_batch(batch, mode));
+        self.handle_buffer = expired;
+    }
+
+    /// Removes up to [`EXPIRED_PER_SLICE`] of them. The steps run for the whole batch in turn, so that cache
+    /// misses overlap: entries first, then the path to their index buckets, then the tags, then the handles.
     fn remove_batch(&mut self, expired: &[Handle], mode: ShrinkMode) {
         expired.iter().for_each(|&handle| self.prefetch_entry_bytes(handle, EXPIRED_PREFETCH_BYTES));
         let mut entries: SmallVec<[ExpiredEntry; EXPIRED_PER_SLICE]> = SmallVec::new();

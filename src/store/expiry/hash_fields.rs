@@ -113,6 +113,7 @@ impl Db {
             entry::touch(slot, clock);
             entry::set_frequency(slot, frequency);
         }
+        // In a hidden slot, the slot's owner counts and publishes them.
         if !self.is_hidden(key.hashed.slot) {
             self.removals.expired_fields += removed as u64;
             self.record_event(KeyEvent::FieldsExpired, key.bytes);

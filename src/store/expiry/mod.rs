@@ -16,6 +16,7 @@ pub(super) mod handle_set;
 pub(super) mod hash_fields;
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 
 use crate::store::expiry::handle_set::HandleSet;
 use crate::store::memory::arena::Handle;
@@ -36,6 +37,8 @@ pub struct ExpiryIndex {
     sets: BTreeMap<Bound, HandleSet>,
     /// Bound of the last set, so that appending needs no search.
     last: Bound,
+    /// Where [`ExpiryIndex::take_selected`] continues.
+    selected_from: Bound,
     len: usize,
     set_bytes: usize,
 }
@@ -44,7 +47,8 @@ const FIRST: Bound = (0, Handle::from_bits(0));
 
 impl Default for ExpiryIndex {
     fn default() -> Self {
-        Self { sets: BTreeMap::from([(FIRST, HandleSet::default())]), last: FIRST, len: 0, set_bytes: 0 }
+        let sets = BTreeMap::from([(FIRST, HandleSet::default())]);
+        Self { sets, last: FIRST, selected_from: FIRST, len: 0, set_bytes: 0 }
     }
 }
 
@@ -147,6 +151,40 @@ impl ExpiryIndex {
             }
             self.shrink(bound);
         }
+    }
+
+    /// Moves up to `max` expired entries that `is_selected` accepts into `expired`, from one set. The next call
+    /// continues behind the sets without such entries. Returns whether there may be more.
+    ///
+    /// Entries that are selected later, or that expired before they were inserted, may be missed.
+    pub fn take_selected(
+        &mut self,
+        now_ms: u64,
+        max: usize,
+        expired: &mut Vec<Handle>,
+        is_selected: impl Fn(Handle) -> bool,
+    ) -> bool {
+        // The clock may have been set back.
+        let from = if self.selected_from.0 > now_ms { FIRST } else { self.selected_from };
+        let bound = self.bound_of(from);
+        let next = self.sets.range((Excluded(bound), Unbounded)).next().map(|(&next, _)| next);
+        let Some(set) = self.sets.get_mut(&bound) else { return false };
+        let before = expired.len();
+        set.retain(|handle| {
+            let is_taken = expired.len() - before < max && is_selected(handle);
+            if is_taken {
+                expired.push(handle);
+            }
+            !is_taken
+        });
+        let taken = expired.len() - before;
+        self.len -= taken;
+        if taken > 0 {
+            self.shrink(bound);
+        }
+        let next = next.filter(|&(expires_at_ms, _)| expires_at_ms <= now_ms);
+        self.selected_from = if taken == max { from } else { next.unwrap_or(from) };
+        taken == max || next.is_some()
     }
 
     /// The entries of the first non-empty set, if any of them may have expired by `now_ms`.
@@ -270,6 +308,33 @@ mod tests {
             }
         }
         assert_eq!(expiry.entries(), model.len());
+    }
+
+    /// Entries with even numbers are selected. The others stay until `take_expired` takes them.
+    #[test]
+    fn selected_entries_are_taken_and_the_others_stay() {
+        const ENTRIES: u32 = 20_000;
+        let mut rng = Rng::seeded(12);
+        let expires_at_ms: Vec<u64> = (0..ENTRIES).map(|number| u64::from(number / 1000) * 100).collect();
+        let expiry_of = |handle: Handle| expires_at_ms[handle.bits() as usize];
+        let mut expiry = ExpiryIndex::default();
+        for number in 0..ENTRIES {
+            expiry.insert(expires_at_ms[number as usize], Handle::from_bits(number), expiry_of);
+        }
+        for now_ms in (0..2000).step_by(50) {
+            let is_selected = |handle: Handle| handle.bits() % 2 == 0 && expiry_of(handle) <= now_ms;
+            let mut expired = Vec::new();
+            while expiry.take_selected(now_ms, 1 + rng.below(100) as usize, &mut expired, is_selected) {}
+            assert!(expired.iter().all(|&handle| is_selected(handle)));
+            expiry.validate(expiry_of);
+            let left = (0..ENTRIES).filter(|&number| !is_selected(Handle::from_bits(number))).count();
+            assert_eq!(expiry.entries(), left, "at {now_ms}");
+        }
+        let mut others = Vec::new();
+        expiry.take_expired(2000, ENTRIES as usize, &mut others, expiry_of);
+        assert!(others.iter().all(|handle| handle.bits() % 2 == 1));
+        assert_eq!((others.len(), expiry.entries()), (ENTRIES as usize / 2, 0));
+        expiry.validate(expiry_of);
     }
 
     #[test]

@@ -299,6 +299,11 @@ impl Index {
         }
     }
 
+    /// Number of slots with entries.
+    pub fn occupied_slots(&self) -> usize {
+        self.occupied.iter().map(|bits| bits.count_ones() as usize).sum()
+    }
+
     /// The first slot from `slot` on with entries.
     pub fn next_occupied(&self, slot: u32) -> Option<u32> {
         let mut word = slot as usize / 64;

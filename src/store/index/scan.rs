@@ -4,6 +4,8 @@
 //! throughout a scan is therefore visited, perhaps twice, whatever grows, shrinks, splits or merges. Hidden slots
 //! are skipped. Scans never remove entries, not even expired ones.
 
+use std::iter::successors;
+
 use crate::base::rng::Rng;
 use crate::store::db::{Db, Found};
 use crate::store::index::ScanPosition;
@@ -84,24 +86,22 @@ impl Db {
 
     /// A random entry of the visible slots, roughly uniform. It may have expired.
     pub fn random_entry(&self, rng: &mut Rng) -> Option<Found> {
-        let handle = self.random_handle(rng, |slot| self.next_visible_slot(slot))?;
+        let handle = self.random_handle(rng, |slot| !self.is_hidden(slot))?;
         Some(self.find_by_handle(handle)?.1)
     }
 
-    /// Samples a few slots in proportion to their entries, then one entry of the chosen slot. `next` returns the
-    /// first eligible slot from a number on.
+    /// Samples a few slots in proportion to their entries, then one entry of the chosen slot. Only slots that
+    /// `is_eligible` accepts count.
     pub(in crate::store) fn random_handle(
         &self,
         rng: &mut Rng,
-        next: impl Fn(u32) -> Option<u32>,
+        is_eligible: impl Fn(u32) -> bool,
     ) -> Option<Handle> {
         const SLOTS_TRIED: usize = 8;
-        let slots = self.shard_map.slots_per_shard() as u64;
         let mut chosen = None;
         let mut seen = 0;
         for _ in 0..SLOTS_TRIED {
-            let start = rng.below(slots) as u32;
-            let slot = next(start).or_else(|| next(0))?;
+            let slot = self.random_slot(rng, &is_eligible)?;
             let entries = self.index.slot_len(slot) as u64;
             seen += entries;
             if rng.below(seen) < entries {
@@ -109,6 +109,23 @@ impl Db {
             }
         }
         self.index.sample(chosen?, rng.next_u64())
+    }
+
+    /// A random slot with entries, uniform if not only few slots are eligible. In a cluster, a node owns ranges of
+    /// slots, so the next slot after a random number would often be the first of a range.
+    fn random_slot(&self, rng: &mut Rng, is_eligible: &impl Fn(u32) -> bool) -> Option<u32> {
+        const DRAWS: usize = 64;
+        let slots = self.shard_map.slots_per_shard() as u64;
+        let mut drawn = 0;
+        for _ in 0..DRAWS {
+            drawn = rng.below(slots) as u32;
+            if self.index.slot_len(drawn) > 0 && is_eligible(drawn) {
+                return Some(drawn);
+            }
+        }
+        let next = |slot| self.index.next_occupied(slot);
+        let from = |slot| successors(next(slot), |&slot| next(slot + 1)).find(|&slot| is_eligible(slot));
+        from(drawn).or_else(|| from(0))
     }
 
     /// The expiration of a random entry, roughly uniform over all entries; `None` if it has none.
@@ -125,5 +142,38 @@ impl Db {
                 .is_none_or(|expires_at_ms| expires_at_ms > now_ms)
                 .then(|| self.key_of(self.handle(found)))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use crate::base::rng::Rng;
+    use crate::store::db::{Db, ExpiryUpdate, NewString};
+    use crate::store::eviction::policy::Policy;
+    use crate::store::key::ShardMap;
+
+    #[test]
+    fn random_keys_are_uniform_on_a_node_with_a_tenth_of_the_slots() {
+        const DRAWS: usize = 10_000;
+        let shard_map = ShardMap::seeded(0, 1);
+        let mut db = Db::new(shard_map.clone(), Policy::AllkeysLru, 0);
+        let slots = shard_map.slots_per_shard() as u32;
+        for number in 0..50_000 {
+            let name = number.to_string();
+            let key = shard_map.key(name.as_bytes());
+            if (slots / 2..slots / 2 + slots / 10).contains(&key.hashed.slot) {
+                let new = NewString { bytes: b"value", raw: false };
+                db.set_string(&key, None, new, ExpiryUpdate::Clear, 0).expect("room");
+            }
+        }
+        let (mut rng, mut drawn) = (Rng::seeded(2), HashMap::new());
+        for _ in 0..DRAWS {
+            let slot = shard_map.key(db.random_key(&mut rng, 0).expect("there are keys")).hashed.slot;
+            *drawn.entry(slot).or_insert(0) += 1;
+        }
+        let most = drawn.values().max().copied().unwrap_or(DRAWS);
+        assert!(drawn.len() > 1000 && most < DRAWS / 50, "{} slots, one {most} times", drawn.len());
     }
 }

@@ -9,12 +9,16 @@
 //! usage          memory usage of a database
 //! stats          counters for memory and removals
 //! maxmemory      the limit, and the reserve below it
+//! roles          the limit on a node that is a replica, too
+//! role_state     what its shards share for that
 //! ```
 
 pub mod arena;
 mod defrag;
 pub mod maxmemory;
 pub mod object;
+pub(super) mod role_state;
+pub mod roles;
 pub mod size_class;
 pub(super) mod sparse_blocks;
 pub mod stats;

@@ -21,17 +21,18 @@ use std::ops::Bound;
 
 use crate::base::slot::Slot;
 use crate::store::cpu;
-use crate::store::db::{Db, access_clock};
+use crate::store::db::Db;
 use crate::store::entry::{self, EntryKind};
 use crate::store::index::ScanPosition;
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
 use crate::store::memory::arena::Handle;
+use crate::store::memory::object::Object;
 use crate::store::migration::dirty_keys::{DIRTY_KEYS_MAX, DirtyKeysId, MIGRATION_DB};
 use crate::store::migration::send_buffer::SendBuffer;
 use crate::store::migration::wire::{BodyKind, EntryMeta, Record};
 use crate::store::value::Value;
-use crate::store::value::dirty_elements::TrackerId;
+use crate::store::value::dirty_elements::{Tracker, TrackerId};
 use crate::store::value::rdb::{self, PartSize};
 
 /// Approximate entries of one step of the scan.
@@ -42,6 +43,8 @@ pub const BYTES_PER_STEP: usize = 256 * 1024;
 const ENTRIES_PER_SCAN: usize = 32;
 /// Dirty keys that one step reads.
 const CHANGES_PER_STEP: usize = 128;
+/// Steps by which the last dirty keys of a shard are sent under one hold of its lock.
+const LAST_STEPS_MAX: usize = 4;
 /// Dirty keys of a shard that may wait for the end of the scan. The scan sends the others.
 const DEFERRED_CHANGES_MAX: usize = DIRTY_KEYS_MAX / 8;
 /// Large collections with tracked changes in one migration.
@@ -95,37 +98,40 @@ impl Db {
         next
     }
 
-    /// Sends one entry, or its absence if it has expired: the target may have an older value. Returns the size of
-    /// the value.
+    /// Sends one entry, or its absence if it has expired: the target may have an older value. A large collection is
+    /// only queued. Returns the size of the value.
     fn export_entry(&self, slot: Slot, handle: Handle, now_ms: u64, out: &mut SendBuffer) -> usize {
-        let bytes = self.arena.slot(handle);
+        let object = self.object_of(self.arena.slot(handle));
+        if object.is_none_or(|object| !rdb::needs_parts(&object.value)) {
+            return self.export_whole(slot, handle, now_ms, out);
+        }
+        out.entries += 1;
         let key = self.key_of(handle);
-        let Some(meta) = entry_meta(bytes, self.handle_expires_at_ms(handle), now_ms) else {
+        if !out.large_keys.iter().any(|known| **known == *key) {
+            out.large_keys.push_back(key.into());
+        }
+        key.len()
+    }
+
+    /// Sends one entry, or its absence if it has expired. Returns the size of the value.
+    pub(in crate::store) fn export_whole(
+        &self,
+        slot: Slot,
+        handle: Handle,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> usize {
+        let key = self.key_of(handle);
+        let Some(meta) = self.entry_meta(handle, now_ms) else {
             out.push_absent(key, slot);
             return 0;
         };
         out.entries += 1;
-        let value = match entry::kind(bytes) {
-            EntryKind::Inline => {
-                let value = entry::payload(bytes);
-                Record::Entry { meta, key, value }.encode_into(out.records_mut());
-                return value.len();
-            }
-            EntryKind::Packed => {
-                let (encoding, value) = entry::packed(bytes);
-                let meta = EntryMeta { body: BodyKind::Packed(encoding), ..meta };
-                Record::Entry { meta, key, value }.encode_into(out.records_mut());
-                return value.len();
-            }
-            EntryKind::Object => self.object_of(bytes).map(|object| &object.value),
-        };
-        let Some(value) = value else { return 0 };
-        if rdb::needs_parts(value) {
-            if !out.large_keys.iter().any(|known| **known == *key) {
-                out.large_keys.push_back(key.into());
-            }
-            return key.len();
+        if let Some((meta, value)) = self.inline_value(handle, meta) {
+            Record::Entry { meta, key, value }.encode_into(out.records_mut());
+            return value.len();
         }
+        let Some(Object { value, .. }) = self.object_of(self.arena.slot(handle)) else { return 0 };
         let (body, value) = match (value, value.packed()) {
             (Value::Str(value), _) => (BodyKind::String, value.clone()),
             (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
@@ -134,6 +140,39 @@ impl Db {
         let (meta, bytes) = (EntryMeta { body, ..meta }, value.len());
         out.push_shared(key, slot, meta, value);
         bytes
+    }
+
+    /// The value of an entry that has no object, and the entry's metadata with the format of the value.
+    pub(in crate::store) fn inline_value(
+        &self,
+        handle: Handle,
+        meta: EntryMeta,
+    ) -> Option<(EntryMeta, &[u8])> {
+        let bytes = self.arena.slot(handle);
+        match entry::kind(bytes) {
+            EntryKind::Inline => Some((meta, entry::payload(bytes))),
+            EntryKind::Packed => {
+                let (encoding, value) = entry::packed(bytes);
+                Some((EntryMeta { body: BodyKind::Packed(encoding), ..meta }, value))
+            }
+            EntryKind::Object => None,
+        }
+    }
+
+    /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.
+    pub(in crate::store) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
+        let (bytes, expires_at_ms) = (self.arena.slot(handle), self.handle_expires_at_ms(handle));
+        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
+            return None;
+        }
+        Some(EntryMeta {
+            body: BodyKind::String,
+            raw: entry::is_raw(bytes),
+            expires_at_ms,
+            queue: entry::queue(bytes),
+            frequency: entry::frequency(bytes),
+            access_clock: entry::access_clock(bytes),
+        })
     }
 
     /// Sends the next part of a large collection. Returns the start of the following part, or `None` after the
@@ -146,9 +185,7 @@ impl Db {
         out: &mut SendBuffer,
     ) -> Option<rdb::PartStart> {
         let found = self.peek_live(key, now_ms);
-        let meta = found.and_then(|found| {
-            entry_meta(self.arena.slot(self.handle(found)), self.expires_at_ms(found), now_ms)
-        });
+        let meta = found.and_then(|found| self.entry_meta(self.handle(found), now_ms));
         let (mut part, is_first) = (Vec::new(), from.is_none());
         let encode = |value: &mut Value| {
             (!is_first && value.packed().is_none() || rdb::needs_parts(value))
@@ -165,7 +202,7 @@ impl Db {
     }
 
     /// Runs `with` on the value of a key if it is an object.
-    fn with_object<R>(
+    pub(in crate::store) fn with_object<R>(
         &mut self,
         key: &Key<'_>,
         now_ms: u64,
@@ -184,13 +221,17 @@ impl Db {
 
     /// Starts to track the changes of a large collection; `None` if the key holds none.
     fn track_changes(&mut self, key: &Key<'_>, now_ms: u64) -> Option<TrackerId> {
-        let track = |value: &mut Value| if rdb::needs_parts(value) { value.track_changes() } else { None };
+        let track = |value: &mut Value| {
+            if rdb::needs_parts(value) { value.track_changes(Tracker::Copy) } else { None }
+        };
         self.with_object(key, now_ms, track)?
     }
 
     /// Stops tracking a collection's changes.
     fn stop_tracking(&mut self, key: &Key<'_>, tracker: TrackerId) {
-        self.with_object(key, 0, |value| value.changed_len(tracker).map(|_| value.stop_tracking()));
+        self.with_object(key, 0, |value| {
+            value.changed_len(tracker).map(|_| value.stop_tracking(Tracker::Copy))
+        });
     }
 
     /// Number of changed elements of a tracked collection; `None` if it is no longer tracked.
@@ -200,7 +241,7 @@ impl Db {
 
     /// Sends changed elements of a tracked collection if there are at least `least`. Returns the amount sent and
     /// the number of changes left; `None` if the collection is no longer tracked.
-    fn export_delta(
+    pub(in crate::store) fn export_delta(
         &mut self,
         (key, tracker): (&Key<'_>, TrackerId),
         least: usize,
@@ -212,9 +253,9 @@ impl Db {
             return Some((PartSize::default(), changed));
         }
         let mut changes = Vec::new();
-        self.with_object(key, now_ms, |value| rdb::encode_delta(value, &mut changes))?;
+        self.with_object(key, now_ms, |value| rdb::encode_delta(value, tracker, &mut changes))?;
         let found = self.peek_live(key, now_ms)?;
-        let meta = entry_meta(self.arena.slot(self.handle(found)), self.expires_at_ms(found), now_ms)?;
+        let meta = self.entry_meta(self.handle(found), now_ms)?;
         let meta = EntryMeta { body: BodyKind::DeltaOf, ..meta };
         let bytes = changes.len();
         out.push_shared(key.bytes, key.slot, meta, changes.into());
@@ -254,21 +295,6 @@ impl Db {
         self.handle_buffer = handles;
         self.index.slot_len(slot) == 0
     }
-}
-
-/// The metadata that is sent with an entry; `None` if it has expired.
-fn entry_meta(bytes: &[u8], expires_at_ms: Option<u64>, now_ms: u64) -> Option<EntryMeta> {
-    if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
-        return None;
-    }
-    Some(EntryMeta {
-        body: BodyKind::String,
-        raw: entry::is_raw(bytes),
-        ttl_ms: expires_at_ms.map(|expires_at_ms| expires_at_ms - now_ms),
-        queue: entry::queue(bytes),
-        frequency: entry::frequency(bytes),
-        idle_seconds: access_clock(now_ms).wrapping_sub(entry::access_clock(bytes)),
-    })
 }
 
 /// The source side of a migration: dirty-key sets in all shards of its slots, and the progress of the scan.
@@ -445,12 +471,22 @@ impl SlotExport {
         out: &mut SendBuffer,
     ) -> usize {
         let mut shard = keyspace.lock(number);
-        let Some(db) = shard.existing_db_mut(MIGRATION_DB).filter(|db| db.dirty_keys_len(set) > waiting)
-        else {
-            return 0;
-        };
+        match shard.existing_db_mut(MIGRATION_DB).filter(|db| db.dirty_keys_len(set) > waiting) {
+            Some(db) => self.export_changes(db, (number, set), now_ms, out),
+            None => 0,
+        }
+    }
+
+    /// Sends some dirty keys of a locked shard. Returns the number of changes.
+    fn export_changes(
+        &mut self,
+        db: &mut Db,
+        (number, set): (usize, DirtyKeysId),
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> usize {
         let changes = db.take_dirty_keys(set, CHANGES_PER_STEP);
-        let shard_map = keyspace.shard_map();
+        let shard_map = &db.shard_map.clone();
         if changes.flushed || changes.overflowed {
             self.stop_tracking(db, |key| key.shard == number);
             self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
@@ -488,6 +524,42 @@ impl SlotExport {
         }
         self.queue_large_keys(out);
         (keys + elements.elements).max(1)
+    }
+
+    /// Sends the last changes of a shard's slots for a replica, and then logs their changes. Returns the first
+    /// block with them. `None` if there is still much to send, or if a script has reserved the shard.
+    pub fn hand_to_log(
+        &mut self,
+        keyspace: &Keyspace,
+        number: usize,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> Option<u64> {
+        let at = self.dirty_keys.iter().position(|(shard, _)| *shard == number)?;
+        let (_, set) = self.dirty_keys[at];
+        let mut shard = keyspace.lock(number);
+        if keyspace.reserved_shards() >> number & 1 != 0 {
+            return None;
+        }
+        let db = shard.db(MIGRATION_DB);
+        for _ in 0..LAST_STEPS_MAX {
+            // Large collections are sent in parts, and until then their changes are recorded.
+            if self.is_scanning() || db.dirty_keys_len(set) == 0 {
+                break;
+            }
+            self.export_changes(db, (number, set), now_ms, out);
+        }
+        if self.is_scanning() || db.dirty_keys_len(set) > 0 {
+            return None;
+        }
+        let slots: Vec<u32> = db.dirty_keys_slots(set).collect();
+        self.stop_tracking(db, |key| key.shard == number);
+        db.close_dirty_keys(set);
+        self.dirty_keys.remove(at);
+        self.next_shard = 0;
+        // The copy has all changes until now, so they must not be in the same block as the next ones.
+        while shard.seal().is_some_and(|block| !block.ends_unit) {}
+        Some(shard.log_slots(&slots))
     }
 
     /// Stops tracking the collections that `is_meant` selects.

@@ -8,8 +8,8 @@
 
 use std::fmt;
 
-use crate::base::slot::Slot;
-use crate::store::db::{Db, ExpiryUpdate, NewString};
+use crate::base::slot::{Slot, slot_of};
+use crate::store::db::{Db, ExpiryUpdate, Found, NewString};
 use crate::store::entry::{self, Queue};
 use crate::store::key::Key;
 use crate::store::keyspace::{Keyspace, OutOfMemory};
@@ -18,7 +18,7 @@ use crate::store::migration::dirty_keys::MIGRATION_DB;
 use crate::store::migration::export::PURGED_PER_STEP;
 use crate::store::migration::wire::{BodyKind, EntryMeta, Record, RecordError};
 use crate::store::value::rdb::{self, CollectionDelta};
-use crate::store::value::{Thresholds, Value};
+use crate::store::value::{Thresholds, Value, ValueType};
 
 /// Records that one call applies.
 pub const RECORDS_PER_STEP: usize = 128;
@@ -80,8 +80,8 @@ pub struct SlotImport {
     flush_epochs: Vec<(usize, u64)>,
     partial_entry: Option<PartialEntry>,
     partial_collection: Option<PartialCollection>,
-    /// Slots of large collections for which changes arrived, but which are missing here.
-    lost_slots: Vec<Slot>,
+    /// Keys for which changes arrived, but which are missing here.
+    lost_keys: Vec<Box<[u8]>>,
     entries: u64,
     /// This node's clock minus the source's, including the transmission time.
     clock_offset_ms: i64,
@@ -99,7 +99,6 @@ struct PartialCollection {
 struct PartialEntry {
     meta: EntryMeta,
     slot: Slot,
-    expires_at_ms: Option<u64>,
     key: Vec<u8>,
     key_bytes: usize,
     value: Vec<u8>,
@@ -108,17 +107,11 @@ struct PartialEntry {
 
 impl PartialEntry {
     /// Reserves memory for the whole entry, or fails.
-    fn new(
-        meta: EntryMeta,
-        slot: Slot,
-        [key_bytes, value_bytes]: [usize; 2],
-        now_ms: u64,
-    ) -> Result<Self, OutOfMemory> {
+    fn new(meta: EntryMeta, slot: Slot, [key_bytes, value_bytes]: [usize; 2]) -> Result<Self, OutOfMemory> {
         let (mut key, mut value) = (Vec::new(), Vec::new());
         let reserved = key.try_reserve_exact(key_bytes).and_then(|()| value.try_reserve_exact(value_bytes));
         reserved.map_err(|_| OutOfMemory)?;
-        let expires_at_ms = meta.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
-        Ok(Self { meta, slot, expires_at_ms, key, key_bytes, value, value_bytes })
+        Ok(Self { meta, slot, key, key_bytes, value, value_bytes })
     }
 
     /// Appends a part; false if it is longer than the missing bytes.
@@ -141,6 +134,14 @@ impl PartialEntry {
 enum ImportedValue<'a> {
     String(&'a [u8]),
     Decoded(Value),
+}
+
+/// A change of one key that takes a short time. Its times are those of this node's clock.
+enum ImportedChange<'a> {
+    Entry(EntryMeta, ImportedValue<'a>),
+    Absent,
+    Patch { offset: usize, bytes: &'a [u8] },
+    Expiry(Option<u64>),
 }
 
 impl SlotImport {
@@ -170,7 +171,7 @@ impl SlotImport {
             flush_epochs: Vec::new(),
             partial_entry: None,
             partial_collection: None,
-            lost_slots: Vec::new(),
+            lost_keys: Vec::new(),
             entries: 0,
             clock_offset_ms: 0,
         };
@@ -200,9 +201,25 @@ impl SlotImport {
     }
 
     /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock, and it is
-    /// `now_ms` here. Entries are sent with their remaining TTL, but hash fields with absolute expirations.
+    /// `now_ms` here.
     pub fn set_clock_offset(&mut self, sent_ms: u64, now_ms: u64) {
         self.clock_offset_ms = now_ms.cast_signed().saturating_sub(sent_ms.cast_signed());
+    }
+
+    /// Converts a time of the source to this node's clock.
+    fn local_ms(&self, source_ms: u64) -> u64 {
+        source_ms.saturating_add_signed(self.clock_offset_ms)
+    }
+
+    /// Converts the times of an entry to this node's clock.
+    fn localized(&self, meta: EntryMeta) -> EntryMeta {
+        // The access clock wraps, and so does the difference.
+        let offset_seconds = self.clock_offset_ms.div_euclid(1000) as u16;
+        EntryMeta {
+            expires_at_ms: meta.expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms)),
+            access_clock: meta.access_clock.wrapping_add(offset_seconds),
+            ..meta
+        }
     }
 
     /// Applies records from the start of `records` and returns their length. Call it again with the rest. A length
@@ -212,18 +229,13 @@ impl SlotImport {
         let unfinished = self.partial_entry.take();
         match record {
             Record::Entry { meta, key, value } if !meta.body.is_whole() => {
-                let expires_at_ms = meta.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
-                self.append_elements(
-                    keyspace,
-                    &keyspace.shard_map().key(key),
-                    meta,
-                    value,
-                    expires_at_ms,
-                    now_ms,
-                )?;
+                let (key, meta) = (keyspace.shard_map().key(key), self.localized(meta));
+                self.append_elements(keyspace, &key, meta, value, now_ms)?;
                 Ok(length)
             }
-            Record::Entry { .. } | Record::Absent { .. } => self.apply_batch(keyspace, records, now_ms),
+            Record::Entry { .. } | Record::Absent { .. } | Record::Patch { .. } | Record::Expiry { .. } => {
+                self.apply_batch(keyspace, records, now_ms)
+            }
             Record::Clear { slot } => {
                 self.partial_collection
                     .take_if(|partial| keyspace.shard_map().key(&partial.key).slot == slot);
@@ -232,9 +244,11 @@ impl SlotImport {
             }
             Record::FirstPart { meta, slot, key_bytes, value_bytes, part } => {
                 self.check_hidden(keyspace, slot)?;
-                keyspace
-                    .evict_for(keyspace.shard_map().shard_of(slot), key_bytes.saturating_add(value_bytes))?;
-                let entry = PartialEntry::new(meta, slot, [key_bytes, value_bytes], now_ms)?;
+                keyspace.evict_for_import(
+                    keyspace.shard_map().shard_of(slot),
+                    key_bytes.saturating_add(value_bytes),
+                )?;
+                let entry = PartialEntry::new(self.localized(meta), slot, [key_bytes, value_bytes])?;
                 self.append_part(keyspace, entry, part, now_ms)?;
                 Ok(length)
             }
@@ -272,26 +286,21 @@ impl SlotImport {
             self.partial_entry = Some(entry);
             return Ok(());
         }
-        let PartialEntry { meta, slot, expires_at_ms, key, value, .. } = entry;
+        let PartialEntry { meta, slot, key, value, .. } = entry;
         let key = keyspace.shard_map().key(&key);
         if key.slot != slot {
             return Err(ImportError::OutOfSequence);
         }
         if !meta.body.is_whole() {
-            return self.append_elements(keyspace, &key, meta, &value, expires_at_ms, now_ms);
+            return self.append_elements(keyspace, &key, meta, &value, now_ms);
         }
         self.discard_parts(&key);
-        keyspace.evict_for(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
+        keyspace.evict_for_import(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let value = self.adjust_clock(decode_body(meta.body, value)?);
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        shard.db(MIGRATION_DB).put_imported(
-            &key,
-            Some((meta, ImportedValue::Decoded(value))),
-            expires_at_ms,
-            now_ms,
-        )
+        shard.db(MIGRATION_DB).put_imported(&key, Some((meta, ImportedValue::Decoded(value))), now_ms)
     }
 
     /// Appends a part of a large collection, and stores the collection once it is complete. A record of changed
@@ -302,12 +311,11 @@ impl SlotImport {
         key: &Key<'_>,
         meta: EntryMeta,
         part: &[u8],
-        expires_at_ms: Option<u64>,
         now_ms: u64,
     ) -> Result<(), ImportError> {
         self.check_importing(key.slot)?;
         let BodyKind::PartOf { is_first, is_last } = meta.body else {
-            return self.apply_delta(keyspace, key, meta, part, expires_at_ms, now_ms);
+            return self.apply_delta(keyspace, key, meta, part, now_ms);
         };
         let earlier =
             self.partial_collection.take().filter(|partial| !is_first && *partial.key == *key.bytes);
@@ -318,14 +326,14 @@ impl SlotImport {
         let value = rdb::append_part(earlier, part, &Thresholds::default(), |part| self.adjust_clock(part));
         let value = value.ok_or(RecordError::Unknown)?;
         // Memory of an incomplete collection is counted nowhere else.
-        keyspace.evict_for(key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
+        keyspace.evict_for_import(key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
         if !is_last {
             self.partial_collection = Some(PartialCollection { key: key.bytes.into(), value });
             return Ok(());
         }
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        shard.db(MIGRATION_DB).put_imported(key, non_empty_collection(meta, value), expires_at_ms, now_ms)
+        shard.db(MIGRATION_DB).put_imported(key, non_empty_collection(meta, value), now_ms)
     }
 
     /// Drops the parts of a key that now arrives whole.
@@ -333,10 +341,18 @@ impl SlotImport {
         self.partial_collection.take_if(|partial| *partial.key == *key.bytes);
     }
 
-    /// Takes the slots whose large collections the source must resend. These collections expired or were evicted
-    /// here, or do not match their changes.
+    /// Takes the keys that the source must resend as a whole, once for each change that could not be applied. They
+    /// expired or were evicted here, or do not match their changes.
+    pub fn take_lost_keys(&mut self) -> Vec<Box<[u8]>> {
+        std::mem::take(&mut self.lost_keys)
+    }
+
+    /// As [`SlotImport::take_lost_keys`], but returns their slots.
     pub fn take_lost_slots(&mut self) -> Vec<Slot> {
-        std::mem::take(&mut self.lost_slots)
+        let mut slots: Vec<Slot> = self.take_lost_keys().iter().map(|key| slot_of(key)).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        slots
     }
 
     fn apply_delta(
@@ -345,7 +361,6 @@ impl SlotImport {
         key: &Key<'_>,
         meta: EntryMeta,
         changes: &[u8],
-        expires_at_ms: Option<u64>,
         now_ms: u64,
     ) -> Result<(), ImportError> {
         let room = changes.len() + ENTRY_OVERHEAD_BYTES;
@@ -360,23 +375,27 @@ impl SlotImport {
             self.partial_collection = Some(partial);
             return Ok(());
         }
-        keyspace.evict_for(key.shard, room)?;
-        // The value is edited outside the lock: no client accesses a hidden slot.
-        let hidden = keyspace.lock(key.shard).db(MIGRATION_DB).take_importing_value(key)?;
-        let value = match hidden {
+        keyspace.evict_for_import(key.shard, room)?;
+        let mut shard = keyspace.lock(key.shard);
+        let taken = shard.db(MIGRATION_DB).take_importing_value(key)?;
+        // Clients may read the copies of a replica, and must not see the entry without its value. They access no
+        // other hidden slots, whose values are edited outside the lock.
+        let is_followed = shard.db(MIGRATION_DB).is_followed(key.hashed.slot);
+        let locked = Some(shard).filter(|_| is_followed);
+        let value = match taken {
             Some(mut value) => apply(self, &mut value)?.then_some(value),
             None => None,
         };
-        if value.is_none() && !self.lost_slots.contains(&key.slot) {
-            self.lost_slots.push(key.slot);
+        if value.is_none() {
+            self.lost_keys.push(key.bytes.into());
         }
         let imported = value.and_then(|value| non_empty_collection(meta, value));
-        let mut shard = keyspace.lock(key.shard);
-        shard.db(MIGRATION_DB).put_imported(key, imported, expires_at_ms, now_ms)
+        let mut shard = locked.unwrap_or_else(|| keyspace.lock(key.shard));
+        shard.db(MIGRATION_DB).put_imported(key, imported, now_ms)
     }
 
-    /// Applies entries and removals from the start of `records`, within the bounds and as long as they belong to
-    /// one shard.
+    /// Applies short changes from the start of `records`, within the bounds and as long as they belong to one
+    /// shard.
     fn apply_batch(
         &mut self,
         keyspace: &Keyspace,
@@ -387,45 +406,67 @@ impl SlotImport {
         let (mut done, mut wanted) = (0, 0);
         let mut shard = None;
         while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
-            let (key, entry, length) = match Record::decode(&records[done..]) {
-                Ok((Record::Entry { meta, key, value }, length)) if meta.body.is_whole() => {
-                    (key, Some((meta, value)), length)
-                }
-                Ok((Record::Absent { key }, length)) => (key, None, length),
-                // The next call handles this record first.
-                Ok(_) | Err(_) => break,
-            };
+            // The next call handles a record of another kind first.
+            let Ok((record, length)) = Record::decode(&records[done..]) else { break };
+            let Some((key, change)) = self.decode_change(record)? else { break };
             let key = keyspace.shard_map().key(key);
             if *shard.get_or_insert(key.shard) != key.shard {
                 break;
             }
             self.check_importing(key.slot)?;
-            self.discard_parts(&key);
-            wanted += entry.map_or(0, |(_, value)| key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES);
-            let imported = match entry {
-                Some((meta @ EntryMeta { body: BodyKind::String, .. }, value)) => {
-                    Some((meta, ImportedValue::String(value)))
+            if matches!(change, ImportedChange::Entry(..) | ImportedChange::Absent) {
+                self.discard_parts(&key);
+            }
+            wanted += match record {
+                Record::Entry { value: bytes, .. } | Record::Patch { bytes, .. } => {
+                    key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES
                 }
-                Some((meta, value)) => Some((
-                    meta,
-                    ImportedValue::Decoded(self.adjust_clock(decode_collection(meta.body, value)?)),
-                )),
-                None => None,
+                _ => 0,
             };
-            run.push((key, imported));
+            run.push((key, change));
             done += length;
         }
         let Some(shard) = shard else { return Ok(done) };
-        keyspace.evict_for(shard, wanted)?;
+        keyspace.evict_for_import(shard, wanted)?;
         let mut guard = keyspace.lock(shard);
         let db = guard.db(MIGRATION_DB);
-        for (key, imported) in run {
-            self.entries += u64::from(imported.is_some());
-            let ttl_ms = imported.as_ref().and_then(|(meta, _)| meta.ttl_ms);
-            let expires_at_ms = ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
-            db.put_imported(&key, imported, expires_at_ms, now_ms)?;
+        for (key, change) in run {
+            let is_applied = match change {
+                ImportedChange::Entry(meta, value) => {
+                    self.entries += 1;
+                    db.put_imported(&key, Some((meta, value)), now_ms).map(|()| true)
+                }
+                ImportedChange::Absent => db.put_imported(&key, None, now_ms).map(|()| true),
+                ImportedChange::Patch { offset, bytes } => db.patch_imported(&key, offset, bytes, now_ms),
+                ImportedChange::Expiry(expires_at_ms) => db.set_imported_expiry(&key, expires_at_ms),
+            }?;
+            if !is_applied {
+                self.lost_keys.push(key.bytes.into());
+            }
         }
         Ok(done)
+    }
+
+    /// Decodes a short change and its key; `None` for a record of another kind.
+    fn decode_change<'a>(
+        &self,
+        record: Record<'a>,
+    ) -> Result<Option<(&'a [u8], ImportedChange<'a>)>, ImportError> {
+        Ok(Some(match record {
+            Record::Entry { meta, key, value } if meta.body.is_whole() => {
+                let value = match meta.body {
+                    BodyKind::String => ImportedValue::String(value),
+                    body => ImportedValue::Decoded(self.adjust_clock(decode_collection(body, value)?)),
+                };
+                (key, ImportedChange::Entry(self.localized(meta), value))
+            }
+            Record::Absent { key } => (key, ImportedChange::Absent),
+            Record::Patch { key, offset, bytes } => (key, ImportedChange::Patch { offset, bytes }),
+            Record::Expiry { key, expires_at_ms } => {
+                (key, ImportedChange::Expiry(expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms))))
+            }
+            _ => return Ok(None),
+        }))
     }
 
     /// Converts the field expirations of a hash to this node's clock. The cost is linear in the number of fields.
@@ -434,6 +475,32 @@ impl SlotImport {
             hash.shift_expiry(self.clock_offset_ms);
         }
         value
+    }
+
+    /// Whether records of this slot are accepted.
+    pub fn has_slot(&self, slot: Slot) -> bool {
+        self.slots.binary_search(&slot).is_ok()
+    }
+
+    /// Refuses records of all slots for which `is_kept` returns false. These slots stay as they are.
+    pub fn retain_slots(&mut self, keyspace: &Keyspace, is_kept: impl Fn(Slot) -> bool) {
+        let Self { slots, flush_epochs, .. } = self;
+        slots.retain(|&slot| is_kept(slot));
+        flush_epochs
+            .retain(|&(shard, _)| slots.iter().any(|&slot| keyspace.shard_map().shard_of(slot) == shard));
+    }
+
+    /// Continues with the slots of another import, too, after all its records were applied.
+    pub fn absorb(&mut self, mut other: Self) {
+        self.slots.append(&mut other.slots);
+        self.slots.sort_unstable();
+        self.slots.dedup();
+        self.lost_keys.append(&mut other.lost_keys);
+        for (shard, epoch) in other.flush_epochs {
+            if self.flush_epochs.iter().all(|&(known, _)| known != shard) {
+                self.flush_epochs.push((shard, epoch));
+            }
+        }
     }
 
     /// Whether a flush on this node removed imported entries, so that the migration must start over.
@@ -480,20 +547,22 @@ impl Db {
         &mut self,
         key: &Key<'_>,
         imported: Option<(EntryMeta, ImportedValue<'_>)>,
-        expires_at_ms: Option<u64>,
         now_ms: u64,
     ) -> Result<(), ImportError> {
         if !self.is_hidden(key.hashed.slot) {
             return Err(ImportError::UnexpectedSlot(key.slot));
         }
         let found = self.peek(key);
-        let live = imported.filter(|_| expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms));
+        let is_live =
+            |meta: &EntryMeta| meta.expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms);
+        let live = imported.filter(|(meta, _)| is_live(meta));
         let Some((meta, value)) = live else {
             if let Some(found) = found {
                 self.remove(key.hashed, found);
             }
             return Ok(());
         };
+        let expires_at_ms = meta.expires_at_ms;
         match value {
             ImportedValue::String(bytes) => {
                 let expiry = expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
@@ -504,18 +573,55 @@ impl Db {
             }
             ImportedValue::Decoded(value) => self.store_value(key, found, value, expires_at_ms, now_ms)?,
         }
-        self.restore_access_stats(key, meta, now_ms);
+        self.restore_access_stats(key, meta);
         Ok(())
     }
 
-    /// Restores the entry's frequency, idle time and queue from the source.
-    fn restore_access_stats(&mut self, key: &Key<'_>, meta: EntryMeta, now_ms: u64) {
+    /// Writes bytes into an imported string. Returns false if the key is no string of at least `offset` bytes.
+    /// Fails unless the slot is hidden.
+    fn patch_imported(
+        &mut self,
+        key: &Key<'_>,
+        offset: usize,
+        bytes: &[u8],
+        now_ms: u64,
+    ) -> Result<bool, ImportError> {
+        if !self.is_hidden(key.hashed.slot) {
+            return Err(ImportError::UnexpectedSlot(key.slot));
+        }
+        let is_string = |found: &Found| self.value_type(*found) == ValueType::String;
+        let Some(found) = self.peek(key).filter(is_string) else { return Ok(false) };
+        if self.string(found).len() < offset {
+            return Ok(false);
+        }
+        self.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
+        Ok(true)
+    }
+
+    /// Sets the expiration of an imported entry. Returns false if the key does not exist. Fails unless the slot is
+    /// hidden.
+    fn set_imported_expiry(
+        &mut self,
+        key: &Key<'_>,
+        expires_at_ms: Option<u64>,
+    ) -> Result<bool, ImportError> {
+        if !self.is_hidden(key.hashed.slot) {
+            return Err(ImportError::UnexpectedSlot(key.slot));
+        }
+        let Some(found) = self.peek(key) else { return Ok(false) };
+        self.set_expiry(key, found, expires_at_ms)?;
+        Ok(true)
+    }
+
+    /// Restores the entry's frequency, last access and queue from the source.
+    fn restore_access_stats(&mut self, key: &Key<'_>, meta: EntryMeta) {
         let Some(found) = self.peek(key) else { return };
-        let accessed_ms = now_ms.saturating_sub(u64::from(meta.idle_seconds) * 1000);
         let handle = self.handle(found);
         let slot = self.arena.slot_mut(handle);
-        entry::touch(slot, crate::store::db::access_clock(accessed_ms));
-        entry::set_frequency(slot, meta.frequency);
+        entry::set_access_clock(slot, meta.access_clock);
+        // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
+        let was_accessed = meta.queue == Queue::Main && entry::queue(slot) == Queue::None;
+        entry::set_frequency(slot, meta.frequency.max(u8::from(was_accessed)));
         if meta.queue == Queue::Main && entry::queue(slot) == Queue::Small {
             self.has_changed = true;
             let bytes = self.footprint(handle);

@@ -15,5 +15,5 @@ pub mod import;
 pub mod removals;
 pub mod send_buffer;
 #[cfg(test)]
-mod tests;
+pub(in crate::store) mod tests;
 pub mod wire;

@@ -120,10 +120,10 @@ impl SendBuffer {
         let meta = EntryMeta {
             body: BodyKind::String,
             raw: false,
-            ttl_ms: Some(0),
+            expires_at_ms: Some(0),
             queue: Queue::None,
             frequency: 0,
-            idle_seconds: 0,
+            access_clock: 0,
         };
         self.push_shared(key, slot, meta, Bytes::new());
     }

@@ -1,4 +1,4 @@
-//! The wire format of migrated entries: a sequence of self-contained records.
+//! The wire format of migrated and replicated entries: a sequence of self-contained records.
 //!
 //! ```text
 //! record    version (high 4 bits of a byte) · kind (low 4 bits), then
@@ -7,18 +7,22 @@
 //!   3 clear   slot (2 bytes, little-endian)                 the slot is empty
 //!   4 first   metadata · slot (2 bytes) · key bytes · value bytes · part bytes · part
 //!   5 part    part bytes · part
-//! metadata  flags (bit 0 raw · bit 1 has a TTL · bits 2–3 queue · bits 4–5 frequency · bits 6–7 are 0)
+//!   6 patch   key bytes · key · offset · bytes · new bytes   the string has these bytes from the offset on
+//!   7 expiry  key bytes · key · expiration (0: none)         the key has a new expiration
+//! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bits 6–7 are 0)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
-//!           the first and 2 for the last · 36 changed elements of one) · idle seconds (2 bytes)
-//!           · remaining TTL in ms, if flagged
+//!           the first and 2 for the last · 36 changed elements of one)
+//!           · last access (2 bytes, seconds modulo 2^16) · expiration, if flagged
 //! ```
 //! Numbers without a given width are LEB128 in their shortest form. An entry of more than [`PART_BYTES`] is split:
 //! the bytes of key and value are sent in consecutive parts, without other records in between. A large collection
 //! is sent as several entries of the same key, each with some of its elements. The removal of a key of more than
-//! [`PART_BYTES`] is sent as an entry with a TTL of 0.
+//! [`PART_BYTES`] is sent as an entry that expired at time 0.
 //!
-//! The TTL is relative because the nodes' clocks may differ. A key may live longer by the transmission time, never
-//! shorter. Idle time, queue and frequency preserve the entry's standing for eviction.
+//! Expirations are in Unix ms, and all times are the source's. A message says when it was sent, so the receiver
+//! can convert them to its own clock. Records therefore stay valid when they are sent again, and a key may live
+//! longer by the transmission time, never shorter. Last access, queue and frequency preserve the entry's standing
+//! for eviction.
 //!
 //! Decoding never panics, allocates nothing, and rejects keys, values and parts longer than [`PART_BYTES`]. Every
 //! accepted record encodes to the same bytes.
@@ -32,16 +36,18 @@ pub const PART_BYTES: usize = 256 * 1024;
 /// Longest key, and longest value: as long as a request may be.
 pub const BODY_BYTES_MAX: u64 = u32::MAX as u64;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const KIND_BITS: u32 = 4;
 const ENTRY: u8 = 1;
 const ABSENT: u8 = 2;
 const CLEAR: u8 = 3;
 const FIRST: u8 = 4;
 const PART: u8 = 5;
+const PATCH: u8 = 6;
+const EXPIRY: u8 = 7;
 
 const RAW: u8 = 1;
-const HAS_TTL: u8 = 1 << 1;
+const HAS_EXPIRY: u8 = 1 << 1;
 const QUEUE_SHIFT: u32 = 2;
 const FREQUENCY_SHIFT: u32 = 4;
 const FLAGS: u8 = 0b11_1111;
@@ -109,16 +115,15 @@ pub struct EntryMeta {
     pub body: BodyKind,
     /// OBJECT ENCODING reports `raw`.
     pub raw: bool,
-    /// Remaining TTL in ms; `None` without an expiration.
-    pub ttl_ms: Option<u64>,
+    pub expires_at_ms: Option<u64>,
     pub queue: Queue,
     /// Accesses since eviction last examined the entry, up to [`FREQUENCY_MAX`].
     pub frequency: u8,
-    /// Seconds since the last access, modulo 2^16.
-    pub idle_seconds: u16,
+    /// Time of the last access: seconds modulo 2^16.
+    pub access_clock: u16,
 }
 
-/// A unit of the migration stream. The target applies each as a whole.
+/// A unit of the stream to another node, which applies each as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
     /// The complete entry of a key.
@@ -138,6 +143,10 @@ pub enum Record<'a> {
     },
     /// Further bytes of a split entry.
     Part { part: &'a [u8] },
+    /// A string has these bytes from `offset` on, and may become longer.
+    Patch { key: &'a [u8], offset: usize, bytes: &'a [u8] },
+    /// A key has another expiration, or none. Time 0 is none.
+    Expiry { key: &'a [u8], expires_at_ms: Option<u64> },
 }
 
 /// Why bytes are no valid record.
@@ -188,6 +197,17 @@ impl Record<'_> {
                 out.push(head(PART));
                 put_bytes(out, part);
             }
+            Self::Patch { key, offset, bytes } => {
+                out.push(head(PATCH));
+                put_bytes(out, key);
+                put_varint(out, *offset as u64);
+                put_bytes(out, bytes);
+            }
+            Self::Expiry { key, expires_at_ms } => {
+                out.push(head(EXPIRY));
+                put_bytes(out, key);
+                put_varint(out, expires_at_ms.unwrap_or(0));
+            }
         }
     }
 }
@@ -222,6 +242,14 @@ impl<'a> Record<'a> {
                 Self::FirstPart { meta, slot, key_bytes, value_bytes, part }
             }
             PART => Self::Part { part: input.bytes(PART_BYTES)? },
+            PATCH => {
+                let (key, offset) = (input.bytes(PART_BYTES)?, input.length(BODY_BYTES_MAX)?);
+                Self::Patch { key, offset, bytes: input.bytes(PART_BYTES)? }
+            }
+            EXPIRY => {
+                let (key, expires_at_ms) = (input.bytes(PART_BYTES)?, input.varint()?);
+                Self::Expiry { key, expires_at_ms: Some(expires_at_ms).filter(|&ms| ms > 0) }
+            }
             _ => return Err(RecordError::Unknown),
         };
         Ok((record, bytes.len() - input.rest.len()))
@@ -230,18 +258,18 @@ impl<'a> Record<'a> {
 
 impl EntryMeta {
     fn encode_into(&self, out: &mut Vec<u8>) {
-        let ttl = if self.ttl_ms.is_some() { HAS_TTL } else { 0 };
+        let expiry = if self.expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
         let queue = (self.queue as u8) << QUEUE_SHIFT;
         let frequency = self.frequency.min(FREQUENCY_MAX) << FREQUENCY_SHIFT;
-        let [idle_low, idle_high] = self.idle_seconds.to_le_bytes();
+        let [clock_low, clock_high] = self.access_clock.to_le_bytes();
         out.extend_from_slice(&[
-            u8::from(self.raw) | ttl | queue | frequency,
+            u8::from(self.raw) | expiry | queue | frequency,
             self.body.number(),
-            idle_low,
-            idle_high,
+            clock_low,
+            clock_high,
         ]);
-        if let Some(ttl_ms) = self.ttl_ms {
-            put_varint(out, ttl_ms);
+        if let Some(expires_at_ms) = self.expires_at_ms {
+            put_varint(out, expires_at_ms);
         }
     }
 
@@ -256,15 +284,15 @@ impl EntryMeta {
         if flags & !FLAGS != 0 {
             return Err(RecordError::Unknown);
         }
-        let idle_seconds = u16::from_le_bytes([input.byte()?, input.byte()?]);
-        let ttl_ms = if flags & HAS_TTL != 0 { Some(input.varint()?) } else { None };
+        let access_clock = u16::from_le_bytes([input.byte()?, input.byte()?]);
+        let expires_at_ms = if flags & HAS_EXPIRY != 0 { Some(input.varint()?) } else { None };
         Ok(Self {
             body,
             raw: flags & RAW != 0,
-            ttl_ms,
+            expires_at_ms,
             queue,
             frequency: flags >> FREQUENCY_SHIFT & 0b11,
-            idle_seconds,
+            access_clock,
         })
     }
 }
@@ -353,19 +381,19 @@ mod tests {
             any::<[bool; 2]>().prop_map(|[is_first, is_last]| BodyKind::PartOf { is_first, is_last }),
         ];
         (body, any::<bool>(), option::of(any::<u64>()), queue, 0..=3u8, any::<u16>()).prop_map(
-            |(body, raw, ttl_ms, queue, frequency, idle_seconds)| EntryMeta {
+            |(body, raw, expires_at_ms, queue, frequency, access_clock)| EntryMeta {
                 body,
                 raw,
-                ttl_ms,
+                expires_at_ms,
                 queue,
                 frequency,
-                idle_seconds,
+                access_clock,
             },
         )
     }
 
     /// One record of each kind with the same contents.
-    fn all<'a>(meta: EntryMeta, slot: Slot, key: &'a [u8], value: &'a [u8]) -> [Record<'a>; 5] {
+    fn all<'a>(meta: EntryMeta, slot: Slot, key: &'a [u8], value: &'a [u8]) -> [Record<'a>; 7] {
         let value_bytes = value.len().max(PART_BYTES) * 3;
         [
             Record::Entry { meta, key, value },
@@ -373,6 +401,8 @@ mod tests {
             Record::Clear { slot },
             Record::FirstPart { meta, slot, key_bytes: key.len(), value_bytes, part: value },
             Record::Part { part: value },
+            Record::Patch { key, offset: value_bytes, bytes: value },
+            Record::Expiry { key, expires_at_ms: meta.expires_at_ms.filter(|&ms| ms > 0) },
         ]
     }
 
@@ -399,7 +429,7 @@ mod tests {
 
         #[test]
         fn decoded_records_encode_to_the_same_bytes(
-            head in prop_oneof![0x11..=0x15u8, any::<u8>()],
+            head in prop_oneof![0x21..=0x27u8, any::<u8>()],
             rest in collection::vec(prop_oneof![0..6u8, any::<u8>()], 0..64),
         ) {
             let mut bytes = vec![head];
@@ -415,16 +445,16 @@ mod tests {
     #[test]
     fn overlong_and_unknown_records_are_rejected() {
         let refused = |bytes: &[u8]| Record::decode(bytes).expect_err("it is no record");
-        assert_eq!(refused(&[0x21]), RecordError::UnsupportedVersion);
-        assert_eq!(refused(&[0x16]), RecordError::Unknown);
-        assert_eq!(refused(&[0x13, 0x00, 0x40]), RecordError::Unknown, "a slot beyond the last");
-        assert_eq!(refused(&[0x15, 0x81, 0x80, 0x10]), RecordError::TooLong, "a part beyond its bound");
-        assert_eq!(refused(&[0x15, 0x81, 0x00]), RecordError::BadNumber, "a byte too many");
-        assert_eq!(refused(&[&[0x15][..], &[0xFF; 10]].concat()), RecordError::BadNumber);
-        assert_eq!(refused(&[0x11, 0x0C, 0, 0, 0]), RecordError::Unknown, "a queue");
-        assert_eq!(refused(&[0x11, 0x00, 7, 0, 0]), RecordError::Unknown, "a type");
-        assert_eq!(refused(&[0x11, 0x40, 0, 0, 0]), RecordError::Unknown, "a flag");
+        assert_eq!(refused(&[0x31]), RecordError::UnsupportedVersion);
+        assert_eq!(refused(&[0x28]), RecordError::Unknown);
+        assert_eq!(refused(&[0x23, 0x00, 0x40]), RecordError::Unknown, "a slot beyond the last");
+        assert_eq!(refused(&[0x25, 0x81, 0x80, 0x10]), RecordError::TooLong, "a part beyond its bound");
+        assert_eq!(refused(&[0x25, 0x81, 0x00]), RecordError::BadNumber, "a byte too many");
+        assert_eq!(refused(&[&[0x25][..], &[0xFF; 10]].concat()), RecordError::BadNumber);
+        assert_eq!(refused(&[0x21, 0x0C, 0, 0, 0]), RecordError::Unknown, "a queue");
+        assert_eq!(refused(&[0x21, 0x00, 7, 0, 0]), RecordError::Unknown, "a type");
+        assert_eq!(refused(&[0x21, 0x40, 0, 0, 0]), RecordError::Unknown, "a flag");
         // A part longer than key and value together.
-        assert_eq!(refused(&[0x14, 0, 0, 0, 0, 0, 0, 1, 1, 3, 1, 2, 3]), RecordError::TooLong);
+        assert_eq!(refused(&[0x24, 0, 0, 0, 0, 0, 0, 1, 1, 3, 1, 2, 3]), RecordError::TooLong);
     }
 }

@@ -2,14 +2,18 @@
 //!
 //! ```text
 //! observers     all observers of one database, and its hidden slots
-//! registry      their registration and notification
+//! registry      their registration
+//! change        a change of a key
+//! notify        tells all observers of a change
 //! events        keyspace events that only the store can detect
 //! invalidation  names of modified keys, for client-side caching
 //! delivery      hands events and modified keys to commands and background tasks
 //! ```
 
+pub mod change;
 mod delivery;
 pub mod events;
 pub mod invalidation;
+mod notify;
 pub(super) mod observers;
 mod registry;

@@ -1,4 +1,5 @@
-//! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching and slot migration.
+//! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration and
+//! replication.
 //!
 //! Migrations record dirty keys ([`crate::store::migration::dirty_keys`]), an interim owner records removals
 //! ([`crate::store::migration::removals`]), and slots that are being imported stay hidden until this node owns
@@ -6,9 +7,9 @@
 //! change then costs a single test.
 //!
 //! Entries of a hidden slot are neither counted, listed nor chosen at random. Their expirations are not counted
-//! either and raise no events, because the slot's owner does that. They may be evicted. Invariant:
-//! `hidden_entries` and `hidden_with_ttl` are sums over the hidden slots. For slots that were not empty when they
-//! were hidden, the number with an expiration is an estimate.
+//! either, because the slot's owner does that. They may be evicted, unless this node is a replica of the slot.
+//! Invariant: `hidden_entries` and `hidden_with_ttl` are sums over the hidden slots. For slots that were not empty
+//! when they were hidden, the number with an expiration is an estimate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,36 +19,25 @@ use ahash::RandomState;
 
 use crate::store::migration::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
 use crate::store::migration::removals::Removals;
+use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::store::observe::invalidation::ModifiedKeys;
+use crate::store::replication::log::ReplicationLog;
 
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
 /// Bit of a slot's flags: its [removals](Removals) are recorded. No hidden slot has it.
 pub(super) const RECORDS_REMOVALS: u8 = 1 << 6;
+/// Bit of a slot's flags: this node is a replica of the slot. Only hidden slots have it.
+pub(super) const FOLLOWED: u8 = 1 << 5;
 /// The lower bits of a slot's flags: the number of its dirty-key set plus one, or 0.
-pub(super) const DIRTY_KEY_SET: u8 = RECORDS_REMOVALS - 1;
+pub(super) const DIRTY_KEY_SET: u8 = FOLLOWED - 1;
 
 /// Memory of a watched or blocking key beyond its own bytes: allocations and map entry.
 pub(super) const OBSERVED_KEY_BYTES: usize = 96;
 
 const _: () = assert!(DIRTY_KEY_SETS_MAX <= DIRTY_KEY_SET as usize);
 const _: () = assert!(size_of::<Option<Box<Observers>>>() == size_of::<usize>());
-
-/// The state of a key before or after a change, for [`crate::store::db::Db::notify_change`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::store) enum KeyState {
-    Absent,
-    Persistent,
-    Volatile,
-}
-
-impl KeyState {
-    /// The state of an existing entry with this expiration.
-    pub(in crate::store) fn of(expires_at_ms: Option<u64>) -> Self {
-        if expires_at_ms.is_some() { Self::Volatile } else { Self::Persistent }
-    }
-}
 
 /// A key on which clients block.
 #[derive(Debug, Default)]
@@ -82,8 +72,12 @@ pub(in crate::store) struct Observers {
     pub(super) hidden: HashMap<u32, usize, RandomState>,
     pub(super) hidden_entries: usize,
     pub(super) hidden_with_ttl: usize,
+    /// Number of slots of which this node is a replica.
+    pub(super) followed_slots: usize,
     /// Number of times that all entries of the hidden slots were removed at once.
     pub(super) flush_epoch: u64,
+    /// `None` if no other node is a replica of these slots.
+    pub(in crate::store) log: Option<Box<ReplicationLog>>,
 }
 
 impl Observers {
@@ -94,6 +88,7 @@ impl Observers {
             && self.blocking_keys.is_empty()
             && self.hidden.is_empty()
             && self.removals.is_none()
+            && self.log.is_none()
             && self.dirty_keys.iter().all(Option::is_none)
     }
 
@@ -111,7 +106,8 @@ impl Observers {
     pub(super) fn bytes(&self) -> usize {
         let sets = self.dirty_keys.iter().flatten().map(|set| set.bytes()).sum::<usize>();
         let removals = self.removals.as_ref().map_or(0, |removals| removals.bytes());
-        self.slot_flags.capacity() + sets + removals + self.observed_bytes
+        let log = self.log.as_ref().map_or(0, |log| log.bytes());
+        self.slot_flags.capacity() + sets + removals + log + self.observed_bytes
     }
 
     /// Records an absent key, if its slot records removals. Without room for the key, the record ends for all
@@ -150,32 +146,30 @@ impl Observers {
 
     /// Notifies all observers of a change. Returns whether memory usage may have changed.
     #[cold]
-    pub(super) fn notify(&mut self, slot: u32, key: &[u8], before: KeyState, after: KeyState) -> bool {
-        if let Some(flags) = self.watched.get(key) {
+    pub(super) fn notify(&mut self, change: &Change<'_>) -> bool {
+        if change.edit == Edit::Unwatched {
+            return self.notify_except_watchers(change);
+        }
+        if let Some(flags) = self.watched.get(change.key) {
             flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
         }
-        let recorded = self.modified_keys_enabled && self.flags_of(slot) & HIDDEN == 0;
+        let recorded = self.modified_keys_enabled && self.flags_of(change.slot) & HIDDEN == 0;
         if recorded {
-            self.modified_keys.push(key, self.removal_cause.is_some());
+            self.modified_keys.push(change.key, self.removal_cause.is_some());
         }
-        recorded | self.notify_except_watchers(slot, key, before, after)
+        recorded | self.notify_except_watchers(change)
     }
 
     /// Like [`Observers::notify`], without WATCH and client-side caching.
-    pub(super) fn notify_except_watchers(
-        &mut self,
-        slot: u32,
-        key: &[u8],
-        before: KeyState,
-        after: KeyState,
-    ) -> bool {
+    fn notify_except_watchers(&mut self, change: &Change<'_>) -> bool {
+        let &Change { slot, key, before, after, .. } = change;
         if let Some(blocking) = self.blocking_keys.get_mut(key)
             && !std::mem::replace(&mut blocking.has_changed, true)
         {
             self.ready_keys.push(key.into());
         }
-        let cause = self.removal_cause.take();
-        let flags = self.flags_of(slot);
+        let (cause, flags) = (self.removal_cause.take(), self.flags_of(slot));
+        // The owner of a hidden slot publishes its events.
         let has_event =
             self.events_enabled && flags & HIDDEN == 0 && self.record_event(cause, key, before, after);
         if flags & HIDDEN != 0

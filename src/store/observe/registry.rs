@@ -1,4 +1,4 @@
-//! Registration and notification of a database's observers ([`crate::store::observe::observers`]).
+//! Registration of a database's observers ([`crate::store::observe::observers`]).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,45 +12,18 @@ use crate::store::migration::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MI
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::observe::observers::{
-    DIRTY_KEY_SET, HIDDEN, KeyState, OBSERVED_KEY_BYTES, Observers, RECORDS_REMOVALS,
+    DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, RECORDS_REMOVALS,
 };
 use crate::store::shard::Shard;
 
 impl Db {
-    /// Notifies the observers that an entry changed.
-    #[inline]
-    pub(in crate::store) fn notify_change(
-        &mut self,
-        slot: u32,
-        key: &[u8],
-        before: KeyState,
-        after: KeyState,
-    ) {
-        if let Some(observers) = &mut self.observers {
-            self.has_changed |= observers.notify(slot, key, before, after);
-        }
-    }
-
-    /// Notifies the observers of a change that does not concern WATCH.
-    pub(in crate::store) fn notify_unwatched_change(
-        &mut self,
-        slot: u32,
-        key: &[u8],
-        before: KeyState,
-        after: KeyState,
-    ) {
-        if let Some(observers) = &mut self.observers {
-            self.has_changed |= observers.notify_except_watchers(slot, key, before, after);
-        }
-    }
-
     fn observers_mut(&mut self) -> &mut Observers {
         self.has_changed = true;
         self.observers.get_or_insert_default()
     }
 
     /// Drops the observers if none is in use.
-    fn release_idle_observers(&mut self) {
+    pub(in crate::store) fn release_idle_observers(&mut self) {
         self.has_changed = true;
         if self.observers.as_ref().is_some_and(|observers| observers.is_idle()) {
             self.observers = None;
@@ -242,6 +215,13 @@ impl Db {
             .iter_mut()
             .flatten()
             .for_each(|set| if empty { set.mark_flushed() } else { set.mark_replaced() });
+        if let Some(log) = &mut taken.log {
+            if empty {
+                log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot));
+            } else {
+                log.drop_blocks();
+            }
+        }
         // Old copies of the slots on other nodes are outdated as a whole.
         taken.retain_removals(|_| false);
         taken.flush_epoch += u64::from(!taken.hidden.is_empty());
@@ -366,6 +346,7 @@ impl Db {
             .checked_div(self.index.entries() as u128)
             .unwrap_or(0) as usize;
         let observers = self.observers_mut();
+        observers.log.iter_mut().for_each(|log| log.remove_slot(slot));
         let flags = observers.flags_mut(slot, slot_count);
         if *flags & HIDDEN == 0 {
             // From now on, another node decides which keys the slot has.
@@ -376,8 +357,11 @@ impl Db {
         }
     }
 
-    /// Shows a hidden slot, in O(1).
+    /// Shows a hidden slot, in O(1). It is no longer followed.
     pub fn show_slot(&mut self, slot: u32) {
+        if self.is_followed(slot) {
+            self.set_followed(slot, false);
+        }
         let entries = self.index.slot_len(slot);
         let Some(observers) = &mut self.observers else { return };
         if let Some(with_ttl) = observers.hidden.remove(&slot) {
@@ -392,6 +376,44 @@ impl Db {
     #[inline]
     pub fn is_hidden(&self, slot: u32) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & HIDDEN != 0)
+    }
+
+    /// Sets whether this node is a replica of a hidden slot, whose keys only the primary then evicts.
+    /// [`Db::rebuild_queues_slice`] updates the queues.
+    pub fn set_followed(&mut self, slot: u32, is_followed: bool) {
+        debug_assert!(self.is_hidden(slot), "a replica does not show its slots");
+        if self.is_followed(slot) == is_followed {
+            return;
+        }
+        let slot_count = self.shard_map.slots_per_shard();
+        let observers = self.observers_mut();
+        *observers.flags_mut(slot, slot_count) ^= FOLLOWED;
+        if is_followed {
+            observers.followed_slots += 1;
+        } else {
+            observers.followed_slots -= 1;
+        }
+        if self.index.slot_len(slot) > 0 {
+            self.queue_rebuild_block = Some(0);
+        }
+    }
+
+    /// Whether this node is a replica of a slot.
+    #[inline]
+    pub fn is_followed(&self, slot: u32) -> bool {
+        self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & FOLLOWED != 0)
+    }
+
+    /// Whether this node is a replica of any slot.
+    #[inline]
+    pub fn follows_any(&self) -> bool {
+        self.followed_slots() > 0
+    }
+
+    /// Number of slots of which this node is a replica.
+    #[inline]
+    pub fn followed_slots(&self) -> usize {
+        self.observers.as_ref().map_or(0, |observers| observers.followed_slots)
     }
 
     /// Whether a slot in this range is hidden.
@@ -434,8 +456,11 @@ impl Db {
         let names = names.map(|key| OBSERVED_KEY_BYTES + key.len()).sum::<usize>();
         assert_eq!(observers.observed_bytes, names + flags);
         let hidden = |slot: usize| observers.hidden.contains_key(&(slot as u32));
+        let followed = observers.slot_flags.iter().filter(|&flags| flags & FOLLOWED != 0).count();
+        assert_eq!(observers.followed_slots, followed);
         for (slot, flags) in observers.slot_flags.iter().enumerate() {
             assert_eq!(flags & HIDDEN != 0, hidden(slot));
+            assert!(flags & FOLLOWED == 0 || hidden(slot));
             let set = usize::from(flags & DIRTY_KEY_SET).checked_sub(1);
             assert!(set.is_none_or(|set| observers.dirty_keys[set].is_some()));
             let records = flags & RECORDS_REMOVALS != 0;

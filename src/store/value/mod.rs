@@ -10,7 +10,7 @@
 //! hll                            HyperLogLogs, which are strings
 //! listpack  intset               packed encodings
 //! hash_table  small_bytes        building blocks of large collections
-//! dirty_elements                 elements changed during a migration
+//! dirty_elements                 elements changed since another node received them
 //! rdb                            values in RDB format
 //! ```
 //!
@@ -34,8 +34,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 
 use crate::store::memory::size_class::size_class;
-use crate::store::value::dirty_elements::{DirtyElements, TrackerId};
-use crate::store::value::list::quicklist::QuickList;
+use crate::store::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
 
 /// Limits of the packed encodings, named after Redis's directives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -373,36 +372,54 @@ impl Value {
         }
     }
 
-    /// Starts tracking the changes of a large collection, replacing the previous tracker. Returns `None` for other
-    /// values.
-    pub fn track_changes(&mut self) -> Option<TrackerId> {
-        match self {
-            Self::List(list) => Some(list.chunks_mut()?.track_changes()),
-            Self::Stream(stream) => Some(stream.track_changes()),
-            other => {
-                let (dirty, tracker) = (other.dirty_elements()?, TrackerId::unique());
-                dirty.start_tracking(tracker);
-                Some(tracker)
+    /// Starts tracking the changes of a collection that is not packed. This replaces the previous tracker with the
+    /// same purpose. Returns `None` for other values.
+    pub fn track_changes(&mut self, tracker: Tracker) -> Option<TrackerId> {
+        match (self, tracker) {
+            (Self::List(list), Tracker::Log) => Some(list.chunks_mut()?.track_edit()),
+            (Self::List(list), Tracker::Copy) => Some(list.chunks_mut()?.track_copy()),
+            (Self::Stream(stream), _) => Some(stream.track_changes(tracker)),
+            (other, _) => {
+                let (dirty, id) = (other.dirty_elements()?, TrackerId::unique());
+                dirty.start_tracking(tracker, id);
+                Some(id)
             }
         }
     }
 
-    /// Forgets the changes that a migration has not sent.
-    pub fn stop_tracking(&mut self) {
+    /// Ends a tracker, and forgets the changes that were not sent.
+    pub fn stop_tracking(&mut self, tracker: Tracker) {
         match self {
-            Self::List(list) => list.chunks_mut().into_iter().for_each(QuickList::stop_tracking),
-            Self::Stream(stream) => stream.stop_tracking(),
-            other => other.dirty_elements().into_iter().for_each(DirtyElements::stop_tracking),
+            Self::List(list) => match (list.chunks_mut(), tracker) {
+                (Some(chunks), Tracker::Log) => chunks.stop_tracking_edit(),
+                (Some(chunks), Tracker::Copy) => chunks.stop_tracking_copy(),
+                (None, _) => {}
+            },
+            Self::Stream(stream) => stream.stop_tracking(tracker),
+            other => other.dirty_elements().into_iter().for_each(|dirty| dirty.stop_tracking(tracker)),
         }
     }
 
-    /// Number of changed parts (elements, list chunks, stream nodes) that are not sent yet. `None` if `tracker`
-    /// does not track this value, or no longer does.
-    pub fn changed_len(&mut self, tracker: TrackerId) -> Option<usize> {
+    /// The current tracker with this purpose, if there is one.
+    pub fn tracker(&mut self, tracker: Tracker) -> Option<TrackerId> {
+        match (self, tracker) {
+            (Self::List(list), Tracker::Log) => list.chunks_mut()?.edit_tracker(),
+            (Self::List(list), Tracker::Copy) => list.chunks_mut()?.copy_tracker(),
+            (Self::Stream(stream), _) => stream.tracker(tracker),
+            (other, _) => other.dirty_elements()?.tracker(tracker),
+        }
+    }
+
+    /// Number of changed parts (elements, list chunks, stream nodes) that are not sent yet. `None` if this tracker
+    /// does not track the value, or no longer does.
+    pub fn changed_len(&mut self, id: TrackerId) -> Option<usize> {
         match self {
-            Self::List(list) => list.chunks_mut()?.changed_chunks(tracker),
-            Self::Stream(stream) => stream.changed_len(tracker),
-            other => Some(other.dirty_elements().filter(|dirty| dirty.is_tracked_by(tracker))?.remaining()),
+            Self::List(list) => {
+                let chunks = list.chunks_mut()?;
+                chunks.is_edited(id).map(usize::from).or_else(|| chunks.changed_chunks(id))
+            }
+            Self::Stream(stream) => stream.changed_len(id),
+            other => other.dirty_elements()?.changed_len(id),
         }
     }
 

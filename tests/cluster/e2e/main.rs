@@ -1,5 +1,6 @@
 //! Clusters of server processes on loopback addresses, as in production except for the network.
 
+mod acks;
 mod clock_skew;
 mod crashes_during_migration;
 mod gateway;
@@ -8,6 +9,7 @@ mod lifecycle;
 mod pauses;
 mod pubsub;
 mod queues_during_migration;
+mod replicas;
 mod rollouts;
 mod slot_loss_notices;
 mod status_reasons;

@@ -180,6 +180,8 @@ fn drain_and_undrain_send_the_id_of_the_node() {
     printed(&larder(&nodes[0], &["undrain"]));
     assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::Undrain(None));
     assert!(refused(&larder(&nodes[0], &["drain", "nosuch"])).contains("unknown node 'nosuch'"));
+    printed(&larder(&nodes[0], &["replicas", "1"]));
+    assert_eq!(wishes.try_recv().expect("a request").0, AdminRequest::SetReplicas(1));
 }
 
 #[test]

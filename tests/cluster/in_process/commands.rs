@@ -401,10 +401,15 @@ fn drain_and_undrain_reach_the_cluster_task() {
         (format!("CLUSTER DRAIN {}", id(1)), AdminRequest::Drain(Some(id(1)))),
         ("CLUSTER UNDRAIN".to_owned(), AdminRequest::Undrain(None)),
         (format!("CLUSTER UNDRAIN {}", id(1)), AdminRequest::Undrain(Some(id(1)))),
+        ("CLUSTER SET-REPLICAS 2".to_owned(), AdminRequest::SetReplicas(2)),
     ] {
         client.check(&line, "OK");
         let (wish, _) = wishes.try_recv().expect("a request");
         assert_eq!(wish, expected, "{line}");
+    }
+    for count in ["4", "-1", "x"] {
+        let error = "-ERR the number of replicas must be an integer from 0 to 3";
+        client.check(&format!("CLUSTER SET-REPLICAS {count}"), error);
     }
     drop(wishes);
     assert!(client.line("CLUSTER DRAIN").is_error(), "no task receives the request");
@@ -447,6 +452,7 @@ const ALL: &[&str] = &[
     "CLUSTER DRAIN",
     "CLUSTER UNDRAIN",
     "CLUSTER RECOVER FORCE",
+    "CLUSTER SET-REPLICAS 1",
     "CLUSTER HELP",
 ];
 

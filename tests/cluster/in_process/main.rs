@@ -10,6 +10,8 @@ mod migration_target;
 mod nodes;
 mod old_copies;
 mod redis_compatibility;
+mod replica_reads;
+mod replicas;
 mod routing;
 mod scripts;
 #[path = "../../support/mod.rs"]

@@ -97,7 +97,7 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
         ground.install(Arc::new(table.clone()));
         version
     };
-    change(TableChange::Bootstrap { cluster: ClusterId(7), members: vec![source.clone()] });
+    change(TableChange::Bootstrap { cluster: ClusterId(7), members: vec![source.clone()], replicas: 0 });
     change(TableChange::Join(me.clone()));
     let (start, end) = (slot.number(), slot.number());
     let begin = TableChange::StartMigration { start, end, source: source.id, target: me.id };

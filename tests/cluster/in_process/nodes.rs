@@ -115,7 +115,9 @@ pub fn member(number: u8, port: u16) -> Member {
 /// The table of a new cluster with these members.
 pub fn bootstrapped_table(members: Vec<Member>) -> SlotTable {
     let mut table = SlotTable::default();
-    table.apply(&TableChange::Bootstrap { cluster: ClusterId(0xC1), members }).expect("the first change");
+    table
+        .apply(&TableChange::Bootstrap { cluster: ClusterId(0xC1), members, replicas: 0 })
+        .expect("the first change");
     table
 }
 

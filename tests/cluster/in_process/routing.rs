@@ -59,7 +59,9 @@ impl Node {
         let hub = app::build(Arc::new(ConfigStore::new(config, None)));
         let mut table = SlotTable::default();
         let members = (1..=3).map(member).collect();
-        table.apply(&TableChange::Bootstrap { cluster: ClusterId(1), members }).expect("the first change");
+        table
+            .apply(&TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 })
+            .expect("the first change");
         let client = client_of(&hub);
         let worker = WorkerLocal::new(Arc::clone(&hub), 0);
         Self { hub, table, worker, session: Session::new(client, true) }

@@ -10,6 +10,7 @@
 
 mod bootstrap;
 mod leases;
+mod replicas;
 mod returns;
 
 use std::fmt::Debug;
@@ -18,6 +19,7 @@ use std::time::Instant;
 
 use bootstrap::ColdStart;
 use leases::Leases;
+use replicas::Replicas;
 use returns::Returns;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
@@ -137,6 +139,44 @@ fn each_lease_rule_is_necessary() {
     without(Rule::HoldBeforeCommit, 0, 0, true);
     without(Rule::ResumeByLog, 0, 0, true);
     without(Rule::Incarnation, 0, 1, false);
+}
+
+/// A primary and a replica in sync. The table changes twice.
+const PAIR: Replicas =
+    Replicas { without: None, nodes: 2, in_sync: 0b10, tables: 3, writes: 2, crashes: 0, deaths: 1 };
+
+#[test]
+fn replicas_keep_acknowledged_writes_with_all_rules() {
+    holds_within("replicas", PAIR, None);
+    holds("replicas and a restart", Replicas { tables: 4, crashes: 1, ..PAIR });
+    if depth().is_none() {
+        holds("replicas, six tables", Replicas { tables: 6, ..PAIR });
+        holds("two replicas", Replicas { nodes: 3, tables: 5, deaths: 2, ..PAIR });
+    }
+}
+
+#[test]
+fn each_replication_rule_is_necessary() {
+    use replicas::Rule;
+    for rule in [
+        Rule::WaitForAll,
+        Rule::LeaseAtReply,
+        Rule::FenceStream,
+        Rule::WaitUntilShrunk,
+        Rule::WaitBeforeGrow,
+        Rule::SyncBeforeGrow,
+        Rule::InSyncOnly,
+        Rule::KnownDecision,
+        Rule::HoldBeforeHandOver,
+        Rule::ResumeByLog,
+    ] {
+        breaks(&format!("{rule:?}"), Replicas { without: Some(rule), tables: 4, ..PAIR });
+    }
+    let without = Some(Rule::AloneAfterPromotion);
+    breaks(
+        "AloneAfterPromotion",
+        Replicas { without, nodes: 3, in_sync: 0b110, writes: 1, deaths: 2, ..PAIR },
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Without replicas, a lock vanishes with its node. The other side may then grant it again before it expires.
 //! This is the only permitted way to two holders: first by the lost node, then by a remaining one. No other
-//! pair of grants may overlap.
+//! pair of grants may overlap, and with replicas none at all.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

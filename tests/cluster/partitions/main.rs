@@ -181,16 +181,16 @@ fn with_leader(cluster: &Cluster) -> Vec<usize> {
     vec![leader, rest[0]]
 }
 
-/// Clients on both sides of a partition take locks continuously.
-#[test]
-fn no_lock_is_granted_on_both_sides_of_a_partition() {
+/// Grants of locks before, during and after a partition, and the nodes cut off by it. `None` without namespaces.
+fn take_locks(pick: fn(&Cluster) -> Vec<usize>, flags: &[&str]) -> Option<(Vec<Grant>, Vec<usize>)> {
     if !namespaces::are_possible() {
-        return;
+        return None;
     }
     let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, FLAGS);
+    let cluster = Cluster::start_on(&network, 0, 5, &[FLAGS, flags].concat());
     cluster.wait_ok();
-    let lost = with_leader(&cluster);
+    cluster.wait("every slot has its replicas", || cluster.info(0, "cluster_slots_under_replicated") == "0");
+    let lost = pick(&cluster);
     let kept: Vec<usize> = (0..5).filter(|node| !lost.contains(node)).collect();
     let began = Instant::now();
     let takers = LockClients::start(&network, &cluster, began);
@@ -206,22 +206,47 @@ fn no_lock_is_granted_on_both_sides_of_a_partition() {
     let before = takers.granted();
     cluster.wait("locks are granted again", || takers.granted() >= before + LOCKS);
     let grants = takers.finish();
-    let conflicting_grants = locks::conflicting_grants(&grants, &lost);
-    assert!(
-        conflicting_grants.is_empty(),
-        "{} of {} locks with two holders: {:#?}",
-        conflicting_grants.len(),
-        grants.len(),
-        conflicting_grants.first()
-    );
     let during = grants.iter().filter(|grant| (cut_ns..mended_ns).contains(&grant.sent_ns));
     let (theirs, ours): (Vec<&Grant>, Vec<&Grant>) = during.partition(|grant| lost.contains(&grant.node));
     say(&format!(
-        "{} locks granted, {} and {} of them by the two sides of a partition, none to two holders",
+        "{} locks granted, {} and {} of them by the two sides of a partition",
         grants.len(),
         ours.len(),
         theirs.len()
     ));
+    Some((grants, lost))
+}
+
+/// Checks that no lock had two holders. The nodes in `lost` lost all their locks once.
+#[track_caller]
+fn assert_single_holders(grants: &[Grant], lost: &[usize]) {
+    let conflicting = locks::conflicting_grants(grants, lost);
+    let count = conflicting.len();
+    assert!(conflicting.is_empty(), "{count} of {} locks: {:#?}", grants.len(), conflicting.first());
+}
+
+#[test]
+fn no_lock_is_granted_on_both_sides_of_a_partition() {
+    if let Some((grants, lost)) = take_locks(with_leader, &[]) {
+        assert_single_holders(&grants, &lost);
+    }
+}
+
+/// One node is cut off, so each slot keeps one of its two nodes.
+#[test]
+fn replicated_locks_have_one_holder_during_a_partition() {
+    if let Some((grants, _)) = take_locks(non_voter, &["--cluster-replicas", "1"]) {
+        assert_single_holders(&grants, &[]);
+    }
+}
+
+/// The same without acknowledgement by the replicas. It shows that the check above finds such errors.
+#[test]
+fn unacknowledged_locks_have_two_holders_during_a_partition() {
+    let flags = ["--cluster-replicas", "1", "--cluster-write-acks", "none"];
+    if let Some((grants, _)) = take_locks(non_voter, &flags) {
+        assert!(!locks::conflicting_grants(&grants, &[]).is_empty(), "none of {} locks", grants.len());
+    }
 }
 
 /// A node that is not a voter.

@@ -57,7 +57,7 @@ fn a_second_initialization_has_no_effect() {
         let net = Net::bootstrapped(4, 3, 3).await;
         let leader = net.leader().await;
         leader.initialize(&[leader.id()]).await.expect("nothing happens");
-        let again = TableChange::Bootstrap { cluster: ClusterId(9), members: vec![member(5)] };
+        let again = TableChange::Bootstrap { cluster: ClusterId(9), members: vec![member(5)], replicas: 0 };
         assert_eq!(leader.propose(again).await, Ok(Err(ChangeError::AlreadyBootstrapped)));
         assert_eq!(table(&leader).cluster, ClusterId(7));
         assert_eq!(leader.status().borrow().voters.len(), 3);

@@ -110,7 +110,8 @@ impl Net {
         let first =
             self.nodes().into_iter().find(|node| node.id() == voters[0]).expect("the node is running");
         first.initialize(voters).await.expect("begun");
-        let bootstrapped = self.propose(&TableChange::Bootstrap { cluster: ClusterId(7), members }).await;
+        let bootstrapped =
+            self.propose(&TableChange::Bootstrap { cluster: ClusterId(7), members, replicas: 0 }).await;
         assert!(matches!(bootstrapped, Ok(_) | Err(ChangeError::AlreadyBootstrapped)), "{bootstrapped:?}");
     }
 

@@ -119,6 +119,9 @@ impl Seen {
                 table.migrations
             ));
         }
+        if table.under_replicated() > 0 {
+            return Some(format!("{} slots lack replicas", table.under_replicated()));
+        }
         let statuses = nodes.iter().map(|node| node.consensus().status().borrow().clone());
         let leading: Vec<RaftStatus> = statuses.filter(|status| status.is_leader).collect();
         if leading.len() != 1 || leading[0].is_joint {

@@ -88,6 +88,8 @@ pub struct Plan {
     pub offset_ms: u64,
     /// Seed for the random choices of the process.
     pub seed: u64,
+    /// Replicas of each slot, if the node creates the cluster.
+    pub replicas: u8,
 }
 
 impl Host {
@@ -203,8 +205,13 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     let mut rng = Rng::seeded(seed);
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     let clock = Clock::manual(shown_ms(elapsed, plan.rate, plan.offset_ms));
-    let config =
-        Config { cluster_enabled: true, threads: 1, cluster_join_delay: JOIN_DELAY_S, ..Config::default() };
+    let config = Config {
+        cluster_enabled: true,
+        threads: 1,
+        cluster_join_delay: JOIN_DELAY_S,
+        cluster_replicas: plan.replicas.into(),
+        ..Config::default()
+    };
     let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
     let new = NewClient {
         peer: String::new(),

@@ -10,8 +10,8 @@
 //! - S6: A key never returns to an old value. It is missing only after a process was declared dead. It may come
 //!   back with that process.
 //! - S8: There is one cluster.
-//! - S9: After all faults have ended, each slot is served by the node that the placement chose. There is one
-//!   leader, and published messages reach all nodes.
+//! - S9: After all faults have ended, each slot is served by the node that the placement chose, and has all its
+//!   replicas. There is one leader, and published messages reach all nodes.
 //! - S10: Published messages arrive at most once, in the order of their publisher.
 //!
 //! `LARDER_SIM_SEEDS=100000 cargo test --profile checks --test simulation` sets the number of seeds, and
@@ -32,6 +32,7 @@ mod network;
 mod process;
 mod publishers;
 mod recovery;
+mod replicas;
 mod scale;
 
 use std::process::ExitCode;
@@ -73,6 +74,8 @@ pub struct World {
     hosts: Vec<Host>,
     rng: Rng,
     expect: usize,
+    /// Replicas of each slot.
+    replicas: u8,
     seen: Seen,
     clients: Clients,
     publishers: Publishers,
@@ -84,8 +87,9 @@ pub struct World {
 
 impl World {
     /// Three to five machines, some of them with disks.
-    fn new(seed: u64, is_verbose: bool) -> Self {
+    fn new(seed: u64, is_verbose: bool, replicas: u8) -> Self {
         let mut world = Self::empty(seed, is_verbose);
+        (world.replicas, world.clients.has_replicas) = (replicas, replicas > 0);
         for _ in 0..world.expect {
             world.add_host();
         }
@@ -99,6 +103,14 @@ impl World {
         for &is_durable in durable {
             world.add_host_with(is_durable);
         }
+        world
+    }
+
+    /// As [`World::of`], with replicas of each slot.
+    fn replicated(seed: u64, durable: &[bool], replicas: u8) -> Self {
+        let mut world = Self::empty(seed, false);
+        (world.expect, world.is_quiet, world.replicas) = (durable.len(), true, replicas);
+        durable.iter().for_each(|is_durable| world.add_host_with(*is_durable));
         world
     }
 
@@ -118,7 +130,8 @@ impl World {
         let publishers = Publishers::new(seed);
         let seen = Seen::default();
         let hosts = Vec::new();
-        Self { sim, hosts, rng, expect, seen, clients, publishers, steps: 0, is_verbose, is_quiet: false }
+        let (steps, replicas, is_quiet) = (0, 0, false);
+        Self { sim, hosts, rng, expect, replicas, seen, clients, publishers, steps, is_verbose, is_quiet }
     }
 
     /// Adds a machine with a new node.
@@ -135,6 +148,7 @@ impl World {
             rate: 0.95 + self.rng.below(101) as f64 / 1000.0,
             offset_ms: self.rng.below(7_200_000),
             seed: self.rng.next_u64(),
+            replicas: self.replicas,
         };
         let host = Host::new(&mut self.sim, plan);
         self.hosts.push(host);
@@ -158,7 +172,7 @@ impl World {
         }
         self.seen.look(&self.hosts);
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
-            self.clients.act(&self.hosts, self.seen.deaths);
+            self.clients.act(&self.hosts, self.seen.deaths, self.steps);
             self.publishers.act(&self.hosts);
         }
     }
@@ -198,8 +212,8 @@ impl World {
 /// delivered, and the last version of the slot table.
 type Summary = [u64; 5];
 
-fn play(seed: u64, is_verbose: bool) -> Summary {
-    let mut world = World::new(seed, is_verbose);
+fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
+    let mut world = World::new(seed, is_verbose, replicas);
     let mut faults = Faults::new(seed);
     // With an odd seed, faults already affect the bootstrap.
     if seed.is_multiple_of(2) {
@@ -226,12 +240,12 @@ fn asked(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
-/// The test that runs many seeds, and its verbose form.
-const SEEDED: &str = "guarantees_hold_under_random_faults";
-const VERBOSE: &str = "verbose";
+/// The tests that run many seeds, without and with replicas. Each has a verbose form.
+const SEEDED: [&str; 2] = ["guarantees_hold_under_random_faults", "guarantees_hold_with_replicas"];
+const VERBOSE: [&str; 2] = ["verbose", "verbose_with_replicas"];
 
 /// Tests with their own choice of seeds.
-const OTHERS: [(&str, fn()); 16] = [
+const OTHERS: [(&str, fn()); 20] = [
     (
         "many_nodes_form_a_cluster_and_are_quiet_when_idle",
         scale::many_nodes_form_a_cluster_and_are_quiet_when_idle,
@@ -260,23 +274,37 @@ const OTHERS: [(&str, fn()); 16] = [
     ("recovery_fails_while_a_leader_exists", recovery::recovery_fails_while_a_leader_exists),
     ("a_total_partition_causes_no_failover", isolation::a_total_partition_causes_no_failover),
     ("an_isolated_node_keeps_its_keys", isolation::an_isolated_node_keeps_its_keys),
+    ("no_key_is_lost_with_a_node", replicas::no_key_is_lost_with_a_node),
+    ("no_key_is_lost_with_two_nodes_at_once", replicas::no_key_is_lost_with_two_nodes_at_once),
+    ("no_key_is_lost_with_a_quick_restart", replicas::no_key_is_lost_with_a_quick_restart),
+    (
+        "an_unreachable_replica_leaves_the_in_sync_members",
+        replicas::an_unreachable_replica_leaves_the_in_sync_members,
+    ),
 ];
 
-/// Runs [`SEEDED`] for one seed, in this process.
-fn play_alone(seed: u64, is_verbose: bool) {
+/// Runs a test of [`SEEDED`] or [`VERBOSE`] for one seed, in this process.
+fn play_alone(seed: u64, name: &str) {
+    let is_verbose = VERBOSE.contains(&name);
+    let has_replicas = [SEEDED[1], VERBOSE[1]].contains(&name);
     if is_verbose {
         let own = Targets::new().with_target("larder", tracing::Level::DEBUG);
         let told = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
         tracing_subscriber::registry().with(told).with(own).init();
     }
-    let summary = play(seed, is_verbose).map(|number| number.to_string());
+    let replicas = if has_replicas { 1 + (seed / 2 % 2) as u8 } else { 0 };
+    let summary = play(seed, is_verbose, replicas).map(|number| number.to_string());
     println!("{}", summary.join(" "));
 }
 
-/// Runs many seeds, one process per processor at a time.
-fn play_seeds() -> Result<(), Failed> {
+/// Runs many seeds of a test in [`SEEDED`], one process per processor at a time.
+fn play_seeds(number: usize) -> Result<(), Failed> {
     if let Some(seed) = asked("LARDER_SIM_SEED") {
-        return if process::show(VERBOSE, seed) { Ok(()) } else { Err(format!("seed {seed} failed").into()) };
+        return if process::show(VERBOSE[number], seed) {
+            Ok(())
+        } else {
+            Err(format!("seed {seed} failed").into())
+        };
     }
     let from = asked("LARDER_SIM_FROM").unwrap_or(0);
     let count = asked("LARDER_SIM_SEEDS").unwrap_or(SEEDS);
@@ -288,7 +316,7 @@ fn play_seeds() -> Result<(), Failed> {
             if seed >= from + count {
                 return Ok(summaries);
             }
-            let summary = process::start(SEEDED, seed).and_then(|said| {
+            let summary = process::start(SEEDED[number], seed).and_then(|said| {
                 let numbers: Vec<u64> =
                     said.split_whitespace().filter_map(|word| word.parse().ok()).collect();
                 numbers.try_into().map_err(|_| said)
@@ -324,7 +352,7 @@ fn play_seeds() -> Result<(), Failed> {
 /// A failure must be reproducible from its seed.
 fn a_seed_is_reproducible() -> Result<(), Failed> {
     for seed in [7, 8] {
-        let [one, other] = [(); 2].map(|()| process::start(VERBOSE, seed));
+        let [one, other] = [(); 2].map(|()| process::start(VERBOSE[0], seed));
         let (one, other) = (one?, other?);
         if let Some((line, (one, other))) =
             one.lines().zip(other.lines()).enumerate().find(|(_, (one, other))| one != other)
@@ -341,7 +369,7 @@ fn a_seed_is_reproducible() -> Result<(), Failed> {
 fn main() -> ExitCode {
     if let Some((name, seed)) = process::own() {
         let other = OTHERS.iter().find(|(other, _)| *other == name).map(|(_, play)| *play);
-        process::play(seed, || other.map_or_else(|| play_alone(seed, name == VERBOSE), |play| play()));
+        process::play(seed, || other.map_or_else(|| play_alone(seed, &name), |play| play()));
         return ExitCode::SUCCESS;
     }
     let others = OTHERS.into_iter().map(|(name, _)| {
@@ -350,7 +378,8 @@ fn main() -> ExitCode {
             Ok(())
         })
     });
-    let own =
-        [Trial::test(SEEDED, play_seeds), Trial::test("a_seed_is_reproducible", a_seed_is_reproducible)];
+    let seeded = SEEDED.into_iter().enumerate();
+    let seeded = seeded.map(|(number, name)| Trial::test(name, move || play_seeds(number)));
+    let own = seeded.chain([Trial::test("a_seed_is_reproducible", a_seed_is_reproducible)]);
     libtest_mimic::run(&Arguments::from_args(), others.chain(own).collect()).exit_code()
 }

@@ -1,5 +1,6 @@
 //! The fuzz targets. Each one reads arbitrary bytes and panics if a guarantee is violated.
 
+mod blocks;
 mod configuration;
 mod dump;
 mod move_records;
@@ -19,6 +20,7 @@ pub const ALL: &[Target] = &[
     ("peer", peer::run),
     ("text", text::run),
     ("move_records", move_records::run),
+    ("blocks", blocks::run),
     ("reply", reply::run),
     ("voters", voters::run),
     ("dump", dump::run),

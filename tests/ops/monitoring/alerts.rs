@@ -52,10 +52,13 @@ const WITHOUT_MAJORITY: &[&str] = &[
 ];
 /// The alert for frequent leader changes.
 const UNSTABLE: &[&str] = &["LarderLeaderUnstable"];
+/// The alert for slots without enough replicas.
+const UNREPLICATED: &[&str] = &["LarderReplicasMissing"];
 /// The alert for missing targets, which the dashboard's test causes.
 pub const ALONE: &[&str] = &["LarderNoTargets"];
 /// Alerts whose condition is caused in a real cluster.
-pub const CAUSED: [&[&str]; 6] = [UNDER_PRESSURE, LATE, PAUSED, WITHOUT_MAJORITY, UNSTABLE, ALONE];
+pub const CAUSED: [&[&str]; 7] =
+    [UNDER_PRESSURE, LATE, PAUSED, WITHOUT_MAJORITY, UNSTABLE, UNREPLICATED, ALONE];
 /// Flags of all nodes.
 pub fn flags() -> Vec<&'static str> {
     vec![
@@ -367,4 +370,22 @@ fn the_alert_for_frequent_elections_fires() {
         let firing = prometheus.firing();
         if firing.contains(UNSTABLE[0]) { Ok(()) } else { Err(format!("{firing:?}")) }
     });
+}
+
+#[test]
+fn the_alert_for_missing_replicas_fires() {
+    if !prometheus::is_installed() {
+        return;
+    }
+    let cluster = Cluster::start(2, &[&flags()[..], &["--maxmemory", "16mb"]].concat());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    // Full nodes have no room for copies.
+    let (mut client, value) = (cluster.client(), "x".repeat(100_000));
+    for number in 0..500 {
+        client.cmd(&["SET", &format!("key:{number}"), &value]);
+    }
+    cluster.connect(0).check("CLUSTER SET-REPLICAS 1", "OK");
+    prometheus.watch(&ips(&cluster));
+    prometheus.wait_for_alerts(UNREPLICATED);
 }

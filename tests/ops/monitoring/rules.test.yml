@@ -444,6 +444,18 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="LarderMigrationStuck"}', value: 1}
+  - name: slots lack replicas
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_cluster_slots_under_replicated{job="larder", instance="a:9121"}', values: '0x10 128x30'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 25m
+      - expr: *firing
+        eval_time: 27m
+        exp_samples:
+          - {labels: '{alertname="LarderReplicasMissing"}', value: 1}
   - name: migrations are slow but make progress
     interval: 1m
     input_series:

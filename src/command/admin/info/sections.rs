@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::base::version::{LARDER_COMMIT, LARDER_VERSION, REDIS_VERSION};
 use crate::command::admin::info::{InfoContext, InfoText};
-use crate::command::cluster::{owned_slot_count, reachable_member_count};
+use crate::command::cluster::{own_replicas, owned_slot_count, reachable_member_count};
 use crate::command::core::context::Cx;
 use crate::command::core::registry;
 use crate::config::container;
@@ -254,8 +254,13 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
 }
 
 pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let replicas = own_replicas(context.cx);
     text.field("role", "master");
-    text.field("connected_slaves", 0);
+    text.field("connected_slaves", replicas.len());
+    for (number, (host, port)) in replicas.iter().enumerate() {
+        let replica = format!("ip={host},port={port},state=online,offset=0,lag=0");
+        text.field(&format!("slave{number}"), replica);
+    }
     text.field("master_failover_state", "no-failover");
     text.field("master_replid", &context.cx.hub.process.run_id);
     text.field("master_replid2", "0".repeat(40));

@@ -7,7 +7,7 @@ use crate::command::core::spec::key_spec::{
     BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS,
 };
 use crate::command::core::spec::rules::{
-    BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder, TimeoutArg,
+    AckRule, BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder, TimeoutArg,
 };
 use crate::command::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use crate::hub::clients::blocked::WaitKind;
@@ -56,6 +56,7 @@ impl SpecBuilder {
                 subcommands,
                 multi: MultiRule::Queue,
                 gateway: GatewayRule::ThisNode,
+                acks: AckRule::Async,
                 blocking: None,
                 script: None,
                 secret_args: None,
@@ -186,6 +187,12 @@ impl SpecBuilder {
     /// default is the owner of the keys, or this node for commands on the server or connection.
     pub const fn gateway(mut self, rule: GatewayRule) -> Self {
         self.gateway = Some(rule);
+        self
+    }
+
+    /// Sets whether the reply waits for the replicas. By default it does not.
+    pub const fn acks(mut self, rule: AckRule) -> Self {
+        self.spec.acks = rule;
         self
     }
 

@@ -52,7 +52,9 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category::Categories;
 use crate::command::core::spec::flags::{Flags, NOSCRIPT, PUBSUB};
 use crate::command::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
-use crate::command::core::spec::rules::{BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder};
+use crate::command::core::spec::rules::{
+    AckRule, BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder,
+};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -208,6 +210,7 @@ pub struct Spec {
     pub subcommands: &'static [Spec],
     pub multi: MultiRule,
     pub gateway: GatewayRule,
+    pub acks: AckRule,
     /// Present exactly if the command can block.
     pub blocking: Option<BlockingRule>,
     /// Present exactly if the command runs a script.

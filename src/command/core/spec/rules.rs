@@ -72,6 +72,32 @@ pub enum NodeMerge {
     LoadLibrary,
 }
 
+/// Whether the reply of a write waits until all in-sync replicas have the write, with `cluster-write-acks auto`.
+///
+/// It does if the reply gives the client something exclusive: a lock, an element that only this client takes, or
+/// the next number of a counter. After a crash of this node, another client could otherwise get the same. Replies
+/// that only confirm a change do not wait, as in Redis.
+#[derive(Clone, Copy, Debug)]
+pub enum AckRule {
+    /// The reply does not wait.
+    Async,
+    /// The reply waits, because the client relies on it: it has taken a lock or an element, for example.
+    Held,
+    /// The reply waits if the function returns true for the request.
+    HeldIf(fn(Args<'_>) -> bool),
+}
+
+impl AckRule {
+    /// Returns whether the reply to this request waits.
+    pub fn waits(self, args: Args<'_>) -> bool {
+        match self {
+            Self::Async => false,
+            Self::Held => true,
+            Self::HeldIf(relies_on_reply) => relies_on_reply(args),
+        }
+    }
+}
+
 /// Data and timeout of a blocking command.
 #[derive(Clone, Copy, Debug)]
 pub struct BlockingRule {

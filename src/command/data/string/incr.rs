@@ -9,6 +9,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
+use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::string::{find_string, store};
@@ -24,6 +25,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -35,6 +37,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -46,6 +49,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -57,6 +61,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -68,6 +73,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("2.6.0")
         .complexity("O(1).")

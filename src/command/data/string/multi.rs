@@ -4,7 +4,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, INSERT, KeySpec, OW, RO, UPDATE};
-use crate::command::core::spec::rules::{GatewayRule, SlotMerge};
+use crate::command::core::spec::rules::{AckRule, GatewayRule, SlotMerge};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::string::{get_string, store, write_value};
 use crate::resp::args::Args;
@@ -44,6 +44,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(WRITE | DENYOOM)
         .keys(&[KeySpec::range(1, -1, 2).flags(OW | INSERT)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.1")
         .complexity("O(N) where N is the number of keys.")

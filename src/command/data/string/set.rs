@@ -10,6 +10,7 @@ use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{
     ACCESS, DELETE, INSERT, KeyFlags, OW, RW, UPDATE, VARIABLE_FLAGS,
 };
+use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
@@ -30,6 +31,7 @@ pub const COMMANDS: &[Spec] = &[
             .flags(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
             .notes("With GET or IFEQ, the command reads the current value before it overwrites it.")])
         .key_finder(set_keys)
+        .acks(AckRule::HeldIf(has_condition_or_get))
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -63,6 +65,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(OW | INSERT)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -99,6 +102,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -122,6 +126,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
+        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("6.2.0")
         .complexity("O(1).")
@@ -145,6 +150,12 @@ fn set_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
     let flags = if args.from_index(3).iter().any(reads) { RW | ACCESS | UPDATE } else { OW | UPDATE };
     visit(1, flags);
     true
+}
+
+/// Whether SET has a condition or returns the old value, as a lock or a swap needs.
+fn has_condition_or_get(args: Args<'_>) -> bool {
+    const WORDS: [&[u8]; 4] = [b"nx", b"xx", b"ifeq", b"get"];
+    args.from_index(3).iter().any(|word| WORDS.iter().any(|option| word.eq_ignore_ascii_case(option)))
 }
 
 /// Parses the number of an expiration option and returns it as a Unix timestamp in ms.

@@ -81,7 +81,7 @@ fn stream() -> Stream {
 }
 
 /// A keyspace with these collections and some small entries.
-fn source() -> Keyspace {
+pub(in crate::store) fn source() -> Keyspace {
     let source = keyspace(1, Policy::AllkeysLru, 1);
     for (key, value) in large() {
         let key = source.shard_map().key(&key);
@@ -278,10 +278,10 @@ fn parts_out_of_sequence_are_rejected() {
     let meta = |is_first, is_last| EntryMeta {
         body: BodyKind::PartOf { is_first, is_last },
         raw: false,
-        ttl_ms: None,
+        expires_at_ms: None,
         queue: Queue::None,
         frequency: 0,
-        idle_seconds: 0,
+        access_clock: 0,
     };
     let part = |key: &str, value: &[u8], is_first: bool, is_last: bool| {
         let mut record = Vec::new();
@@ -306,7 +306,7 @@ fn parts_out_of_sequence_are_rejected() {
 }
 
 /// Writes a list at both ends and in the middle, and a stream as producers and consumers do.
-fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
+pub(in crate::store) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
     let thresholds = Thresholds::default();
     for _ in 0..count {
         let text = format!("late:{}", rng.below(MEMBERS)).into_bytes();
@@ -341,7 +341,7 @@ fn write_queues(source: &Keyspace, rng: &mut Rng, count: u64) {
 }
 
 /// Changes random elements of the set, the hash and the sorted set.
-fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
+pub(in crate::store) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
     let thresholds = Thresholds::default();
     for _ in 0..count {
         let (number, score) = (rng.below(MEMBERS * 2), rng.below(MEMBERS) as f64);

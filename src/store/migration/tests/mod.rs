@@ -1,7 +1,8 @@
-//! Migration between two keyspaces; shared helpers, and the tests of single cases.
+//! Migration between two keyspaces; the tests of single cases, and helpers that the tests of replication share.
 
-mod large;
+pub(in crate::store) mod large;
 mod random;
+pub(in crate::store) mod writes;
 
 use std::collections::HashMap;
 
@@ -22,21 +23,27 @@ use crate::store::migration::wire::{PART_BYTES, Record, RecordError};
 use crate::store::value::listpack::Element;
 use crate::store::value::{ValueRef, rdb};
 
-const START_MS: u64 = 1_800_000_000_000;
+pub(in crate::store) const START_MS: u64 = 1_800_000_000_000;
 /// Hash tags of migrating keys.
-const MIGRATING: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
+pub(in crate::store) const MIGRATING: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
 /// Hash tag of the target's own keys.
 const OWN: &str = "{own}";
 
-fn migrating_slots() -> Vec<Slot> {
+pub(in crate::store) fn migrating_slots() -> Vec<Slot> {
     MIGRATING.iter().map(|tag| slot_of(tag.as_bytes())).collect()
 }
 
-fn keyspace(shard_bits: u32, policy: Policy, seed: u64) -> Keyspace {
+pub(in crate::store) fn keyspace(shard_bits: u32, policy: Policy, seed: u64) -> Keyspace {
     Keyspace::new(ShardMap::seeded(shard_bits, seed), policy, 0, seed, START_MS)
 }
 
-fn set(keyspace: &Keyspace, key: &[u8], value: &[u8], expiry: ExpiryUpdate, now_ms: u64) {
+pub(in crate::store) fn set(
+    keyspace: &Keyspace,
+    key: &[u8],
+    value: &[u8],
+    expiry: ExpiryUpdate,
+    now_ms: u64,
+) {
     let key = keyspace.shard_map().key(key);
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
@@ -53,10 +60,10 @@ fn remove(keyspace: &Keyspace, key: &[u8], now_ms: u64) {
     }
 }
 
-type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>, bool)>;
+pub(in crate::store) type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>, bool)>;
 
 /// The contents of slots, including hidden and expired entries.
-fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
+pub(in crate::store) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
     let mut entries = Entries::new();
     for &slot in slots {
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
@@ -102,15 +109,20 @@ fn content(value: ValueRef<'_>) -> Vec<u8> {
     joined(&parts)
 }
 
-fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&mut Db)) {
+pub(in crate::store) fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&mut Db)) {
     (0..keyspace.shards()).for_each(|shard| visit(keyspace.lock(shard).db(0)));
 }
 
-fn flush(keyspace: &Keyspace) {
+pub(in crate::store) fn flush(keyspace: &Keyspace) {
     keyspace.lock_set(keyspace.all_shards()).iter_mut().for_each(|shard| drop(shard.take_db(0)));
 }
 
-fn deliver(import: &mut SlotImport, target: &Keyspace, frame: &[u8], now_ms: u64) -> Result<(), ImportError> {
+pub(in crate::store) fn deliver(
+    import: &mut SlotImport,
+    target: &Keyspace,
+    frame: &[u8],
+    now_ms: u64,
+) -> Result<(), ImportError> {
     let mut rest = frame;
     while !rest.is_empty() {
         rest = &rest[import.apply(target, rest, now_ms)?..];
@@ -119,7 +131,7 @@ fn deliver(import: &mut SlotImport, target: &Keyspace, frame: &[u8], now_ms: u64
 }
 
 /// Sends everything that is left.
-fn send_all(
+pub(in crate::store) fn send_all(
     export: &mut SlotExport,
     import: &mut SlotImport,
     source: &Keyspace,
@@ -194,6 +206,7 @@ fn parts_are_put_together_or_refused() {
     assert_eq!(records.len(), 3);
     let target = keyspace(1, Policy::AllkeysLru, 2);
     let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    import.set_clock_offset(START_MS, START_MS + 70);
     let mut absent = Vec::new();
     Record::Absent { key: MIGRATING[1].as_bytes() }.encode_into(&mut absent);
     let out_of_sequence = Err(ImportError::OutOfSequence);

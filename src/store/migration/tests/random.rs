@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::writes::{STAYING, any_key, change_key};
 use super::{
-    Entries, MIGRATING, OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots,
-    remove, send_all, set,
+    Entries, OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove, send_all,
+    set,
 };
 use crate::base::rng::Rng;
 use crate::base::slot::slot_of;
-use crate::store::collections::{EditError, EditOutcome};
 use crate::store::db::ExpiryUpdate;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
@@ -22,16 +22,7 @@ use crate::store::keyspace::Keyspace;
 use crate::store::migration::export::SlotExport;
 use crate::store::migration::import::SlotImport;
 use crate::store::migration::send_buffer::SendBuffer;
-use crate::store::migration::wire::PART_BYTES;
-use crate::store::value::hash::{FieldExpiryUpdate, Hash};
-use crate::store::value::list::{List, ListEnd};
-use crate::store::value::set::Set;
-use crate::store::value::stream::{NewId, Stream, StreamId};
-use crate::store::value::zset::{AddOptions, SortedSet};
-use crate::store::value::{Thresholds, ValueType};
 
-/// Hash tag of the source's keys that do not migrate.
-const STAYING: &str = "{stays}";
 const OWN_KEYS: usize = 40;
 
 /// A migration in progress.
@@ -109,133 +100,15 @@ impl World {
         world
     }
 
-    /// A few keys are longer than an entry holds, fewer longer than a record holds.
-    fn key(&mut self) -> Vec<u8> {
-        let number = self.rng.below(self.keys);
-        let tag =
-            if number.is_multiple_of(9) { STAYING } else { MIGRATING[number as usize % MIGRATING.len()] };
-        let length = match number {
-            3 => PART_BYTES + 77,
-            5 => PART_BYTES * 2,
-            _ if number.is_multiple_of(50) => 400,
-            _ => 0,
-        };
-        format!("{tag}{number}{}", "x".repeat(length)).into_bytes()
-    }
-
-    fn value(&mut self) -> Vec<u8> {
-        let max = match self.rng.below(400) {
-            0 => PART_BYTES as u64 * 3,
-            1..=20 => 9000,
-            _ => 150,
-        };
-        let length = self.rng.below(max) as usize;
-        vec![self.rng.next_u64() as u8; length]
-    }
-
-    fn expiry(&mut self) -> ExpiryUpdate {
-        match self.rng.below(6) {
-            0..=2 => ExpiryUpdate::Clear,
-            3 => ExpiryUpdate::Keep,
-            4 => ExpiryUpdate::At(self.now_ms + 1 + self.rng.below(3000)),
-            _ => ExpiryUpdate::At(self.now_ms + 3_600_000),
-        }
-    }
-
-    /// Adds an element to a collection, or creates one.
-    fn add(&mut self, key: &[u8], value: &[u8]) {
-        let (now_ms, number, bounds) = (self.now_ms, self.rng.below(300), Thresholds::default());
-        let key = self.source.shard_map().key(key);
-        let mut shard = self.source.lock(key.shard);
-        let db = shard.db(0);
-        let found = db.find(&key, now_ms);
-        let (name, kind) = (number.to_string().into_bytes(), key.hashed.hash % 5);
-        let edited = match kind {
-            0 => db.edit_value::<List, _>(&key, found, now_ms, |list| {
-                if number.is_multiple_of(3) {
-                    list.pop(ListEnd::Left, 2, &bounds);
-                } else {
-                    list.push(ListEnd::Right, [value, &name].into_iter(), &bounds);
-                }
-                EditOutcome::changed(())
-            }),
-            1 => db.edit_value::<Set, _>(&key, found, now_ms, |set| {
-                EditOutcome::changed_if(
-                    set.add(&[&name[..], &value[..value.len().min(100)]].concat(), &bounds),
-                    (),
-                )
-            }),
-            2 => db.edit_value::<SortedSet, _>(&key, found, now_ms, |set| {
-                set.add(&name, number as f64, AddOptions::default(), &bounds);
-                EditOutcome::changed(())
-            }),
-            3 => db.edit_value::<Hash, _>(&key, found, now_ms, |hash| {
-                let expires_at_ms = now_ms + 1_000_000 + number;
-                let expiry = if number.is_multiple_of(5) {
-                    FieldExpiryUpdate::At(expires_at_ms)
-                } else {
-                    FieldExpiryUpdate::Clear
-                };
-                hash.set(&name, value, expiry, &bounds, now_ms);
-                EditOutcome::changed(())
-            }),
-            _ => db.edit_value::<Box<Stream>, _>(&key, found, now_ms, |stream| {
-                let id = NewId::Explicit(StreamId { ms: now_ms, seq: stream.entries().length() });
-                EditOutcome::changed_if(
-                    stream.entries_mut().add(id, [(&name[..], value)].into_iter(), &bounds).is_ok(),
-                    (),
-                )
-            }),
-        };
-        if let (Err(EditError::WrongType), Some(found)) = (edited, found) {
-            db.remove(key.hashed, found);
-        }
-    }
-
     /// Runs a write command. Like all of them, it reports its key at the end.
     fn write(&mut self) {
-        let name = self.key();
-        self.change(&name);
+        let name = any_key(&mut self.rng, self.keys);
+        change_key(&self.source, &mut self.rng, self.now_ms, &name);
         self.untouched.remove(&name);
         let key = self.source.shard_map().key(&name);
         let mut shard = self.source.lock(key.shard);
         if shard.records_removals() {
             shard.note_missed_delete(&key, self.now_ms);
-        }
-    }
-
-    fn change(&mut self, key: &[u8]) {
-        let (value, expiry, now_ms) = (self.value(), self.expiry(), self.now_ms);
-        let choice = self.rng.below(20);
-        if choice < 6 {
-            return self.add(key, &value);
-        }
-        if choice < 12 {
-            set(&self.source, key, &value, expiry, now_ms);
-            return;
-        }
-        let key = self.source.shard_map().key(key);
-        let mut shard = self.source.lock(key.shard);
-        let db = shard.db(0);
-        let found = db.find(&key, now_ms);
-        let is_string = found.is_none_or(|found| db.value_type(found) == ValueType::String);
-        match (choice, found) {
-            (12..=14, _) if !is_string => {}
-            (12..=13, _) => {
-                db.edit_string(&key, found, now_ms, |buffer| buffer.append(&value)).expect("room");
-            }
-            (14, Some(found)) => {
-                let same: Vec<u8> = db.string(found).iter().map(|byte| !byte).collect();
-                db.overwrite(&key, found, &same, now_ms);
-            }
-            (15..=16, Some(found)) => {
-                let expires_at_ms =
-                    if let ExpiryUpdate::At(expires_at_ms) = expiry { Some(expires_at_ms) } else { None };
-                db.set_expiry(&key, found, expires_at_ms).expect("room");
-            }
-            (17, Some(found)) => db.touch(found, now_ms),
-            (_, Some(found)) => db.remove(key.hashed, found),
-            _ => {}
         }
     }
 

@@ -216,6 +216,20 @@ enum OwnedStep {
     Add(PackBuf),
 }
 
+impl OwnedStep {
+    fn of(step: DeltaStep<'_>) -> Self {
+        match step {
+            DeltaStep::Skip(count) => Self::Skip(count),
+            DeltaStep::Keep(count) => Self::Keep(count),
+            DeltaStep::Add(pack) => Self::Add(PackBuf::from_pack(pack)),
+        }
+    }
+
+    fn is_kept(&self) -> bool {
+        matches!(self, Self::Keep(_))
+    }
+}
+
 /// A migrated list stays equal to the source while writes continue.
 #[test]
 fn a_copy_is_updated_by_deltas() {
@@ -228,14 +242,10 @@ fn a_copy_is_updated_by_deltas() {
             (0..rng.below(4)).for_each(|_| step(&mut rng, &mut list, &mut model, &limits));
             let Some(chunks) = list.chunks_mut() else { continue };
             tracker = tracker.filter(|tracker| chunks.changed_chunks(*tracker).is_some());
-            let tracker = *tracker.get_or_insert_with(|| chunks.track_changes());
+            let tracker = *tracker.get_or_insert_with(|| chunks.track_copy());
             let mut steps = Vec::new();
             let head = chunks.next_delta(rng.below(3_000) as usize, |step| {
-                steps.push(match step {
-                    DeltaStep::Skip(count) => OwnedStep::Skip(count),
-                    DeltaStep::Keep(count) => OwnedStep::Keep(count),
-                    DeltaStep::Add(pack) => OwnedStep::Add(PackBuf::from_pack(pack)),
-                });
+                steps.push(OwnedStep::of(step));
             });
             copy.edit_chunks(|copy| {
                 let mut applier =
@@ -260,4 +270,44 @@ fn a_copy_is_updated_by_deltas() {
         }
     }
     assert!(compared > 1_000 && behind > 1_000, "{compared} compared, {behind} behind");
+}
+
+/// A replica's list stays equal to that of its primary, however the elements are distributed over chunks.
+#[test]
+fn a_copy_is_updated_by_edits() {
+    let (mut edits, mut kept) = (0, 0);
+    for seed in 0..60 {
+        let limits = thresholds([-2, -1, 3, 1, 8][seed as usize % 5]);
+        let (mut rng, mut model) = (Rng::seeded(seed), VecDeque::new());
+        let (mut list, mut copy, mut tracker) = (List::new(), List::new(), None);
+        for _ in 0..300 {
+            (0..rng.below(4)).for_each(|_| step(&mut rng, &mut list, &mut model, &limits));
+            let Some(chunks) = list.chunks_mut() else { continue };
+            let mut steps = Vec::new();
+            let old_len =
+                tracker.and_then(|tracker| chunks.take_edit(tracker, |step| steps.push(OwnedStep::of(step))));
+            if let Some(old_len) = old_len {
+                (edits, kept) = (edits + 1, kept + steps.iter().filter(|step| step.is_kept()).count());
+                copy.edit_chunks(|copy| {
+                    let mut applier = copy.begin_edit(old_len).expect("the copy is up to date");
+                    for step in steps {
+                        match step {
+                            OwnedStep::Skip(count) => assert!(applier.skip(count)),
+                            OwnedStep::Keep(count) => assert!(applier.keep(count)),
+                            OwnedStep::Add(pack) => applier.add(pack),
+                        }
+                    }
+                    applier.finish();
+                    copy.validate();
+                });
+            } else {
+                tracker = Some(chunks.track_edit());
+                copy = List::new();
+                copy.push(ListEnd::Right, model.iter().map(Vec::as_slice), &thresholds(2));
+            }
+            assert_eq!(tracker.and_then(|tracker| chunks.is_edited(tracker)), Some(false));
+            assert!(copy.as_ref().iter().map(Element::to_vec).eq(model.iter().cloned()), "seed {seed}");
+        }
+    }
+    assert!(edits > 1_000 && kept > edits, "{kept} ranges kept by {edits} edits");
 }

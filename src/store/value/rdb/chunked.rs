@@ -197,6 +197,7 @@ pub fn append_part(
 pub(super) fn apply_delta(copy: &mut Value, bytes: &[u8]) -> Result<bool, MalformedValue> {
     match (copy, bytes.first()) {
         (Value::List(list), Some(&kind::LIST_DELTA)) => list_delta::apply(list, bytes),
+        (Value::List(list), Some(&kind::LIST_EDIT)) => list_delta::apply_edit(list, bytes),
         (Value::Stream(stream), Some(&kind::STREAM_PART)) => {
             stream_delta::apply(stream, bytes).map(|()| true)
         }
@@ -233,6 +234,7 @@ pub(super) fn merge(whole: &mut Value, part: Value, thresholds: &Thresholds) -> 
 #[cfg(test)]
 mod tests {
     use super::{append_part, encode_part, needs_parts};
+    use crate::store::value::dirty_elements::Tracker;
     use crate::store::value::hash::{FieldExpiryUpdate, Hash};
     use crate::store::value::list::{List, ListEnd};
     use crate::store::value::rdb::{Dialect, decode, encode};
@@ -295,7 +297,7 @@ mod tests {
     fn parts_are_small_and_complete() {
         for (name, mut value) in large() {
             assert!(needs_parts(&value), "{name}");
-            assert!(value.track_changes().is_some(), "{name}");
+            assert!(value.track_changes(Tracker::Copy).is_some(), "{name}");
             let (mut at, mut parts, mut whole) = (None, 0, None);
             loop {
                 let mut bytes = Vec::new();
@@ -322,7 +324,7 @@ mod tests {
     fn parts_of_different_types_are_rejected() {
         let parts = large().into_iter().map(|(_, mut value)| {
             let mut part = Vec::new();
-            value.track_changes();
+            value.track_changes(Tracker::Copy);
             encode_part(&mut value, None, &mut part);
             part
         });

@@ -1,15 +1,15 @@
-//! Changes of a large collection since its parts were sent: names of removed elements, and a small collection of
-//! the same type with the present ones. Changes of lists and streams have the format of their parts.
+//! Changes of a collection since another node received it: names of removed elements, and a small collection of
+//! the same type with the present ones. Lists and streams have formats of their own.
 //!
 //! ```text
 //! delta   number of names · names · type byte and body, if any element is present
-//!       | LIST_DELTA … | STREAM_PART …   (a number never begins with these bytes)
+//!       | LIST_DELTA … | LIST_EDIT … | STREAM_PART …   (a number never begins with these bytes)
 //! ```
 
 use super::read::RdbReader;
 use super::write::{put_length, put_string};
 use super::{MalformedValue, decode, kind};
-use crate::store::value::dirty_elements::DirtyElements;
+use crate::store::value::dirty_elements::TrackerId;
 use crate::store::value::hash::{FieldExpiryUpdate, Hash};
 use crate::store::value::rdb::chunked::{BOUNDS, PART_BYTES, PART_ELEMENTS, apply_delta, merge};
 use crate::store::value::rdb::{list_delta, stream_delta};
@@ -62,24 +62,29 @@ fn unpacked_thresholds() -> Thresholds {
     }
 }
 
-/// Encodes the next changes of a tracked collection, up to the size of a part. Encodes nothing for strings.
-pub fn encode_delta(value: &mut Value, out: &mut Vec<u8>) {
+/// Encodes the next changes of a tracked collection, up to the size of a part. A list's changes for the
+/// replication log are never split. Encodes nothing for strings.
+pub fn encode_delta(value: &mut Value, tracker: TrackerId, out: &mut Vec<u8>) {
     match value {
-        Value::List(list) => drop(list_delta::encode(list, PART_BYTES, out)),
-        Value::Stream(stream) => stream_delta::encode_delta(stream, BOUNDS, out),
-        Value::Set(_) => encode_elements(value, Set::new().into_value(), out),
-        Value::Hash(_) => encode_elements(value, Hash::new().into_value(), out),
-        Value::SortedSet(_) => encode_elements(value, SortedSet::new().into_value(), out),
+        Value::List(list) => {
+            if !list_delta::encode_edit(list, tracker, out) {
+                list_delta::encode(list, PART_BYTES, out);
+            }
+        }
+        Value::Stream(stream) => stream_delta::encode_delta(stream, tracker, BOUNDS, out),
+        Value::Set(_) => encode_elements(value, tracker, Set::new().into_value(), out),
+        Value::Hash(_) => encode_elements(value, tracker, Hash::new().into_value(), out),
+        Value::SortedSet(_) => encode_elements(value, tracker, SortedSet::new().into_value(), out),
         Value::Str(_) => {}
     }
 }
 
 /// Encodes changed elements. `present` is an empty collection of the same type.
-fn encode_elements(value: &mut Value, mut present: Value, out: &mut Vec<u8>) {
+fn encode_elements(value: &mut Value, tracker: TrackerId, mut present: Value, out: &mut Vec<u8>) {
     let (mut removed, mut removed_count) = (Vec::new(), 0);
     let (mut taken, thresholds) = (PartSize::default(), unpacked_thresholds());
     while !taken.is_full() {
-        let Some(name) = value.dirty_elements().and_then(DirtyElements::take) else { break };
+        let Some(name) = value.dirty_elements().and_then(|dirty| dirty.take(tracker)) else { break };
         let length = copy_element(value, &name, &mut present, &thresholds);
         if length.is_none() {
             removed_count += 1;
@@ -123,7 +128,7 @@ impl<'a> CollectionDelta<'a> {
     /// # Errors
     /// [`MalformedValue`] if the bytes are invalid.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, MalformedValue> {
-        if let Some(&(kind::LIST_DELTA | kind::STREAM_PART)) = bytes.first() {
+        if let Some(&(kind::LIST_DELTA | kind::LIST_EDIT | kind::STREAM_PART)) = bytes.first() {
             return Ok(Self::Chunked(bytes));
         }
         let mut reader = RdbReader::new(bytes);

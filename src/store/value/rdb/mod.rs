@@ -7,7 +7,7 @@
 //! ziplist       packed encodings older than listpacks
 //! lzf           compressed strings
 //! chunked       large collections in parts
-//! delta         changes of large collections during a migration
+//! delta         changes of collections that other nodes have
 //! list_delta    parts and changes of lists
 //! stream_delta  parts and changes of streams
 //! ```
@@ -76,6 +76,8 @@ mod kind {
     pub const STREAM_PART: u8 = 200;
     /// Part of a list, sent between nodes only.
     pub const LIST_DELTA: u8 = 201;
+    /// Changes of a list, sent between nodes only.
+    pub const LIST_EDIT: u8 = 202;
 }
 
 /// First byte of a length.

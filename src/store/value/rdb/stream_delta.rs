@@ -23,6 +23,7 @@ use super::kind;
 use super::read::{MalformedValue, RdbReader, pack};
 use super::streams::{NONE, put_id, read_id, read_raw_id};
 use super::write::{put_length, put_string};
+use crate::store::value::dirty_elements::TrackerId;
 use crate::store::value::listpack::PackBuf;
 use crate::store::value::stream::{
     Consumer, ConsumerGroup, ConsumerId, DirtyItem, Nack, Stream, StreamEntries, StreamId, StreamMeta,
@@ -122,10 +123,10 @@ pub fn encode(
 }
 
 /// Encodes the next changes of a tracked stream, up to `bounds`.
-pub fn encode_delta(stream: &mut Stream, bounds: PartBounds, out: &mut Vec<u8>) {
+pub fn encode_delta(stream: &mut Stream, tracker: TrackerId, bounds: PartBounds, out: &mut Vec<u8>) {
     let mut items = StreamPartWriter::begin(stream.entries().meta(), bounds, out);
     while !items.is_full()
-        && let Some(dirty) = stream.take_dirty()
+        && let Some(dirty) = stream.take_dirty(tracker)
     {
         match dirty {
             DirtyItem::Id(master) => match stream.entries().node(master) {
@@ -139,7 +140,7 @@ pub fn encode_delta(stream: &mut Stream, bounds: PartBounds, out: &mut Vec<u8>) 
     }
     let mut place = 0;
     while !items.is_full() && place < stream.groups_len() {
-        let dirty = stream.take_dirty_of_group(place);
+        let dirty = stream.take_dirty_of_group(place, tracker);
         let (Some(dirty), Some((name, group))) = (dirty, stream.nth_group(place)) else {
             place += 1;
             continue;
@@ -334,6 +335,7 @@ mod tests {
     };
     use crate::base::rng::Rng;
     use crate::store::value::Thresholds;
+    use crate::store::value::dirty_elements::Tracker;
     use crate::store::value::rdb::Dialect;
     use crate::store::value::rdb::streams;
     use crate::store::value::stream::{
@@ -520,7 +522,7 @@ mod tests {
             let (mut stream, mut copy) = (random(&mut rng), Stream::new());
             let bounds =
                 PartBounds { bytes: 1 + rng.below(900) as usize, elements: 1 + rng.below(20) as usize };
-            let tracker = stream.track_changes();
+            let tracker = stream.track_changes(Tracker::Copy);
             let mut at = Some(StreamPartStart::default());
             let mut steps = 0;
             while at.is_some() || stream.changed_len(tracker).expect("the stream is tracked") > 0 {
@@ -529,7 +531,7 @@ mod tests {
                     Some(from) if rng.below(2) == 0 => at = encode(&stream, from, bounds, &mut bytes),
                     from => {
                         at = from;
-                        encode_delta(&mut stream, bounds, &mut bytes);
+                        encode_delta(&mut stream, tracker, bounds, &mut bytes);
                     }
                 }
                 apply(&mut copy, &bytes).expect("a part");
@@ -543,7 +545,7 @@ mod tests {
             }
             // Every part carries the stream's metadata.
             let mut bytes = Vec::new();
-            encode_delta(&mut stream, bounds, &mut bytes);
+            encode_delta(&mut stream, tracker, bounds, &mut bytes);
             apply(&mut copy, &bytes).expect("a part");
             assert_eq!(dump(&copy), dump(&stream), "seed {seed}");
         }

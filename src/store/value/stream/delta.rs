@@ -1,4 +1,4 @@
-//! Incremental copies of a stream for slot migration: tracks changed nodes, groups, consumers and pending entries.
+//! Incremental copies of a stream at other nodes: tracks changed nodes, groups, consumers and pending entries.
 //!
 //! One set of dirty elements belongs to the entries, and one to each group. They record names only; the present
 //! state is looked up when it is sent. A removed group is recorded with the entries, and a new group is recorded
@@ -10,7 +10,7 @@ use super::group::ConsumerGroup;
 use super::id::StreamId;
 use super::node::{self, NodeHeader};
 use super::{Stream, group_bytes};
-use crate::store::value::dirty_elements::{DirtyElements, TrackerId};
+use crate::store::value::dirty_elements::{DirtyElements, Tracker, TrackerId};
 use crate::store::value::listpack::PackBuf;
 use crate::store::value::stream::entries::{StreamEntries, StreamMeta};
 
@@ -45,7 +45,7 @@ impl DirtyElements {
 
     #[inline]
     pub(super) fn mark_id(&mut self, id: StreamId) {
-        if self.tracker().is_some() {
+        if self.is_tracked() {
             let mut name = [ID; 17];
             name[1..].copy_from_slice(&id.to_bytes());
             self.mark_dirty(&name);
@@ -53,25 +53,30 @@ impl DirtyElements {
     }
 
     pub(super) fn mark_name(&mut self, name: &[u8]) {
-        if self.tracker().is_some() {
+        if self.is_tracked() {
             self.mark_dirty(&[&[NAME], name].concat());
         }
     }
 }
 
 impl Stream {
-    /// Starts tracking changes. Replaces the previous tracker, if any.
-    pub fn track_changes(&mut self) -> TrackerId {
-        let tracker = TrackerId::unique();
-        self.entries.dirty_elements.start_tracking(tracker);
-        self.edit_dirty_elements(|dirty| dirty.start_tracking(tracker));
-        tracker
+    /// Starts tracking changes. Replaces the previous tracker with the same purpose, if any.
+    pub fn track_changes(&mut self, tracker: Tracker) -> TrackerId {
+        let id = TrackerId::unique();
+        self.entries.dirty_elements.start_tracking(tracker, id);
+        self.edit_dirty_elements(|dirty| dirty.start_tracking(tracker, id));
+        id
     }
 
-    /// Forgets the changes that a migration has not sent.
-    pub fn stop_tracking(&mut self) {
-        self.entries.dirty_elements.stop_tracking();
-        self.edit_dirty_elements(DirtyElements::stop_tracking);
+    /// Ends a tracker, and forgets the changes that were not sent.
+    pub fn stop_tracking(&mut self, tracker: Tracker) {
+        self.entries.dirty_elements.stop_tracking(tracker);
+        self.edit_dirty_elements(|dirty| dirty.stop_tracking(tracker));
+    }
+
+    /// The current tracker with this purpose, if there is one.
+    pub fn tracker(&self, tracker: Tracker) -> Option<TrackerId> {
+        self.entries.dirty_elements.tracker(tracker)
     }
 
     fn edit_dirty_elements(&mut self, edit: impl Fn(&mut DirtyElements)) {
@@ -83,19 +88,15 @@ impl Stream {
     }
 
     /// Number of changes not taken yet. `None` unless every change since this tracker started was recorded.
-    pub fn changed_len(&self, tracker: TrackerId) -> Option<usize> {
-        let dirty_sets = || {
-            self.groups.iter().map(|(_, group)| &group.dirty_elements).chain([&self.entries.dirty_elements])
-        };
-        dirty_sets()
-            .all(|dirty| dirty.is_tracked_by(tracker))
-            .then(|| dirty_sets().map(DirtyElements::remaining).sum())
+    pub fn changed_len(&self, id: TrackerId) -> Option<usize> {
+        let groups = self.groups.iter().map(|(_, group)| &group.dirty_elements);
+        groups.chain([&self.entries.dirty_elements]).map(|dirty| dirty.changed_len(id)).sum()
     }
 
     /// Takes a changed node or the name of a removed group. If a new group has that name, it is recorded
     /// completely again.
-    pub fn take_dirty(&mut self) -> Option<DirtyItem> {
-        let dirty = DirtyItem::from_name(&self.entries.dirty_elements.take()?);
+    pub fn take_dirty(&mut self, id: TrackerId) -> Option<DirtyItem> {
+        let dirty = DirtyItem::from_name(&self.entries.dirty_elements.take(id)?);
         if let DirtyItem::Name(name) = &dirty {
             self.edit_group(name, |_, group| group.mark_all_dirty());
         }
@@ -103,8 +104,8 @@ impl Stream {
     }
 
     /// Takes a change of the group at this position in the order of names.
-    pub fn take_dirty_of_group(&mut self, index: usize) -> Option<DirtyItem> {
-        let dirty = self.edit_nth_group(index, |_, group| group.dirty_elements.take())?;
+    pub fn take_dirty_of_group(&mut self, index: usize, id: TrackerId) -> Option<DirtyItem> {
+        let dirty = self.edit_nth_group(index, |_, group| group.dirty_elements.take(id))?;
         dirty.map(|name| DirtyItem::from_name(&name))
     }
 }

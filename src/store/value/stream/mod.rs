@@ -124,8 +124,7 @@ impl Stream {
         let Err(at) = self.position(name) else {
             return false;
         };
-        if let Some(tracker) = self.entries.dirty_elements.tracker() {
-            group.dirty_elements.start_tracking(tracker);
+        if group.dirty_elements.start_trackers_of(&self.entries.dirty_elements) {
             group.mark_all_dirty();
         }
         self.groups_bytes += group_bytes(name, &group);

@@ -1,8 +1,8 @@
 //! Incremental copies of a quicklist for slot migration: each delta sends only the chunks that changed.
 //!
-//! Each chunk remembers its position in the copy until it changes, so tracking a change costs one branch. A delta
-//! walks the chunks in order and says which chunks of the copy to keep, skip or add. The copy drops all others. A
-//! delta carries a limited number of new chunks; the copy is incomplete until a later delta has sent the rest.
+//! Each chunk remembers its position in the copy until it changes. A delta walks the chunks in order and says
+//! which chunks of the copy to keep, skip or add. The copy drops all others. A delta carries a limited number of
+//! new chunks; the copy is incomplete until a later delta has sent the rest.
 //!
 //! Invariants:
 //! - Positions ascend along the list; `unchanged_chunks` is the number of chunks that have one.
@@ -12,15 +12,27 @@ use std::collections::vec_deque::IntoIter;
 
 use super::{ListChunk, QuickList};
 use crate::store::value::dirty_elements::TrackerId;
+use crate::store::value::list::quicklist::edit::ListEdit;
 use crate::store::value::listpack::{Pack, PackBuf};
 
 /// A delta may hold at least this many new bytes per chunk of the list. The cost of walking a long list then stays
 /// in proportion to the data sent.
 const NEW_BYTES_PER_CHUNK: usize = 8;
 
-/// State of the tracked copy, at the source, or of the copy itself, at the target. Cloning a list resets it.
+/// The trackers of a list; usually none, so that a change costs one branch. Cloning a list resets them.
 #[derive(Debug, Default)]
-pub(super) struct CopyState {
+pub(super) struct ListTrackers(pub(super) Option<Box<TrackerStates>>);
+
+#[derive(Debug, Default)]
+pub(super) struct TrackerStates {
+    copy: CopyState,
+    /// Changes for the replication log.
+    pub(super) edit: Option<ListEdit>,
+}
+
+/// State of the tracked copy, at the source, or of the copy itself, at the target.
+#[derive(Clone, Copy, Debug, Default)]
+struct CopyState {
     tracker: Option<TrackerId>,
     /// Deltas created or applied so far.
     deltas: u64,
@@ -30,7 +42,7 @@ pub(super) struct CopyState {
     unchanged_chunks: u32,
 }
 
-impl Clone for CopyState {
+impl Clone for ListTrackers {
     fn clone(&self) -> Self {
         Self::default()
     }
@@ -44,52 +56,121 @@ pub struct DeltaHeader {
     pub number: u64,
 }
 
-/// One instruction of a delta.
+/// One instruction of a delta, which counts chunks, or of an edit, which counts elements.
 #[derive(Clone, Copy, Debug)]
 pub enum DeltaStep<'a> {
-    /// Drop this many chunks of the copy.
+    /// Drop this much of the copy.
     Skip(usize),
-    /// Keep this many chunks of the copy.
+    /// Keep this much of the copy.
     Keep(usize),
     Add(Pack<'a>),
 }
 
-impl ListChunk {
-    /// Records that the chunk is about to change or to be removed.
-    #[inline]
-    pub(super) fn mark_changed(&mut self, followed: &mut CopyState) {
-        if self.copy_position != 0 {
-            self.copy_position = 0;
-            followed.unchanged_chunks = followed.unchanged_chunks.saturating_sub(1);
-        }
+impl CopyState {
+    /// Whether this list is the copy.
+    fn is_target(&self) -> bool {
+        self.deltas > 0 && self.copy_chunks == 0
+    }
+}
+
+impl TrackerStates {
+    fn is_idle(&self) -> bool {
+        self.copy.tracker.is_none() && self.edit.is_none()
     }
 }
 
 impl QuickList {
+    /// Records that a chunk is about to change.
+    #[inline]
+    pub(super) fn mark_changed(&mut self, number: usize) {
+        if self.trackers.0.is_some() {
+            self.mark_tracked_chunk(number);
+        }
+    }
+
+    /// Records that a chunk is about to be removed.
+    #[inline]
+    pub(super) fn mark_removed(&mut self, number: usize) {
+        if self.trackers.0.is_some() && number < self.chunks.len() {
+            self.mark_tracked_chunk(number);
+            let edit = self.trackers.0.as_mut().and_then(|states| states.edit.as_mut());
+            edit.into_iter().for_each(|edit| edit.remove(number));
+        }
+    }
+
+    /// Records that a chunk is about to be inserted.
+    #[inline]
+    pub(super) fn mark_inserted(&mut self, number: usize) {
+        let Self { chunks, trackers, .. } = self;
+        if let Some(edit) = trackers.0.as_mut().and_then(|states| states.edit.as_mut()) {
+            edit.insert(chunks, number);
+        }
+    }
+
+    #[cold]
+    fn mark_tracked_chunk(&mut self, number: usize) {
+        let Self { chunks, trackers, .. } = self;
+        let Some(states) = &mut trackers.0 else { return };
+        if let Some(edit) = &mut states.edit {
+            edit.exclude(chunks, number);
+        }
+        if let Some(chunk) = chunks.get_mut(number)
+            && std::mem::take(&mut chunk.copy_position) != 0
+        {
+            states.copy.unchanged_chunks = states.copy.unchanged_chunks.saturating_sub(1);
+        }
+        // An edited copy accepts no further deltas.
+        if states.copy.is_target() {
+            self.edit_copy_state(|_| CopyState::default());
+        }
+    }
+
+    fn copy_state(&self) -> CopyState {
+        self.trackers.0.as_ref().map_or_else(CopyState::default, |states| states.copy)
+    }
+
+    fn edit_copy_state(&mut self, edit: impl FnOnce(CopyState) -> CopyState) {
+        let states = self.trackers.0.get_or_insert_default();
+        states.copy = edit(states.copy);
+        self.release_idle_trackers();
+    }
+
+    pub(super) fn release_idle_trackers(&mut self) {
+        self.trackers.0.take_if(|states| states.is_idle());
+    }
+
     /// Starts tracking for a new copy, which is empty. Ends tracking for the previous one.
-    pub fn track_changes(&mut self) -> TrackerId {
+    pub fn track_copy(&mut self) -> TrackerId {
         self.chunks.iter_mut().for_each(|chunk| chunk.copy_position = 0);
         let tracker = TrackerId::unique();
-        self.copy_state = CopyState { tracker: Some(tracker), ..CopyState::default() };
+        self.edit_copy_state(|_| CopyState { tracker: Some(tracker), ..CopyState::default() });
         tracker
     }
 
     /// Stops tracking; the copy can no longer be updated.
-    pub fn stop_tracking(&mut self) {
-        self.copy_state = CopyState::default();
+    pub fn stop_tracking_copy(&mut self) {
+        if self.trackers.0.is_some() {
+            self.edit_copy_state(|_| CopyState::default());
+        }
+    }
+
+    /// The tracker of the current copy, if there is one.
+    pub fn copy_tracker(&self) -> Option<TrackerId> {
+        self.copy_state().tracker
     }
 
     /// Number of chunks to add to or drop from the copy. `None` if `tracker` does not track this list.
     pub fn changed_chunks(&self, tracker: TrackerId) -> Option<usize> {
-        let CopyState { copy_chunks, unchanged_chunks: unchanged, .. } = self.copy_state;
+        let CopyState { tracker: current, copy_chunks, unchanged_chunks: unchanged, .. } = self.copy_state();
         let changed = self.chunks.len() - unchanged as usize + (copy_chunks - unchanged) as usize;
-        (self.copy_state.tracker == Some(tracker)).then_some(changed)
+        (current == Some(tracker)).then_some(changed)
     }
 
     /// Creates the next delta and passes its steps to `visit`. New chunks take about `bytes`, or more for a very
     /// long list. Returns `None` if the list is not tracked.
     pub fn next_delta(&mut self, bytes: usize, mut visit: impl FnMut(DeltaStep<'_>)) -> Option<DeltaHeader> {
-        let header = DeltaHeader { tracker: self.copy_state.tracker?, number: self.copy_state.deltas };
+        let state = self.copy_state();
+        let header = DeltaHeader { tracker: state.tracker?, number: state.deltas };
         let mut left = bytes.max(self.chunks.len() * NEW_BYTES_PER_CHUNK);
         let (mut position, mut last_position, mut kept) = (0, 0, 0);
         for chunk in &mut self.chunks {
@@ -118,26 +199,29 @@ impl QuickList {
         if kept > 0 {
             visit(DeltaStep::Keep(kept));
         }
-        self.copy_state = CopyState {
-            tracker: Some(header.tracker),
+        self.edit_copy_state(|state| CopyState {
             deltas: header.number + 1,
             copy_chunks: position,
             unchanged_chunks: position,
-        };
+            ..state
+        });
         Some(header)
     }
 
     /// Starts applying a delta. Returns `None`, and changes nothing, if it is not the next one for this copy. The
     /// first delta replaces the whole list.
     pub fn begin_delta(&mut self, header: DeltaHeader) -> Option<DeltaApplier<'_>> {
-        let is_next =
-            self.copy_state.tracker == Some(header.tracker) && self.copy_state.deltas == header.number;
+        let state = self.copy_state();
+        let is_next = state.tracker == Some(header.tracker) && state.deltas == header.number;
         if !is_next && header.number > 0 {
             return None;
         }
         let old = std::mem::take(self);
-        self.copy_state =
-            CopyState { tracker: Some(header.tracker), deltas: header.number + 1, ..CopyState::default() };
+        self.edit_copy_state(|_| CopyState {
+            tracker: Some(header.tracker),
+            deltas: header.number + 1,
+            ..CopyState::default()
+        });
         let rest = if is_next { old.chunks } else { Default::default() };
         Some(DeltaApplier { rest: rest.into_iter(), copy: self })
     }

@@ -7,13 +7,14 @@
 //! elements in its pack.
 
 mod delta;
+mod edit;
 
 pub use crate::store::value::list::quicklist::delta::{DeltaHeader, DeltaStep};
 
 use super::{ChunkLimit, ListEnd, remove_from, take_end};
 use crate::store::cpu;
 use crate::store::memory::size_class::size_class;
-use crate::store::value::list::quicklist::delta::CopyState;
+use crate::store::value::list::quicklist::delta::ListTrackers;
 use crate::store::value::listpack::{self, Element, Needle, Pack, PackBuf, PackOffset};
 use std::collections::VecDeque;
 
@@ -59,7 +60,7 @@ pub struct QuickList {
     len: usize,
     /// Heap memory of the packs.
     pack_bytes: usize,
-    copy_state: CopyState,
+    trackers: ListTrackers,
 }
 
 impl QuickList {
@@ -436,13 +437,15 @@ impl QuickList {
         if chunk.count > 0 {
             self.len += chunk.count();
             self.pack_bytes += chunk.pack.capacity_bytes();
-            self.chunks.insert(number.min(self.chunks.len()), chunk);
+            let number = number.min(self.chunks.len());
+            self.mark_inserted(number);
+            self.chunks.insert(number, chunk);
         }
     }
 
     fn take_chunk(&mut self, number: usize) -> Option<ListChunk> {
-        let mut chunk = self.chunks.remove(number)?;
-        chunk.mark_changed(&mut self.copy_state);
+        self.mark_removed(number);
+        let chunk = self.chunks.remove(number)?;
         self.len -= chunk.count();
         self.pack_bytes -= chunk.pack.capacity_bytes();
         if self.chunks.len() * 4 <= self.chunks.capacity() {
@@ -462,8 +465,8 @@ impl QuickList {
     /// Edits a chunk and updates `pack_bytes`. The caller updates `len`.
     #[inline]
     fn edit_chunk<R>(&mut self, number: usize, how: impl FnOnce(&mut ListChunk) -> R) -> Option<R> {
+        self.mark_changed(number);
         let chunk = self.chunks.get_mut(number)?;
-        chunk.mark_changed(&mut self.copy_state);
         let before = chunk.pack.capacity();
         let result = how(chunk);
         let after = chunk.pack.capacity();

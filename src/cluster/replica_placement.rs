@@ -1,0 +1,382 @@
+//! Replica placement: chooses the replicas of each slot by weighted rendezvous hashing with bounded loads.
+//!
+//! - The replicas of a node's slots are spread over all other nodes. So all of them share the load of a dead
+//!   node, and all take part in the repair.
+//! - The copies of a slot are in as many zones as possible. This outranks the bound of the load.
+//! - Present replicas stay, unless one of these rules is violated. So the result changes little while the
+//!   replicas that it lacks are attached one after the other.
+//!
+//! All nodes compute the same result: it depends on the arguments alone, and its fractions are exact on all
+//! machines. It takes O(slots), plus O(candidates) for each stripe that lacks replicas.
+
+use std::cmp::Ordering;
+
+use crate::base::limits::REPLICAS_MAX;
+use crate::base::slot::SLOT_COUNT;
+use crate::cluster::placement::{self, Candidate, NO_OWNER};
+
+/// Consecutive slots for which the nodes have the same ranks. It keeps the ranges of the slot table long.
+pub const STRIPE_SLOTS: usize = 16;
+/// Stripe in large clusters. A node has few slots there, so long stripes would make its load uneven.
+const SHORT_STRIPE_SLOTS: usize = 4;
+/// Number of candidates from which on the stripes are short.
+const SHORT_STRIPES_FROM: usize = 33;
+
+/// Computes `count` replicas for each slot as ascending indices into `candidates`. Unused places have
+/// [`NO_OWNER`]: the cluster is too small, or the slot has no owner.
+///
+/// `owners` and `present` have the owner and the present replicas of each slot. Candidates without weight become
+/// no replicas.
+pub fn place_replicas(
+    owners: &[u16],
+    candidates: &[Candidate],
+    count: usize,
+    present: &[[u16; REPLICAS_MAX]],
+) -> Vec<[u16; REPLICAS_MAX]> {
+    let count = count.min(REPLICAS_MAX);
+    let stripe_slots = if candidates.len() < SHORT_STRIPES_FROM { STRIPE_SLOTS } else { SHORT_STRIPE_SLOTS };
+    let mut placement = Placement::new(candidates, count, stripe_slots as u32);
+    let mut parts = parts_of(owners, present, stripe_slots);
+    parts.retain(|part| usize::from(part.owner) < candidates.len());
+    // In this order, the slots of all owners fill the nodes evenly.
+    parts.sort_by_cached_key(|part| (placement::splitmix64(part.stripe), part.start));
+    // Parts with a choice among their present replicas come second, when the loads of the others are known.
+    let (surplus, others): (Vec<&mut Part>, Vec<&mut Part>) =
+        parts.iter_mut().partition(|part| part.present_replicas().count() > count);
+    others.into_iter().chain(surplus).for_each(|part| placement.fill(part, true));
+    parts.iter_mut().for_each(|part| placement.fill(part, false));
+    parts.iter_mut().for_each(|part| placement.relieve(part));
+
+    let mut placed = vec![[NO_OWNER; REPLICAS_MAX]; SLOT_COUNT];
+    for part in &mut parts {
+        part.replicas.resize(REPLICAS_MAX, NO_OWNER);
+        part.replicas.sort_unstable();
+        for slot in &mut placed[part.start..part.start + part.slots as usize] {
+            slot.copy_from_slice(&part.replicas);
+        }
+    }
+    placed
+}
+
+/// Consecutive slots of a stripe with the same owner and the same present replicas.
+struct Part {
+    start: usize,
+    slots: u32,
+    stripe: u64,
+    owner: u16,
+    present: [u16; REPLICAS_MAX],
+    /// Replicas chosen so far.
+    replicas: Vec<u16>,
+}
+
+impl Part {
+    fn present_replicas(&self) -> impl Iterator<Item = u16> {
+        self.present.iter().copied().filter(|index| *index != NO_OWNER)
+    }
+}
+
+fn parts_of(owners: &[u16], present: &[[u16; REPLICAS_MAX]], stripe_slots: usize) -> Vec<Part> {
+    let mut parts: Vec<Part> = Vec::new();
+    for start in 0..SLOT_COUNT {
+        let owner = owners.get(start).copied().unwrap_or(NO_OWNER);
+        let present = present.get(start).copied().unwrap_or([NO_OWNER; REPLICAS_MAX]);
+        match parts.last_mut() {
+            Some(last) if start % stripe_slots != 0 && (last.owner, last.present) == (owner, present) => {
+                last.slots += 1;
+            }
+            _ => {
+                let stripe = (start / stripe_slots) as u64;
+                parts.push(Part { start, slots: 1, stripe, owner, present, replicas: Vec::new() });
+            }
+        }
+    }
+    parts
+}
+
+/// Candidate with its load.
+struct Node {
+    hash: u64,
+    zone: u64,
+    weight: u64,
+    /// Slots of which it is a replica.
+    load: u32,
+    limit: u32,
+}
+
+impl Node {
+    /// Rank for a stripe. The node with the lowest rank is preferred, in proportion to the weights.
+    ///
+    /// That requires the negative logarithm of a random number, divided by the weight. The logarithm is
+    /// interpolated between powers of two, because the exact function differs between machines.
+    fn rank(&self, stripe: u64) -> f64 {
+        let random = placement::splitmix64(self.hash ^ stripe) | 1;
+        let zeros = random.leading_zeros();
+        let fraction = (random << zeros << 1) as f64 / u64::MAX as f64;
+        (f64::from(zeros + 1) - fraction) / self.weight as f64
+    }
+}
+
+/// Possible replica of a part.
+struct Choice {
+    index: u16,
+    /// Whether the part would exceed the limit of the node.
+    is_full: bool,
+    is_new: bool,
+    rank: f64,
+}
+
+impl Choice {
+    /// The preferred choice is less.
+    fn compare(&self, other: &Self) -> Ordering {
+        let (own, others) = ((self.is_full, self.is_new), (other.is_full, other.is_new));
+        own.cmp(&others).then(self.rank.total_cmp(&other.rank))
+    }
+}
+
+struct Placement {
+    nodes: Vec<Node>,
+    /// Zones of all nodes with weight.
+    zones: Vec<u64>,
+    /// Replicas of each slot.
+    count: usize,
+}
+
+impl Placement {
+    /// The limit of a node is `count` times its share of the slots, and one stripe more. If a zone owns many
+    /// slots, the nodes of other zones have a higher limit, because all its replicas are there.
+    fn new(candidates: &[Candidate], count: usize, stripe_slots: u32) -> Self {
+        let quotas = placement::quotas(candidates);
+        let has_weight = candidates.iter().filter(|candidate| candidate.weight > 0);
+        let mut zones: Vec<u64> = has_weight.map(|candidate| candidate.zone).collect();
+        zones.sort_unstable();
+        zones.dedup();
+        let owned_by = |zone: &u64| -> u32 {
+            let members = candidates.iter().zip(&quotas).filter(|(candidate, _)| candidate.zone == *zone);
+            members.map(|(_, quota)| quota).sum()
+        };
+        let owned: Vec<(u64, u32)> = zones.iter().map(|zone| (*zone, owned_by(zone))).collect();
+        let node = |(candidate, quota): (&Candidate, &u32)| {
+            let other_zones = owned.iter().filter(|(zone, _)| *zone != candidate.zone);
+            let share = other_zones.map(|(_, slots)| quota * slots / (SLOT_COUNT as u32 - slots).max(1));
+            Node {
+                hash: placement::ring_position(&candidate.id),
+                zone: candidate.zone,
+                weight: candidate.weight,
+                load: 0,
+                limit: share.max().unwrap_or(0).max(quota * count as u32) + stripe_slots,
+            }
+        };
+        Self { nodes: candidates.iter().zip(&quotas).map(node).collect(), zones, count }
+    }
+
+    fn zone(&self, index: u16) -> u64 {
+        self.nodes[usize::from(index)].zone
+    }
+
+    /// Whether the next replica of a part must be in a zone without a copy.
+    fn needs_new_zone(&self, part: &Part) -> bool {
+        let other_zones = self.zones.iter().filter(|zone| **zone != self.zone(part.owner));
+        let has_replica = |zone: &&u64| part.replicas.iter().any(|index| self.zone(*index) == **zone);
+        other_zones.clone().filter(has_replica).count() < other_zones.count().min(self.count)
+    }
+
+    /// Chooses the next replica of a part among the present ones or all nodes.
+    fn best_choice(&self, part: &Part, is_present: bool) -> Option<Choice> {
+        let needs_new_zone = self.needs_new_zone(part);
+        let has_copy =
+            |zone: u64| part.replicas.iter().chain([&part.owner]).any(|index| self.zone(*index) == zone);
+        let choice = |index: u16| {
+            let node = &self.nodes[usize::from(index)];
+            let is_possible = node.weight > 0
+                && index != part.owner
+                && !part.replicas.contains(&index)
+                && !(needs_new_zone && has_copy(node.zone));
+            is_possible.then(|| Choice {
+                index,
+                is_full: node.load + part.slots > node.limit,
+                is_new: !part.present.contains(&index),
+                rank: node.rank(part.stripe),
+            })
+        };
+        let count = self.nodes.len() as u16;
+        if is_present {
+            part.present_replicas().filter(|index| *index < count).filter_map(choice).min_by(Choice::compare)
+        } else {
+            (0..count).filter_map(choice).min_by(Choice::compare)
+        }
+    }
+
+    /// Chooses the missing replicas of a part, among the present ones or all nodes.
+    fn fill(&mut self, part: &mut Part, is_present: bool) {
+        while part.replicas.len() < self.count
+            && let Some(choice) = self.best_choice(part, is_present)
+        {
+            self.nodes[usize::from(choice.index)].load += part.slots;
+            part.replicas.push(choice.index);
+        }
+    }
+
+    /// Moves replicas from nodes above their limit to others that have room.
+    fn relieve(&mut self, part: &mut Part) {
+        for place in 0..part.replicas.len() {
+            let index = part.replicas[place];
+            let node = &self.nodes[usize::from(index)];
+            if node.load <= node.limit {
+                continue;
+            }
+            part.replicas.remove(place);
+            let better = self.best_choice(part, false).filter(|choice| !choice.is_full);
+            let next = better.map_or(index, |choice| choice.index);
+            self.nodes[usize::from(index)].load -= part.slots;
+            self.nodes[usize::from(next)].load += part.slots;
+            part.replicas.insert(place, next);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::collection::vec;
+    use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, proptest};
+
+    use super::{Candidate, NO_OWNER, REPLICAS_MAX, SLOT_COUNT, place_replicas, placement};
+    use crate::base::rng::Rng;
+
+    const NONE: [u16; REPLICAS_MAX] = [NO_OWNER; REPLICAS_MAX];
+
+    /// Nodes of equal weight, spread over some zones.
+    fn candidates(nodes: u32, zones: u32) -> Vec<Candidate> {
+        let candidate = |node: u32| {
+            let mut id = [0; 20];
+            id[16..].copy_from_slice(&node.to_be_bytes());
+            Candidate { id, weight: 1, zone: u64::from(node % zones) }
+        };
+        (0..nodes).map(candidate).collect()
+    }
+
+    fn replicas(places: &[u16; REPLICAS_MAX]) -> impl Iterator<Item = usize> {
+        places.iter().filter(|index| **index != NO_OWNER).map(|index| usize::from(*index))
+    }
+
+    fn zones_of(candidates: &[Candidate], owner: u16, places: &[u16; REPLICAS_MAX]) -> usize {
+        let copies = replicas(places).chain([usize::from(owner)]);
+        copies.map(|index| candidates[index].zone).collect::<BTreeSet<u64>>().len()
+    }
+
+    /// Numbers of slots of which the nodes are replicas.
+    fn loads(nodes: usize, placed: &[[u16; REPLICAS_MAX]]) -> Vec<usize> {
+        let mut loads = vec![0; nodes];
+        placed.iter().flat_map(replicas).for_each(|index| loads[index] += 1);
+        loads
+    }
+
+    #[test]
+    fn replicas_are_balanced_and_stay() {
+        for (nodes, zones, count) in [
+            (2, 1, 1),
+            (3, 1, 1),
+            (3, 1, 2),
+            (5, 1, 1),
+            (9, 3, 1),
+            (9, 3, 2),
+            (10, 1, 3),
+            (32, 1, 1),
+            (50, 3, 1),
+        ] {
+            let name = format!("{nodes} nodes in {zones} zones, {count} replicas");
+            let candidates = candidates(nodes, zones);
+            let owners = placement::place(&[], &candidates);
+            let placed = place_replicas(&owners, &candidates, count, &[]);
+            let fair = SLOT_COUNT as f64 * count as f64 / f64::from(nodes);
+            let highest = loads(nodes as usize, &placed).into_iter().max().unwrap_or(0) as f64;
+            assert!(highest <= fair + 17.0, "{name}: {highest} slots, {fair} would be fair");
+            for (owner, places) in owners.iter().zip(&placed) {
+                assert_eq!(replicas(places).count(), count, "{name}");
+                assert_eq!(zones_of(&candidates, *owner, places), (count + 1).min(zones as usize), "{name}");
+            }
+            assert_eq!(place_replicas(&owners, &candidates, count, &placed), placed, "{name}");
+        }
+    }
+
+    #[test]
+    fn all_nodes_share_the_slots_of_a_dead_one() {
+        let candidates = candidates(10, 1);
+        let owners = placement::place(&[], &candidates);
+        let placed = place_replicas(&owners, &candidates, 1, &[]);
+        for dead in 0..10 {
+            let lost: Vec<_> = owners.iter().zip(&placed).filter(|(owner, _)| **owner == dead).collect();
+            let taken = loads(10, &lost.iter().map(|(_, places)| **places).collect::<Vec<_>>());
+            let highest = taken.iter().max().copied().unwrap_or(0);
+            assert!(highest * 3 < lost.len(), "one node takes {highest} of {} slots", lost.len());
+        }
+    }
+
+    #[test]
+    fn a_new_node_gets_only_its_share() {
+        for (nodes, zones) in [(3, 1), (5, 1), (9, 3)] {
+            let (before, after) = (candidates(nodes, zones), candidates(nodes + 1, zones));
+            let old_owners = placement::place(&[], &before);
+            let placed = place_replicas(&old_owners, &before, 1, &[]);
+            let owners = placement::place(&old_owners, &after);
+            // The new owner of a slot starts without replicas.
+            let slots = old_owners.iter().zip(&owners).zip(&placed);
+            let present: Vec<_> =
+                slots.map(|((old, new), places)| if old == new { *places } else { NONE }).collect();
+            let next = place_replicas(&owners, &after, 1, &present);
+            let moved = present.iter().zip(&next).filter(|(old, new)| **old != NONE && old != new).count();
+            let share = SLOT_COUNT / (nodes as usize + 1);
+            assert!(moved < share * 6 / 5, "{nodes} nodes: {moved} replicas moved, the share is {share}");
+            let load = loads(nodes as usize + 1, &next)[nodes as usize];
+            assert!(load > share * 4 / 5, "{nodes} nodes: the new one has {load} replicas of {share}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        /// Owners, present replicas, weights and zones are random, and some refer to no candidate.
+        #[test]
+        fn any_replicas_are_distinct_nodes_in_many_zones(
+            weights in vec(0u64..4, 1..12),
+            zones in 1u32..5,
+            count in 0usize..=REPLICAS_MAX,
+            run in 1u64..400,
+            seed in any::<u64>(),
+        ) {
+            let mut rng = Rng::seeded(seed);
+            let mut candidates = candidates(weights.len() as u32, zones);
+            candidates.iter_mut().zip(&weights).for_each(|(candidate, weight)| candidate.weight = *weight);
+            let mut any_node = || match rng.below(candidates.len() as u64 + 2) as u16 {
+                node if usize::from(node) <= candidates.len() => node,
+                _ => NO_OWNER,
+            };
+            let (mut owners, mut present) = (Vec::new(), Vec::new());
+            while owners.len() < SLOT_COUNT {
+                let (owner, mut places) = (any_node(), [any_node(), any_node(), any_node()]);
+                places.sort_unstable();
+                let length = owners.len() + run as usize;
+                owners.resize(length, owner);
+                present.resize(length, places);
+            }
+            let placed = place_replicas(&owners, &candidates, count, &present);
+            prop_assert_eq!(placed.len(), SLOT_COUNT);
+            for (owner, places) in owners.iter().zip(&placed) {
+                let Some(own) = candidates.get(usize::from(*owner)) else {
+                    prop_assert_eq!(*places, NONE);
+                    continue;
+                };
+                let chosen: BTreeSet<usize> = replicas(places).collect();
+                let can_follow = |index: &usize| *index != usize::from(*owner) && candidates[*index].weight > 0;
+                let possible: Vec<usize> = (0..candidates.len()).filter(can_follow).collect();
+                prop_assert_eq!(chosen.len(), count.min(possible.len()));
+                prop_assert_eq!(chosen.len(), replicas(places).count());
+                prop_assert!(chosen.iter().all(|index| possible.contains(index)) && places.is_sorted());
+                let all_zones: BTreeSet<u64> =
+                    possible.iter().map(|index| candidates[*index].zone).chain([own.zone]).collect();
+                prop_assert_eq!(zones_of(&candidates, *owner, places), all_zones.len().min(chosen.len() + 1));
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Migrations in the slot table: their start, commit and cancellation.
+
+use super::entries::SlotEntry;
+use super::{ChangeError, MembershipState, SlotMigration, SlotTable};
+use crate::base::limits::MIGRATIONS_MAX;
+use crate::base::slot::SLOT_COUNT;
+use crate::cluster::id::NodeId;
+
+impl SlotTable {
+    pub(super) fn start_migration(
+        &mut self,
+        start: u16,
+        end: u16,
+        source: NodeId,
+        target: NodeId,
+    ) -> Result<(), ChangeError> {
+        if self.migrations.len() >= MIGRATIONS_MAX {
+            return Err(ChangeError::TooManyMigrations);
+        }
+        if start > end || end as usize >= SLOT_COUNT || source == target {
+            return Err(ChangeError::NotMigratable);
+        }
+        let source_index = self.index_of(source).ok_or(ChangeError::Stale)?;
+        let target_index = self.index_of(target).ok_or(ChangeError::Stale)?;
+        let slots = &self.slots()[start as usize..=end as usize];
+        let is_migrating = self.migrations.iter().any(|other| other.start <= end && start <= other.end);
+        if is_migrating
+            || slots.iter().any(|slot| slot.owner as usize != source_index)
+            || self.members[target_index].state != MembershipState::Active
+        {
+            return Err(ChangeError::NotMigratable);
+        }
+        self.migrations.push(SlotMigration {
+            id: self.version + 1,
+            start,
+            end,
+            source,
+            source_incarnation: self.members[source_index].incarnation,
+            target,
+            target_incarnation: self.members[target_index].incarnation,
+        });
+        self.remove_migration_target(start, end, target_index);
+        Ok(())
+    }
+
+    pub(super) fn commit_migration(&mut self, id: u64) -> Result<(), ChangeError> {
+        let migration = self.take_migration(id)?;
+        let target = self.current_index(migration.target, migration.target_incarnation)?;
+        let mut slots = self.slots();
+        for slot in &mut slots[migration.start as usize..=migration.end as usize] {
+            *slot = SlotEntry { migration_id: id, ..SlotEntry::assigned_to(target as u16, self.version + 1) };
+        }
+        self.set_slots(&slots);
+        Ok(())
+    }
+
+    pub(super) fn take_migration(&mut self, id: u64) -> Result<SlotMigration, ChangeError> {
+        let at = self
+            .migrations
+            .iter()
+            .position(|migration| migration.id == id)
+            .ok_or(ChangeError::UnknownMigration)?;
+        Ok(self.migrations.remove(at))
+    }
+
+    pub(super) fn cancel_migrations_of(&mut self, id: NodeId) {
+        self.migrations.retain(|migration| migration.source != id && migration.target != id);
+    }
+
+    pub(super) fn validate_migrations(&self) -> Result<(), String> {
+        if self.migrations.len() > MIGRATIONS_MAX {
+            return Err("there are too many migrations".to_owned());
+        }
+        let mut moving = vec![false; SLOT_COUNT];
+        for migration in &self.migrations {
+            for slot in migration.start..=migration.end {
+                let owned = self.owner(slot).is_some_and(|owner| owner.id == migration.source);
+                let twice =
+                    moving.get_mut(slot as usize).is_none_or(|moving| std::mem::replace(moving, true));
+                if !owned || twice {
+                    return Err(format!(
+                        "the source of migration {} does not own slot {slot}, or the slot migrates twice",
+                        migration.id
+                    ));
+                }
+            }
+            if self.current_member(migration.target, migration.target_incarnation).is_none() {
+                return Err(format!("the target of migration {} is not a member", migration.id));
+            }
+        }
+        Ok(())
+    }
+}

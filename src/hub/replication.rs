@@ -1,0 +1,228 @@
+//! Progress of the replicas, by which replies to writes wait until the replicas have the writes.
+//!
+//! Each shard numbers the blocks of its replication log, and a replica acknowledges them in order. The replicas of
+//! a slot that count are those in sync, and new ones before this node proposes them as in sync (R7 in
+//! `cluster/README.md`).
+//!
+//! While no node replicates slots of this one, this costs one relaxed load for each command.
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use ahash::RandomState;
+use smallvec::SmallVec;
+use tokio::sync::Notify;
+
+use crate::base::lock::{Mutex, MutexGuard};
+use crate::base::slot::Slot;
+use crate::cluster::id::NodeId;
+use crate::hub::clients::{Client, signal};
+use crate::store::key::ShardMap;
+
+/// Position of a write in the replication log of its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WritePosition {
+    /// `None` if the write changed all slots of the shard.
+    pub slot: Option<Slot>,
+    pub shard: u8,
+    /// Number of the block that has the write.
+    pub block: u64,
+}
+
+/// Replication state that all connections share.
+#[derive(Debug)]
+pub struct Replication {
+    is_active: AtomicBool,
+    failovers: AtomicU32,
+    shard_map: ShardMap,
+    shards: Box<[Mutex<ShardProgress>]>,
+    flush_requests: Notify,
+}
+
+/// The replicas of a slot.
+type Replicas = SmallVec<[NodeId; 1]>;
+
+/// Progress of all replicas in one shard.
+#[derive(Debug, Default)]
+struct ShardProgress {
+    /// For each node the last block that it has applied.
+    applied: HashMap<NodeId, u64, RandomState>,
+    /// The replicas that count, for each slot that has any.
+    replicas: HashMap<Slot, Replicas, RandomState>,
+    /// Clients that wait for a write, by id.
+    waiting: HashMap<u64, (WritePosition, Arc<Client>), RandomState>,
+}
+
+impl Replication {
+    /// The state of a node without replicas.
+    pub fn new(shard_map: &ShardMap) -> Self {
+        Self {
+            is_active: AtomicBool::new(false),
+            failovers: AtomicU32::new(0),
+            shard_map: shard_map.clone(),
+            shards: (0..shard_map.shards()).map(|_| Mutex::default()).collect(),
+            flush_requests: Notify::new(),
+        }
+    }
+
+    /// Whether other nodes replicate slots of this node.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether other nodes replicate slots of this node. Set it before the first slot is logged. Without
+    /// replicas, no reply waits any more.
+    pub fn set_active(&self, is_active: bool) {
+        self.is_active.store(is_active, Ordering::Relaxed);
+        if !is_active {
+            for shard in &self.shards {
+                let mut progress = shard.lock();
+                (progress.applied, progress.replicas) = Default::default();
+                progress.wake_ready();
+            }
+        }
+    }
+
+    /// Sets the replicas of a slot that count. Replies to its writes wait for all of them.
+    pub fn set_replicas(&self, slot: Slot, nodes: &[NodeId]) {
+        let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
+        let before = progress.replicas.remove(&slot).unwrap_or_default();
+        if !nodes.is_empty() {
+            progress.replicas.insert(slot, SmallVec::from_slice(nodes));
+        }
+        if before.iter().any(|node| !nodes.contains(node)) {
+            progress.wake_ready();
+        }
+    }
+
+    /// Records that a node has applied all blocks of a shard up to this one, as far as they have changes for it.
+    pub fn record_applied(&self, node: NodeId, shard: u8, block: u64) {
+        let Some(shard) = self.shards.get(usize::from(shard)) else { return };
+        let mut progress = shard.lock();
+        let applied = progress.applied.entry(node).or_default();
+        if *applied < block {
+            *applied = block;
+            progress.wake_ready();
+        }
+    }
+
+    /// Signals [`signal::RESUME`] to the client as soon as all replicas have a write. A client waits for one write
+    /// of each shard at a time.
+    pub fn wake_when_applied(&self, at: WritePosition, client: &Arc<Client>) {
+        let mut progress = self.progress_at(at);
+        if progress.is_applied(at) {
+            client.signal(signal::RESUME);
+        } else {
+            progress.waiting.insert(client.id, (at, Arc::clone(client)));
+            self.flush_requests.notify_one();
+        }
+    }
+
+    /// Removes the writes that all replicas have, and all but the last one of each slot. Returns the removed write
+    /// that the fewest replicas have.
+    pub fn drop_applied(&self, writes: &mut Vec<WritePosition>) -> Option<WritePosition> {
+        writes.sort_unstable_by_key(|at| (at.shard, at.slot, Reverse(at.block)));
+        writes.dedup_by_key(|at| (at.shard, at.slot));
+        let (mut unapplied, mut rarest) = (Vec::new(), None);
+        for writes in writes.chunk_by(|at, next| at.shard == next.shard) {
+            let progress = self.progress_at(writes[0]);
+            for &at in writes {
+                if !progress.is_applied(at) {
+                    unapplied.push(at);
+                    continue;
+                }
+                let copies = progress.copies(at);
+                if rarest.is_none_or(|(fewest, _)| copies < fewest) {
+                    rarest = Some((copies, at));
+                }
+            }
+        }
+        *writes = unapplied;
+        rarest.map(|(_, at)| at)
+    }
+
+    /// Number of replicas that have a write.
+    pub fn copies(&self, at: WritePosition) -> usize {
+        self.progress_at(at).copies(at)
+    }
+
+    /// Number of nodes that replicate slots of this node.
+    pub fn nodes(&self) -> usize {
+        let mut nodes: HashSet<NodeId> = HashSet::new();
+        for shard in &self.shards {
+            nodes.extend(shard.lock().replicas.values().flatten());
+        }
+        nodes.len()
+    }
+
+    /// Notified when a reply starts to wait, so that the changes are sent at once. For one task.
+    pub fn flush_requests(&self) -> &Notify {
+        &self.flush_requests
+    }
+
+    /// Number of times that this process lost slots without a hand-over. Another node may then have served them
+    /// without the writes that were not acknowledged before.
+    #[inline]
+    pub fn failovers(&self) -> u32 {
+        self.failovers.load(Ordering::Acquire)
+    }
+
+    /// Records that this process has lost slots without a hand-over. No command may run in them any more. Clients
+    /// that wait for replicas are disconnected, because the fate of their writes is unknown.
+    pub fn record_failover(&self) {
+        self.failovers.fetch_add(1, Ordering::AcqRel);
+        self.wake_all();
+    }
+
+    /// Signals [`signal::RESUME`] to all clients that wait for replicas. Without a lease they are disconnected
+    /// then, because this node may be cut off from its replicas for long.
+    pub fn wake_all(&self) {
+        for shard in &self.shards {
+            for (_, (_, client)) in shard.lock().waiting.drain() {
+                client.signal(signal::RESUME);
+            }
+        }
+    }
+
+    fn progress_at(&self, at: WritePosition) -> MutexGuard<'_, ShardProgress> {
+        self.shards[usize::from(at.shard)].lock()
+    }
+}
+
+impl ShardProgress {
+    fn has_block(&self, node: &NodeId, block: u64) -> bool {
+        self.applied.get(node).is_some_and(|applied| *applied >= block)
+    }
+
+    fn is_applied(&self, at: WritePosition) -> bool {
+        let have_write = |nodes: &Replicas| nodes.iter().all(|node| self.has_block(node, at.block));
+        match at.slot {
+            Some(slot) => self.replicas.get(&slot).is_none_or(have_write),
+            None => self.replicas.values().all(have_write),
+        }
+    }
+
+    fn copies(&self, at: WritePosition) -> usize {
+        let count = |nodes: &Replicas| nodes.iter().filter(|node| self.has_block(node, at.block)).count();
+        match at.slot {
+            Some(slot) => self.replicas.get(&slot).map_or(0, count),
+            None => self.replicas.values().map(count).min().unwrap_or(0),
+        }
+    }
+
+    /// Wakes the clients whose writes are applied.
+    fn wake_ready(&mut self) {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|_, (at, client)| {
+            let is_applied = self.is_applied(*at);
+            if is_applied {
+                client.signal(signal::RESUME);
+            }
+            !is_applied
+        });
+        self.waiting = waiting;
+    }
+}

@@ -1,0 +1,138 @@
+//! Format of the changes that a primary sends to a replica, as the payload of
+//! [`RpcRequest::Blocks`](crate::peer::rpc::message::RpcRequest::Blocks).
+//!
+//! ```text
+//! payload   parts
+//! part      shard (1 byte) · ends the unit (1) · number of the block (8) · length (4) · bytes of changes
+//! change    slot (2 bytes) · length (4) · records
+//! ```
+//! Numbers are little-endian, and shards are those of the primary. The records are those of
+//! [`crate::store::migration::wire`]. The changes of a long block are split into several parts, at any byte. A
+//! replica joins the parts of a shard until one ends the unit, and then applies all their changes.
+
+use std::iter::from_fn;
+
+use crate::base::slot::Slot;
+
+/// Length of a part without its changes.
+pub const PART_HEAD_BYTES: usize = 14;
+/// Length of a change without its records.
+const CHANGE_HEAD_BYTES: usize = 6;
+
+/// A part of a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlockPart<'a> {
+    pub shard: u8,
+    /// Whether the replica can apply the changes up to the end of this part.
+    pub ends_unit: bool,
+    /// Number of the block in the log of the shard.
+    pub number: u64,
+    pub changes: &'a [u8],
+}
+
+impl<'a> BlockPart<'a> {
+    /// Appends the part.
+    pub fn encode_into(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.head());
+        out.extend_from_slice(self.changes);
+    }
+
+    /// The first bytes of the part, for changes that are in their place already.
+    pub fn head(&self) -> [u8; PART_HEAD_BYTES] {
+        let mut head = [0; PART_HEAD_BYTES];
+        (head[0], head[1]) = (self.shard, u8::from(self.ends_unit));
+        head[2..10].copy_from_slice(&self.number.to_le_bytes());
+        head[10..].copy_from_slice(&(self.changes.len() as u32).to_le_bytes());
+        head
+    }
+
+    /// Splits the first part off a payload. `None` if it is malformed.
+    fn split_first(payload: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let (head, rest) = payload.split_first_chunk::<PART_HEAD_BYTES>()?;
+        let [shard, ends_unit @ (0 | 1), n0, n1, n2, n3, n4, n5, n6, n7, length @ ..] = *head else {
+            return None;
+        };
+        let number = u64::from_le_bytes([n0, n1, n2, n3, n4, n5, n6, n7]);
+        let (changes, rest) = rest.split_at_checked(u32::from_le_bytes(length) as usize)?;
+        Some((Self { shard, ends_unit: ends_unit == 1, number, changes }, rest))
+    }
+}
+
+/// The parts of a payload. The last item is `None` if the payload is malformed.
+pub fn parts(payload: &[u8]) -> impl Iterator<Item = Option<BlockPart<'_>>> {
+    split_all(payload, BlockPart::split_first)
+}
+
+/// Appends a change of a slot.
+pub fn put_change(slot: Slot, records: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(&slot.number().to_le_bytes());
+    out.extend_from_slice(&(records.len() as u32).to_le_bytes());
+    out.extend_from_slice(records);
+}
+
+/// The changes of a unit, each with its slot and records. The last item is `None` if they are malformed.
+pub fn changes(unit: &[u8]) -> impl Iterator<Item = Option<(Slot, &[u8])>> {
+    split_all(unit, |rest| {
+        let (head, rest) = rest.split_first_chunk::<CHANGE_HEAD_BYTES>()?;
+        let [slot_low, slot_high, length @ ..] = *head;
+        let slot = Slot::new(u16::from_le_bytes([slot_low, slot_high]))?;
+        let (records, rest) = rest.split_at_checked(u32::from_le_bytes(length) as usize)?;
+        Some(((slot, records), rest))
+    })
+}
+
+/// Splits items off `bytes` until none are left, or until `split_first` fails.
+fn split_all<'a, T>(
+    bytes: &'a [u8],
+    split_first: impl Fn(&'a [u8]) -> Option<(T, &'a [u8])>,
+) -> impl Iterator<Item = Option<T>> {
+    let mut rest = bytes;
+    from_fn(move || {
+        if rest.is_empty() {
+            return None;
+        }
+        match split_first(rest) {
+            Some((item, behind)) => {
+                rest = behind;
+                Some(Some(item))
+            }
+            None => {
+                rest = &[];
+                Some(None)
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BlockPart, changes, parts, put_change};
+    use crate::base::slot::Slot;
+
+    #[test]
+    fn parts_and_changes_survive_a_round_trip() {
+        let slots = [0, 7, 16_383].map(|number| Slot::new(number).expect("a slot"));
+        let mut unit = Vec::new();
+        slots.iter().for_each(|slot| put_change(*slot, &slot.number().to_be_bytes(), &mut unit));
+        let (first, second) = unit.split_at(5);
+        let sent = [
+            BlockPart { shard: 3, ends_unit: false, number: 1 << 40, changes: first },
+            BlockPart { shard: 3, ends_unit: true, number: 1 << 40, changes: second },
+            BlockPart { shard: 255, ends_unit: true, number: 0, changes: &[] },
+        ];
+        let mut payload = Vec::new();
+        sent.iter().for_each(|part| part.encode_into(&mut payload));
+        let received: Option<Vec<BlockPart<'_>>> = parts(&payload).collect();
+        assert_eq!(received.as_deref(), Some(&sent[..]));
+        let found: Option<Vec<(Slot, &[u8])>> = changes(&unit).collect();
+        let found = found.expect("valid changes");
+        assert!(found.iter().all(|(slot, records)| slot.number().to_be_bytes() == *records));
+        assert_eq!(found.len(), slots.len());
+        for length in 1..payload.len() {
+            let is_whole = parts(&payload[..length]).all(|part| part.is_some());
+            let ends = [14 + first.len(), payload.len() - 14];
+            assert_eq!(is_whole, ends.contains(&length), "cut to {length} bytes");
+        }
+        assert_eq!(changes(&[0, 0x40, 0, 0, 0, 0]).collect::<Vec<_>>(), [None], "slot 16,384");
+    }
+}

@@ -1,0 +1,510 @@
+//! Receiver: checks the changes of each primary, applies them in order and acknowledges them.
+//!
+//! A message is refused if it belongs to an earlier stream, if messages before it are missing, if it is more
+//! than the replica had allowed, or if it has changes of a slot that this node's own slot table does not assign
+//! to the sender (R5). The primary then opens another stream, and continues after the blocks that were applied.
+//!
+//! Changes are applied in units, so that a replica never takes a slot over with half of a transaction. A unit
+//! that fails halfway ends the copies of its slots. The primary copies them again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
+
+use crate::base::lock::Mutex;
+use crate::base::slot::{Slot, slot_of};
+use crate::cluster::id::NodeId;
+use crate::cluster::routing::SlotSet;
+use crate::cluster::slot_table::TableVersion;
+use crate::hub::Hub;
+use crate::peer::cpu_yield::yield_to_others;
+use crate::peer::replication::blocks::{self, BlockPart};
+use crate::peer::replication::copy_target::IncomingCopy;
+use crate::peer::replication::slot_sets::{from_ranges, to_ranges, to_set};
+use crate::peer::replication::stream::MESSAGE_BYTES;
+use crate::peer::replication::streams::{LOCK_WAIT, Process};
+use crate::peer::rpc::client::RpcClient;
+use crate::peer::rpc::message::{RpcRequest, RpcResponse};
+use crate::peer::slots::ownership::SlotOwnership;
+use crate::peer::transport::frame::PeerHello;
+use crate::peer::transport::peer_error::PeerError;
+use crate::store::migration::import::{ImportError, SlotImport};
+
+/// Bytes that a primary may send before they are applied. One message may exceed them.
+const CREDIT_BYTES: usize = 4 * 1024 * 1024;
+/// Messages of a primary that await their application.
+const QUEUE_MAX: usize = 1024;
+/// Longest unit: a value of the largest size, and the changes around it.
+const UNIT_MAX_BYTES: usize = 1 << 30;
+/// Steps of a unit that run without a pause. Each holds the lock of one shard, for some 20 µs.
+const STEPS_PER_TURN: usize = 8;
+/// Time between two checks whether FLUSHALL on this node has removed the copies.
+const FLUSH_CHECK_MS: u64 = 100;
+/// Time between two requests for free memory.
+const PRESSURE_PERIOD_MS: u64 = 50;
+/// Bytes of lost keys that are reported at a time. The copies of slots with further ones end.
+const MISSING_MAX_BYTES: usize = 64 * 1024;
+/// A stream without messages for this long has ended. A primary sends signs of life.
+const STREAM_IDLE_MS: u64 = 10_000;
+
+/// The copies that this node has as a replica, by primary.
+pub struct ReplicaReceiver {
+    hub: Arc<Hub>,
+    ownership: Arc<SlotOwnership>,
+    rpc: Arc<RpcClient>,
+    primaries: Mutex<BTreeMap<NodeId, Arc<Primary>>>,
+}
+
+/// A node whose slots this one replicates.
+struct Primary {
+    process: Process,
+    queue: Mutex<Option<StreamQueue>>,
+    copies: AsyncMutex<Copies>,
+    incoming: AsyncMutex<Option<IncomingCopy>>,
+}
+
+/// Queue of the messages of the present stream.
+struct StreamQueue {
+    stream: u64,
+    messages: mpsc::Sender<QueuedBlocks>,
+    room: Arc<Semaphore>,
+}
+
+struct QueuedBlocks {
+    sequence: u64,
+    /// Wall clock of the primary.
+    sent_ms: u64,
+    known_missing: u64,
+    payload: Bytes,
+    _room: OwnedSemaphorePermit,
+}
+
+/// Copies of the slots of one primary.
+struct Copies {
+    stream: u64,
+    /// Number of applied messages of the stream.
+    messages: u64,
+    /// Accepts the slots with complete copies.
+    import: SlotImport,
+    /// Version of the slot table by which the import accepts slots.
+    version: TableVersion,
+    /// For each shard of the primary, the last applied block.
+    applied: BTreeMap<u8, u64>,
+    /// Changes of units that are incomplete, by shard.
+    units: BTreeMap<u8, Vec<u8>>,
+    /// Lost keys of which the primary may not know yet.
+    missing: Vec<Vec<u8>>,
+    /// Number of the first of these keys within the stream, from 0.
+    first_missing: u64,
+    /// Time of the next check for FLUSHALL, on the monotonic clock.
+    flush_check_ns: u64,
+}
+
+/// Reason to end a stream; `None` if this node has lost keys.
+type Refusal = Option<PeerError>;
+
+impl ReplicaReceiver {
+    /// Creates the state of a node that replicates no slots.
+    pub fn new(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, rpc: Arc<RpcClient>) -> Self {
+        Self { hub, ownership, rpc, primaries: Mutex::default() }
+    }
+
+    /// The state of a primary. `None` if the process is no member.
+    fn primary(&self, process: Process) -> Option<Arc<Primary>> {
+        let table = self.ownership.table();
+        table.current_member(process.0, process.1)?;
+        let mut primaries = self.primaries.lock();
+        primaries.retain(|_, known| {
+            let is_current = table.current_member(known.process.0, known.process.1).is_some();
+            if !is_current {
+                *known.queue.lock() = None;
+            }
+            is_current
+        });
+        if let Some(known) = primaries.get(&process.0) {
+            return Some(Arc::clone(known));
+        }
+        let import = SlotImport::begin(&self.hub.keyspace, &[]).ok()?;
+        let copies = Copies {
+            stream: 0,
+            messages: 0,
+            import,
+            version: TableVersion::default(),
+            applied: BTreeMap::new(),
+            units: BTreeMap::new(),
+            missing: Vec::new(),
+            first_missing: 0,
+            flush_check_ns: 0,
+        };
+        let (queue, incoming) = (Mutex::default(), AsyncMutex::default());
+        let primary = Arc::new(Primary { process, queue, copies: AsyncMutex::new(copies), incoming });
+        primaries.insert(process.0, Arc::clone(&primary));
+        Some(primary)
+    }
+
+    /// Handles the requests of a primary.
+    pub async fn handle(
+        self: &Arc<Self>,
+        from: Process,
+        request: &RpcRequest,
+        payload: &[u8],
+    ) -> RpcResponse {
+        let Some(primary) = self.primary(from) else {
+            return RpcResponse::Refused("the replica does not know this process yet".to_owned());
+        };
+        let result = match request {
+            RpcRequest::Attach { table, .. } if *table > self.ownership.table().full_version() => {
+                Err("the replica has an earlier slot table".to_owned())
+            }
+            RpcRequest::Attach { stream, slots, kept, copy, .. } => {
+                self.attach(&primary, (*stream, *copy), (slots, kept)).await
+            }
+            RpcRequest::PrepareCopy { copy, slots, bytes } => {
+                self.prepare_copy(&primary, *copy, slots, *bytes).await
+            }
+            RpcRequest::CopyRecords { copy, sequence, now_ms } => {
+                let mut incoming = primary.incoming.lock().await;
+                match incoming.as_mut().filter(|incoming| incoming.number == *copy) {
+                    Some(incoming) => {
+                        let at = (*sequence, *now_ms);
+                        let applied = incoming.apply(&self.hub, &self.ownership, from.0, at, payload).await;
+                        applied.map(|()| RpcResponse::Done)
+                    }
+                    None => Err("the copy was not prepared".to_owned()),
+                }
+            }
+            RpcRequest::CompleteCopy { copy, messages } => {
+                self.complete_copy(&primary, *copy, *messages).await
+            }
+            _ => return RpcResponse::Malformed,
+        };
+        result.unwrap_or_else(RpcResponse::Refused)
+    }
+
+    async fn prepare_copy(
+        &self,
+        primary: &Primary,
+        number: u64,
+        slots: &[(u16, u16)],
+        bytes: u64,
+    ) -> Result<RpcResponse, String> {
+        let mut incoming = primary.incoming.lock().await;
+        if incoming.as_ref().is_some_and(|known| known.number >= number) {
+            return Err("a later copy has begun".to_owned());
+        }
+        if let Some(earlier) = incoming.take() {
+            let is_part = |slot: Slot, is_complete: bool| !is_complete && earlier.slots.contains(&slot);
+            self.ownership.end_copies(primary.process.0, is_part);
+        }
+        let copy = (number, from_ranges(slots).iter().collect(), bytes);
+        let prepared = IncomingCopy::prepare(&self.hub, &self.ownership, primary.process.0, copy).await?;
+        *incoming = Some(prepared);
+        Ok(RpcResponse::Done)
+    }
+
+    async fn complete_copy(
+        &self,
+        primary: &Primary,
+        number: u64,
+        messages: u64,
+    ) -> Result<RpcResponse, String> {
+        let mut incoming = primary.incoming.lock().await;
+        let is_complete = |copy: &mut IncomingCopy| copy.number == number && copy.messages == messages;
+        let Some(copy) = incoming.take_if(is_complete) else {
+            return Err("records of the copy are missing".to_owned());
+        };
+        let mut copies = primary.copies.lock().await;
+        let mut import = copy.complete(&self.hub, &self.ownership, primary.process.0)?;
+        let missing: Vec<Vec<u8>> = import.take_lost_keys().into_iter().map(Vec::from).collect();
+        if missing.iter().map(Vec::len).sum::<usize>() > MISSING_MAX_BYTES {
+            return Err("the replica has lost too many keys of the copy".to_owned());
+        }
+        copies.import.absorb(import);
+        Ok(RpcResponse::CopyCompleted { missing })
+    }
+
+    /// Opens a stream, whose messages go to a task of their own.
+    async fn attach(
+        self: &Arc<Self>,
+        primary: &Arc<Primary>,
+        (stream, copy): (u64, u64),
+        (slots, kept): (&[(u16, u16)], &[(u16, u16)]),
+    ) -> Result<RpcResponse, String> {
+        // `None` while records are being applied.
+        let copying = primary.incoming.try_lock().ok().map(|mut incoming| {
+            incoming.take_if(|known| known.number != copy);
+            to_set(incoming.iter().flat_map(|known| known.slots.iter().copied()))
+        });
+        let is_copying = |slot: Slot| copying.as_ref().is_none_or(|slots| slots.contains(slot));
+        // Waits until the messages of the earlier stream are applied, or end with it.
+        let mut copies = primary.copies.lock().await;
+        if stream <= copies.stream {
+            return Err("a later stream is open".to_owned());
+        }
+        (copies.stream, copies.messages, copies.first_missing) = (stream, 0, 0);
+        copies.units.clear();
+        let (wanted, kept) = (from_ranges(slots), from_ranges(kept));
+        let from = primary.process.0;
+        let is_flushed = copies.import.was_flushed(&self.hub.keyspace);
+        self.ownership.end_copies(from, |slot, is_complete| match is_complete {
+            true => is_flushed || !wanted.contains(slot) && !kept.contains(slot),
+            false => !is_copying(slot),
+        });
+        self.update_slots(&mut copies, from, true);
+        copies.import.retain_slots(&self.hub.keyspace, |slot| wanted.contains(slot));
+        let followed = to_set(wanted.iter().filter(|slot| copies.import.has_slot(*slot)));
+        let (messages, queue) = mpsc::channel(QUEUE_MAX);
+        let room = Arc::new(Semaphore::new(CREDIT_BYTES + 4 * MESSAGE_BYTES));
+        *primary.queue.lock() = Some(StreamQueue { stream, messages, room });
+        tokio::spawn(Arc::clone(self).apply_stream(Arc::clone(primary), stream, queue));
+        Ok(RpcResponse::Attached {
+            slots: to_ranges(&followed),
+            blocks: copies.applied.iter().map(|(shard, number)| (*shard, *number)).collect(),
+            credit: CREDIT_BYTES as u32,
+            missing: copies.missing.clone(),
+        })
+    }
+
+    /// Accepts only changes of slots of which this node has a complete copy, by the current slot table.
+    fn update_slots(&self, copies: &mut Copies, from: NodeId, is_changed: bool) {
+        let version = self.ownership.table().full_version();
+        if is_changed || copies.version != version {
+            let followed = self.ownership.complete_copies_of(from);
+            copies.import.retain_slots(&self.hub.keyspace, |slot| followed.contains(slot));
+            copies.version = version;
+        }
+    }
+
+    /// Queues [`RpcRequest::Blocks`] for the task of its stream.
+    ///
+    /// # Errors
+    /// The message was refused.
+    pub fn receive(&self, from: &PeerHello, request: &RpcRequest, payload: Bytes) -> Result<(), PeerError> {
+        let RpcRequest::Blocks { stream, sequence, now_ms: sent_ms, known_missing } = *request else {
+            return Err(PeerError::Undecodable);
+        };
+        let primary = self.primaries.lock().get(&from.node_id).map(Arc::clone);
+        let primary = primary.filter(|primary| primary.process.1 == from.incarnation);
+        let primary = primary.ok_or(PeerError::OldStream)?;
+        let mut queue = primary.queue.lock();
+        let open = queue.as_ref().filter(|queue| queue.stream == stream).ok_or(PeerError::OldStream)?;
+        let room = Arc::clone(&open.room).try_acquire_many_owned(payload.len() as u32);
+        let is_queued = room.is_ok_and(|room| {
+            open.messages
+                .try_send(QueuedBlocks { sequence, sent_ms, known_missing, payload, _room: room })
+                .is_ok()
+        });
+        if !is_queued {
+            // The task answers after it has applied the earlier messages.
+            *queue = None;
+            return Err(PeerError::ReplicationOverload);
+        }
+        Ok(())
+    }
+
+    /// Applies the messages of a stream until it ends.
+    async fn apply_stream(
+        self: Arc<Self>,
+        primary: Arc<Primary>,
+        stream: u64,
+        mut queue: mpsc::Receiver<QueuedBlocks>,
+    ) {
+        let mut idle_ms = 0;
+        loop {
+            let pressure_bytes = self.hub.keyspace.pressure_bytes();
+            let wait_ms = if pressure_bytes > 0 { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
+            let next = timeout(Duration::from_millis(wait_ms), queue.recv()).await;
+            let mut copies = primary.copies.lock().await;
+            if copies.stream != stream {
+                return;
+            }
+            idle_ms = if next.is_ok() { 0 } else { idle_ms + wait_ms };
+            let result = match &next {
+                Ok(Some(message)) => self.apply_message(&mut copies, primary.process.0, message).await,
+                Err(_) if idle_ms < STREAM_IDLE_MS => Ok(()),
+                Ok(None) | Err(_) => Err(None),
+            };
+            if let Err(Some(error)) = result {
+                let address = self.rpc.address(primary.process.0);
+                address.into_iter().for_each(|peer| self.rpc.pool().peer_errors().record(error, peer));
+            }
+            let is_refused = self.note_missing(&mut copies, primary.process.0) || result.is_err();
+            let response = RpcRequest::Applied {
+                stream,
+                messages: copies.messages,
+                credit: CREDIT_BYTES as u32,
+                missing: copies.missing.clone(),
+                first_missing: copies.first_missing,
+                pressure_bytes,
+                is_refused,
+            };
+            drop(copies);
+            // If it is lost, the next one has the same, or the primary opens another stream.
+            self.rpc.notify(primary.process.0, &response, &[]);
+            if is_refused {
+                primary.queue.lock().take_if(|queue| queue.stream == stream);
+                return self.end_idle_copies(&primary, stream).await;
+            }
+        }
+    }
+
+    /// Ends copies without a stream of changes, unless the primary opens another one in time.
+    async fn end_idle_copies(&self, primary: &Primary, stream: u64) {
+        sleep(Duration::from_millis(STREAM_IDLE_MS)).await;
+        let mut copies = primary.copies.lock().await;
+        if copies.stream == stream {
+            self.ownership.end_idle_copies(primary.process.0);
+            self.update_slots(&mut copies, primary.process.0, true);
+        }
+    }
+
+    /// Notes the keys that the primary must send as a whole. The copies of slots with too many of them end. Returns
+    /// whether there are such slots.
+    fn note_missing(&self, copies: &mut Copies, from: NodeId) -> bool {
+        let mut bytes: usize = copies.missing.iter().map(Vec::len).sum();
+        let mut broken = SlotSet::default();
+        for key in copies.import.take_lost_keys() {
+            bytes += key.len();
+            if bytes <= MISSING_MAX_BYTES {
+                copies.missing.push(key.into());
+            } else {
+                broken.insert(slot_of(&key));
+            }
+        }
+        if !broken.is_empty() {
+            self.end_copies(copies, from, &broken);
+        }
+        !broken.is_empty()
+    }
+
+    /// Ends copies of this node. The caller must end the stream, too: the primary learns of it from the next one.
+    fn end_copies(&self, copies: &mut Copies, from: NodeId, slots: &SlotSet) {
+        self.ownership.end_copies(from, |slot, _| slots.contains(slot));
+        self.update_slots(copies, from, true);
+    }
+
+    async fn apply_message(
+        &self,
+        copies: &mut Copies,
+        from: NodeId,
+        message: &QueuedBlocks,
+    ) -> Result<(), Refusal> {
+        if message.sequence != copies.messages {
+            return Err(Some(PeerError::MissingBlocks));
+        }
+        let known = message.known_missing.saturating_sub(copies.first_missing) as usize;
+        copies.first_missing += copies.missing.drain(..known.min(copies.missing.len())).count() as u64;
+        let now_ns = self.hub.clock.mono_ns();
+        if now_ns >= copies.flush_check_ns {
+            copies.flush_check_ns = now_ns + FLUSH_CHECK_MS * 1_000_000;
+            if copies.import.was_flushed(&self.hub.keyspace) {
+                return Err(None);
+            }
+        }
+        copies.import.set_clock_offset(message.sent_ms, self.hub.clock.wall_ms());
+        for part in blocks::parts(&message.payload) {
+            let BlockPart { shard, ends_unit, number, changes } = part.ok_or(Some(PeerError::Undecodable))?;
+            let begun = copies.units.remove(&shard);
+            if begun.as_ref().map_or(0, Vec::len) + changes.len() > UNIT_MAX_BYTES {
+                return Err(Some(PeerError::ReplicationOverload));
+            }
+            match begun {
+                None if ends_unit => self.apply_unit(copies, from, changes).await?,
+                begun => {
+                    let mut unit = begun.unwrap_or_default();
+                    unit.extend_from_slice(changes);
+                    if !ends_unit {
+                        copies.units.insert(shard, unit);
+                        continue;
+                    }
+                    self.apply_unit(copies, from, &unit).await?;
+                }
+            }
+            copies.applied.insert(shard, number);
+        }
+        copies.messages += 1;
+        Ok(())
+    }
+
+    /// Waits while long commands of clients hold the locks of a unit's shards, without blocking the thread.
+    async fn wait_for_shards(&self, unit: &[u8]) {
+        let keyspace = &self.hub.keyspace;
+        let shard_of = |(slot, _): (Slot, _)| keyspace.shard_map().shard_of(slot);
+        let mut free = None;
+        for shard in blocks::changes(unit).flatten().map(shard_of) {
+            while free != Some(shard) {
+                if keyspace.try_lock_for(shard, LOCK_WAIT).is_some() {
+                    free = Some(shard);
+                } else {
+                    sleep(LOCK_WAIT).await;
+                }
+            }
+        }
+    }
+
+    /// Applies a unit: all of it, or none if it has changes of foreign slots.
+    async fn apply_unit(&self, copies: &mut Copies, from: NodeId, unit: &[u8]) -> Result<(), Refusal> {
+        self.wait_for_shards(unit).await;
+        // The slots may have a new owner since the last unit of the same message.
+        self.update_slots(copies, from, false);
+        let mut records = Vec::with_capacity(unit.len());
+        for change in blocks::changes(unit) {
+            let (slot, change) = change.ok_or(Some(PeerError::Undecodable))?;
+            if !copies.import.has_slot(slot) {
+                return Err(Some(PeerError::ForeignSlot));
+            }
+            records.extend_from_slice(change);
+        }
+        let slots = || to_set(blocks::changes(unit).flatten().map(|(slot, _): (Slot, _)| slot));
+        let (mut rest, mut steps, mut in_unit) = (&records[..], 0, None);
+        let mut result = Ok(());
+        while !rest.is_empty() && result.is_ok() {
+            if steps == STEPS_PER_TURN {
+                in_unit.get_or_insert_with(|| UnitInProgress::begin(&self.ownership, slots()));
+                yield_to_others().await;
+                steps = 0;
+            }
+            steps += 1;
+            match copies.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {
+                Ok(done) => rest = &rest[done.min(rest.len())..],
+                Err(error) => result = Err(refusal(error)),
+            }
+        }
+        if result.is_err() {
+            self.end_copies(copies, from, &slots());
+        }
+        drop(in_unit);
+        result
+    }
+}
+
+/// A unit that is applied in several steps. It ends with the value, so a panic cannot leave its slots unserved.
+struct UnitInProgress<'a> {
+    ownership: &'a SlotOwnership,
+    slots: SlotSet,
+}
+
+impl<'a> UnitInProgress<'a> {
+    fn begin(ownership: &'a SlotOwnership, slots: SlotSet) -> Self {
+        ownership.begin_unit(&slots);
+        Self { ownership, slots }
+    }
+}
+
+impl Drop for UnitInProgress<'_> {
+    fn drop(&mut self) {
+        self.ownership.end_unit(&self.slots);
+    }
+}
+
+fn refusal(error: ImportError) -> Refusal {
+    match error {
+        ImportError::Malformed(_) | ImportError::OutOfSequence => Some(PeerError::Undecodable),
+        ImportError::UnexpectedSlot(_) => Some(PeerError::ForeignSlot),
+        ImportError::OutOfMemory => None,
+    }
+}

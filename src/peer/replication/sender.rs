@@ -1,0 +1,101 @@
+//! Sender: seals the logs of changed shards, and sends their blocks to each replica.
+//!
+//! One task seals, and one task for each replica sends. Writes gather in a block for a millisecond, or until a
+//! reply waits for them. While a message is written to its connection, further blocks gather for the next one.
+//! A replica without credit gets no blocks. They stay in the log, which is bounded, and writes never wait for
+//! it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::peer::cpu_yield::yield_to_others;
+use crate::peer::node::Node;
+use crate::peer::replication::stream::KEEPALIVE_MS;
+use crate::peer::replication::streams::{Process, UnsealedShards};
+use crate::peer::rpc::message::RpcResponse;
+
+/// Time for which changes gather in a block if no reply waits for them.
+const GATHER_MS: u64 = 1;
+/// The same after a time without changes.
+const IDLE_GATHER_MS: u64 = 10;
+/// Time without changes from which the longer pause is used.
+const IDLE_AFTER_MS: u64 = 1_000;
+/// Timeout of the request that opens a stream.
+const OPEN_TIMEOUT_MS: u64 = 2_000;
+/// Pause before the next stream after one has ended.
+const REOPEN_MS: u64 = 2;
+/// Pause before a retry.
+const RETRY_MS: u64 = 50;
+
+/// Seals the changes of all replicated slots.
+pub async fn seal_blocks(node: Arc<Node>) {
+    let (hub, streams) = (node.hub(), node.streams());
+    let (mut unsealed, mut changed_ns) = (UnsealedShards::default(), 0);
+    loop {
+        streams.wait_until_logging().await;
+        if unsealed.unfinished == 0 {
+            let is_idle = hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
+            let pause_ms = if is_idle { IDLE_GATHER_MS } else { GATHER_MS };
+            let flush = hub.replication.flush_requests().notified();
+            // Either way there may be changes.
+            let _ = timeout(Duration::from_millis(pause_ms), flush).await;
+        }
+        let changed = hub.keyspace.take_logged_shards();
+        if changed != 0 {
+            changed_ns = hub.clock.mono_ns();
+        }
+        unsealed = streams.seal(changed | unsealed.unfinished | unsealed.reserved);
+        yield_to_others().await;
+    }
+}
+
+/// Sends the changes of its slots to a replica, as long as the node has a stream to it.
+pub async fn send_changes(node: Arc<Node>, to: Process) {
+    let streams = node.streams();
+    let Some(wake) = streams.wake_signal(to) else { return };
+    // A later stream to the same process has another signal, and a task of its own.
+    let is_current = || streams.wake_signal(to).is_some_and(|current| Arc::ptr_eq(&current, &wake));
+    while is_current() {
+        if !open(&node, to).await {
+            sleep(Duration::from_millis(RETRY_MS)).await;
+            continue;
+        }
+        while is_current() && streams.open_stream(to).is_some() {
+            match streams.next_message(to) {
+                Some(message) => {
+                    if let Err(error) = node.rpc().replicate(to.0, message.into()).await {
+                        tracing::debug!("cannot send changes to a replica: {error}");
+                        streams.close(to);
+                    }
+                }
+                // The stream may have ended just now.
+                None if streams.open_stream(to).is_none() => {}
+                None => {
+                    // Without a signal, the replica may have stopped to respond, or needs a sign of life.
+                    let _ = timeout(Duration::from_millis(KEEPALIVE_MS), wake.notified()).await;
+                }
+            }
+        }
+        // A replica may refuse each stream.
+        sleep(Duration::from_millis(REOPEN_MS)).await;
+    }
+}
+
+/// Opens a stream to a replica. Returns whether it is open.
+async fn open(node: &Arc<Node>, to: Process) -> bool {
+    let Some((number, request)) = node.streams().reopen(to) else { return false };
+    let limit = Duration::from_millis(OPEN_TIMEOUT_MS);
+    match node.rpc().call(to.0, &request, &[], limit).await.map(|reply| reply.response) {
+        Ok(RpcResponse::Refused(reason)) => {
+            tracing::debug!("node {} refuses a stream of changes: {reason}", to.0.short());
+            false
+        }
+        Ok(response) => node.streams().open(to, number, &response),
+        Err(error) => {
+            tracing::debug!("cannot open a stream of changes: {error}");
+            false
+        }
+    }
+}

@@ -1,0 +1,453 @@
+//! The streams of changes from this node, one for each replica, and the replication logs that they read.
+//!
+//! All tasks of a node run on one thread, so no stream changes between two awaits. The lock is taken before
+//! that of any shard.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+
+use crate::base::lock::Mutex;
+use crate::base::slot::Slot;
+use crate::cluster::id::NodeId;
+use crate::cluster::routing::SlotSet;
+use crate::hub::Hub;
+use crate::peer::replication::slot_sets::{from_ranges, to_ranges, to_set};
+use crate::peer::replication::stream::Stream;
+use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
+
+/// A stream without a response for this long is opened again, because messages were lost.
+const RESPONSE_TIMEOUT_MS: u64 = 1_000;
+
+/// Time between two steps from which this node counts as suspended. While slots are logged, it seals them several
+/// times in it.
+const SUSPENDED_MS: u64 = 100;
+/// Longest wait for the lock of a shard. A command may hold it for longer than a lease, which this thread renews.
+pub const LOCK_WAIT: Duration = Duration::from_millis(1);
+
+/// Id and incarnation of a node.
+pub type Process = (NodeId, u64);
+
+/// The streams of this node; see the module.
+pub struct ReplicaStreams {
+    hub: Arc<Hub>,
+    state: Mutex<StreamsState>,
+    /// Whether the changes of any slot are logged.
+    is_logging: watch::Sender<bool>,
+}
+
+struct StreamsState {
+    streams: BTreeMap<NodeId, (Stream, Arc<Notify>)>,
+    /// Numbers of the first copies in progress, by replica.
+    copies: BTreeMap<NodeId, u64>,
+    /// First copies that the log continues already, by replica.
+    joining: BTreeMap<NodeId, Vec<Slot>>,
+    /// For each shard, the number of the first block that is not sealed.
+    sealed: Vec<u64>,
+    logged: SlotSet,
+    /// Slots for which replies wait for replicas, perhaps for lost ones.
+    awaited: SlotSet,
+    /// Number of the latest stream or first copy.
+    last_number: u64,
+    /// Time of the last step of this thread, on the monotonic clock.
+    seen_ns: u64,
+}
+
+impl StreamsState {
+    /// Leaves out the time in which this node was suspended. Otherwise, all replicas would seem to be lost.
+    fn note_time(&mut self, now_ns: u64) {
+        let paused_ns = now_ns.saturating_sub(self.seen_ns);
+        self.seen_ns = now_ns;
+        if paused_ns > SUSPENDED_MS * 1_000_000 {
+            self.streams.values_mut().for_each(|(stream, _)| stream.excuse(paused_ns, now_ns));
+        }
+    }
+}
+
+/// Shards that were not sealed completely, as bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UnsealedShards {
+    /// Shards with a long unit. Continue after a short pause.
+    pub unfinished: u64,
+    /// Shards that a script has reserved, or that a long command has locked.
+    pub reserved: u64,
+}
+
+impl ReplicaStreams {
+    /// Creates the state of a node without replicas.
+    pub fn new(hub: Arc<Hub>) -> Self {
+        let state = StreamsState {
+            streams: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            joining: BTreeMap::new(),
+            sealed: vec![0; hub.keyspace.shards()],
+            logged: SlotSet::default(),
+            awaited: SlotSet::default(),
+            last_number: 0,
+            seen_ns: 0,
+        };
+        Self { hub, state: Mutex::new(state), is_logging: watch::Sender::new(false) }
+    }
+
+    /// A number that is higher than those of all earlier streams and first copies.
+    pub fn next_number(&self) -> u64 {
+        let mut state = self.state.lock();
+        state.last_number += 1;
+        state.last_number
+    }
+
+    /// Ends the streams to all other processes than these, and returns those that have no stream yet.
+    pub fn set_replicas(&self, replicas: &[Process]) -> Vec<Process> {
+        let (mut state, now_ns) = (self.state.lock(), self.hub.clock.mono_ns());
+        let before = state.streams.len();
+        state.streams.retain(|id, (stream, wake)| {
+            let is_current = replicas.contains(&(*id, stream.incarnation));
+            if !is_current {
+                wake.notify_one();
+            }
+            is_current
+        });
+        if state.streams.len() < before {
+            self.end_unused_logs(&mut state);
+        }
+        let is_new = |replica: &&Process| !state.streams.contains_key(&replica.0);
+        let added: Vec<Process> = replicas.iter().filter(is_new).copied().collect();
+        for &(id, incarnation) in &added {
+            let stream = Stream::new(incarnation, self.hub.keyspace.shards(), now_ns);
+            state.streams.insert(id, (stream, Arc::default()));
+        }
+        added
+    }
+
+    /// Runs `with` on the stream to a process, and reports the blocks that it has applied. `None` without a
+    /// stream.
+    fn with_stream<R>(
+        &self,
+        to: Process,
+        with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
+    ) -> Option<R> {
+        let mut state = self.state.lock();
+        let StreamsState { streams, sealed, .. } = &mut *state;
+        let (stream, wake) = streams.get_mut(&to.0).filter(|(stream, _)| stream.incarnation == to.1)?;
+        let result = with((stream, sealed, wake));
+        for (shard, block) in stream.take_applied() {
+            self.hub.replication.record_applied(to.0, shard, block);
+        }
+        Some(result)
+    }
+
+    /// The signal that there may be changes to send. `None` once the stream has ended for good.
+    pub fn wake_signal(&self, to: Process) -> Option<Arc<Notify>> {
+        let state = self.state.lock();
+        let (_, wake) = state.streams.get(&to.0).filter(|(stream, _)| stream.incarnation == to.1)?;
+        Some(Arc::clone(wake))
+    }
+
+    /// Ends the present stream to a replica. Returns the request that opens the next one, and its number.
+    pub fn reopen(&self, to: Process) -> Option<(u64, RpcRequest)> {
+        let stream = self.next_number();
+        let copy = self.state.lock().copies.get(&to.0).copied().unwrap_or(0);
+        let table = self.hub.cluster.router.view().table.full_version();
+        self.with_stream(to, |(current, ..)| {
+            current.close();
+            let kept = to_ranges(&current.counted);
+            (stream, RpcRequest::Attach { stream, slots: to_ranges(&current.slots), kept, copy, table })
+        })
+    }
+
+    /// Opens a stream if the replica has accepted the request. Returns whether it has.
+    pub fn open(&self, to: Process, number: u64, response: &RpcResponse) -> bool {
+        let RpcResponse::Attached { slots, blocks, credit, missing } = response else { return false };
+        let slots = from_ranges(slots);
+        let credit = *credit as usize;
+        // Blocks do not count as applied before these keys have arrived.
+        self.repair(to, missing);
+        self.with_stream(to, |(stream, ..)| {
+            stream.open(number, &slots, blocks, credit);
+            stream.known_missing = missing.len() as u64;
+        });
+        self.end_unused_logs(&mut self.state.lock());
+        true
+    }
+
+    /// Ends the present stream to a replica. Its task opens the next one.
+    pub fn close(&self, to: Process) {
+        self.with_stream(to, |(stream, _, wake)| {
+            stream.close();
+            wake.notify_one();
+        });
+    }
+
+    /// Number of the present stream to a replica; `None` while none is open.
+    pub fn open_stream(&self, to: Process) -> Option<u64> {
+        self.with_stream(to, |(stream, ..)| stream.is_open.then_some(stream.number))?
+    }
+
+    /// The next message for a replica, if there is one. A stream without responses is closed instead.
+    pub fn next_message(&self, to: Process) -> Option<Vec<u8>> {
+        let (keyspace, now_ns) = (&self.hub.keyspace, self.hub.clock.mono_ns());
+        self.state.lock().note_time(now_ns);
+        self.with_stream(to, |(stream, sealed, _)| {
+            let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
+            if stream.awaits_response_since().is_some_and(is_overdue) {
+                stream.close();
+                return None;
+            }
+            let (sequence, payload) = stream.next_message(keyspace, sealed, now_ns)?;
+            let (now_ms, known_missing) = (self.hub.clock.wall_ms(), stream.known_missing);
+            let request = RpcRequest::Blocks { stream: stream.number, sequence, now_ms, known_missing };
+            Some(message::encode(&request, &payload))
+        })?
+    }
+
+    /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
+    pub fn receive_applied(&self, from: Process, notification: &RpcRequest) {
+        let RpcRequest::Applied {
+            stream,
+            messages,
+            credit,
+            missing,
+            first_missing,
+            pressure_bytes,
+            is_refused,
+        } = notification
+        else {
+            return;
+        };
+        if self.open_stream(from) != Some(*stream) {
+            return;
+        }
+        self.hub.keyspace.add_pressure(*pressure_bytes);
+        let known = self.with_stream(from, |(stream, ..)| {
+            let end = first_missing.saturating_add(missing.len() as u64);
+            let known = stream.known_missing;
+            stream.known_missing = known.max(end);
+            known.saturating_sub(*first_missing) as usize
+        });
+        // The messages do not count as applied before these keys have arrived.
+        self.repair(from, missing.get(known.unwrap_or(0)..).unwrap_or_default());
+        let now_ns = self.hub.clock.mono_ns();
+        self.with_stream(from, |(stream, _, wake)| {
+            if *is_refused {
+                // The replica may have ended copies after it applied their changes. The next stream shows which.
+                stream.close();
+            } else {
+                stream.record_applied(*messages, *credit as usize, now_ns);
+            }
+            wake.notify_one();
+        });
+    }
+
+    /// Sends keys that a replica has lost as a whole. Until they arrive, blocks do not count as applied.
+    pub fn repair(&self, to: Process, missing: &[Vec<u8>]) {
+        for name in missing {
+            let key = self.hub.keyspace.shard_map().key(name);
+            let mut shard = self.hub.keyspace.lock(key.shard);
+            shard.log_key(&key);
+            let block = shard.log_position().unwrap_or(0);
+            drop(shard);
+            self.with_stream(to, |(stream, ..)| stream.note_repair(key.shard, block));
+        }
+    }
+
+    /// Seals the changes of these shards, given as bits, and wakes the tasks that send them.
+    pub fn seal(&self, shards: u64) -> UnsealedShards {
+        let (mut state, keyspace) = (self.state.lock(), &self.hub.keyspace);
+        state.note_time(self.hub.clock.mono_ns());
+        let StreamsState { streams, sealed, .. } = &mut *state;
+        let (mut unsealed, mut has_changes) = (UnsealedShards::default(), false);
+        for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
+            let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
+            let Some(mut guard) = guard.filter(|_| keyspace.reserved_shards() >> shard & 1 == 0) else {
+                unsealed.reserved |= 1 << shard;
+                continue;
+            };
+            let block = guard.seal();
+            if block.as_ref().is_some_and(|block| !block.ends_unit) {
+                unsealed.unfinished |= 1 << shard;
+            }
+            // The log may also have dropped its changes.
+            let end = block.map_or_else(|| guard.log_position(), |block| Some(block.number));
+            let end = end.map_or(0, |number| number + 1);
+            if end > sealed[shard] {
+                (sealed[shard], has_changes) = (end, true);
+                let needed = streams.values().filter_map(|(stream, _)| stream.first_needed(shard)).min();
+                guard.release_blocks(needed.unwrap_or(end));
+            }
+        }
+        if has_changes {
+            streams.values().for_each(|(_, wake)| wake.notify_one());
+        }
+        unsealed
+    }
+
+    /// Waits until the changes of some slot are logged.
+    pub async fn wait_until_logging(&self) {
+        // The sender lives as long as this.
+        let mut changes = self.is_logging.subscribe();
+        let _ = changes.wait_for(|is_logging| *is_logging).await;
+    }
+
+    /// Records the begin of a first copy, and returns its number.
+    pub fn begin_copy(&self, to: Process) -> u64 {
+        let number = self.next_number();
+        self.state.lock().copies.insert(to.0, number);
+        number
+    }
+
+    /// Records that the log continues a first copy in a shard, from the block `first` on. The stream holds
+    /// these blocks until the slots have joined.
+    pub fn hold(&self, to: Process, slots: &[Slot], (shard, first): (usize, u64)) {
+        self.with_stream(to, |(stream, ..)| stream.hold(shard, first));
+        let mut state = self.state.lock();
+        state.sealed[shard] = state.sealed[shard].max(first);
+        let shard_map = self.hub.keyspace.shard_map();
+        let of_shard = slots.iter().filter(|slot| shard_map.shard_of(**slot) == shard);
+        of_shard.for_each(|slot| state.logged.insert(*slot));
+        state.joining.insert(to.0, slots.to_vec());
+        self.is_logging.send_replace(true);
+        self.hub.replication.set_active(true);
+        // Earlier blocks may have been sealed just now.
+        state.streams.values().for_each(|(_, wake)| wake.notify_one());
+    }
+
+    /// Adds slots to an open stream after their first copy. Returns false while the replica lacks earlier
+    /// blocks, and `None` if the stream is not open any more.
+    pub fn join(&self, to: Process, number: u64, slots: &[Slot]) -> Option<bool> {
+        self.open_stream(to).filter(|open| *open == number)?;
+        let shard_map = self.hub.keyspace.shard_map();
+        let has_joined = self.with_stream(to, |(stream, ..)| {
+            // The process may have left the slot table and returned since, and its new stream holds nothing.
+            let is_held = slots.iter().all(|slot| stream.is_held(shard_map.shard_of(*slot)));
+            is_held.then(|| stream.join(slots))
+        })??;
+        if has_joined {
+            self.state.lock().joining.remove(&to.0);
+            self.with_stream(to, |(_, _, wake)| wake.notify_one());
+        }
+        Some(has_joined)
+    }
+
+    /// Records the end of a first copy. If it has not joined, the replica drops it when the next stream opens.
+    pub fn end_copy(&self, to: Process, has_joined: bool) {
+        self.state.lock().copies.remove(&to.0);
+        if has_joined {
+            return;
+        }
+        self.with_stream(to, |(stream, _, wake)| {
+            stream.release();
+            stream.close();
+            wake.notify_one();
+        });
+        let mut state = self.state.lock();
+        if state.joining.remove(&to.0).is_some() {
+            self.end_unused_logs(&mut state);
+        }
+    }
+
+    /// Slots of which a replica has a copy that follows the changes.
+    pub fn slots(&self, to: Process) -> SlotSet {
+        self.with_stream(to, |(stream, ..)| stream.slots.clone()).unwrap_or_default()
+    }
+
+    /// Sets the slots for which replies wait for a replica. Call it after each change of them, and of its
+    /// copies.
+    pub fn set_counted(&self, to: Process, counted: &SlotSet) {
+        let shard_map = self.hub.keyspace.shard_map();
+        self.with_stream(to, |(stream, _, wake)| {
+            stream.set_counted(counted, |slot| shard_map.shard_of(slot));
+            let earlier = std::mem::replace(&mut stream.counted, counted.clone());
+            if earlier.iter().any(|slot| !counted.contains(slot) && !stream.slots.contains(slot)) {
+                // The next stream tells the replica that it can drop its copy.
+                stream.close();
+                wake.notify_one();
+            }
+        });
+    }
+
+    /// Removes slots from the stream to a replica, which then drops its copies.
+    pub fn remove_slots(&self, to: Process, is_removed: impl Fn(Slot) -> bool) {
+        let is_changed = self.with_stream(to, |(stream, _, wake)| {
+            let is_changed = stream.slots.iter().any(&is_removed);
+            if is_changed {
+                stream.remove_slots(&self.hub.keyspace, is_removed);
+                stream.close();
+                wake.notify_one();
+            }
+            is_changed
+        });
+        if is_changed == Some(true) {
+            self.end_unused_logs(&mut self.state.lock());
+        }
+    }
+
+    /// Whether a replica has made no progress for this long although there are changes, or cannot be reached.
+    pub fn is_stalled(&self, to: Process, limit_ns: u64) -> bool {
+        let now_ns = self.hub.clock.mono_ns();
+        self.state.lock().note_time(now_ns);
+        let is_stalled = self.with_stream(to, |(stream, sealed, _)| {
+            if stream.is_open && !stream.is_behind(sealed) {
+                stream.progress_ns = now_ns;
+            }
+            now_ns.saturating_sub(stream.progress_ns) > limit_ns
+        });
+        is_stalled.unwrap_or(true)
+    }
+
+    /// Longest time for which a replica has made no progress although there are changes, or cannot be reached.
+    pub fn lag_ns(&self) -> u64 {
+        let (state, now_ns) = (self.state.lock(), self.hub.clock.mono_ns());
+        let streams = state.streams.values().map(|(stream, _)| stream);
+        let behind = streams.filter(|stream| !stream.is_open || stream.is_behind(&state.sealed));
+        behind.map(|stream| now_ns.saturating_sub(stream.progress_ns)).max().unwrap_or(0)
+    }
+
+    /// For each shard, the block that has all changes until now.
+    pub fn log_positions(&self) -> Vec<u64> {
+        let keyspace = &self.hub.keyspace;
+        (0..keyspace.shards()).map(|shard| keyspace.lock(shard).log_position().unwrap_or(0)).collect()
+    }
+
+    /// Whether a replica has applied these blocks, one for each shard.
+    pub fn has_applied(&self, to: Process, blocks: &[u64]) -> bool {
+        self.with_stream(to, |(stream, ..)| stream.is_open && stream.has_applied(blocks)).unwrap_or(false)
+    }
+
+    /// Sets the slots for which replies wait for replicas. Their changes are logged at least as long, because a
+    /// reply waits for a position in the log.
+    pub fn set_awaited(&self, slots: SlotSet) {
+        let mut state = self.state.lock();
+        state.awaited = slots;
+        self.end_unused_logs(&mut state);
+        if state.awaited.is_empty() && state.logged.is_empty() {
+            self.hub.replication.set_active(false);
+        }
+    }
+
+    /// Ends the logs of slots that no replica follows any more.
+    fn end_unused_logs(&self, state: &mut StreamsState) {
+        let StreamsState { streams, joining, logged, awaited, .. } = state;
+        let is_used = |slot: &Slot| {
+            awaited.contains(*slot)
+                || streams.values().any(|(stream, _)| stream.slots.contains(*slot))
+                || joining.values().any(|slots| slots.contains(slot))
+        };
+        let unused = to_set(logged.iter().filter(|slot| !is_used(slot)));
+        if unused.is_empty() {
+            return;
+        }
+        let keyspace = &self.hub.keyspace;
+        let shard_map = keyspace.shard_map();
+        for shard in 0..keyspace.shards() {
+            let own = unused.iter().filter(|slot| shard_map.shard_of(*slot) == shard);
+            let numbers: Vec<u32> = own.map(|slot| shard_map.slot_in_shard(slot)).collect();
+            if !numbers.is_empty() {
+                keyspace.lock(shard).unlog_slots(&numbers);
+            }
+        }
+        *logged = to_set(logged.iter().filter(|slot| !unused.contains(*slot)));
+        self.is_logging.send_replace(!logged.is_empty());
+    }
+}

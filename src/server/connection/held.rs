@@ -1,0 +1,266 @@
+//! Held replies: replies to writes that wait until the replicas have the writes.
+//!
+//! A command marks its reply as held in `Session::replicated_writes`. All replies of its batch then wait, and so
+//! does all later output of the connection, but the next requests run. The batch leaves when the replicas have its
+//! writes and all earlier ones of the connection. So no reply overtakes another.
+//!
+//! Before held replies leave, the lease is read again. If this node has lost its slots since, the new owner may lack
+//! the writes. The connection is then closed without a reply. It also closes if the lease expires during the wait,
+//! because a node that is cut off may not reach its replicas for long.
+//!
+//! Bounds: `client-output-high-watermark` for the output, and [`HELD_BATCHES_MAX`]. Further batches join the last.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tracing::info;
+
+use crate::base::limits::HELD_BATCHES_MAX;
+use crate::command::core::context::WorkerLocal;
+use crate::command::core::replicated_writes::AwaitedWrites;
+use crate::command::core::session::Session;
+use crate::hub::clients::Client;
+use crate::hub::replication::Replication;
+use crate::resp::output::OutputMark;
+use crate::resp::reply::Reply;
+
+/// Replies that wait for replicas, in order. They are in the connection's unsent output.
+#[derive(Debug, Default)]
+pub(super) struct HeldReplies(VecDeque<HeldBatch>);
+
+/// Output from a position on, with the writes for which it waits.
+#[derive(Debug)]
+struct HeldBatch {
+    start: OutputMark,
+    awaited: AwaitedWrites,
+}
+
+/// Another node may have taken over a slot without the write for which a reply waits.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct UnknownOutcome;
+
+/// Holds the output from `start` on, by default all, if one of its replies waits for replicas.
+#[inline]
+pub(super) fn hold(
+    held: &mut Option<Box<HeldReplies>>,
+    session: &mut Session,
+    start: Option<OutputMark>,
+    reply: &Reply,
+) {
+    let Some(writes) = &mut session.replicated_writes else { return };
+    let start = start.unwrap_or_else(|| reply.start());
+    // Without output, as after CLIENT REPLY OFF, the next reply waits.
+    if writes.has_awaited()
+        && reply.bytes_since(start) > 0
+        && let Some(awaited) = writes.take_awaited()
+    {
+        held.get_or_insert_default().push(start, awaited);
+    }
+}
+
+/// Returns how many bytes at the end of the output must still wait for replicas. The client is woken when some of
+/// them can leave.
+///
+/// # Errors
+/// The connection must close at once.
+#[inline]
+pub(super) fn held_bytes(
+    held: &mut Option<Box<HeldReplies>>,
+    worker: &WorkerLocal,
+    client: &Arc<Client>,
+    reply: &Reply,
+) -> Result<usize, UnknownOutcome> {
+    let Some(replies) = held else { return Ok(0) };
+    let is_leased = || worker.is_leased();
+    let start = replies.release(&worker.hub.replication, client, is_leased).inspect_err(|_| {
+        info!(
+            "closing {}: the node lost its slots or its lease before the replicas had a write",
+            client.peer
+        );
+    })?;
+    if start.is_none() {
+        *held = None;
+    }
+    Ok(start.map_or(0, |start| reply.bytes_since(start).min(reply.pending_bytes())))
+}
+
+impl HeldReplies {
+    fn push(&mut self, start: OutputMark, mut awaited: AwaitedWrites) {
+        if self.0.len() >= HELD_BATCHES_MAX
+            && let Some(last) = self.0.back_mut()
+        {
+            return last.awaited.writes.append(&mut awaited.writes);
+        }
+        self.0.push_back(HeldBatch { start, awaited });
+    }
+
+    /// Releases the batches whose writes all replicas have. Returns the start of the first one that must wait on.
+    fn release(
+        &mut self,
+        replication: &Replication,
+        client: &Arc<Client>,
+        is_leased: impl Fn() -> bool,
+    ) -> Result<Option<OutputMark>, UnknownOutcome> {
+        let failovers = self.0.front().map(|first| first.awaited.failovers);
+        let mut start = None;
+        while let Some(first) = self.0.front_mut() {
+            replication.drop_applied(&mut first.awaited.writes);
+            if let Some(at) = first.awaited.writes.last() {
+                replication.wake_when_applied(*at, client);
+                start = Some(first.start);
+                break;
+            }
+            self.0.pop_front();
+        }
+        // Read last: after a failover, no replica is left, and all writes count as applied.
+        let has_lost_slots = failovers.is_some_and(|failovers| failovers != replication.failovers());
+        if has_lost_slots || !is_leased() { Err(UnknownOutcome) } else { Ok(start) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::{HeldReplies, UnknownOutcome};
+    use crate::base::limits::HELD_BATCHES_MAX;
+    use crate::base::slot::Slot;
+    use crate::cluster::id::NodeId;
+    use crate::command::core::replicated_writes::ReplicatedWrites;
+    use crate::hub::clients::{Client, signal};
+    use crate::hub::replication::{Replication, WritePosition};
+    use crate::resp::output::OutputMark;
+    use crate::resp::reply::{Proto, Reply};
+    use crate::store::key::ShardMap;
+
+    const NODES: [NodeId; 2] = [NodeId([1; 20]), NodeId([2; 20])];
+
+    /// A connection that writes to two slots in two shards. Each slot has a replica of its own.
+    struct Connection {
+        replication: Replication,
+        client: Arc<Client>,
+        writes: ReplicatedWrites,
+        held: HeldReplies,
+        reply: Reply,
+        is_leased: bool,
+    }
+
+    impl Connection {
+        fn new() -> Self {
+            let replication = Replication::new(&ShardMap::new(1));
+            replication.set_active(true);
+            for (number, node) in NODES.into_iter().enumerate() {
+                let slot = Slot::new(number as u16).expect("a slot");
+                replication.set_replicas(slot, &[node]);
+            }
+            Self {
+                replication,
+                client: Client::detached(0),
+                writes: ReplicatedWrites::default(),
+                held: HeldReplies::default(),
+                reply: Reply::new(Proto::Resp2),
+                is_leased: true,
+            }
+        }
+
+        /// Executes a batch with one write, whose reply is the number of the block.
+        fn write(&mut self, slot: u16, block: u64, waits: bool) {
+            let start: OutputMark = self.reply.mark();
+            let at = WritePosition { slot: Slot::new(slot), shard: slot as u8, block };
+            self.writes.add(&self.replication, at);
+            self.writes.end_command(waits, true);
+            self.reply.integer(block as i64);
+            if let Some(awaited) = self.writes.take_awaited() {
+                self.held.push(start, awaited);
+            }
+        }
+
+        /// Sends what may leave, and returns the numbers in it.
+        fn send(&mut self) -> Result<Vec<u64>, UnknownOutcome> {
+            let is_leased = self.is_leased;
+            let start = self.held.release(&self.replication, &self.client, || is_leased)?;
+            let held_bytes = start.map_or(0, |start| self.reply.bytes_since(start));
+            let end = start.unwrap_or_else(|| self.reply.mark());
+            let rest = self.reply.split_off(end);
+            assert_eq!(rest.pending_bytes(), held_bytes);
+            let mut sent = Vec::new();
+            self.reply.take_into(&mut sent);
+            self.reply.append(rest);
+            let text = String::from_utf8(sent).expect("numbers");
+            Ok(text.lines().map(|line| line[1..].parse().expect("a number")).collect())
+        }
+    }
+
+    #[test]
+    fn replies_behind_a_held_one_keep_their_order() {
+        let mut connection = Connection::new();
+        connection.write(0, 1, false);
+        assert_eq!(connection.send(), Ok(vec![1]), "a plain write is answered at once");
+        connection.write(1, 2, true);
+        connection.write(1, 3, false);
+        connection.write(0, 4, true);
+        assert_eq!(connection.send(), Ok(vec![]));
+        connection.replication.record_applied(NODES[1], 1, 9);
+        assert_eq!(connection.send(), Ok(vec![]), "the plain write before it is not applied yet");
+        connection.client.take_signals();
+        connection.replication.record_applied(NODES[0], 0, 3);
+        assert_eq!(connection.client.take_signals(), signal::RESUME);
+        assert_eq!(connection.send(), Ok(vec![2, 3]));
+        connection.replication.record_applied(NODES[0], 0, 4);
+        assert_eq!(connection.client.take_signals(), signal::RESUME);
+        assert_eq!(connection.send(), Ok(vec![4]));
+    }
+
+    #[test]
+    fn a_held_reply_needs_a_lease() {
+        for is_applied in [false, true] {
+            let mut connection = Connection::new();
+            connection.write(0, 1, true);
+            assert_eq!(connection.send(), Ok(vec![]));
+            connection.is_leased = false;
+            if is_applied {
+                connection.replication.record_applied(NODES[0], 0, 1);
+            } else {
+                // The node may be cut off from its replicas, too.
+                connection.replication.wake_all();
+            }
+            assert_eq!(connection.client.take_signals(), signal::RESUME);
+            assert_eq!(connection.send(), Err(UnknownOutcome));
+        }
+    }
+
+    #[test]
+    fn a_held_reply_never_leaves_after_a_failover() {
+        let mut connection = Connection::new();
+        connection.write(0, 1, true);
+        assert_eq!(connection.send(), Ok(vec![]));
+        connection.replication.record_failover();
+        assert_eq!(connection.client.take_signals(), signal::RESUME);
+        connection.replication.set_replicas(Slot::new(0).expect("a slot"), &[]);
+        assert_eq!(connection.send(), Err(UnknownOutcome), "although the node has a lease again");
+    }
+
+    #[test]
+    fn replies_leave_when_a_lost_replica_no_longer_counts() {
+        let mut connection = Connection::new();
+        connection.write(0, 1, true);
+        assert_eq!(connection.send(), Ok(vec![]));
+        connection.replication.set_replicas(Slot::new(0).expect("a slot"), &[NODES[1]]);
+        assert_eq!(connection.client.take_signals(), 0, "the other replica lacks the write");
+        connection.replication.record_applied(NODES[1], 0, 1);
+        assert_eq!(connection.client.take_signals(), signal::RESUME);
+        assert_eq!(connection.send(), Ok(vec![1]));
+    }
+
+    #[test]
+    fn the_number_of_held_batches_is_bounded() {
+        let mut connection = Connection::new();
+        let blocks = 3 * HELD_BATCHES_MAX as u64;
+        (1..=blocks).for_each(|block| connection.write(0, block, true));
+        assert_eq!(connection.held.0.len(), HELD_BATCHES_MAX);
+        connection.replication.record_applied(NODES[0], 0, blocks - 1);
+        assert_eq!(connection.send().map(|sent| sent.len()), Ok(HELD_BATCHES_MAX - 1));
+        connection.replication.record_applied(NODES[0], 0, blocks);
+        assert_eq!(connection.send().map(|sent| sent.last().copied()), Ok(Some(blocks)));
+    }
+}

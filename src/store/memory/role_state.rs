@@ -1,0 +1,29 @@
+//! State that all shards share about the roles of the node: [`crate::store::memory::roles`].
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+
+/// The state; see the module. Without followed slots and replicas, it stays at its default.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Roles {
+    /// Time for which expired entries of followed slots are kept.
+    pub(super) expiry_delay_ms: AtomicU64,
+    /// Whether this node follows slots. Maintenance sets it, and `Keyspace::balance_roles` resets it.
+    pub(super) has_copies: AtomicBool,
+    /// Whether the followed slots are fuller than the node's own.
+    pub(super) spares_own: AtomicBool,
+    /// Bytes that replicas ask this node to free.
+    pub(super) pressure: AtomicI64,
+    /// Unix time of the first refused copy, and of the last one.
+    pub(super) crowded_since_ms: AtomicU64,
+    pub(super) refused_ms: AtomicU64,
+}
+
+impl Roles {
+    /// Notes that a shard has followed slots. Returns the delay of their expiry.
+    pub(in crate::store) fn note_copies(&self) -> u64 {
+        if !self.has_copies.load(Ordering::Relaxed) {
+            self.has_copies.store(true, Ordering::Relaxed);
+        }
+        self.expiry_delay_ms.load(Ordering::Relaxed)
+    }
+}

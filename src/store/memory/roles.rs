@@ -1,0 +1,309 @@
+//! Memory of a node that is the primary of some slots and a replica of others.
+//!
+//! `maxmemory` counts both, but only the primary of a slot evicts its keys. So each node compares how full its own
+//! slots and the followed ones are:
+//!
+//! - If its own are fuller, it evicts at the limit as ever, and also for replicas that ask for it
+//!   ([`Keyspace::add_pressure`]).
+//! - Otherwise it evicts nothing until the excess reaches a 64th of the limit. Up to there, it asks the primaries
+//!   to free memory ([`Keyspace::pressure_bytes`]).
+//!
+//! Thus a node with many writes displaces its own keys, and not those of its neighbours.
+//!
+//! Changes from a primary may always use that excess, because the removals that make room for them may be on their
+//! way. If a node must evict beyond it and finds no key of its own, the change fails.
+//!
+//! A new copy displaces no key at first, because a missing node may return and take its slots. But the nodes of a
+//! cache are usually full, and slots must not stay without replicas for good. So a node that has refused copies
+//! for some minutes evicts its own keys for them, as long as its own slots are the fuller ones.
+
+use std::sync::atomic::Ordering;
+
+use crate::store::keyspace::Keyspace;
+use crate::store::migration::dirty_keys::MIGRATION_DB;
+use crate::store::shard::Shard;
+
+/// The excess that a node with copies tolerates: the limit divided by this.
+const TOLERATED_SHARE: i64 = 64;
+/// Time for which copies are refused before they displace keys.
+const CROWDED_MAX_MS: u64 = 5 * 60 * 1000;
+/// Time without a refused copy after which this time starts again.
+const CROWDED_PAUSE_MS: u64 = 60 * 1000;
+
+/// Number of entries and of non-empty slots.
+#[derive(Clone, Copy, Default)]
+struct Fill {
+    entries: u64,
+    slots: u64,
+}
+
+impl Fill {
+    fn add(&mut self, entries: usize, slots: usize) {
+        self.entries += entries as u64;
+        self.slots += slots as u64;
+    }
+
+    /// Whether the mean slot has fewer entries than that of `other`. Slots are random samples of all keys, so
+    /// their entries have about the same size.
+    fn is_below(self, other: Self) -> bool {
+        let product = |entries: u64, slots: u64| u128::from(entries) * u128::from(slots.max(1));
+        product(self.entries, other.slots) < product(other.entries, self.slots)
+    }
+}
+
+impl Keyspace {
+    /// Sets how long a replica keeps the expired keys of its primary's slots. It must be longer than a change
+    /// takes from the primary to an in-sync replica.
+    pub fn set_expiry_delay_ms(&self, delay_ms: u64) {
+        self.roles.expiry_delay_ms.store(delay_ms, Ordering::Relaxed);
+    }
+
+    /// Compares the fill of the node's own slots with that of the followed ones, and drops the requests of
+    /// replicas. Call it from one thread, a few times per second.
+    pub fn balance_roles(&self) {
+        self.roles.pressure.store(0, Ordering::Relaxed);
+        if !self.roles.has_copies.load(Ordering::Relaxed) {
+            return;
+        }
+        let (mut own, mut copies) = (Fill::default(), Fill::default());
+        for number in 0..self.shards() {
+            let shard = self.lock(number);
+            if let Some(db) = shard.existing_db(MIGRATION_DB).filter(|db| db.follows_any()) {
+                let followed = db.followed_slots();
+                copies.add(db.hidden_counts().0, followed);
+                own.add(db.entries(), db.index.occupied_slots().saturating_sub(followed));
+            }
+        }
+        self.roles.has_copies.store(copies.slots > 0, Ordering::Relaxed);
+        self.roles.spares_own.store(own.is_below(copies), Ordering::Relaxed);
+    }
+
+    /// Whether this node may receive new copies of about this size. Call it from one thread.
+    pub fn admits_copies(&self, bytes: u64, now_ms: u64) -> bool {
+        let limit_bytes = self.effective_limit.load(Ordering::Relaxed);
+        // New keys fill free slots first.
+        let used_bytes = self.used_bytes().saturating_sub(self.reusable_bytes());
+        if limit_bytes == 0 || used_bytes.saturating_add(bytes) <= limit_bytes {
+            return true;
+        }
+        let refused_ms = self.roles.refused_ms.swap(now_ms, Ordering::Relaxed);
+        if now_ms.saturating_sub(refused_ms) > CROWDED_PAUSE_MS {
+            self.roles.crowded_since_ms.store(now_ms, Ordering::Relaxed);
+        }
+        let crowded_ms = now_ms.saturating_sub(self.roles.crowded_since_ms.load(Ordering::Relaxed));
+        crowded_ms >= CROWDED_MAX_MS && self.evicts() && !self.roles.spares_own.load(Ordering::Relaxed)
+    }
+
+    /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
+    /// of its primaries, at least ten times per second while there are any.
+    pub fn pressure_bytes(&self) -> u64 {
+        let is_asking = self.roles.spares_own.load(Ordering::Relaxed);
+        if is_asking { self.excess_bytes().max(0).cast_unsigned() } else { 0 }
+    }
+
+    /// Asks this node, the primary, to free memory for a replica. Maintenance does so, unless the node's own slots
+    /// are the less full ones. Requests do not add up, and each holds for a tenth of a second at most.
+    pub fn add_pressure(&self, bytes: u64) {
+        if !self.roles.spares_own.load(Ordering::Relaxed) {
+            let most = self.counted_bytes().cast_signed() / TOLERATED_SHARE;
+            let bytes = i64::try_from(bytes).map_or(most, |bytes| bytes.min(most));
+            self.roles.pressure.fetch_max(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// The excess up to which clients' writes evict nothing.
+    pub(in crate::store) fn tolerated_bytes(&self) -> i64 {
+        if self.roles.spares_own.load(Ordering::Relaxed) && self.evicts() { self.excess_max() } else { 0 }
+    }
+
+    /// The excess up to which changes from other nodes evict nothing.
+    pub(in crate::store) fn tolerated_import_bytes(&self) -> i64 {
+        if self.roles.has_copies.load(Ordering::Relaxed) { self.excess_max() } else { 0 }
+    }
+
+    fn excess_max(&self) -> i64 {
+        self.limit_bytes().cast_signed() / TOLERATED_SHARE
+    }
+
+    /// Evicts some entries of a shard if replicas have asked for it. Returns whether more are to be evicted.
+    #[inline]
+    pub(in crate::store) fn evict_for_replicas(&self, shard: usize) -> bool {
+        self.roles.pressure.load(Ordering::Relaxed) > 0 && self.evicts() && self.evict_slice(shard)
+    }
+
+    #[cold]
+    fn evict_slice(&self, number: usize) -> bool {
+        let mut shard = self.lock(number);
+        if self.reserved_shards() >> number & 1 != 0 {
+            return false;
+        }
+        shard.exact = true;
+        let before = live_bytes(&shard);
+        let is_possible = shard.evict_bytes(self.roles.pressure.load(Ordering::Relaxed));
+        let freed = before.saturating_sub(live_bytes(&shard)) as i64;
+        drop(shard);
+        is_possible && self.roles.pressure.fetch_sub(freed, Ordering::Relaxed) > freed
+    }
+}
+
+/// Memory of a shard without free slots, in bytes.
+fn live_bytes(shard: &Shard) -> usize {
+    shard.dbs().map(|(_, db)| db.used_bytes() - db.reusable_bytes()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::store::db::{ExpiryUpdate, NewString};
+    use crate::store::eviction::policy::Policy;
+    use crate::store::key::ShardMap;
+    use crate::store::keyspace::{Backlog, Keyspace};
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const LIMIT_BYTES: u64 = 8 << 20;
+    /// A little above the limit, and within the tolerated excess.
+    const FULL_BYTES: u64 = LIMIT_BYTES + LIMIT_BYTES / 128;
+    const DELAY_MS: u64 = 2000;
+
+    /// A node with one shard, which follows the slots with even numbers.
+    fn replica(policy: Policy) -> Keyspace {
+        let keyspace = Keyspace::new(ShardMap::seeded(0, 1), policy, LIMIT_BYTES, 1, NOW_MS);
+        keyspace.set_expiry_delay_ms(DELAY_MS);
+        for slot in (0..keyspace.shard_map().slots_per_shard() as u32).step_by(2) {
+            keyspace.lock(0).db(0).hide_slot(slot);
+            keyspace.lock(0).db(0).set_followed(slot, true);
+        }
+        keyspace.maintain(0, NOW_MS, false);
+        keyspace
+    }
+
+    /// Stores the keys with these numbers for which `is_stored` returns true. It gets the number, and whether the
+    /// key is the node's own. Stops once `is_full` returns true.
+    fn fill(
+        keyspace: &Keyspace,
+        numbers: std::ops::Range<u64>,
+        is_stored: impl Fn(u64, bool) -> bool,
+        is_full: impl Fn() -> bool,
+    ) {
+        for number in numbers.take_while(|_| !is_full()) {
+            let name = number.to_string();
+            let key = keyspace.shard_map().key(name.as_bytes());
+            if is_stored(number, key.hashed.slot % 2 == 1) {
+                let (new, expiry) =
+                    (NewString { bytes: &[b'v'; 100], raw: false }, ExpiryUpdate::At(NOW_MS + 10));
+                keyspace.lock(0).db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
+            }
+        }
+    }
+
+    /// Number of the node's own entries and of the followed ones.
+    fn entries(keyspace: &Keyspace) -> (usize, usize) {
+        let mut shard = keyspace.lock(0);
+        shard.db(0).validate();
+        (shard.db(0).entries(), shard.db(0).hidden_counts().0)
+    }
+
+    fn maintain(keyspace: &Keyspace, now_ms: u64) {
+        let ended = (0..100_000).any(|_| keyspace.maintain(0, now_ms, true) == Backlog::None);
+        assert!(ended, "the background work does not end");
+    }
+
+    #[test]
+    fn expired_keys_stay_for_the_delay_and_are_not_shown() {
+        let keyspace = replica(Policy::NoEviction);
+        fill(&keyspace, 0..5000, |_, _| true, || false);
+        keyspace.lock(0).db(0).set_events_enabled(true);
+        let (own, copies) = entries(&keyspace);
+        maintain(&keyspace, NOW_MS + 9);
+        assert_eq!(entries(&keyspace), (own, copies));
+        maintain(&keyspace, NOW_MS + 10);
+        assert_eq!(entries(&keyspace), (0, copies), "the node's own keys expire in time");
+        assert_eq!(keyspace.removals().expired, own as u64);
+        assert_eq!(keyspace.lock(0).db(0).take_events().len(), own);
+        // The node becomes the primary of one slot.
+        let name = (0..5000).map(|number: u64| number.to_string());
+        let mut names = name.filter(|name| keyspace.shard_map().key(name.as_bytes()).hashed.slot % 2 == 0);
+        let name = names.next().expect("a followed key");
+        let key = keyspace.shard_map().key(name.as_bytes());
+        keyspace.lock(0).db(0).show_slot(key.hashed.slot);
+        assert!(keyspace.lock(0).db(0).peek(&key).is_some());
+        assert!(keyspace.lock(0).db(0).find(&key, NOW_MS + 10).is_none());
+        maintain(&keyspace, NOW_MS + 9 + DELAY_MS);
+        assert!(entries(&keyspace).1 > copies / 2);
+        maintain(&keyspace, NOW_MS + 10 + DELAY_MS);
+        assert_eq!(entries(&keyspace), (0, 0));
+    }
+
+    #[test]
+    fn a_node_with_the_fuller_slots_evicts() {
+        let keyspace = replica(Policy::AllkeysLru);
+        let is_stored = |number: u64, is_own: bool| is_own || number.is_multiple_of(4);
+        fill(&keyspace, 0..1_000_000, is_stored, || keyspace.counted_bytes() > FULL_BYTES);
+        keyspace.balance_roles();
+        assert!(keyspace.is_over_limit());
+        assert_eq!(keyspace.pressure_bytes(), 0);
+        let (own, copies) = entries(&keyspace);
+        keyspace.evict_for_import(0, 1000).expect("a small excess");
+        assert_eq!(entries(&keyspace), (own, copies), "the primary's removals may be on their way");
+        (0..100).for_each(|_| keyspace.evict_for(0, 0).expect("the node has keys of its own"));
+        let (left, followed) = entries(&keyspace);
+        assert!(left < own && followed == copies && !keyspace.is_over_limit());
+
+        // It evicts for its replicas, too, but not more than they ask for.
+        keyspace.add_pressure(100_000);
+        maintain(&keyspace, NOW_MS);
+        let (less, followed) = entries(&keyspace);
+        assert!((500..2000).contains(&(left - less)) && followed == copies, "{left}, then {less}");
+    }
+
+    #[test]
+    fn a_node_with_the_emptier_slots_asks_the_primaries_first() {
+        let keyspace = replica(Policy::AllkeysLru);
+        let is_stored = |number: u64, is_own: bool| !is_own || number.is_multiple_of(4);
+        fill(&keyspace, 0..1_000_000, is_stored, || keyspace.counted_bytes() > FULL_BYTES);
+        keyspace.balance_roles();
+        let (own, copies) = entries(&keyspace);
+        assert!((1..LIMIT_BYTES / 64).contains(&keyspace.pressure_bytes()));
+        keyspace.evict_for(0, 0).expect("a small excess");
+        keyspace.add_pressure(100_000);
+        maintain(&keyspace, NOW_MS);
+        assert_eq!(entries(&keyspace), (own, copies));
+
+        // Without their help it evicts alone in the end.
+        let is_tight = || keyspace.pressure_bytes() > LIMIT_BYTES / 64;
+        fill(&keyspace, 1_000_000..2_000_000, |_, is_own| !is_own, is_tight);
+        let (_, copies) = entries(&keyspace);
+        (0..100).for_each(|_| keyspace.evict_for_import(0, 1000).expect("the node has keys of its own"));
+        let (left, followed) = entries(&keyspace);
+        assert!(left < own && followed == copies);
+        assert!(!is_tight());
+    }
+
+    #[test]
+    fn new_copies_displace_keys_only_after_some_minutes() {
+        let keyspace = replica(Policy::AllkeysLru);
+        let admits = |second: u64| keyspace.admits_copies(LIMIT_BYTES / 8, NOW_MS + second * 1000);
+        assert!(admits(0));
+        fill(&keyspace, 0..1_000_000, |_, is_own| is_own, || keyspace.counted_bytes() > FULL_BYTES);
+        keyspace.balance_roles();
+        assert!(!(0..300).any(admits) && admits(300));
+        // After a pause, the time starts again.
+        assert!(!(400..700).any(admits) && admits(700));
+        // Once the followed slots have their share, no further copy may displace keys.
+        let have_share = || {
+            let shard = keyspace.lock(0);
+            let db = shard.existing_db(0).expect("a database");
+            db.hidden_counts().0 > db.entries() / 8 * 9
+        };
+        fill(&keyspace, 0..1_000_000, |_, is_own| !is_own, have_share);
+        keyspace.balance_roles();
+        assert!(!admits(701));
+    }
+
+    #[test]
+    fn copies_that_do_not_fit_are_refused() {
+        let keyspace = replica(Policy::AllkeysLru);
+        fill(&keyspace, 0..1_000_000, |_, is_own| !is_own, || keyspace.counted_bytes() > FULL_BYTES);
+        assert!(keyspace.evict_for_import(0, 1000).is_ok());
+        assert!(keyspace.evict_for_import(0, LIMIT_BYTES as usize / 16).is_err());
+    }
+}

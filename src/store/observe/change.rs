@@ -1,0 +1,46 @@
+//! A change of a key, as all observers see it.
+
+use crate::store::memory::arena::Handle;
+
+/// The state of a key before or after a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyState {
+    Absent,
+    Persistent,
+    Volatile,
+}
+
+impl KeyState {
+    /// The state of an existing entry with this expiration.
+    pub(in crate::store) fn of(expires_at_ms: Option<u64>) -> Self {
+        if expires_at_ms.is_some() { Self::Volatile } else { Self::Persistent }
+    }
+}
+
+/// The part of an entry that changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edit {
+    /// The value is new, and perhaps the expiration.
+    Whole,
+    /// Only the expiration is new.
+    Expiry,
+    /// Elements of a collection changed in place.
+    Elements,
+    /// As `Elements`, without effect on WATCH and client-side caching.
+    Unwatched,
+    /// Bytes of a string changed in place: offset and length.
+    Range(usize, usize),
+}
+
+/// A change of one key, for `Db::notify_change`.
+#[derive(Clone, Copy, Debug)]
+pub struct Change<'a> {
+    /// The key's slot, numbered within the shard.
+    pub slot: u32,
+    pub key: &'a [u8],
+    pub before: KeyState,
+    pub after: KeyState,
+    /// The changed entry; `None` if it is being removed.
+    pub entry: Option<Handle>,
+    pub edit: Edit,
+}

@@ -1,0 +1,260 @@
+//! Changes on their way into the replication log of their database, and the encoding of listed keys when a block
+//! is sealed.
+//!
+//! Order: at a replica, the encoded changes of a block come first, then the listed keys in their latest state. So
+//! a key that is listed as a whole needs no other records, and a collection with a tracker only those of its
+//! changes.
+
+use std::sync::Arc;
+
+use crate::store::db::{Db, Found};
+use crate::store::entry::{self, EntryKind, INLINE_KEY_MAX};
+use crate::store::key::Key;
+use crate::store::memory::arena::Handle;
+use crate::store::migration::send_buffer::SendBuffer;
+use crate::store::migration::wire::{PART_BYTES, Record};
+use crate::store::observe::change::{Change, Edit};
+use crate::store::replication::block::{Block, put_frame};
+use crate::store::replication::log::ReplicationLog;
+use crate::store::value::Value;
+use crate::store::value::dirty_elements::Tracker;
+
+/// Longest entry that is encoded whenever it changes. Longer ones are listed, which costs about as much as copying
+/// this many bytes.
+const RECORDED_BYTES_MAX: usize = 4096;
+/// Strings from this length on are sent in part if less than half of their bytes changed.
+const PATCHED_BYTES_MIN: usize = 256;
+/// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
+const STEP_BYTES: usize = 64 * 1024;
+/// Steps of a unit with this bound. Clients may change keys as fast as they are encoded, so the next step encodes
+/// all.
+const UNIT_STEPS_MAX: usize = 16;
+
+impl Db {
+    pub(super) fn log(&self) -> Option<&ReplicationLog> {
+        self.observers.as_ref()?.log.as_deref()
+    }
+
+    pub(super) fn log_mut(&mut self) -> Option<&mut ReplicationLog> {
+        self.observers.as_mut()?.log.as_deref_mut()
+    }
+
+    /// Adds a change of a logged slot to the log.
+    pub(in crate::store) fn log_change(&mut self, change: &Change<'_>) {
+        self.has_changed = true;
+        if self.log().is_some_and(ReplicationLog::is_full) {
+            self.drop_log_blocks();
+        }
+        let is_recorded = change.key.len() <= INLINE_KEY_MAX && self.record_change(change);
+        if let Some(log) = self.log_mut() {
+            log.mark_changed(change.slot);
+            if !is_recorded {
+                log.list(change.key);
+            }
+        }
+    }
+
+    /// Encodes a change, unless its key is listed anyway. Returns false if the key must be listed.
+    fn record_change(&mut self, change: &Change<'_>) -> bool {
+        let &Change { slot, key, edit, .. } = change;
+        let Some(handle) = change.entry else {
+            return self.put_records(slot, |_, out| Record::Absent { key }.encode_into(out));
+        };
+        let is_short = self.is_short(handle);
+        match edit {
+            Edit::Elements | Edit::Unwatched if self.has_log_tracker(handle) => true,
+            // The replica has the key, unless it is listed as a whole.
+            Edit::Expiry if is_short || self.has_log_tracker(handle) || !self.is_listed(key) => {
+                let expires_at_ms = self.handle_expires_at_ms(handle);
+                self.put_records(slot, |_, out| Record::Expiry { key, expires_at_ms }.encode_into(out))
+            }
+            Edit::Range(offset, length) if self.is_patched(handle, length) => {
+                (!is_short && self.is_listed(key))
+                    || self.put_records(slot, |db, out| db.encode_patches(key, handle, (offset, length), out))
+            }
+            _ => is_short && self.put_records(slot, |db, out| db.encode_entry(key, handle, out)),
+        }
+    }
+
+    fn is_listed(&self, key: &[u8]) -> bool {
+        self.log().is_some_and(|log| log.lists(key))
+    }
+
+    /// Whether an entry is encoded whenever it changes.
+    fn is_short(&self, handle: Handle) -> bool {
+        let bytes = self.arena.slot(handle);
+        entry::kind(bytes) != EntryKind::Object && entry::length(bytes) <= RECORDED_BYTES_MAX
+    }
+
+    /// Whether a change of `length` bytes in a string is sent without the rest of the string.
+    fn is_patched(&self, handle: Handle, length: usize) -> bool {
+        let string = self.string_at(handle).len();
+        string >= PATCHED_BYTES_MIN && (1..string / 2).contains(&length)
+    }
+
+    /// Whether the log tracks the changed elements of an entry.
+    fn has_log_tracker(&mut self, handle: Handle) -> bool {
+        let bytes = self.arena.slot(handle);
+        if entry::kind(bytes) != EntryKind::Object {
+            return false;
+        }
+        let number = entry::object_number(bytes);
+        let edited = self.objects.edit(number, |object| object.value.tracker(Tracker::Log).is_some());
+        edited.is_some_and(|(is_tracked, ..)| is_tracked)
+    }
+
+    /// Appends the records that `encode` appends. Returns false if they are too long for a block.
+    fn put_records(&mut self, slot: u32, encode: impl FnOnce(&Self, &mut Vec<u8>)) -> bool {
+        let Some(log) = self.log_mut() else { return true };
+        let mut records = std::mem::take(&mut log.records);
+        let is_put = put_frame(slot, &mut records, |out| encode(self, out));
+        if let Some(log) = self.log_mut() {
+            log.records = records;
+        }
+        is_put
+    }
+
+    fn encode_entry(&self, key: &[u8], handle: Handle, out: &mut Vec<u8>) {
+        // At time 0 no entry has expired.
+        let entry = self.entry_meta(handle, 0).and_then(|meta| self.inline_value(handle, meta));
+        if let Some((meta, value)) = entry {
+            Record::Entry { meta, key, value }.encode_into(out);
+        }
+    }
+
+    fn encode_patches(
+        &self,
+        key: &[u8],
+        handle: Handle,
+        (mut offset, length): (usize, usize),
+        out: &mut Vec<u8>,
+    ) {
+        let changed = self.string_at(handle).get(offset..).unwrap_or_default();
+        for bytes in changed[..length.min(changed.len())].chunks(PART_BYTES) {
+            Record::Patch { key, offset, bytes }.encode_into(out);
+            offset += bytes.len();
+        }
+    }
+
+    /// Starts to track the elements of a collection before its first edit in the open block, so that only they are
+    /// sent. A collection that is sent as a whole needs no tracker. `found` must be an object.
+    pub(in crate::store) fn track_logged_edit(&mut self, key: &Key<'_>, found: Found) {
+        let handle = self.handle(found);
+        let Self { observers, objects, arena, queues, .. } = self;
+        let log = observers.as_mut().and_then(|observers| observers.log.as_mut());
+        let Some(log) = log.filter(|log| log.has_slot(key.hashed.slot)) else { return };
+        let edited = objects.edit(entry::object_number(arena.slot(handle)), |object| {
+            let value = &mut object.value;
+            value.packed().is_none()
+                && value.tracker(Tracker::Log).is_none()
+                && !log.lists(key.bytes)
+                && value.track_changes(Tracker::Log).is_some()
+        });
+        if let Some((true, before, after)) = edited {
+            log.list(key.bytes);
+            queues.resized(arena, handle, before, after);
+            self.has_changed = true;
+        }
+    }
+
+    /// Ends the tracker of the log on a key's value.
+    fn stop_log_tracker(&mut self, key: &Key<'_>) {
+        self.with_object(key, 0, |value| value.stop_tracking(Tracker::Log));
+    }
+
+    /// Sends a key as a whole in the next block, if its slot is logged.
+    pub(super) fn log_whole_key(&mut self, key: &Key<'_>) {
+        let slot = key.hashed.slot;
+        if self.log().is_some_and(|log| log.has_slot(slot)) {
+            self.stop_log_tracker(key);
+            self.has_changed = true;
+            self.log_mut().into_iter().for_each(|log| {
+                log.mark_changed(slot);
+                log.list(key.bytes);
+            });
+        }
+    }
+
+    /// Drops all blocks and the listed keys with their trackers. Every replica must copy its slots again.
+    pub(super) fn drop_log_blocks(&mut self) {
+        let Some(log) = self.log_mut() else { return };
+        let listed = log.take_listed();
+        log.drop_blocks();
+        self.has_changed = true;
+        let shard_map = self.shard_map.clone();
+        listed.iter().for_each(|name| self.stop_log_tracker(&shard_map.key(name)));
+    }
+
+    /// Seals the open block, and keeps about `sealed_bytes_max` of sealed blocks. `None` if nothing has changed.
+    pub(super) fn seal_log(&mut self, sealed_bytes_max: usize) -> Option<Arc<Block>> {
+        let log = self.log_mut().filter(|log| !log.is_open_block_empty())?;
+        let is_bounded = log.unit_blocks < UNIT_STEPS_MAX;
+        let end = if is_bounded { log.records.len() + STEP_BYTES } else { usize::MAX };
+        let mut listed = log.take_listed().into_iter();
+        let shard_map = self.shard_map.clone();
+        while self.log().is_some_and(|log| log.records.len() < end)
+            && let Some(name) = listed.next()
+        {
+            let is_recorded = self.record_listed(&shard_map.key(&name));
+            let has_room = listed.len() == 0 || !self.log().is_some_and(ReplicationLog::is_full);
+            if !is_recorded || !has_room {
+                listed.for_each(|name| self.stop_log_tracker(&shard_map.key(&name)));
+                self.drop_log_blocks();
+                return None;
+            }
+        }
+        self.has_changed = true;
+        let log = self.log_mut()?;
+        listed.for_each(|name| log.list(&name));
+        Some(log.seal(sealed_bytes_max))
+    }
+
+    /// Encodes the changed elements of a listed key, or its whole entry, or its absence. Returns false if the
+    /// records are too long for a block.
+    fn record_listed(&mut self, key: &Key<'_>) -> bool {
+        let mut out = SendBuffer::default();
+        let tracker = self.with_object(key, 0, |value| value.tracker(Tracker::Log)).flatten();
+        let mut is_complete = false;
+        if let Some(tracker) = tracker {
+            // A long key has no records of its own for a new expiration, which a delta without changes contains.
+            let least = usize::from(key.bytes.len() <= INLINE_KEY_MAX);
+            // `None`: there were too many changes for the tracker.
+            while let Some((_, left)) = self.export_delta((key, tracker), least, 0, &mut out) {
+                is_complete = left == 0;
+                if is_complete {
+                    break;
+                }
+            }
+            self.stop_log_tracker(key);
+        }
+        if !self.log().is_some_and(|log| log.has_slot(key.hashed.slot)) {
+            return true;
+        }
+        if !is_complete {
+            match self.peek(key) {
+                Some(found) => {
+                    self.export_whole(key.slot, self.handle(found), 0, &mut out);
+                }
+                None => out.push_absent(key.bytes, key.slot),
+            }
+        }
+        self.put_records(key.hashed.slot, |_, records| {
+            out.fill(records, usize::MAX);
+        })
+    }
+
+    /// Sends listed lists as a whole. Their edits would apply only to replicas that have the last sealed block,
+    /// and not to one that has just received a copy.
+    pub(super) fn stop_list_trackers(&mut self) {
+        let Some(log) = self.log_mut() else { return };
+        let (listed, shard_map) = (log.take_listed(), self.shard_map.clone());
+        for name in listed {
+            self.with_object(&shard_map.key(&name), 0, |value| {
+                if let Value::List(_) = value {
+                    value.stop_tracking(Tracker::Log);
+                }
+            });
+            self.log_mut().into_iter().for_each(|log| log.list(&name));
+        }
+    }
+}

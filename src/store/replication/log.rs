@@ -1,0 +1,209 @@
+//! The replication log of one database in one shard.
+//!
+//! Small changes are encoded at once, in order. Long values and edited collections are only listed by name. They
+//! are encoded when the block is sealed, in the state that they have then, so a value that changes often is sent
+//! once.
+//!
+//! The log is bounded. A replica that needs blocks beyond the bounds must copy its slots again. Writes never wait.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use ahash::RandomState;
+use bytes::Bytes;
+
+use crate::base::slot::Slot;
+use crate::store::migration::dirty_keys::KEY_OVERHEAD_BYTES;
+use crate::store::migration::wire::Record;
+use crate::store::replication::block::{Block, put_frame};
+
+/// Length of the open block from which the log is dropped: a replica could not hold the unit. A single change may
+/// be longer.
+pub const UNIT_BYTES_MAX: usize = 64 << 20;
+/// Larger buffers are not kept for the next block.
+const RETAINED_BYTES_MAX: usize = 256 * 1024;
+/// Marks a slot that no other node replicates.
+const NOT_LOGGED: u64 = u64::MAX;
+
+/// The changes of one database in one shard. It exists only while another node replicates one of the slots.
+#[derive(Debug)]
+pub struct ReplicationLog {
+    shard: usize,
+    /// For each slot of the shard, the block with its last change, or [`NOT_LOGGED`].
+    slots: Vec<u64>,
+    /// Number of the block that takes the present changes. It grows by one whenever a block is sealed.
+    pub(in crate::store) open_block: u64,
+    /// Encoded changes of the open block.
+    pub(super) records: Vec<u8>,
+    /// Keys that are encoded when the block is sealed. Every collection with a tracker of the log is listed here.
+    listed: HashSet<Box<[u8]>, RandomState>,
+    listed_bytes: usize,
+    /// Sealed blocks since the last one that ended a unit.
+    pub(super) unit_blocks: usize,
+    sealed: VecDeque<Arc<Block>>,
+    sealed_bytes: usize,
+}
+
+impl ReplicationLog {
+    /// A log for a shard with this number of slots, none of which is logged.
+    pub(super) fn new(shard: usize, slots: usize, first_block: u64) -> Self {
+        Self {
+            shard,
+            slots: vec![NOT_LOGGED; slots],
+            open_block: first_block,
+            records: Vec::new(),
+            listed: HashSet::default(),
+            listed_bytes: 0,
+            unit_blocks: 0,
+            sealed: VecDeque::new(),
+            sealed_bytes: 0,
+        }
+    }
+
+    /// Whether the changes of a slot are logged.
+    #[inline]
+    pub(in crate::store) fn has_slot(&self, slot: u32) -> bool {
+        self.last_change(slot).is_some()
+    }
+
+    /// Number of the block with the last change of a slot; `None` if the slot is not logged.
+    pub(super) fn last_change(&self, slot: u32) -> Option<u64> {
+        self.slots.get(slot as usize).copied().filter(|&block| block != NOT_LOGGED)
+    }
+
+    /// Records that a logged slot changes.
+    pub(super) fn mark_changed(&mut self, slot: u32) {
+        self.slots[slot as usize] = self.open_block;
+    }
+
+    /// Logs the changes of a slot from now on.
+    pub(super) fn add_slot(&mut self, slot: u32) {
+        if !self.has_slot(slot) {
+            self.slots[slot as usize] = self.open_block - 1;
+        }
+    }
+
+    /// Ends the log of a slot.
+    pub(in crate::store) fn remove_slot(&mut self, slot: u32) {
+        self.slots[slot as usize] = NOT_LOGGED;
+    }
+
+    /// Whether no slot is logged.
+    pub(super) fn is_unused(&self) -> bool {
+        self.slots.iter().all(|&block| block == NOT_LOGGED)
+    }
+
+    /// Whether there are no changes since the last block was sealed.
+    pub(super) fn is_open_block_empty(&self) -> bool {
+        self.records.is_empty() && self.listed.is_empty()
+    }
+
+    /// Whether the open block has no room for another change.
+    pub(super) fn is_full(&self) -> bool {
+        self.records.len() + self.listed_bytes >= UNIT_BYTES_MAX
+    }
+
+    /// Memory of the log in bytes.
+    pub(in crate::store) fn bytes(&self) -> usize {
+        self.slots.capacity() * size_of::<u64>()
+            + self.records.capacity()
+            + self.listed_bytes
+            + self.sealed_bytes
+    }
+
+    /// Whether a key is encoded when the block is sealed.
+    pub(super) fn lists(&self, key: &[u8]) -> bool {
+        self.listed.contains(key)
+    }
+
+    /// Lists a key, to be encoded when the block is sealed.
+    pub(super) fn list(&mut self, key: &[u8]) {
+        if !self.listed.contains(key) {
+            self.listed_bytes += key.len() + KEY_OVERHEAD_BYTES;
+            self.listed.insert(key.into());
+        }
+    }
+
+    /// Takes all listed keys.
+    pub(super) fn take_listed(&mut self) -> Vec<Box<[u8]>> {
+        self.listed_bytes = 0;
+        std::mem::take(&mut self.listed).into_iter().collect()
+    }
+
+    /// Seals the open block, and drops the oldest blocks beyond `sealed_bytes_max`. The latest one always stays.
+    pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Block> {
+        let ends_unit = self.listed.is_empty();
+        let block = Arc::new(Block { number: self.open_block, records: self.take_records(), ends_unit });
+        self.open_block += 1;
+        self.unit_blocks = if ends_unit { 0 } else { self.unit_blocks + 1 };
+        self.sealed_bytes += block_bytes(&block);
+        self.sealed.push_back(Arc::clone(&block));
+        while self.sealed_bytes > sealed_bytes_max && self.sealed.len() > 1 {
+            self.drop_oldest_block();
+        }
+        block
+    }
+
+    fn take_records(&mut self) -> Bytes {
+        if self.records.capacity() > RETAINED_BYTES_MAX {
+            let mut records = std::mem::take(&mut self.records);
+            records.shrink_to_fit();
+            return records.into();
+        }
+        let records = Bytes::copy_from_slice(&self.records);
+        self.records.clear();
+        records
+    }
+
+    fn drop_oldest_block(&mut self) {
+        if let Some(block) = self.sealed.pop_front() {
+            self.sealed_bytes -= block_bytes(&block);
+        }
+    }
+
+    /// The sealed blocks from `number` on; `None` if some are no longer there.
+    pub(super) fn blocks_from(&self, number: u64) -> Option<Vec<Arc<Block>>> {
+        let wanted = usize::try_from(self.open_block.checked_sub(number)?).ok()?;
+        let first = self.sealed.len().checked_sub(wanted)?;
+        Some(self.sealed.range(first..).cloned().collect())
+    }
+
+    /// Drops the sealed blocks before `number`.
+    pub(super) fn release_blocks(&mut self, number: u64) {
+        while self.sealed.front().is_some_and(|block| block.number < number) {
+            self.drop_oldest_block();
+        }
+    }
+
+    /// Drops all changes, so that every replica must copy its slots again. The caller must have taken the listed
+    /// keys.
+    pub(in crate::store) fn drop_blocks(&mut self) {
+        self.listed = HashSet::default();
+        self.listed_bytes = 0;
+        self.records = Vec::new();
+        self.sealed.clear();
+        (self.sealed_bytes, self.unit_blocks) = (0, 0);
+        self.open_block += 1;
+    }
+
+    /// Records that all logged slots were emptied at once. `slot_at` returns the slot with a number within a
+    /// shard.
+    pub(in crate::store) fn record_flush(&mut self, slot_at: impl Fn(usize, u32) -> Option<Slot>) {
+        self.listed = HashSet::default();
+        self.listed_bytes = 0;
+        self.records.clear();
+        for (number, last_change) in self.slots.iter_mut().enumerate() {
+            if *last_change != NOT_LOGGED
+                && let Some(slot) = slot_at(self.shard, number as u32)
+            {
+                *last_change = self.open_block;
+                put_frame(number as u32, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
+            }
+        }
+    }
+}
+
+/// Memory of a sealed block.
+fn block_bytes(block: &Block) -> usize {
+    size_of::<Block>() + block.records.len()
+}

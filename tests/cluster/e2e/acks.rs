@@ -1,0 +1,101 @@
+//! Replies that wait for replicas: acknowledged locks survive their node, and a replica that does not respond
+//! delays only the replies that need it.
+
+use std::thread;
+use std::time::Duration;
+
+use crate::support::cluster::{Cluster, ClusterClient};
+use crate::support::frame::Frame;
+
+/// Clients that take locks at the same time.
+const CLIENTS: usize = 4;
+/// Locks that each of them takes before a node is killed.
+const LOCKS_BEFORE: usize = 2_000;
+/// Locks that each of them tries to take in all.
+const LOCKS: usize = 4_000;
+/// Longest wait for a reply, so that a client notices a dead node.
+const REPLY_LIMIT: Duration = Duration::from_millis(500);
+/// Length of a pause that does not cost a replica its place: less than half a lease.
+const PAUSE: Duration = Duration::from_millis(600);
+/// A reply that does not wait arrives within this time.
+const SOON: Duration = Duration::from_millis(300);
+
+/// A cluster in which every slot has a replica.
+fn start(nodes: usize) -> Cluster {
+    let cluster = Cluster::start(nodes, &["--cluster-replicas", "1"]);
+    cluster.wait_ok();
+    wait_for_replicas(&cluster);
+    cluster
+}
+
+fn wait_for_replicas(cluster: &Cluster) {
+    let node = cluster.running()[0];
+    cluster.wait("every slot has a replica", || cluster.info(node, "cluster_slots_under_replicated") == "0");
+}
+
+/// Takes some of a client's locks. Returns those that were certainly granted.
+fn take_locks(client: &mut ClusterClient, owner: usize, numbers: std::ops::Range<usize>) -> Vec<String> {
+    let names = numbers.map(|number| format!("lock:{owner}:{number}"));
+    names.filter(|name| is_ok(client.try_cmd(&["SET", name, "mine", "NX"]))).collect()
+}
+
+fn is_ok(reply: Option<Frame>) -> bool {
+    reply == Some(Frame::Simple("OK".to_owned()))
+}
+
+#[test]
+fn granted_locks_survive_the_death_of_their_node() {
+    let mut cluster = start(3);
+    let mut clients: Vec<ClusterClient> = (0..CLIENTS).map(|_| cluster.client()).collect();
+    clients.iter_mut().for_each(|client| client.limit_replies(REPLY_LIMIT));
+    let mut granted: Vec<String> = Vec::new();
+    for (owner, client) in clients.iter_mut().enumerate() {
+        granted.extend(take_locks(client, owner, 0..LOCKS_BEFORE));
+    }
+    assert_eq!(granted.len(), CLIENTS * LOCKS_BEFORE, "no node has failed yet");
+    thread::scope(|scope| {
+        let owners = clients.iter_mut().enumerate();
+        let takers: Vec<_> = owners
+            .map(|(owner, client)| scope.spawn(move || take_locks(client, owner, LOCKS_BEFORE..LOCKS)))
+            .collect();
+        cluster.kill(2);
+        takers.into_iter().for_each(|taker| granted.extend(taker.join().expect("the client ends")));
+    });
+    cluster.wait_ok();
+    let mut client = cluster.client();
+    let lost = granted.iter().filter(|name| client.cmd(&["GET", name]) == Frame::Null).count();
+    assert_eq!(lost, 0, "of {} locks\n{}", granted.len(), cluster.output());
+}
+
+/// The node that is not the leader: without the leader, two nodes cannot go on.
+fn follower(cluster: &Cluster) -> usize {
+    let leader = cluster.info(0, "cluster_leader");
+    usize::from(cluster.connect(0).cmd(&["CLUSTER", "MYID"]).text() == leader)
+}
+
+#[test]
+fn only_exclusive_replies_wait_for_a_suspended_replica() {
+    let cluster = start(2);
+    let replica = follower(&cluster);
+    let mut client = cluster.connect(1 - replica);
+    let is_local = |key: &String| client.cmd(&["SET", key, "v"]) == Frame::Simple("OK".to_owned());
+    let key = (0..100).map(|number| format!("key:{number}")).find(is_local).expect("a key of this node");
+    assert_eq!(client.cmd(&["WAIT", "1", "0"]).integer(), 1);
+
+    cluster.signal(replica, "STOP");
+    client.limit_reading(SOON);
+    client.send(&["SET", &key, "w"]);
+    assert!(is_ok(client.try_receive().ok()), "a plain write does not wait");
+    client.send(&["WAIT", "1", "50"]);
+    assert_eq!(client.try_receive().expect("the timeout expires").integer(), 0);
+    client.send(&["SET", &key, "x", "XX"]);
+    client.send(&["GET", &key]);
+    assert!(client.try_receive().is_err(), "a conditional write waits, and so does the reply behind it");
+    thread::sleep(PAUSE.saturating_sub(SOON));
+    cluster.signal(replica, "CONT");
+    client.limit_reading(10 * PAUSE);
+    assert!(is_ok(client.try_receive().ok()), "{}", cluster.output());
+    assert_eq!(client.receive().text(), "x");
+    client.send(&["WAIT", "1", "0"]);
+    assert_eq!(client.receive().integer(), 1);
+}

@@ -1,0 +1,456 @@
+//! Replicas: the changes that they accept, and the slots that they take over.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use larder::app;
+use larder::base::clock::Clock;
+use larder::base::rng::Rng;
+use larder::base::slot::{Slot, slot_of};
+use larder::cluster::id::ClusterId;
+use larder::cluster::routing::SlotSet;
+use larder::cluster::slot_table::{ClientAddress, Member, SlotTable, TableChange, TableVersion};
+use larder::config::Config;
+use larder::config::store::ConfigStore;
+use larder::peer::node::Node;
+use larder::peer::raft::WriteMode;
+use larder::peer::replication::blocks::{BlockPart, put_change};
+use larder::peer::replication::copy_target::IncomingCopy;
+use larder::peer::replication::stream::MESSAGE_BYTES;
+use larder::peer::replication::streams::{ReplicaStreams, UnsealedShards};
+use larder::peer::rpc::message::{RpcRequest, RpcResponse};
+use larder::peer::slots::ownership::SlotOwnership;
+use larder::peer::start::{NodeConfig, start};
+use larder::peer::transport::frame::{LinkClass, PeerHello};
+use larder::peer::transport::net::TcpNet;
+use larder::peer::transport::peer_error::PeerError;
+use larder::store::db::{ExpiryUpdate, NewString};
+use larder::store::migration::export::SlotExport;
+use larder::store::migration::send_buffer::SendBuffer;
+use tokio::time::{sleep, timeout};
+
+use crate::migration_target::finish;
+use crate::nodes;
+use crate::support::server::free_port;
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let waiting = async {
+        while !holds() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
+}
+
+/// Two nodes that replicate each other's slots, over loopback. They have no ports for clients.
+struct Pair {
+    nodes: [Arc<Node>; 2],
+    /// Expected values of the keys of the first node.
+    keys: BTreeMap<String, String>,
+}
+
+impl Pair {
+    async fn new() -> Self {
+        let ports = [free_port(), free_port()];
+        let seeds = ports.map(|port| format!("127.0.0.1:{port}"));
+        let [first, second] = [0, 1].map(|number| Self::start(number, ports[number], seeds.to_vec()));
+        let nodes = [first.await, second.await];
+        let pair = Self { nodes, keys: BTreeMap::new() };
+        eventually("both nodes are in sync", || {
+            let table = pair.nodes[0].ownership().table();
+            table.members.len() == 2 && table.migrations.is_empty() && table.under_replicated() == 0
+        })
+        .await;
+        pair
+    }
+
+    async fn start(number: usize, port: u16, seeds: Vec<String>) -> Arc<Node> {
+        let config = Config { cluster_enabled: true, threads: 1, cluster_replicas: 1, ..Config::default() };
+        let rng = Rng::seeded(number as u64);
+        let hub = app::build_with(
+            Arc::new(ConfigStore::new(config, None)),
+            Clock::system(),
+            Rng::seeded(number as u64),
+        );
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        let settings = NodeConfig {
+            cluster_name: "pair".to_owned(),
+            cluster_secret: "a secret".to_owned(),
+            seeds,
+            expected_nodes: 2,
+            node_timeout_ms: 2_000,
+            listen: vec![address],
+            peer_address: address,
+            detects_address: false,
+            client_address: ClientAddress { host: "127.0.0.1".to_owned(), port, ..ClientAddress::default() },
+            zone: String::new(),
+            weight: 1,
+            dir: None,
+            write_mode: WriteMode::Blocking,
+        };
+        start(hub, settings, Arc::new(TcpNet), rng).await.expect("the port is free")
+    }
+
+    /// Writes keys of the first node.
+    fn write(&mut self, prefix: &str, count: usize) {
+        let [primary, _] = &self.nodes;
+        let (hub, table) = (primary.hub(), primary.ownership().table());
+        for number in 0..count {
+            let name = format!("{prefix}{number}");
+            let key = hub.keyspace.shard_map().key(name.as_bytes());
+            if table.owner(key.slot.number()).is_none_or(|owner| owner.id != primary.id()) {
+                continue;
+            }
+            let value = NewString { bytes: name.as_bytes(), raw: false };
+            let mut shard = hub.keyspace.lock(key.shard);
+            let db = shard.db(0);
+            let found = db.peek(&key);
+            let now_ms = hub.clock.wall_ms();
+            db.set_string(&key, found, value, ExpiryUpdate::Clear, now_ms).expect("room");
+            self.keys.insert(name.clone(), name);
+        }
+    }
+
+    /// Whether the second node has the same keys.
+    fn is_equal(&self) -> bool {
+        let keyspace = &self.nodes[1].hub().keyspace;
+        self.keys.iter().all(|(name, value)| {
+            let key = keyspace.shard_map().key(name.as_bytes());
+            let mut shard = keyspace.lock(key.shard);
+            let db = shard.db(0);
+            db.peek(&key).is_some_and(|found| db.string(found) == value.as_bytes())
+        })
+    }
+
+    async fn wait_until_equal(&self) {
+        eventually("the replica has all keys", || self.is_equal()).await;
+    }
+
+    fn errors(&self, error: PeerError) -> u64 {
+        self.nodes[1].rpc().pool().peer_errors().get(error)
+    }
+
+    /// Opens a stream to the second node in the place of the first one, and returns its number.
+    async fn attach(&self) -> u64 {
+        let [primary, replica] = &self.nodes;
+        let stream = primary.streams().next_number();
+        let (slots, table) = (vec![(0, 16_383)], primary.ownership().table().full_version());
+        let request = RpcRequest::Attach { stream, slots, kept: Vec::new(), copy: 0, table };
+        let from = (primary.id(), primary.incarnation());
+        let response = replica.receiver().handle(from, &request, &[]).await;
+        assert!(matches!(response, RpcResponse::Attached { .. }), "{response:?}");
+        stream
+    }
+
+    /// Sends a message to the second node in the name of the first one.
+    fn send(&self, stream: u64, sequence: u64, payload: Vec<u8>) -> Result<(), PeerError> {
+        let [primary, replica] = &self.nodes;
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let from = PeerHello {
+            minor: 0,
+            class: LinkClass::Replication,
+            node_id: primary.id(),
+            incarnation: primary.incarnation(),
+            cluster: ClusterId::default(),
+            peer_addr: address,
+            dialed_addr: address,
+            cluster_name: String::new(),
+        };
+        let now_ms = replica.hub().clock.wall_ms();
+        let request = RpcRequest::Blocks { stream, sequence, now_ms, known_missing: 0 };
+        replica.receiver().receive(&from, &request, Bytes::from(payload))
+    }
+}
+
+fn run(test: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(test);
+}
+
+#[test]
+fn a_replica_has_the_keys_of_its_primary() {
+    run(async {
+        let mut pair = Pair::new().await;
+        pair.write("key", 20_000);
+        assert!(pair.keys.len() > 5_000, "the first node owns half of the slots");
+        pair.wait_until_equal().await;
+        assert_eq!(pair.nodes[1].hub().keyspace.entries(0), 0, "copies are hidden");
+        // A value that is longer than a message.
+        let (name, value) = (pair.keys.keys().next().expect("a key").clone(), "v".repeat(3 * MESSAGE_BYTES));
+        let hub = pair.nodes[0].hub();
+        let key = hub.keyspace.shard_map().key(name.as_bytes());
+        let mut shard = hub.keyspace.lock(key.shard);
+        let found = shard.db(0).peek(&key);
+        let new = NewString { bytes: value.as_bytes(), raw: false };
+        shard.db(0).set_string(&key, found, new, ExpiryUpdate::Clear, 0).expect("room");
+        drop(shard);
+        pair.keys.insert(name, value);
+        pair.wait_until_equal().await;
+    });
+}
+
+/// FLUSHALL at the replica removes its copies. The stream of changes is never idle.
+#[test]
+fn a_flushed_replica_gets_its_copies_again() {
+    run(async {
+        let mut pair = Pair::new().await;
+        pair.write("key", 5_000);
+        pair.wait_until_equal().await;
+        let keyspace = &pair.nodes[1].hub().keyspace;
+        (0..keyspace.shards()).for_each(|shard| drop(keyspace.lock(shard).take_db(0)));
+        assert!(!pair.is_equal());
+        eventually("the copies are back", || {
+            pair.write("busy", 100);
+            pair.is_equal()
+        })
+        .await;
+    });
+}
+
+/// By the later slot table, the replica may own slots with the keys of its copies.
+#[test]
+fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
+    run(async {
+        let mut pair = Pair::new().await;
+        pair.write("key", 1_000);
+        pair.wait_until_equal().await;
+        let [primary, replica] = &pair.nodes;
+        let table = primary.ownership().table().full_version();
+        let table = TableVersion { version: table.version + 100, ..table };
+        let (stream, none) = (primary.streams().next_number(), Vec::new());
+        let request = RpcRequest::Attach { stream, slots: none.clone(), kept: none, copy: 0, table };
+        let from = (primary.id(), primary.incarnation());
+        let response = replica.receiver().handle(from, &request, &[]).await;
+        assert!(matches!(response, RpcResponse::Refused(_)), "{response:?}");
+        assert!(pair.is_equal());
+    });
+}
+
+/// Each message ends its stream. The primary opens another one, and no change is lost.
+#[test]
+fn invalid_messages_are_counted_and_change_nothing() {
+    run(async {
+        let mut pair = Pair::new().await;
+        let own = pair.nodes[1].ownership().table().owned_ranges(pair.nodes[1].id()).next().copied();
+        let foreign = Slot::new(own.expect("it owns slots").start).expect("a slot");
+        let mut change = Vec::new();
+        put_change(foreign, b"records", &mut change);
+        let mut foreign = Vec::new();
+        BlockPart { shard: 0, ends_unit: true, number: 1, changes: &change }.encode_into(&mut foreign);
+        let truncated = foreign[..foreign.len() - 1].to_vec();
+        let cases = [
+            (PeerError::MissingBlocks, 1, Vec::new()),
+            (PeerError::ForeignSlot, 0, foreign),
+            (PeerError::Undecodable, 0, truncated),
+        ];
+        for (number, (error, sequence, payload)) in cases.into_iter().enumerate() {
+            let (before, stream) = (pair.errors(error), pair.attach().await);
+            assert_eq!(pair.send(stream, sequence, payload), Ok(()), "it is checked later");
+            eventually("the message is refused", || pair.errors(error) > before).await;
+            pair.write(&format!("after{number}:"), 1_000);
+            pair.wait_until_equal().await;
+        }
+        let stream = pair.attach().await;
+        assert_eq!(pair.send(stream - 1, 0, Vec::new()), Err(PeerError::OldStream));
+        let too_much = vec![0; 32 * MESSAGE_BYTES];
+        assert_eq!(pair.send(stream, 0, too_much), Err(PeerError::ReplicationOverload));
+        pair.write("last", 1_000);
+        pair.wait_until_equal().await;
+    });
+}
+
+/// The thread that seals the changes also renews the lease.
+#[test]
+fn a_long_command_does_not_block_the_replication() {
+    let node = nodes::start_node(0);
+    let streams = ReplicaStreams::new(Arc::clone(&node.hub));
+    let command = node.hub.keyspace.lock(0);
+    let unsealed = streams.seal(1);
+    assert_eq!(unsealed, UnsealedShards { unfinished: 0, reserved: 1 }, "it is sealed later");
+    drop(command);
+    assert_eq!(streams.seal(unsealed.reserved), UnsealedShards::default());
+}
+
+/// A primary and its replica without a network. The test writes the slot table and copies a slot.
+struct Copied {
+    table: SlotTable,
+    replica: nodes::Node,
+    ownership: SlotOwnership,
+    primary: nodes::Node,
+    key: String,
+    slot: Slot,
+}
+
+impl Copied {
+    fn new() -> Self {
+        let (primary, replica) = (nodes::start_node(0), nodes::start_node(1));
+        let members = [(0, &primary), (1, &replica)];
+        let members = members.map(|(number, node)| nodes::member(number, node.address.port()));
+        let table = nodes::bootstrapped_table(members.to_vec());
+        let ownership = SlotOwnership::new(Arc::clone(&replica.hub), (replica.id, 1), ClusterId::default());
+        replica.hub.cluster.router.extend_lease(u64::MAX - 1);
+        primary.follow(&Arc::new(table.clone()));
+        let is_own = |key: &String| {
+            table.owner(slot_of(key.as_bytes()).number()).is_some_and(|owner| owner.id == primary.id)
+        };
+        let key = (0..).map(|number| format!("key{number}")).find(is_own).expect("it owns slots");
+        let slot = slot_of(key.as_bytes());
+        let copied = Self { table, replica, ownership, primary, key, slot };
+        copied.install();
+        copied
+    }
+
+    fn install(&self) {
+        self.ownership.install(Arc::new(self.table.clone()));
+        while self.ownership.purge_dirty_some() {}
+    }
+
+    fn change(&mut self, change: &TableChange) {
+        self.table.apply(change).expect("a change that fits");
+        self.install();
+    }
+
+    /// Writes the key, and copies its slot.
+    fn copy(&self) {
+        let (from, hub) = (&self.primary.hub, &self.replica.hub);
+        assert_eq!(self.primary.connect(false).cmd(&["SET", &self.key, "value"]).text(), "OK");
+        let (slots, primary) = (vec![self.slot], self.primary.id);
+        let prepared = finish(pin!(IncomingCopy::prepare(hub, &self.ownership, primary, (1, slots, 0))));
+        let mut copy = prepared.expect("the table names the primary");
+        let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
+        let now_ms = hub.clock.wall_ms();
+        let mut export = SlotExport::begin(&from.keyspace, &[self.slot]).expect("no migration");
+        while export.scan_step(&from.keyspace, now_ms, &mut buffer) {}
+        while buffer.fill(&mut records, usize::MAX) {}
+        export.end(&from.keyspace);
+        let applied = finish(pin!(copy.apply(hub, &self.ownership, primary, (0, now_ms), &records)));
+        assert_eq!(applied, Ok(()));
+        copy.complete(hub, &self.ownership, primary).expect("the copy is complete");
+        assert_eq!(hub.keyspace.entries(0), 0, "the copy is hidden");
+    }
+
+    fn set_in_sync(&mut self) {
+        let number = self.slot.number();
+        let known = self.table.version;
+        self.change(&TableChange::SetInSync {
+            id: self.primary.id,
+            incarnation: 1,
+            replica: self.replica.id,
+            replica_incarnation: 1,
+            joins: true,
+            slots: vec![(number, number)],
+            known,
+        });
+    }
+
+    fn declare_dead(&mut self) {
+        self.change(&TableChange::Leave { id: self.primary.id, incarnation: 1 });
+    }
+
+    #[track_caller]
+    fn check(&self, value: &str) {
+        let mut client = self.replica.connect(false);
+        assert_eq!(client.cmd(&["GET", &self.key]).to_string(), value);
+        assert_eq!(client.cmd(&["SET", &self.key, "later"]).text(), "OK");
+    }
+}
+
+#[test]
+fn an_in_sync_replica_takes_over_with_the_keys() {
+    let mut copied = Copied::new();
+    copied.copy();
+    copied.set_in_sync();
+    copied.declare_dead();
+    copied.check("\"value\"");
+}
+
+/// It may lack acknowledged writes. An old value must not return.
+#[test]
+fn a_replica_that_is_not_in_sync_takes_over_without_keys() {
+    let mut copied = Copied::new();
+    copied.copy();
+    copied.declare_dead();
+    copied.check("nil");
+}
+
+/// The restarted primary has another epoch, and none of the keys.
+#[test]
+fn a_copy_ends_with_the_epoch_of_its_primary() {
+    let mut copied = Copied::new();
+    copied.copy();
+    let slots = [copied.slot];
+    assert!(copied.ownership.has_copies(copied.primary.id, &slots));
+    let restarted = nodes::member(0, copied.primary.address.port());
+    let restarted = Member { incarnation: 2, ..restarted };
+    copied.change(&TableChange::Join(restarted));
+    assert!(!copied.ownership.has_copies(copied.primary.id, &slots));
+    assert!(!copied.ownership.complete_copies(copied.primary.id, &slots));
+}
+
+/// Half of a transaction must not be visible.
+#[test]
+fn a_slot_is_not_served_within_a_unit() {
+    let mut copied = Copied::new();
+    copied.copy();
+    copied.set_in_sync();
+    let mut unit = SlotSet::default();
+    unit.insert(copied.slot);
+    copied.ownership.begin_unit(&unit);
+    copied.declare_dead();
+    let router = Arc::clone(&copied.replica.hub.cluster.router);
+    assert!(!router.serves(copied.slot));
+    copied.ownership.end_unit(&unit);
+    assert!(router.serves(copied.slot));
+    copied.check("\"value\"");
+}
+
+/// The rest of the unit would bring keys back that the source has deleted since.
+#[test]
+fn an_import_waits_for_the_end_of_a_unit() {
+    let mut copied = Copied::new();
+    copied.copy();
+    let (start, source, target) = (copied.slot.number(), copied.primary.id, copied.replica.id);
+    let mut unit = SlotSet::default();
+    unit.insert(copied.slot);
+    copied.ownership.begin_unit(&unit);
+    copied.change(&TableChange::StartMigration { start, end: start, source, target });
+    let id = copied.table.version;
+    assert!(copied.ownership.begin_import(id, false).is_some());
+    assert_eq!(copied.ownership.purge_import_some(id), Some(false));
+    copied.ownership.end_unit(&unit);
+    assert_eq!(copied.ownership.purge_import_some(id), Some(true));
+}
+
+/// The slots were lost empty, and then migrated. The paused node did not see the tables in between.
+#[test]
+fn a_migration_after_a_failover_does_not_hide_it() {
+    let mut copied = Copied::new();
+    let (own, other) = (copied.replica.id, copied.primary.id);
+    let (ranges, mut slots) = (copied.table.merged_ranges(own), SlotSet::default());
+    for &(start, end) in &ranges {
+        copied.change(&TableChange::StartMigration { start, end, source: own, target: other });
+        (start..=end).filter_map(Slot::new).for_each(|slot| slots.insert(slot));
+    }
+    assert!(copied.ownership.pause(&slots));
+    let replication = &copied.replica.hub.replication;
+    let failovers = replication.failovers();
+    let later = nodes::member(2, copied.primary.address.port());
+    let target = later.id;
+    for change in [TableChange::Leave { id: own, incarnation: 1 }, TableChange::Join(later)] {
+        copied.table.apply(&change).expect("a change that fits");
+    }
+    for (start, end) in ranges {
+        let begin = TableChange::StartMigration { start, end, source: other, target };
+        let id = copied.table.apply(&begin).expect("a possible migration");
+        copied.table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
+    }
+    copied.install();
+    assert_eq!(replication.failovers(), failovers + 1);
+}

@@ -1,0 +1,55 @@
+//! Fuzz target: the changes that a primary sends to a replica.
+//!
+//! No input may cause a panic. Accepted parts and changes encode to the same bytes. Their records write only to
+//! slots that this node replicates, and ended copies leave no data behind.
+
+use larder::base::slot::slot_of;
+use larder::peer::replication::blocks::{changes, parts, put_change};
+use larder::store::eviction::policy::Policy;
+use larder::store::key::ShardMap;
+use larder::store::keyspace::Keyspace;
+use larder::store::migration::import::SlotImport;
+use std::sync::OnceLock;
+
+const NOW_MS: u64 = 1_800_000_000_000;
+const LIMIT_BYTES: u64 = 16 << 20;
+
+static KEYSPACE: OnceLock<Keyspace> = OnceLock::new();
+
+pub fn run(input: &[u8]) {
+    let keyspace = KEYSPACE
+        .get_or_init(|| Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS));
+    let mut import =
+        SlotImport::begin(keyspace, &[slot_of(b""), slot_of(b"a")]).expect("the slots are empty");
+    let (mut unit, mut again) = (Vec::new(), Vec::new());
+    for part in parts(input) {
+        let Some(part) = part else { break };
+        part.encode_into(&mut again);
+        unit.extend_from_slice(part.changes);
+        if part.ends_unit {
+            apply(&mut import, keyspace, &unit);
+            unit.clear();
+        }
+    }
+    assert!(input.starts_with(&again));
+    // Random input rarely has valid parts.
+    apply(&mut import, keyspace, input);
+    assert_eq!(keyspace.entries(0), 0, "copies are hidden");
+    while !import.abort_step(keyspace) {}
+    assert_eq!(keyspace.entries(0), 0);
+}
+
+fn apply(import: &mut SlotImport, keyspace: &Keyspace, unit: &[u8]) {
+    let mut again = Vec::new();
+    for change in changes(unit) {
+        let Some((slot, mut records)) = change else { break };
+        put_change(slot, records, &mut again);
+        while import.has_slot(slot) && !records.is_empty() {
+            match import.apply(keyspace, records, NOW_MS) {
+                Ok(done) => records = &records[done..],
+                Err(_) => break,
+            }
+        }
+    }
+    assert!(unit.starts_with(&again));
+}
