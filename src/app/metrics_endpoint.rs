@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::lock::Mutex;
-use crate::command::cluster::{copied_slot_count, misplaced_slots, owned_slot_count, reachable_member_count};
+use crate::command::cluster::{misplaced_slots, owned_slot_count, reachable_member_count};
 use crate::command::core::registry;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
@@ -157,7 +157,7 @@ fn cluster(hub: &Hub) -> ClusterSample {
         slots_owned: owned_slot_count(&view.table, view.node_id).into(),
         lease_seconds: left_ns as f64 / 1e9,
         slots_to_move: misplaced_slots(&view),
-        slots_copied: copied_slot_count(&view.table, view.node_id).into(),
+        slots_copied: view.table.in_sync_slots(view.node_id).len() as u64,
         slots_under_replicated: view.table.under_replicated() as u64,
         replicas: hub.replication.nodes() as u64,
         pressure_bytes: hub.keyspace.pressure_bytes(),

@@ -120,6 +120,9 @@ pub const DESCRIPTORS_PER_WORKER: u64 = 4;
 pub const CLUSTER_NODES_MAX: usize = 1024;
 /// Most replicas of a slot.
 pub const REPLICAS_MAX: usize = 3;
+/// Keys that FLUSHALL removes one by one at a node with copies of other nodes' slots, in about 10 ms. With more keys
+/// it drops the copies, too, in constant time.
+pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
 /// Concurrent slot migrations of a cluster.
 pub const MIGRATIONS_MAX: usize = 64;
 /// Concurrent migrations with the same node as source or target.

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_table::SlotTable;
 use crate::config::types::human_memory;
 
 /// A shortfall of at most one part in this many of the node's data is not reported. The free space in hash tables and
@@ -9,6 +11,25 @@ use crate::config::types::human_memory;
 const TOLERANCE_DIVISOR: u64 = 8;
 /// A node announces its memory again after a change of more than one part in this many.
 const ANNOUNCED_CHANGE_DIVISOR: u64 = 100;
+
+/// Numbers of slots at a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SlotCounts {
+    pub owned: u64,
+    /// Own slots without a replica that could take them over.
+    pub unreplicated: u64,
+    /// Slots of other nodes of which it is a replica.
+    pub copied: u64,
+}
+
+impl SlotCounts {
+    /// Counts the slots of a member.
+    pub fn of(table: &SlotTable, id: NodeId) -> Self {
+        let owned = table.owned_slots(id);
+        let unreplicated = owned.without(&table.slots_with_successor()).len() as u64;
+        Self { owned: owned.len() as u64, unreplicated, copied: table.in_sync_slots(id).len() as u64 }
+    }
+}
 
 /// Memory of a node for its keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,6 +52,18 @@ impl NodeMemory {
             0 => u64::MAX,
             limit_bytes => limit_bytes.saturating_sub(self.used_bytes),
         }
+    }
+
+    /// The keys and memory that a drain must copy, of a node with `keys` in its own slots. The other slots go to
+    /// their replicas.
+    pub fn to_copy(self, keys: u64, slots: SlotCounts) -> (Self, u64) {
+        let part = |whole: u64, of: u64| {
+            (u128::from(whole) * u128::from(slots.unreplicated) / u128::from(of.max(1))) as u64
+        };
+        (
+            Self { used_bytes: part(self.used_bytes, slots.owned + slots.copied), ..self },
+            part(keys, slots.owned),
+        )
     }
 }
 

@@ -7,6 +7,7 @@
 //! - [`id`]: ids of nodes and clusters.
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
 //! - [`slot_table`]: members, slot owners and running migrations, and the changes that Raft replicates.
+//! - [`slot_set`]: sets of slots.
 //! - [`generation`]: numbers of recoveries after the loss of most voters.
 //! - [`placement`]: the owner that each slot should have.
 //! - [`replica_placement`]: the replicas that each slot should have.
@@ -29,5 +30,6 @@ pub mod placement;
 pub mod rebalance;
 pub mod replica_placement;
 pub mod routing;
+pub mod slot_set;
 pub mod slot_table;
 pub mod voters;

@@ -4,6 +4,9 @@
 //! final pause is short. Few migrations run at the same time, so that they take only a part of each node's
 //! capacity.
 //!
+//! In a cluster with replicas, the target of a migration is an in-sync replica already, unless the source drains. Such
+//! a migration copies nothing, so it may have any number of slots.
+//!
 //! A returned member still has a copy of some slots and needs only their changes. A migration completes such
 //! copies or replaces all keys, so it never has slots of both kinds.
 
@@ -13,7 +16,34 @@ use super::id::NodeId;
 use crate::base::limits::{MIGRATION_SLOTS_MAX, MIGRATIONS_MAX, MIGRATIONS_PER_NODE};
 use crate::cluster::migration_backoff::MigrationBackoff;
 use crate::cluster::placement::NO_OWNER;
-use crate::cluster::slot_table::{MembershipState, SlotTable};
+use crate::cluster::slot_table::{Member, MembershipState, SlotTable};
+
+/// The work that a misplaced slot needs from a migration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Transfer {
+    /// The primary acts without a migration: it attaches the target as a replica, or drains to a replica.
+    None,
+    HandOver,
+    CompleteCopy,
+    Copy,
+}
+
+impl Transfer {
+    fn of(table: &SlotTable, slot: u16, target: u16) -> Self {
+        let is_draining = table.owner(slot).is_some_and(|owner| owner.state == MembershipState::Draining);
+        if is_draining && table.in_sync(slot).any(Member::accepts_slots) {
+            Self::None
+        } else if table.range_containing(slot).is_some_and(|range| range.in_sync.contains(&target)) {
+            Self::HandOver
+        } else if table.completes_copy(slot, usize::from(target)) {
+            Self::CompleteCopy
+        } else if is_draining || table.replicas == 0 {
+            Self::Copy
+        } else {
+            Self::None
+        }
+    }
+}
 
 /// Migrations to start now as (first slot, last slot, source, target), without those that must wait after
 /// failures.
@@ -46,26 +76,23 @@ pub fn plan(
     let mut slot = 0;
     while slot < owners.len() && free > 0 {
         let (owner, new_owner) = (owners[slot], target_owners[slot]);
-        let limit =
-            if owner == new_owner { MIGRATION_SLOTS_MAX } else { backoff.batch_limit(slot as u16, now_ms) };
-        let has_copy = |slot: usize| {
-            let target = table.members.get(usize::from(new_owner));
-            target.and_then(|target| table.kept_epoch(slot as u16, target.id, target.incarnation)).is_some()
-        };
-        let completes_copy = has_copy(slot);
+        if owner == new_owner || owner == NO_OWNER || new_owner == NO_OWNER || moving(slot as u16) {
+            slot += 1;
+            continue;
+        }
+        let limit = backoff.batch_limit(slot as u16, now_ms);
+        let transfer = Transfer::of(table, slot as u16, new_owner);
+        let longest = if transfer == Transfer::HandOver { owners.len() } else { MIGRATION_SLOTS_MAX };
         let length = (slot..owners.len())
-            .take(limit.clamp(1, MIGRATION_SLOTS_MAX))
+            .take(limit.clamp(1, longest))
             .take_while(|next| (owners[*next], target_owners[*next]) == (owner, new_owner))
-            .take_while(|next| has_copy(*next) == completes_copy)
+            .take_while(|next| {
+                !moving(*next as u16) && Transfer::of(table, *next as u16, new_owner) == transfer
+            })
             .count();
         let (start, end) = (slot as u16, (slot + length - 1) as u16);
         slot += length;
-        if owner == new_owner
-            || owner == NO_OWNER
-            || new_owner == NO_OWNER
-            || limit == 0
-            || (start..=end).any(moving)
-        {
+        if limit == 0 || transfer == Transfer::None {
             continue;
         }
         let (source, target) = (owner as usize, new_owner as usize);

@@ -1,26 +1,34 @@
-//! Replica placement: chooses the replicas of each slot by weighted rendezvous hashing with bounded loads.
+//! Replica placement: chooses the replicas of each slot, with a bounded load for each node.
 //!
-//! - The replicas of a node's slots are spread over all other nodes. So all of them share the load of a dead
-//!   node, and all take part in the repair.
+//! - The slots of a node are cut into one run for each of the other nodes, at most 16. So they share the load of a
+//!   dead node evenly, and all take part in the repair. Three nodes need 6 ranges in the slot table. A random replica
+//!   for each stripe needs about 500, and a failover shows a third of them to clients.
 //! - The copies of a slot are in as many zones as possible. This outranks the bound of the load.
 //! - Present replicas stay, unless one of these rules is violated. So the result changes little while the
 //!   replicas that it lacks are attached one after the other.
 //!
-//! All nodes compute the same result: it depends on the arguments alone, and its fractions are exact on all
-//! machines. It takes O(slots), plus O(candidates) for each stripe that lacks replicas.
-
-use std::cmp::Ordering;
+//! All nodes compute the same result: it depends on the arguments alone. It takes O(slots), plus
+//! O(candidates) for each stripe whose replicas change.
 
 use crate::base::limits::REPLICAS_MAX;
 use crate::base::slot::SLOT_COUNT;
 use crate::cluster::placement::{self, Candidate, NO_OWNER};
 
-/// Consecutive slots for which the nodes have the same ranks. It keeps the ranges of the slot table long.
-pub const STRIPE_SLOTS: usize = 16;
+/// Nodes over which the replicas of one primary are spread. Each costs a stream and a range of the slot table.
+const PARTNERS_MAX: usize = 16;
+/// Consecutive slots that get their replicas together.
+const STRIPE_SLOTS: usize = 16;
 /// Stripe in large clusters. A node has few slots there, so long stripes would make its load uneven.
 const SHORT_STRIPE_SLOTS: usize = 4;
 /// Number of candidates from which on the stripes are short.
 const SHORT_STRIPES_FROM: usize = 33;
+
+/// Whether present replicas move from nodes above their limit to others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rebalance {
+    Now,
+    Later,
+}
 
 /// Computes `count` replicas for each slot as ascending indices into `candidates`. Unused places have
 /// [`NO_OWNER`]: the cluster is too small, or the slot has no owner.
@@ -32,20 +40,27 @@ pub fn place_replicas(
     candidates: &[Candidate],
     count: usize,
     present: &[[u16; REPLICAS_MAX]],
+    rebalance: Rebalance,
 ) -> Vec<[u16; REPLICAS_MAX]> {
     let count = count.min(REPLICAS_MAX);
     let stripe_slots = if candidates.len() < SHORT_STRIPES_FROM { STRIPE_SLOTS } else { SHORT_STRIPE_SLOTS };
     let mut placement = Placement::new(candidates, count, stripe_slots as u32);
     let mut parts = parts_of(owners, present, stripe_slots);
     parts.retain(|part| usize::from(part.owner) < candidates.len());
+    set_positions(&mut parts, candidates.len());
     // In this order, the slots of all owners fill the nodes evenly.
-    parts.sort_by_cached_key(|part| (placement::splitmix64(part.stripe), part.start));
+    parts.sort_by_key(|part| part.position);
     // Parts with a choice among their present replicas come second, when the loads of the others are known.
     let (surplus, others): (Vec<&mut Part>, Vec<&mut Part>) =
         parts.iter_mut().partition(|part| part.present_replicas().count() > count);
     others.into_iter().chain(surplus).for_each(|part| placement.fill(part, true));
     parts.iter_mut().for_each(|part| placement.fill(part, false));
-    parts.iter_mut().for_each(|part| placement.relieve(part));
+    if rebalance == Rebalance::Now {
+        // Moves to the preferred node come first: they restore the runs, and a returned node has these copies.
+        for rank_max in [0, usize::MAX] {
+            parts.iter_mut().for_each(|part| placement.relieve(part, rank_max));
+        }
+    }
 
     let mut placed = vec![[NO_OWNER; REPLICAS_MAX]; SLOT_COUNT];
     for part in &mut parts {
@@ -62,7 +77,8 @@ pub fn place_replicas(
 struct Part {
     start: usize,
     slots: u32,
-    stripe: u64,
+    /// Position of its middle among the slots of its owner, in units of 2^-32.
+    position: u32,
     owner: u16,
     present: [u16; REPLICAS_MAX],
     /// Replicas chosen so far.
@@ -85,17 +101,25 @@ fn parts_of(owners: &[u16], present: &[[u16; REPLICAS_MAX]], stripe_slots: usize
                 last.slots += 1;
             }
             _ => {
-                let stripe = (start / stripe_slots) as u64;
-                parts.push(Part { start, slots: 1, stripe, owner, present, replicas: Vec::new() });
+                parts.push(Part { start, slots: 1, position: 0, owner, present, replicas: Vec::new() });
             }
         }
     }
     parts
 }
 
+fn set_positions(parts: &mut [Part], nodes: usize) {
+    let (mut owned, mut passed) = (vec![0; nodes], vec![0; nodes]);
+    parts.iter().for_each(|part| owned[usize::from(part.owner)] += u64::from(part.slots));
+    for part in parts {
+        let (owner, slots) = (usize::from(part.owner), u64::from(part.slots));
+        part.position = (((passed[owner] + slots / 2) << u32::BITS) / owned[owner]) as u32;
+        passed[owner] += slots;
+    }
+}
+
 /// Candidate with its load.
 struct Node {
-    hash: u64,
     zone: u64,
     weight: u64,
     /// Slots of which it is a replica.
@@ -103,34 +127,15 @@ struct Node {
     limit: u32,
 }
 
-impl Node {
-    /// Rank for a stripe. The node with the lowest rank is preferred, in proportion to the weights.
-    ///
-    /// That requires the negative logarithm of a random number, divided by the weight. The logarithm is
-    /// interpolated between powers of two, because the exact function differs between machines.
-    fn rank(&self, stripe: u64) -> f64 {
-        let random = placement::splitmix64(self.hash ^ stripe) | 1;
-        let zeros = random.leading_zeros();
-        let fraction = (random << zeros << 1) as f64 / u64::MAX as f64;
-        (f64::from(zeros + 1) - fraction) / self.weight as f64
-    }
-}
-
-/// Possible replica of a part.
+/// Possible replica of a part. The preferred one is the least.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Choice {
-    index: u16,
     /// Whether the part would exceed the limit of the node.
     is_full: bool,
     is_new: bool,
-    rank: f64,
-}
-
-impl Choice {
-    /// The preferred choice is less.
-    fn compare(&self, other: &Self) -> Ordering {
-        let (own, others) = ((self.is_full, self.is_new), (other.is_full, other.is_new));
-        own.cmp(&others).then(self.rank.total_cmp(&other.rank))
-    }
+    /// Distance from the node to whose run the part belongs.
+    rank: usize,
+    index: u16,
 }
 
 struct Placement {
@@ -159,7 +164,6 @@ impl Placement {
             let other_zones = owned.iter().filter(|(zone, _)| *zone != candidate.zone);
             let share = other_zones.map(|(_, slots)| quota * slots / (SLOT_COUNT as u32 - slots).max(1));
             Node {
-                hash: placement::ring_position(&candidate.id),
                 zone: candidate.zone,
                 weight: candidate.weight,
                 load: 0,
@@ -185,25 +189,42 @@ impl Placement {
         let needs_new_zone = self.needs_new_zone(part);
         let has_copy =
             |zone: u64| part.replicas.iter().chain([&part.owner]).any(|index| self.zone(*index) == zone);
-        let choice = |index: u16| {
+        let is_possible = |index: &u16| {
+            self.nodes
+                .get(usize::from(*index))
+                .is_some_and(|node| node.weight > 0 && !(needs_new_zone && has_copy(node.zone)))
+                && *index != part.owner
+                && !part.replicas.contains(index)
+        };
+        let choice = |(rank, index): (usize, u16)| {
             let node = &self.nodes[usize::from(index)];
-            let is_possible = node.weight > 0
-                && index != part.owner
-                && !part.replicas.contains(&index)
-                && !(needs_new_zone && has_copy(node.zone));
-            is_possible.then(|| Choice {
-                index,
+            Choice {
                 is_full: node.load + part.slots > node.limit,
                 is_new: !part.present.contains(&index),
-                rank: node.rank(part.stripe),
-            })
+                rank,
+                index,
+            }
         };
-        let count = self.nodes.len() as u16;
-        if is_present {
-            part.present_replicas().filter(|index| *index < count).filter_map(choice).min_by(Choice::compare)
-        } else {
-            (0..count).filter_map(choice).min_by(Choice::compare)
+        if is_present && part.present_replicas().count() <= self.count {
+            return part.present_replicas().filter(is_possible).enumerate().map(choice).min();
         }
+        let others = (part.owner + 1..self.nodes.len() as u16).chain(0..part.owner);
+        let mut ranked: Vec<u16> = others.filter(is_possible).collect();
+        let first = self.run_of(part, &ranked[..ranked.len().min(PARTNERS_MAX)]);
+        ranked.rotate_left(first);
+        ranked.into_iter().enumerate().map(choice).filter(|choice| !(is_present && choice.is_new)).min()
+    }
+
+    /// Cuts the slots of a part's owner into runs by the weights of `partners`. Returns the number of the part's run.
+    fn run_of(&self, part: &Part, partners: &[u16]) -> usize {
+        let mut weights = partners.iter().map(|index| u128::from(self.nodes[usize::from(*index)].weight));
+        let position = (weights.clone().sum::<u128>() * u128::from(part.position)) >> u32::BITS;
+        let mut end = 0;
+        let ends_behind = |weight| {
+            end += weight;
+            end > position
+        };
+        weights.position(ends_behind).unwrap_or(0)
     }
 
     /// Chooses the missing replicas of a part, among the present ones or all nodes.
@@ -216,8 +237,8 @@ impl Placement {
         }
     }
 
-    /// Moves replicas from nodes above their limit to others that have room.
-    fn relieve(&mut self, part: &mut Part) {
+    /// Moves replicas from nodes above their limit to others that have room and at most this rank.
+    fn relieve(&mut self, part: &mut Part, rank_max: usize) {
         for place in 0..part.replicas.len() {
             let index = part.replicas[place];
             let node = &self.nodes[usize::from(index)];
@@ -225,7 +246,8 @@ impl Placement {
                 continue;
             }
             part.replicas.remove(place);
-            let better = self.best_choice(part, false).filter(|choice| !choice.is_full);
+            let better =
+                self.best_choice(part, false).filter(|choice| !choice.is_full && choice.rank <= rank_max);
             let next = better.map_or(index, |choice| choice.index);
             self.nodes[usize::from(index)].load -= part.slots;
             self.nodes[usize::from(next)].load += part.slots;
@@ -241,7 +263,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, proptest};
 
-    use super::{Candidate, NO_OWNER, REPLICAS_MAX, SLOT_COUNT, place_replicas, placement};
+    use super::{Candidate, NO_OWNER, REPLICAS_MAX, Rebalance, SLOT_COUNT, place_replicas, placement};
     use crate::base::rng::Rng;
 
     const NONE: [u16; REPLICAS_MAX] = [NO_OWNER; REPLICAS_MAX];
@@ -288,7 +310,7 @@ mod tests {
             let name = format!("{nodes} nodes in {zones} zones, {count} replicas");
             let candidates = candidates(nodes, zones);
             let owners = placement::place(&[], &candidates);
-            let placed = place_replicas(&owners, &candidates, count, &[]);
+            let placed = place_replicas(&owners, &candidates, count, &[], Rebalance::Now);
             let fair = SLOT_COUNT as f64 * count as f64 / f64::from(nodes);
             let highest = loads(nodes as usize, &placed).into_iter().max().unwrap_or(0) as f64;
             assert!(highest <= fair + 17.0, "{name}: {highest} slots, {fair} would be fair");
@@ -296,7 +318,11 @@ mod tests {
                 assert_eq!(replicas(places).count(), count, "{name}");
                 assert_eq!(zones_of(&candidates, *owner, places), (count + 1).min(zones as usize), "{name}");
             }
-            assert_eq!(place_replicas(&owners, &candidates, count, &placed), placed, "{name}");
+            assert_eq!(
+                place_replicas(&owners, &candidates, count, &placed, Rebalance::Now),
+                placed,
+                "{name}"
+            );
         }
     }
 
@@ -304,12 +330,12 @@ mod tests {
     fn all_nodes_share_the_slots_of_a_dead_one() {
         let candidates = candidates(10, 1);
         let owners = placement::place(&[], &candidates);
-        let placed = place_replicas(&owners, &candidates, 1, &[]);
+        let placed = place_replicas(&owners, &candidates, 1, &[], Rebalance::Now);
         for dead in 0..10 {
             let lost: Vec<_> = owners.iter().zip(&placed).filter(|(owner, _)| **owner == dead).collect();
             let taken = loads(10, &lost.iter().map(|(_, places)| **places).collect::<Vec<_>>());
             let highest = taken.iter().max().copied().unwrap_or(0);
-            assert!(highest * 3 < lost.len(), "one node takes {highest} of {} slots", lost.len());
+            assert!(highest * 7 < lost.len(), "one node takes {highest} of {} slots", lost.len());
         }
     }
 
@@ -318,13 +344,13 @@ mod tests {
         for (nodes, zones) in [(3, 1), (5, 1), (9, 3)] {
             let (before, after) = (candidates(nodes, zones), candidates(nodes + 1, zones));
             let old_owners = placement::place(&[], &before);
-            let placed = place_replicas(&old_owners, &before, 1, &[]);
+            let placed = place_replicas(&old_owners, &before, 1, &[], Rebalance::Now);
             let owners = placement::place(&old_owners, &after);
             // The new owner of a slot starts without replicas.
             let slots = old_owners.iter().zip(&owners).zip(&placed);
             let present: Vec<_> =
                 slots.map(|((old, new), places)| if old == new { *places } else { NONE }).collect();
-            let next = place_replicas(&owners, &after, 1, &present);
+            let next = place_replicas(&owners, &after, 1, &present, Rebalance::Now);
             let moved = present.iter().zip(&next).filter(|(old, new)| **old != NONE && old != new).count();
             let share = SLOT_COUNT / (nodes as usize + 1);
             assert!(moved < share * 6 / 5, "{nodes} nodes: {moved} replicas moved, the share is {share}");
@@ -360,7 +386,7 @@ mod tests {
                 owners.resize(length, owner);
                 present.resize(length, places);
             }
-            let placed = place_replicas(&owners, &candidates, count, &present);
+            let placed = place_replicas(&owners, &candidates, count, &present, Rebalance::Now);
             prop_assert_eq!(placed.len(), SLOT_COUNT);
             for (owner, places) in owners.iter().zip(&placed) {
                 let Some(own) = candidates.get(usize::from(*owner)) else {

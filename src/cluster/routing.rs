@@ -8,7 +8,6 @@
 //! A slot is *paused* if its bit is clear while the view names this node as the owner. Its commands wait until
 //! it is served here or by another node.
 
-use std::iter::from_fn;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,11 +16,10 @@ use bytes::Bytes;
 
 use super::id::NodeId;
 use crate::base::lock::RwLock;
-use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::base::slot::Slot;
 use crate::cluster::placement::NO_OWNER;
+use crate::cluster::slot_set::{SlotSet, WORDS};
 use crate::cluster::slot_table::{ClientNetwork, Member, SlotTable};
-
-const WORDS: usize = SLOT_COUNT / 64;
 
 /// Replies that are cached for each table, by command, protocol version and client network.
 pub const CACHED_REPLY_KINDS: usize = 16;
@@ -67,65 +65,6 @@ pub enum SlotLocation {
     Remote(String, u16),
     /// The slot has no known owner.
     Unassigned,
-}
-
-/// Set of slots, with one bit for each.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotSet([u64; WORDS]);
-
-impl Default for SlotSet {
-    fn default() -> Self {
-        Self([0; WORDS])
-    }
-}
-
-impl SlotSet {
-    /// Set of all 16,384 slots.
-    pub fn all() -> Self {
-        Self([u64::MAX; WORDS])
-    }
-
-    /// Adds a slot, if it is missing.
-    pub fn insert(&mut self, slot: Slot) {
-        self.0[slot.number() as usize / 64] |= 1 << (slot.number() % 64);
-    }
-
-    /// Removes a slot, if it is in the set.
-    pub fn remove(&mut self, slot: Slot) {
-        self.0[slot.number() as usize / 64] &= !(1 << (slot.number() % 64));
-    }
-
-    /// Whether the slot is in the set.
-    pub fn contains(&self, slot: Slot) -> bool {
-        self.0[slot.number() as usize / 64] >> (slot.number() % 64) & 1 != 0
-    }
-
-    /// Number of slots in the set.
-    pub fn len(&self) -> usize {
-        self.0.iter().map(|word| word.count_ones() as usize).sum()
-    }
-
-    /// Whether the set contains no slot.
-    pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|word| *word == 0)
-    }
-
-    /// Whether the two sets share a slot.
-    pub fn intersects(&self, other: &Self) -> bool {
-        self.0.iter().zip(&other.0).any(|(own, others)| own & others != 0)
-    }
-
-    /// Slots in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.0.iter().enumerate().flat_map(|(word, bits)| {
-            let mut left = *bits;
-            from_fn(move || {
-                let bit = left.trailing_zeros();
-                left &= left.checked_sub(1)?;
-                Slot::new((word * 64) as u16 + bit as u16)
-            })
-        })
-    }
 }
 
 /// Slots that this node serves, its lease, and its view of the cluster.

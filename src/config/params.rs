@@ -217,7 +217,7 @@ parameters! {
         cluster_join_delay: u64 = Param::integer("cluster-join-delay", 0, 3600, "6").mutable();
         /// Number of replicas of each slot: nodes that have a copy of its keys. The nodes that bootstrap a cluster
         /// determine it. 0 for none.
-        cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "0");
+        cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "1");
         /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
         /// those on whose reply a client relies, such as SET with NX.
         cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();

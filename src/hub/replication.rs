@@ -51,6 +51,8 @@ struct ShardProgress {
     applied: HashMap<NodeId, u64, RandomState>,
     /// The replicas that count, for each slot that has any.
     replicas: HashMap<Slot, Replicas, RandomState>,
+    /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.
+    departed: HashMap<Slot, u8, RandomState>,
     /// Clients that wait for a write, by id.
     waiting: HashMap<u64, (WritePosition, Arc<Client>), RandomState>,
 }
@@ -73,16 +75,15 @@ impl Replication {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Sets whether other nodes replicate slots of this node. Set it before the first slot is logged. Without
-    /// replicas, no reply waits any more.
+    /// Sets whether the slots of this node have replicas, or should have some. Set it before the first replica counts.
     pub fn set_active(&self, is_active: bool) {
         self.is_active.store(is_active, Ordering::Relaxed);
-        if !is_active {
-            for shard in &self.shards {
-                let mut progress = shard.lock();
-                (progress.applied, progress.replicas) = Default::default();
-                progress.wake_ready();
-            }
+    }
+
+    /// Forgets the progress of a node that is no replica any more.
+    pub fn forget(&self, node: NodeId) {
+        for shard in &self.shards {
+            shard.lock().applied.remove(&node);
         }
     }
 
@@ -96,6 +97,15 @@ impl Replication {
         if before.iter().any(|node| !nodes.contains(node)) {
             progress.wake_ready();
         }
+    }
+
+    /// Records that a slot has a new epoch, at this node or another. Call it before its replicas change.
+    pub fn record_new_owner(&self, slot: Slot) {
+        let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
+        match progress.replicas.get(&slot).map(Replicas::len) {
+            Some(replicas) => progress.departed.insert(slot, replicas as u8),
+            None => progress.departed.remove(&slot),
+        };
     }
 
     /// Records that a node has applied all blocks of a shard up to this one, as far as they have changes for it.
@@ -208,7 +218,10 @@ impl ShardProgress {
     fn copies(&self, at: WritePosition) -> usize {
         let count = |nodes: &Replicas| nodes.iter().filter(|node| self.has_block(node, at.block)).count();
         match at.slot {
-            Some(slot) => self.replicas.get(&slot).map_or(0, count),
+            Some(slot) => match self.replicas.get(&slot) {
+                Some(nodes) => count(nodes),
+                None => self.departed.get(&slot).copied().map_or(0, usize::from),
+            },
             None => self.replicas.values().map(count).min().unwrap_or(0),
         }
     }

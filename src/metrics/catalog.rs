@@ -171,9 +171,11 @@ catalog! {
     CLUSTER_MIGRATIONS = Counter "larder_cluster_migrations_total" ["outcome"]
         "Slot migrations with this node as source: committed or cancelled.";
     CLUSTER_MIGRATED_KEYS = Counter "larder_cluster_migrated_keys_total" []
-        "Keys sent by slot migrations with this node as source.";
+        "Keys that this node has copied to others, in slot migrations and for new replicas.";
     CLUSTER_MIGRATED_BYTES = Counter "larder_cluster_migrated_bytes_total" []
-        "Bytes sent by slot migrations with this node as source.";
+        "Bytes that this node has copied to others, in slot migrations and for new replicas.";
+    CLUSTER_DIVERGED_SLOTS = Counter "larder_cluster_diverged_slots_total" []
+        "Copies of this node's slots that had a wrong checksum and were replaced.";
     CLUSTER_GOSSIP_MESSAGES = Counter "larder_cluster_gossip_messages_total" ["direction"]
         "Gossip messages sent or received.";
     CLUSTER_GOSSIP_BYTES = Counter "larder_cluster_gossip_bytes_total" ["direction"]

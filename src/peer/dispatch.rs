@@ -17,7 +17,7 @@ use crate::cluster::slot_table::{TableChange, TableVersion};
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::peer::control::recovery;
 use crate::peer::pubsub;
-use crate::peer::rpc::message::{self, LeaseRequest, RpcRequest, RpcResponse, decode_table};
+use crate::peer::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse, decode_table};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::net::BoxFuture;
 use crate::peer::transport::peer_error::PeerError;
@@ -100,24 +100,20 @@ async fn handle_request(
         RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::Propose(change) => propose(node, change).await,
-        RpcRequest::PrepareImport { id, completes_copy } => {
-            node.imports().prepare((id, from), completes_copy).await
-        }
-        RpcRequest::ImportRecords { id, sequence, now_ms } => {
-            node.imports().apply_records((id, from), (sequence, now_ms), payload).await
-        }
-        RpcRequest::CompleteImport { id, messages } => node.imports().complete(id, from, messages).await,
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
-        RpcRequest::Attach { table, .. } => {
+        RpcRequest::Attach { table, .. }
+        | RpcRequest::PrepareCopy(CopyRequest { table, .. })
+        | RpcRequest::PrepareHandOver { table, .. } => {
             let own = node.ownership().table().full_version();
             if table > own {
                 node.tables().fetch(from, own).await;
             }
             node.receiver().handle(process, &request, payload).await
         }
-        RpcRequest::PrepareCopy { .. } | RpcRequest::CopyRecords { .. } | RpcRequest::CompleteCopy { .. } => {
-            node.receiver().handle(process, &request, payload).await
-        }
+        RpcRequest::ListOldKeys { .. }
+        | RpcRequest::Checksums { .. }
+        | RpcRequest::CopyRecords { .. }
+        | RpcRequest::CompleteCopy { .. } => node.receiver().handle(process, &request, payload).await,
         RpcRequest::Bootstrap(_)
         | RpcRequest::Publish { .. }
         | RpcRequest::Blocks { .. }

@@ -18,8 +18,7 @@ use crate::peer::gossip::membership::Gossip;
 use crate::peer::leader_hint::LeaderHint;
 use crate::peer::lease::grantor::LeaseGrantor;
 use crate::peer::local_member::LocalMember;
-use crate::peer::migration::progress::ExportRegistry;
-use crate::peer::migration::target::ImportRegistry;
+use crate::peer::migration::progress::ProgressRegistry;
 use crate::peer::raft::Consensus;
 use crate::peer::replication::receiver::ReplicaReceiver;
 use crate::peer::replication::streams::ReplicaStreams;
@@ -54,8 +53,7 @@ pub struct Node {
     lease_grantor: Arc<LeaseGrantor>,
     ownership: Arc<SlotOwnership>,
     tables: TableClient,
-    imports: Arc<ImportRegistry>,
-    exports: ExportRegistry,
+    exports: ProgressRegistry,
     streams: ReplicaStreams,
     receiver: Arc<ReplicaReceiver>,
 }
@@ -65,7 +63,6 @@ impl Node {
     pub fn new(parts: NodeParts) -> Arc<Self> {
         let NodeParts { hub, member, identity, rpc, gossip, consensus, lease_grantor, ownership, rng } =
             parts;
-        let imports = Arc::new(ImportRegistry::new(Arc::clone(&hub), Arc::clone(&ownership)));
         let tables = TableClient {
             own_id: member.id,
             clock: hub.clock.clone(),
@@ -73,7 +70,6 @@ impl Node {
             gossip: gossip.clone(),
             consensus: consensus.clone(),
             ownership: Arc::clone(&ownership),
-            imports: Arc::clone(&imports),
             leader_hint: LeaderHint::new(member.id, rng),
         };
         let streams = ReplicaStreams::new(Arc::clone(&hub));
@@ -88,8 +84,7 @@ impl Node {
             lease_grantor,
             ownership,
             tables,
-            imports,
-            exports: ExportRegistry::default(),
+            exports: ProgressRegistry::default(),
             streams,
             receiver: Arc::new(receiver),
         })
@@ -155,13 +150,8 @@ impl Node {
         &self.tables
     }
 
-    /// Slot migrations to this node.
-    pub fn imports(&self) -> &ImportRegistry {
-        &self.imports
-    }
-
     /// Slot migrations from this node.
-    pub fn exports(&self) -> &ExportRegistry {
+    pub fn exports(&self) -> &ProgressRegistry {
         &self.exports
     }
 

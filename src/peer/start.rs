@@ -35,7 +35,7 @@ use crate::peer::migration::source;
 use crate::peer::pubsub;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::node_identity;
-use crate::peer::replication::{handover, in_sync, sender};
+use crate::peer::replication::{anti_entropy, handover, in_sync, sender};
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::RpcRequest;
 use crate::peer::slots::client_notices;
@@ -271,6 +271,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(sender::seal_blocks(Arc::clone(node)));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
+    tokio::spawn(anti_entropy::run(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
     tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(client_notices::run(hub, Arc::clone(ownership.loss_notifier())));

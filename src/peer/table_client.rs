@@ -14,7 +14,6 @@ use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{ChangeError, SlotTable, TableChange, TableVersion};
 use crate::peer::gossip::membership::Gossip;
 use crate::peer::leader_hint::LeaderHint;
-use crate::peer::migration::target::ImportRegistry;
 use crate::peer::raft::{Consensus, ProposeError};
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse, decode_table};
@@ -57,7 +56,6 @@ pub struct TableClient {
     pub(super) gossip: Gossip,
     pub(super) consensus: Consensus,
     pub(super) ownership: Arc<SlotOwnership>,
-    pub(super) imports: Arc<ImportRegistry>,
     pub(super) leader_hint: LeaderHint,
 }
 
@@ -169,7 +167,6 @@ impl TableClient {
             if table.generation > before.generation {
                 self.leader_hint.clear();
             }
-            self.imports.remove_ended();
         }
     }
 

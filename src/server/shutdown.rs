@@ -18,8 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::cluster::forecast::Shortfall;
-use crate::cluster::slot_table::in_sync::NO_REPLICAS;
+use crate::cluster::forecast::{Shortfall, SlotCounts};
 use crate::hub::Hub;
 use crate::hub::clients;
 use crate::hub::cluster::{AdminError, AdminRequest, node_memory};
@@ -104,13 +103,11 @@ pub async fn leave_cluster(hub: &Hub) {
 /// The keys of this node that will not fit into the other nodes. Replicas have the keys already.
 fn drain_shortfall(hub: &Hub) -> Option<Shortfall> {
     let view = hub.cluster.router.view();
-    if view.table.owned_ranges(view.node_id).all(|range| range.in_sync != NO_REPLICAS) {
-        return None;
-    }
     // A script can hold a shard for long, and must not delay the shutdown.
     let shards = (0..hub.keyspace.shards()).filter_map(|shard| hub.keyspace.try_lock(shard));
     let keys = shards.map(|shard| shard.dbs().map(|(_, db)| db.entries() as u64).sum::<u64>()).sum();
-    Shortfall::forecast(node_memory(&hub.keyspace), keys, &hub.cluster.status().drain_targets)
+    let (memory, keys) = node_memory(&hub.keyspace).to_copy(keys, SlotCounts::of(&view.table, view.node_id));
+    Shortfall::forecast(memory, keys, &hub.cluster.status().drain_targets)
 }
 
 /// Closes all connections: idle ones at once, the others when their replies are written. After

@@ -49,6 +49,11 @@ impl ShardMap {
         slot.number() as usize & (self.shards() - 1)
     }
 
+    /// The shards of some slots, as bits.
+    pub fn shards_of(&self, slots: impl Iterator<Item = Slot>) -> u64 {
+        slots.fold(0, |shards, slot| shards | 1 << self.shard_of(slot))
+    }
+
     /// The slot's number within its shard.
     #[inline]
     pub fn slot_in_shard(&self, slot: Slot) -> u32 {

@@ -103,6 +103,7 @@ pub struct Keyspace {
     pub(super) shards_with_events: AtomicU64,
     /// Bits of shards whose replication log may have new changes.
     logged_shards: AtomicU64,
+    copy_losses: Arc<AtomicU64>,
     pub(super) pending_modified_keys: PendingModifiedKeys,
 }
 
@@ -115,9 +116,16 @@ impl Keyspace {
     /// (Unix ms): those within 49 days take a byte less than later ones.
     pub fn new(shard_map: ShardMap, policy: Policy, limit_bytes: u64, seed: u64, now_ms: u64) -> Self {
         assert!(shard_map.shards() <= SHARDS_MAX);
+        let copy_losses = Arc::default();
         let shards = (0..shard_map.shards() as u64)
             .map(|number| SharedShard {
-                shard: Mutex::new(Shard::new(shard_map.clone(), policy, seed ^ number, now_ms)),
+                shard: Mutex::new(Shard::new(
+                    shard_map.clone(),
+                    policy,
+                    seed ^ number,
+                    now_ms,
+                    Arc::clone(&copy_losses),
+                )),
                 used: AtomicI64::new(0),
                 reusable: AtomicI64::new(0),
                 used_unpublished: AtomicI64::new(0),
@@ -142,6 +150,7 @@ impl Keyspace {
             reserved_shards: AtomicU64::new(0),
             shards_with_events: AtomicU64::new(0),
             logged_shards: AtomicU64::new(0),
+            copy_losses,
             pending_modified_keys: PendingModifiedKeys::default(),
         };
         for number in 0..keyspace.shards() {
@@ -208,6 +217,11 @@ impl Keyspace {
     /// Takes the bits of the shards whose replication log may have new changes.
     pub fn take_logged_shards(&self) -> u64 {
         self.logged_shards.swap(0, Ordering::Relaxed)
+    }
+
+    /// Grows whenever a large FLUSHALL or a panic removes copies of other nodes' slots, under the shard's lock.
+    pub fn copy_losses(&self) -> u64 {
+        self.copy_losses.load(Ordering::Acquire)
     }
 
     /// A mask of all shards.
@@ -404,8 +418,8 @@ impl Keyspace {
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);
         housekeeping |= !removals && (!in_burst || is_tight) && guard.defrag_if_sparse();
         drop(guard);
-        if may_remove && self.is_over_limit() && self.evicts() {
-            removals |= self.evict_for(shard, 0).is_ok();
+        if may_remove && self.excess_bytes() > self.tolerated_import_bytes() && self.evicts() {
+            removals |= self.evict_for_import(shard, 0).is_ok();
         }
         removals |= may_remove && self.evict_for_replicas(shard);
         match (removals || housekeeping && is_tight, housekeeping) {

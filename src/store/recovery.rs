@@ -44,6 +44,7 @@ impl Shard {
         let mut damaged = Vec::new();
         for number in 0..self.dbs.len() {
             let Some(mut taken) = self.dbs[number].take() else { continue };
+            self.note_dropped(&taken);
             self.removals = self.removals + taken.removals;
             self.allocate_tables(number);
             if let Some(observers) = taken.take_observers() {

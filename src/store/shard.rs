@@ -1,5 +1,8 @@
 //! One shard of the keyspace: its databases, their memory usage, eviction and defragmentation.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use super::db::Db;
 use super::key::ShardMap;
 use crate::base::limits::DATABASES_MAX;
@@ -38,6 +41,8 @@ pub struct Shard {
     pub(super) has_log: bool,
     /// Number of the first block of the next log. No number is used twice.
     pub(super) next_block: u64,
+    /// See `Keyspace::copy_losses`.
+    copy_losses: Arc<AtomicU64>,
     /// One bit for each database that was accessed mutably since the lock was taken.
     pub(super) touched_dbs: u16,
     /// Change of memory usage that was not published yet.
@@ -48,7 +53,13 @@ pub struct Shard {
 const _: () = assert!(DATABASES_MAX <= u16::BITS as usize);
 
 impl Shard {
-    pub(super) fn new(shard_map: ShardMap, policy: Policy, seed: u64, expiry_origin_ms: u64) -> Self {
+    pub(super) fn new(
+        shard_map: ShardMap,
+        policy: Policy,
+        seed: u64,
+        expiry_origin_ms: u64,
+        copy_losses: Arc<AtomicU64>,
+    ) -> Self {
         Self {
             dbs: Default::default(),
             shard_map,
@@ -61,6 +72,7 @@ impl Shard {
             records_removals: false,
             has_log: false,
             next_block: 1,
+            copy_losses,
             touched_dbs: 0,
             unpublished_usage: MemoryUsage::default(),
             deletion_burst: DeletionBurst::default(),
@@ -126,6 +138,7 @@ impl Shard {
     /// hidden slots stay.
     pub fn take_db(&mut self, number: usize) -> Option<Box<Db>> {
         let mut taken = self.dbs[number].take()?;
+        self.note_dropped(&taken);
         self.unpublished_usage = self.unpublished_usage - taken.published_usage;
         taken.published_usage = MemoryUsage::default();
         self.removals = self.removals + taken.removals;
@@ -136,6 +149,13 @@ impl Shard {
             self.allocate_tables(number);
         }
         Some(taken)
+    }
+
+    /// Reports the loss of the copies in a database that is dropped as a whole.
+    pub(super) fn note_dropped(&self, db: &Db) {
+        if db.follows_any() {
+            self.copy_losses.fetch_add(1, Ordering::AcqRel);
+        }
     }
 
     /// Allocates a database's index tables in advance.

@@ -1,32 +1,28 @@
 //! Times of cluster operations: bootstrap, failover, and rebalancing to a new node under load. Includes Redis
 //! Cluster if redis-server is installed.
 //!
-//! `cargo bench --bench cluster [-- form|fail|move|hold|large|redis] [-- --rounds N] [-- --keys N] [--
-//! --members N] [-- --blocked N] [-- --watching N]`
+//! `cargo bench --bench cluster [-- form|fail|drain|cost|move|hold|large|redis] [-- --rounds N] [-- --keys N] [--
+//! --replicas N] [-- --members N] [-- --blocked N] [-- --watching N]`
 //!
-//! All processes run on loopback. Larder has no replicas: after a crash the other nodes serve the slots
-//! without their keys. Replicas of Redis take over with the keys. The output shows medians and maxima, which
-//! depend on the other load of the machine.
+//! All processes run on loopback. The output shows medians and maxima, which depend on the other load of the machine.
 
 #[path = "cluster/hold.rs"]
 mod hold;
+#[path = "cluster/replication.rs"]
+mod replication;
 #[path = "../support/mod.rs"]
 mod support;
 #[path = "cluster/waiting.rs"]
 mod waiting;
 
-use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use support::client::{Client, encode};
+use support::client::Client;
 use support::cluster::{Cluster, ClusterClient};
 use support::frame::Frame;
-use support::server::free_port;
 
 use hold::hold;
 use waiting::{Waiting, Watchers};
@@ -35,8 +31,6 @@ use waiting::{Waiting, Watchers};
 const PROBES: usize = 300;
 /// Bytes of a migrated value.
 const VALUE_BYTES: usize = 200;
-/// Writes in one batch while the cluster is filled.
-const PIPELINE: usize = 500;
 /// Bytes of the long string in the slot with large values.
 const LONG_BYTES: usize = 500_000_000;
 /// Members that one command adds to the sorted set in that slot.
@@ -44,17 +38,26 @@ const MEMBERS_A_COMMAND: usize = 1_000;
 /// Time between two measurements of a process's memory.
 const LOOK_MS: u64 = 5;
 
+/// The number behind an option of the command line.
+fn number(name: &str, default: usize) -> usize {
+    std::env::args()
+        .skip_while(|word| word != name)
+        .nth(1)
+        .and_then(|word| word.parse().ok())
+        .unwrap_or(default)
+}
+
+fn start(nodes: usize, flags: &[&str]) -> Cluster {
+    Cluster::start(nodes, &[flags, &["--cluster-replicas", &number("--replicas", 1).to_string()]].concat())
+}
+
 fn main() {
     let words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
-    let number = |name: &str, default: usize| {
-        let at = words.iter().position(|word| word == name);
-        at.and_then(|at| words.get(at + 1)?.parse().ok()).unwrap_or(default)
-    };
     let rounds = number("--rounds", 5);
     let only: Vec<&str> = words
         .iter()
         .map(String::as_str)
-        .filter(|word| ["form", "fail", "move", "hold", "large", "redis"].contains(word))
+        .filter(|word| ["form", "fail", "drain", "cost", "move", "hold", "large", "redis"].contains(word))
         .collect();
     let wanted = |name: &str| only.is_empty() || only.contains(&name);
     if wanted("form") {
@@ -77,6 +80,12 @@ fn main() {
             rounds,
             redis_fail,
         );
+    }
+    if wanted("drain") {
+        report("a node of 4 gets SIGTERM: it has no slots", rounds, || drain(number("--keys", 1_000_000)));
+    }
+    if wanted("cost") {
+        replication::cost(rounds);
     }
     if wanted("move") {
         grow(number("--keys", 1_000_000));
@@ -102,12 +111,12 @@ fn report(what: &str, rounds: usize, run: impl Fn() -> Option<Duration>) {
 }
 
 fn form(nodes: usize) -> Option<Duration> {
-    let cluster = Cluster::start(nodes, &[]);
+    let cluster = start(nodes, &[]);
     Some(cluster.wait_ok())
 }
 
 fn fail(nodes: usize, leader: bool) -> Option<Duration> {
-    let mut cluster = Cluster::start(nodes, &[]);
+    let mut cluster = start(nodes, &[]);
     cluster.wait_ok();
     let mut client = cluster.client();
     write_probes(&mut client);
@@ -126,86 +135,37 @@ fn write_probes(client: &mut ClusterClient) {
     }
 }
 
-/// Starts three primaries and three replicas of redis-server, and kills one primary.
+/// Kills a primary of Redis Cluster.
 fn redis_fail() -> Option<Duration> {
-    let dir = tempfile::tempdir().ok()?;
-    let ports: Vec<u16> = (0..6).map(|_| free_port_with_bus()).collect();
-    let mut servers = Servers(ports.iter().filter_map(|port| redis(*port, dir.path())).collect());
-    if servers.0.len() < 6 {
-        return None;
-    }
-    let addresses: Vec<SocketAddr> = ports.iter().map(|port| (Ipv4Addr::LOCALHOST, *port).into()).collect();
-    wait_for(|| addresses.iter().all(|address| Client::connect(*address).is_ok()))?;
-    let mut create = Command::new("redis-cli");
-    create.args(["--cluster", "create"]).args(addresses.iter().map(SocketAddr::to_string));
-    create.args(["--cluster-replicas", "1", "--cluster-yes"]).stdout(Stdio::null());
-    create.status().ok().filter(|status| status.success())?;
-    let links = |address: &SocketAddr| {
-        Client::connect(*address).ok().map(|mut client| client.cmd(&["CLUSTER", "INFO"]).text())
-    };
-    wait_for(|| {
-        addresses.iter().all(|address| links(address).is_some_and(|info| info.contains("state:ok")))
-    })?;
-    // A replica can take over only when it is in sync.
-    let synced = |address: &SocketAddr| {
-        let info =
-            Client::connect(*address).ok().map(|mut client| client.cmd(&["INFO", "replication"]).text());
-        info.is_some_and(|info| info.contains("role:master") || info.contains("master_link_status:up"))
-    };
-    wait_for(|| addresses.iter().all(synced))?;
-    let mut client = ClusterClient::new(addresses);
+    let mut cluster = has_redis().then(|| Cluster::start_redis(None))?;
+    let mut client = cluster.client();
     write_probes(&mut client);
-    servers.0[1].kill().ok()?;
+    cluster.kill(1);
     let began = Instant::now();
     write_probes(&mut client);
     Some(began.elapsed())
 }
 
-struct Servers(Vec<Child>);
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for server in &mut self.0 {
-            // Both fail only if the process has ended already.
-            let _ = server.kill();
-            let _ = server.wait();
-        }
-    }
+fn has_redis() -> bool {
+    support::tool::is_installed("redis-server", &["--version"])
 }
 
-fn redis(port: u16, dir: &std::path::Path) -> Option<Child> {
-    let dir = dir.join(port.to_string());
-    std::fs::create_dir_all(&dir).ok()?;
-    let mut command = Command::new("redis-server");
-    command.args(["--port", &port.to_string(), "--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
-    command.args(["--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0"]).current_dir(dir);
-    command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
-}
-
-/// A free port whose bus port, 10000 above, is valid.
-fn free_port_with_bus() -> u16 {
-    loop {
-        let port = free_port();
-        if port < 55_000 {
-            return port;
-        }
-    }
-}
-
-fn wait_for(mut condition: impl FnMut() -> bool) -> Option<()> {
+/// Time from SIGTERM until a node of four has no slots.
+fn drain(keys: usize) -> Option<Duration> {
+    let cluster = start(4, &["--maxmemory", "2gb"]);
+    cluster.wait_ok();
+    fill(&cluster, keys, &"v".repeat(VALUE_BYTES));
+    // A node with a client stays for some seconds after its drain.
+    let _client = cluster.connect(3);
     let began = Instant::now();
-    while !condition() {
-        if began.elapsed() > Duration::from_secs(30) {
-            return None;
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
-    Some(())
+    cluster.signal(3, "TERM");
+    cluster.wait("the node has no slots", || cluster.info(3, "cluster_slots_owned") == "0");
+    Some(began.elapsed())
 }
 
 /// Adds a fourth node to three with `keys` keys, while a client reads and writes.
 fn grow(keys: usize) {
-    let mut cluster = Cluster::start(3, &["--maxmemory", "2gb"]);
+    let mut cluster = start(3, &["--maxmemory", "2gb"]);
     cluster.wait_ok();
     let value = "v".repeat(VALUE_BYTES);
     let began = Instant::now();
@@ -276,7 +236,7 @@ fn grow(keys: usize) {
 /// Migrates the slot with a string of half a gigabyte and a large sorted set, while others read it. Many
 /// clients are blocked, subscribed or caching in this slot.
 fn large(members: usize, blocked: usize, watching: usize) {
-    let cluster = Cluster::start(2, &["--maxmemory", "4gb", "--maxclients", "100000"]);
+    let cluster = start(2, &["--maxmemory", "4gb", "--maxclients", "100000"]);
     cluster.wait_ok();
     let slot = larder::base::slot::slot_of(b"large").number().to_string();
     let mut client = cluster.client();
@@ -379,40 +339,7 @@ fn rss_of(pid: u32) -> u64 {
     line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok()).map_or(0, |kb| kb << 10)
 }
 
-/// Writes `key:0` and so on in batches, each key to its owner.
+/// Writes `key:0` and so on.
 fn fill(cluster: &Cluster, keys: usize, value: &str) {
-    let slots = cluster.connect(0).cmd(&["CLUSTER", "SLOTS"]);
-    let mut links: HashMap<String, (Client, Vec<u8>, usize)> = HashMap::new();
-    let owner = |slot: i64| {
-        let entry = slots.items().iter().find(|entry| {
-            let entry = entry.items();
-            (entry[0].integer()..=entry[1].integer()).contains(&slot)
-        });
-        let node = entry.expect("all slots have an owner").items()[2].items();
-        format!("{}:{}", node[0].text(), node[1].integer())
-    };
-    let owners: Vec<String> = (0..16384).map(owner).collect();
-    for number in 0..keys {
-        let key = format!("key:{number}");
-        let owner = &owners[larder::base::slot::slot_of(key.as_bytes()).number() as usize];
-        let link = links.entry(owner.clone()).or_insert_with(|| {
-            (Client::connect(owner.parse().expect("an address")).expect("a connection"), Vec::new(), 0)
-        });
-        link.1.extend_from_slice(&encode(&["SET", &key, value]));
-        link.2 += 1;
-        if link.2 == PIPELINE {
-            send(link);
-        }
-    }
-    links.values_mut().for_each(send);
-}
-
-fn send((client, bytes, count): &mut (Client, Vec<u8>, usize)) {
-    client.send_raw(bytes);
-    for _ in 0..*count {
-        let reply = client.receive();
-        assert_eq!(reply, Frame::Simple("OK".to_owned()));
-    }
-    bytes.clear();
-    *count = 0;
+    cluster.fill((0..keys).map(|number| (format!("key:{number}"), value.to_owned())));
 }

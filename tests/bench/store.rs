@@ -312,7 +312,7 @@ fn moves(millions: f64) {
     let (mut frame, mut sent) = (Vec::new(), 0);
     for run in slots.chunks(SLOTS_A_MOVE) {
         let mut departure = SlotExport::begin(&source, run).expect("no feed is open");
-        let mut arrival = SlotImport::begin(&target, run).expect("the slots are empty");
+        let mut arrival = SlotImport::begin(&target, run);
         let mut export = SendBuffer::default();
         while departure.is_scanning() {
             walk.run(|| departure.scan_step(&source, NOW_MS, &mut export));
@@ -325,7 +325,7 @@ fn moves(millions: f64) {
             }
         }
         departure.end(&source);
-        arrival.complete(&target);
+        run.iter().for_each(|&slot| target.show_slot(slot));
         for &slot in run {
             while !clear.run(|| source.purge_slot(slot, PURGED_PER_STEP)) {}
         }
@@ -377,7 +377,7 @@ fn large_one(name: &str, value: Value) {
     source.lock(key.shard).db(0).set_value(&key, None, value, ExpiryUpdate::Clear, NOW_MS).expect("room");
     for _ in 0..3 {
         let mut departure = SlotExport::begin(&source, &[key.slot]).expect("no feed is open");
-        let mut arrival = SlotImport::begin(&target, &[key.slot]).expect("the slot is empty");
+        let mut arrival = SlotImport::begin(&target, &[key.slot]);
         let (mut export, mut frame) = (SendBuffer::default(), Vec::new());
         while departure.is_scanning() {
             walk.run(|| departure.scan_step(&source, NOW_MS, &mut export));
@@ -389,7 +389,7 @@ fn large_one(name: &str, value: Value) {
             }
         }
         departure.end(&source);
-        while !arrival.abort_step(&target) {}
+        while !target.purge_slot(key.slot, usize::MAX) {}
     }
     // Such long steps are always interrupted, so that their CPU time counts.
     println!("{name}");

@@ -1,14 +1,14 @@
-//! A cluster of server processes for one test, and a client that follows MOVED.
+//! A cluster of server processes for one test.
 //!
 //! Each node has a loopback address of its own, 127.A.B.N. A and B come from the process id and a counter, so
 //! that parallel tests never share one. Nodes on a [network](super::namespaces) have that network's
 //! addresses. All ports are the defaults. Dropping the cluster ends its processes.
 
-use super::client::{Client, REPLY_LIMIT};
-use super::frame::Frame;
+use super::client::Client;
+pub use super::cluster_client::ClusterClient;
 use super::namespaces::Network;
+use larder::base::slot::{SLOT_COUNT, slot_of};
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,9 +22,11 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Longest wait for any condition.
-const LIMIT: Duration = Duration::from_secs(60);
+pub(super) const LIMIT: Duration = Duration::from_secs(60);
 /// Pause between two checks of a condition.
-const PAUSE: Duration = Duration::from_millis(10);
+pub(super) const PAUSE: Duration = Duration::from_millis(10);
+/// Requests of one round of [`Cluster::fill`].
+const FILL_PIPELINE: usize = 300;
 /// Client port on every address.
 const PORT: u16 = 6379;
 /// Peer port on every address.
@@ -49,6 +51,8 @@ pub struct Cluster {
     foreign_seeds: Vec<String>,
     /// See [`Cluster::skew_clocks`].
     clock_skew: Option<ClockSkew>,
+    /// The processes are those of Redis Cluster.
+    is_redis: bool,
 }
 
 /// Clocks that differ from node to node.
@@ -89,6 +93,21 @@ impl Cluster {
         cluster
     }
 
+    /// A Redis Cluster of three primaries and three replicas, with Larder's node timeout, for comparison.
+    #[track_caller]
+    pub fn start_redis(network: Option<&Arc<Network>>) -> Cluster {
+        let mut cluster = Cluster::prepare(&[]);
+        (cluster.network, cluster.is_redis) = (network.cloned(), true);
+        cluster.bootstrap(6);
+        cluster.wait("all servers listen", || (0..6).all(|number| cluster.dial(number).is_ok()));
+        let mut create = cluster.command(0, "redis-cli");
+        create.args(["--cluster", "create"]).args((0..6).map(|number| cluster.address(number).to_string()));
+        let created = super::tool::run(create.args(["--cluster-replicas", "1", "--cluster-yes"]), b"");
+        assert!(created.status.success(), "{}", created.all());
+        cluster.wait_ok();
+        cluster
+    }
+
     /// Adds `count` processes, started at once, which bootstrap a cluster.
     #[track_caller]
     pub fn bootstrap(&mut self, count: usize) {
@@ -115,6 +134,7 @@ impl Cluster {
             nodes: Vec::new(),
             foreign_seeds: Vec::new(),
             clock_skew: None,
+            is_redis: false,
         }
     }
 
@@ -175,21 +195,37 @@ impl Cluster {
 
     /// Starts node `number`, which must be stopped. `expect` nodes bootstrap the cluster if none exists.
     pub fn run(&mut self, number: usize, expect: usize) {
-        let own = self.nodes.iter().map(|node| format!("{}:{PEER_PORT}", node.ip));
-        let seeds: Vec<String> = self.foreign_seeds.iter().cloned().chain(own).collect();
-        let flags = self.flags.clone();
-        let first = self.nodes[0].ip.to_string();
+        let mut command =
+            if self.is_redis { self.redis_command(number) } else { self.larder_command(number, expect) };
         let node = &mut self.nodes[number];
         assert!(node.child.is_none(), "node {number} runs already");
         let output = File::create(node.dir.join(format!("output-{}", node.starts))).expect("a file");
         let errors = output.try_clone().expect("a file");
         node.starts += 1;
+        command.current_dir(&node.dir).stdin(Stdio::null()).stdout(output).stderr(errors);
+        node.child = Some(command.spawn().expect("the server runs"));
+    }
+
+    /// A program that runs in the network namespace of a node.
+    fn command(&self, number: usize, program: &str) -> Command {
+        match &self.network {
+            Some(network) => network.command(self.nodes[number].place, program),
+            None => Command::new(program),
+        }
+    }
+
+    fn redis_command(&self, number: usize) -> Command {
+        let (mut command, ip) = (self.command(number, "redis-server"), self.nodes[number].ip.to_string());
+        command.args(["--bind", &ip, "--bind-source-addr", &ip, "--protected-mode", "no", "--save", ""]);
+        command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
+        command.args(["--repl-diskless-sync-delay", "0"]);
+        command
+    }
+
+    fn larder_command(&self, number: usize, expect: usize) -> Command {
         let program =
             self.clock_skew.as_ref().map_or(env!("CARGO_BIN_EXE_larder"), |clock_skew| &clock_skew.program);
-        let mut command = match &self.network {
-            Some(network) => network.command(node.place, program),
-            None => Command::new(program),
-        };
+        let (mut command, node) = (self.command(number, program), &self.nodes[number]);
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("LARDER_")) {
             command.env_remove(name);
         }
@@ -198,35 +234,73 @@ impl Cluster {
             command.env("LD_PRELOAD", library);
             command.env("CLOCK_AHEAD_S", ahead_s.to_string()).env("CLOCK_RATE", rate.to_string());
         }
-        if !flags.iter().any(|flag| flag == "--cluster-seeds") {
+        if !self.flags.iter().any(|flag| flag == "--cluster-seeds") {
+            let own = self.nodes.iter().map(|node| format!("{}:{PEER_PORT}", node.ip));
+            let seeds: Vec<String> = self.foreign_seeds.iter().cloned().chain(own).collect();
             command.args(["--cluster-seeds", &seeds.join(" ")]);
         }
-        let child = command
+        command
             .args(["--bind", &node.ip.to_string(), "--port", &PORT.to_string()])
             .args(["--metrics-port", if self.network.is_some() { METRICS_PORT } else { "0" }])
-            .args(["--cluster-enabled", "yes"])
-            .args([
-                "--cluster-bootstrap-expect",
-                &expect.to_string(),
-                "--threads",
-                "1",
-                "--maxmemory",
-                "256mb",
-                // Only clients that poll the slot table need it.
-                "--cluster-join-delay",
-                "0",
-            ])
-            .args(flags.iter().map(|flag| {
+            .args(["--cluster-enabled", "yes", "--cluster-bootstrap-expect", &expect.to_string()])
+            .args(["--threads", "1", "--maxmemory", "256mb"])
+            // Only clients that poll the slot table need it.
+            .args(["--cluster-join-delay", "0"])
+            .args(self.flags.iter().map(|flag| {
                 let flag = flag.replace("{dir}", &node.dir.display().to_string());
-                flag.replace("{ip}", &node.ip.to_string()).replace("{first}", &first)
-            }))
-            .current_dir(&node.dir)
-            .stdin(Stdio::null())
-            .stdout(output)
-            .stderr(errors)
-            .spawn()
-            .expect("the server runs");
-        node.child = Some(child);
+                flag.replace("{ip}", &node.ip.to_string()).replace("{first}", &self.nodes[0].ip.to_string())
+            }));
+        command
+    }
+
+    /// Restarts all nodes one after the other, each when the cluster has recovered from the last one.
+    #[track_caller]
+    pub fn restart_in_turn(&mut self) {
+        let running = self.running();
+        for &number in &running {
+            assert_eq!(self.stop(number), Some(0), "{}", self.output());
+            self.run(number, running.len());
+            self.wait_ok();
+        }
+    }
+
+    /// Sum of DBSIZE over all running nodes.
+    pub fn key_count(&self) -> i64 {
+        self.running().into_iter().map(|number| self.connect(number).cmd(&["DBSIZE"]).integer()).sum()
+    }
+
+    /// Sets keys to values in pipelines, each at its owner. No slot may move during the call.
+    pub fn fill(&self, entries: impl Iterator<Item = (String, String)>) {
+        let mut owners = vec![self.address(0); SLOT_COUNT];
+        for range in self.connect(self.running()[0]).cmd(&["CLUSTER", "SLOTS"]).items() {
+            let [start, end, node, ..] = range.items() else { panic!("no range: {range}") };
+            let ip = node.items()[0].text().parse().expect("an address");
+            owners[start.integer() as usize..=end.integer() as usize].fill(SocketAddr::new(ip, PORT));
+        }
+        let (mut links, mut entries) = (HashMap::new(), entries.peekable());
+        while entries.peek().is_some() {
+            let mut batches: HashMap<SocketAddr, Vec<Vec<u8>>> = HashMap::new();
+            for (key, value) in entries.by_ref().take(FILL_PIPELINE) {
+                let owner = owners[usize::from(slot_of(key.as_bytes()).number())];
+                batches.entry(owner).or_default().push(super::client::encode(&["SET", &key, &value]));
+            }
+            for (owner, requests) in batches {
+                let link =
+                    links.entry(owner).or_insert_with(|| Client::connect(owner).expect("a connection"));
+                link.send_raw(&requests.concat());
+                requests.iter().for_each(|_| assert_eq!(link.receive().text(), "OK"));
+            }
+        }
+    }
+
+    /// Whether a node of Redis Cluster sees no failure, and is a primary or a replica in sync.
+    fn is_redis_ok(&self, number: usize) -> bool {
+        if self.info(number, "cluster_state") != "ok" {
+            return false;
+        }
+        let mut client = self.connect(number);
+        let (nodes, info) = (client.line("CLUSTER NODES").text(), client.line("INFO replication").text());
+        !nodes.contains("fail") && (info.contains("state=online") || info.contains("master_link_status:up"))
     }
 
     /// Number of addresses in use or used before.
@@ -354,6 +428,10 @@ impl Cluster {
     #[track_caller]
     pub fn wait_ok(&self) -> Duration {
         let running = self.running();
+        if self.is_redis {
+            return self
+                .wait("Redis Cluster is healthy", || running.iter().all(|number| self.is_redis_ok(*number)));
+        }
         self.wait(&format!("{} nodes form one cluster", running.len()), || {
             let members = running.len().to_string();
             let voters = match running.len() {
@@ -370,17 +448,22 @@ impl Cluster {
         })
     }
 
-    /// Whether all running nodes show the same slots and no migration is active.
+    /// Whether all running nodes show the same slots and the rebalance has ended: each slot has its owner and its replicas.
     pub fn nodes_agree(&self) -> bool {
         let mut seen = self.running().into_iter().map(|number| {
             let slots = self.dial(number).ok().and_then(|mut client| {
                 client.try_send_raw(b"CLUSTER SLOTS\r\n").ok()?;
                 client.try_receive().ok()
             });
-            (slots.map(|slots| format!("{slots:?}")), self.info(number, "cluster_migrations_active"))
+            let pending =
+                ["cluster_migrations_active", "cluster_slots_misplaced", "cluster_slots_under_replicated"];
+            (
+                slots.map(|slots| format!("{slots:?}")),
+                pending.iter().all(|field| self.info(number, field) == "0"),
+            )
         });
         let Some(first) = seen.next() else { return true };
-        first.0.is_some() && first.1 == "0" && seen.all(|other| other == first)
+        first.0.is_some() && first.1 && seen.all(|other| other == first)
     }
 
     /// Waits for a condition. After [`LIMIT`] it panics with `what` and the output of all nodes. Returns the
@@ -420,95 +503,6 @@ impl Drop for Cluster {
                 let _ = child.wait();
             }
         }
-    }
-}
-
-/// A client that follows MOVED, remembers the owners of slots, and retries while a node is down.
-pub struct ClusterClient {
-    seeds: Vec<SocketAddr>,
-    links: HashMap<SocketAddr, Client>,
-    slots: HashMap<u16, SocketAddr>,
-    /// Number of redirections followed.
-    pub moved: u64,
-    /// Nodes that did not answer, or answered CLUSTERDOWN, with the reason.
-    pub failures: Vec<String>,
-    reply_limit: Duration,
-}
-
-impl ClusterClient {
-    /// A client that first asks these nodes.
-    pub fn new(seeds: Vec<SocketAddr>) -> ClusterClient {
-        ClusterClient {
-            seeds,
-            links: HashMap::new(),
-            slots: HashMap::new(),
-            moved: 0,
-            failures: Vec::new(),
-            reply_limit: REPLY_LIMIT,
-        }
-    }
-
-    /// Treats a node as down if a reply takes longer than `limit`. The command is then repeated, although the
-    /// node may still execute it. Call it before the first command.
-    pub fn limit_replies(&mut self, limit: Duration) {
-        self.reply_limit = limit;
-    }
-
-    /// Sends a command, follows redirections and retries for [`LIMIT`] at most.
-    #[track_caller]
-    pub fn cmd(&mut self, words: &[&str]) -> Frame {
-        let began = Instant::now();
-        loop {
-            if let Some(reply) = self.try_cmd(words) {
-                return reply;
-            }
-            assert!(began.elapsed() < LIMIT, "{words:?} is not answered");
-            thread::sleep(PAUSE);
-        }
-    }
-
-    /// Sends a command and follows redirections, without retries. `None` if no node answered with data.
-    pub fn try_cmd(&mut self, words: &[&str]) -> Option<Frame> {
-        let key = words.get(1).copied().unwrap_or_default();
-        let slot = larder::base::slot::slot_of(key.as_bytes()).number();
-        let any = self.seeds[self.failures.len() % self.seeds.len()];
-        let mut to = self.slots.get(&slot).copied().unwrap_or(any);
-        for _ in 0..16 {
-            let Some(reply) = self.ask(to, words) else {
-                self.failures.push(format!("{to} does not answer {words:?}"));
-                self.links.remove(&to);
-                self.slots.retain(|_, address| *address != to);
-                return None;
-            };
-            match &reply {
-                Frame::Error(text) if text.starts_with("MOVED ") => {
-                    self.moved += 1;
-                    to =
-                        text.rsplit(' ').next().and_then(|address| address.parse().ok()).expect("an address");
-                    self.slots.insert(slot, to);
-                }
-                Frame::Error(text) if text.starts_with("CLUSTERDOWN") => {
-                    self.failures.push(format!("{to} says {text}"));
-                    self.slots.remove(&slot);
-                    return None;
-                }
-                _ => return Some(reply),
-            }
-        }
-        panic!("{words:?} is redirected in circles");
-    }
-
-    fn ask(&mut self, to: SocketAddr, words: &[&str]) -> Option<Frame> {
-        let link = match self.links.entry(to) {
-            Entry::Occupied(link) => link.into_mut(),
-            Entry::Vacant(place) => {
-                let link = Client::connect(to).ok()?;
-                link.limit_reading(self.reply_limit);
-                place.insert(link)
-            }
-        };
-        link.try_send_raw(&super::client::encode(words)).ok()?;
-        link.try_receive().ok()
     }
 }
 

@@ -13,6 +13,7 @@
 
 pub mod client;
 pub mod cluster;
+mod cluster_client;
 pub mod deployed;
 pub mod docker;
 pub mod embedded;

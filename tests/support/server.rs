@@ -185,6 +185,19 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
+/// Waits until a number has not changed for two seconds, and returns it.
+#[track_caller]
+pub fn steady(what: &str, mut read: impl FnMut() -> i64) -> i64 {
+    let (mut last, mut since) = (read(), Instant::now());
+    wait_until(&format!("{what} is steady"), || {
+        if std::mem::replace(&mut last, read()) != last {
+            since = Instant::now();
+        }
+        since.elapsed().as_secs() >= 2
+    });
+    last
+}
+
 fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
     let dir = TempDir::new().map_err(|error| format!("no temporary directory: {error}"))?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));

@@ -3,7 +3,7 @@
 use crate::base::slot::SLOT_COUNT;
 use crate::cli::connection::{ServerConnection, ServerTarget, text_of};
 use crate::cli::probe::Endpoint;
-use crate::cluster::forecast::{NodeMemory, Shortfall};
+use crate::cluster::forecast::{NodeMemory, Shortfall, SlotCounts};
 use redis_protocol::resp2::types::OwnedFrame;
 use std::collections::HashMap;
 use std::thread;
@@ -123,9 +123,6 @@ impl ClusterReport {
     /// The keys of a node that will not fit into the others if it leaves. `None` if they fit or are there already, or
     /// if the node does not answer.
     pub fn shortfall(&self, leaving: &NodeEntry) -> Option<Shortfall> {
-        if self.has_replicas() && self.field("cluster_slots_under_replicated") == "0" {
-            return None;
-        }
         let (mut own, mut targets) = (None, Vec::new());
         for (node, node_report) in &self.nodes {
             let Ok(node_report) = node_report else { continue };
@@ -138,7 +135,12 @@ impl ClusterReport {
             }
         }
         let own = own?;
-        Shortfall::forecast(own.memory, own.keys.unwrap_or(0), &targets)
+        let count = |field: &str| own.info.get(field).and_then(|slots| slots.parse().ok()).unwrap_or(0);
+        let owned: u64 = count("cluster_slots_owned");
+        let unreplicated = owned.saturating_sub(count("cluster_slots_replicated"));
+        let slots = SlotCounts { owned, unreplicated, copied: count("cluster_slots_copied") };
+        let (memory, keys) = own.memory.to_copy(own.keys.unwrap_or(0), slots);
+        Shortfall::forecast(memory, keys, &targets)
     }
 
     /// Number of nodes with the contacted node's slot table, including itself.

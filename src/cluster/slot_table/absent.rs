@@ -49,6 +49,17 @@ impl SlotTable {
         (holder.id == id && holder.incarnation == incarnation).then_some(copy.epoch)
     }
 
+    /// Whether the member with this index has the only copy of a slot's older keys, because no replica took the
+    /// slot over. A migration to the member completes that copy.
+    pub fn completes_copy(&self, slot: u16, index: usize) -> bool {
+        let (Some(range), Some(member)) = (self.range_containing(slot), self.members.get(index)) else {
+            return false;
+        };
+        range.continues == 0
+            && !range.in_sync.contains(&(index as u16))
+            && self.kept_epoch(slot, member.id, member.incarnation).is_some()
+    }
+
     /// Whether the owner of the slot must record removed keys, because an absent process may return with a
     /// copy.
     pub fn has_old_copy(&self, slot: u16) -> bool {

@@ -12,7 +12,6 @@ use crate::cluster::placement::NO_OWNER;
 pub(super) struct SlotEntry {
     pub owner: u16,
     pub epoch: u64,
-    pub migration_id: u64,
     pub continues: u64,
     pub in_sync: [u16; REPLICAS_MAX],
     pub decided_at: u64,
@@ -22,7 +21,6 @@ pub(super) struct SlotEntry {
 pub(super) const UNOWNED: SlotEntry = SlotEntry {
     owner: NO_OWNER,
     epoch: 0,
-    migration_id: 0,
     continues: 0,
     in_sync: NO_REPLICAS,
     decided_at: 0,
@@ -31,9 +29,8 @@ pub(super) const UNOWNED: SlotEntry = SlotEntry {
 
 impl From<&SlotRange> for SlotEntry {
     fn from(range: &SlotRange) -> Self {
-        let SlotRange { owner, epoch, migration_id, continues, in_sync, decided_at, old_copy, .. } =
-            *range;
-        Self { owner, epoch, migration_id, continues, in_sync, decided_at, old_copy }
+        let SlotRange { owner, epoch, continues, in_sync, decided_at, old_copy, .. } = *range;
+        Self { owner, epoch, continues, in_sync, decided_at, old_copy }
     }
 }
 
@@ -47,6 +44,23 @@ impl SlotEntry {
     pub fn without_owner(self) -> Self {
         let continues = if self.has_replicas() { self.epoch } else { 0 };
         Self { continues, in_sync: self.in_sync, ..UNOWNED }
+    }
+
+    /// Slot after a hand-over to `target`. All copies are equal then, so with `keeps_copies` the former owner and
+    /// the other replicas are in sync.
+    pub fn handed_to(mut self, target: u16, keeps_copies: bool, version: u64) -> Self {
+        self.remove_replica(usize::from(target), version);
+        self.add_replica(self.owner);
+        let in_sync = if keeps_copies { self.in_sync } else { NO_REPLICAS };
+        Self { continues: self.epoch, in_sync, ..Self::assigned_to(target, version) }
+    }
+
+    /// Adds an in-sync member, unless all places are taken.
+    pub fn add_replica(&mut self, index: u16) {
+        if !self.in_sync.contains(&index) && self.in_sync[REPLICAS_MAX - 1] == NO_OWNER {
+            self.in_sync[REPLICAS_MAX - 1] = index;
+            self.in_sync.sort_unstable();
+        }
     }
 
     pub fn has_replicas(&self) -> bool {
@@ -63,8 +77,8 @@ impl SlotEntry {
     }
 
     pub fn to_range(self, start: u16, end: u16) -> SlotRange {
-        let Self { owner, epoch, migration_id, continues, in_sync, decided_at, old_copy } = self;
-        SlotRange { start, end, owner, epoch, migration_id, continues, in_sync, decided_at, old_copy }
+        let Self { owner, epoch, continues, in_sync, decided_at, old_copy } = self;
+        SlotRange { start, end, owner, epoch, continues, in_sync, decided_at, old_copy }
     }
 }
 

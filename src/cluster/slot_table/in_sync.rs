@@ -3,17 +3,14 @@
 //! The primary acknowledges a write when all of them have it. So each of them can take the slot over with its
 //! keys: at once if the primary dies or restarts, and after a pause if the primary hands the slot over.
 //!
-//! The primary proposes who joins (R7) and leaves (R6) the in-sync members, and the leader removes dead
+//! The primary proposes which replicas join (R7) and leave (R6) the in-sync members, and the leader removes dead
 //! processes. A proposal names the table version on which it is based. The table ignores it for slots with a
 //! later decision. Otherwise, a delayed proposal could add a replica that has missed writes since.
 //!
-//! A new owner starts without in-sync members, because the other replicas may have writes that it has not. It
-//! attaches them like new ones.
-//!
-//! A promoted slot keeps the copy of its [absent](super::absent) owner. That copy ends when its holder is in
-//! sync.
+//! After a failover the new owner starts without in-sync members, because the other replicas may have writes that
+//! it lacks. After a hand-over all copies are equal, so the former owner and the other replicas stay in sync.
 
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
 
 use super::entries::SlotEntry;
 use super::{ChangeError, Member, SlotRange, SlotTable, TableChange};
@@ -21,13 +18,13 @@ use crate::base::limits::REPLICAS_MAX;
 use crate::base::slot::SLOT_COUNT;
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::NO_OWNER;
-use crate::cluster::replica_placement::{STRIPE_SLOTS, place_replicas};
+use crate::cluster::slot_set::SlotSet;
 
 /// Places of a slot without replicas.
 pub const NO_REPLICAS: [u16; REPLICAS_MAX] = [NO_OWNER; REPLICAS_MAX];
 
 /// Step of a primary towards the wanted replicas.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaChange {
     pub replica: NodeId,
     pub replica_incarnation: u64,
@@ -44,48 +41,15 @@ impl SlotTable {
         in_sync.into_iter().filter_map(|index| self.members.get(usize::from(index)))
     }
 
-    /// Replicas that each slot should have, as ascending indices into [`Self::members`]. Unused places have
-    /// [`NO_OWNER`].
-    pub fn wanted_replicas(&self) -> Vec<[u16; REPLICAS_MAX]> {
-        if self.replicas == 0 {
-            return vec![NO_REPLICAS; SLOT_COUNT];
-        }
-        let in_sync: Vec<[u16; REPLICAS_MAX]> = self.slots().iter().map(|slot| slot.in_sync).collect();
-        place_replicas(&self.owners(), &self.candidates(), usize::from(self.replicas), &in_sync)
+    /// Slots of which a member is an in-sync replica.
+    pub fn in_sync_slots(&self, id: NodeId) -> SlotSet {
+        let index = self.index_of(id);
+        self.slots_where(|range| index.is_some_and(|index| range.in_sync.contains(&(index as u16))))
     }
 
-    /// Changes of the in-sync members that a primary should work towards. Surplus replicas leave a slot after all
-    /// wanted ones have joined. Migrating slots are left out: their next owner attaches replicas.
-    pub fn replica_changes(&self, primary: NodeId) -> Vec<ReplicaChange> {
-        let is_migrating =
-            |slot: u16| self.migrations.iter().any(|other| (other.start..=other.end).contains(&slot));
-        let wanted = self.wanted_replicas();
-        let mut changes: BTreeMap<(u16, bool), Vec<(u16, u16)>> = BTreeMap::new();
-        for range in self.owned_ranges(primary) {
-            for slot in (range.start..=range.end).filter(|slot| !is_migrating(*slot)) {
-                let wanted = wanted[usize::from(slot)];
-                let is_lacking = difference(&wanted, &range.in_sync).next().is_some();
-                let vacancies = range.in_sync.iter().filter(|index| **index == NO_OWNER).count();
-                let joins = is_lacking && vacancies > 0;
-                let (these, others, limit) = match joins {
-                    true => (&wanted, &range.in_sync, vacancies),
-                    // If all places are taken, one replica leaves before another can join.
-                    false => (&range.in_sync, &wanted, if is_lacking { 1 } else { REPLICAS_MAX }),
-                };
-                for index in difference(these, others).take(limit) {
-                    let slots = changes.entry((index, joins)).or_default();
-                    match slots.last_mut() {
-                        Some(last) if last.1 + 1 == slot => last.1 = slot,
-                        _ => slots.push((slot, slot)),
-                    }
-                }
-            }
-        }
-        let change = |((index, joins), slots): ((u16, bool), Vec<(u16, u16)>)| {
-            let Member { id, incarnation, .. } = self.members[usize::from(index)];
-            ReplicaChange { replica: id, replica_incarnation: incarnation, joins, slots }
-        };
-        changes.into_iter().map(change).collect()
+    /// Slots with an in-sync replica that can take them over from a draining owner.
+    pub fn slots_with_successor(&self) -> SlotSet {
+        self.slots_where(|range| self.in_sync(range.start).any(Member::accepts_slots))
     }
 
     /// Number of slots that have fewer in-sync members than they should have and the cluster can provide.
@@ -103,10 +67,10 @@ impl SlotTable {
         self.ranges.iter().filter(is_lacking).map(|range| usize::from(range.end - range.start) + 1).sum()
     }
 
-    /// Changes by which the processes in `silent`, which may be dead, leave the in-sync members of a dead
+    /// Change by which the processes in `silent`, which may be dead, leave the in-sync members of a dead
     /// primary's slots. Otherwise one of them could take a slot over although another replica is alive. If all
     /// replicas of a slot are silent, they stay.
-    pub fn silent_replicas(&self, primary: (NodeId, u64), silent: &[(NodeId, u64)]) -> Vec<TableChange> {
+    pub fn silent_replicas(&self, primary: (NodeId, u64), silent: &[(NodeId, u64)]) -> Option<TableChange> {
         let silent: Vec<&Member> =
             silent.iter().filter_map(|(id, incarnation)| self.current_member(*id, *incarnation)).collect();
         let is_silent = |index: u16| {
@@ -121,18 +85,13 @@ impl SlotTable {
             };
             let affected = self.owned_ranges(primary.0).filter(is_affected);
             let slots: Vec<(u16, u16)> = affected.map(|range| (range.start, range.end)).collect();
-            (!slots.is_empty()).then_some(TableChange::SetInSync {
-                id: primary.0,
-                incarnation: primary.1,
-                replica: replica.id,
-                replica_incarnation: replica.incarnation,
-                joins: false,
-                slots,
-                // A replica may leave whatever was decided since.
-                known: u64::MAX,
-            })
+            let (replica, replica_incarnation) = (replica.id, replica.incarnation);
+            (!slots.is_empty()).then_some(ReplicaChange { replica, replica_incarnation, joins: false, slots })
         };
-        silent.iter().filter_map(removal).collect()
+        let changes: Vec<ReplicaChange> = silent.iter().filter_map(removal).collect();
+        let (id, incarnation) = primary;
+        // A replica may leave whatever was decided since.
+        (!changes.is_empty()).then_some(TableChange::SetInSync { id, incarnation, changes, known: u64::MAX })
     }
 
     pub(super) fn set_replicas(&mut self, replicas: u8) -> Result<(), ChangeError> {
@@ -144,48 +103,37 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Executes [`SetInSync`](super::TableChange::SetInSync). Both processes are given by id and incarnation.
+    /// Executes [`SetInSync`](super::TableChange::SetInSync) for a primary, given by id and incarnation.
     pub(super) fn set_in_sync(
         &mut self,
         primary: (NodeId, u64),
-        replica: (NodeId, u64),
-        joins: bool,
-        slots: &[(u16, u16)],
+        changes: &[ReplicaChange],
         known: u64,
     ) -> Result<(), ChangeError> {
-        check_ranges(slots)?;
-        let owner = self.current_index(primary.0, primary.1)? as u16;
-        let index = self.current_index(replica.0, replica.1)? as u16;
-        // A migration replaces the keys of its target.
-        let is_target = |range: &SlotRange| {
-            let overlaps = |start: u16, end: u16| start <= range.end && range.start <= end;
-            self.migrations.iter().any(|other| other.target == replica.0 && overlaps(other.start, other.end))
-        };
-        let change = |_, range: &mut SlotRange| {
-            if range.owner != owner || range.decided_at > known || index == owner {
-                return false;
-            }
-            let place = range.in_sync.iter().position(|known| *known == index);
-            match (place, joins) {
-                (None, true) if is_target(range) || range.in_sync[REPLICAS_MAX - 1] != NO_OWNER => {
+        changes.iter().try_for_each(|change| check_ranges(&change.slots))?;
+        let owner = self.current_index(primary.0, primary.1)?;
+        let (decided_at, mut result) = (self.version + 1, Err(ChangeError::NoChange));
+        for ReplicaChange { replica, replica_incarnation, joins, slots } in changes {
+            let Ok(index) = self.current_index(*replica, *replica_incarnation) else { continue };
+            let change = |_, range: &mut SlotRange| {
+                let is_outdated = range.decided_at > known && range.decided_at != decided_at;
+                if usize::from(range.owner) != owner || is_outdated || index == owner {
                     return false;
                 }
-                (None, true) => {
-                    range.in_sync[REPLICAS_MAX - 1] = index;
-                    // The replica has the current keys instead of its old copy.
-                    let is_kept = self.kept_epoch(range.start, replica.0, replica.1).is_some();
-                    range.old_copy = range.old_copy.filter(|_| !is_kept);
+                let mut slot = SlotEntry { decided_at, ..SlotEntry::from(&*range) };
+                match joins {
+                    true => slot.add_replica(index as u16),
+                    false => slot.remove_replica(index, decided_at),
                 }
-                (Some(place), false) => range.in_sync[place] = NO_OWNER,
-                (Some(_), true) | (None, false) => {}
+                *range = slot.to_range(range.start, range.end);
+                true
+            };
+            if let Some(ranges) = self.edited_ranges(slots, change) {
+                self.set_ranges(ranges);
+                result = Ok(());
             }
-            range.in_sync.sort_unstable();
-            range.decided_at = self.version + 1;
-            true
-        };
-        let ranges = self.edited_ranges(slots, change).ok_or(ChangeError::NoChange)?;
-        self.set_ranges(ranges);
-        Ok(())
+        }
+        result
     }
 
     /// Executes [`HandOver`](super::TableChange::HandOver) for a primary, given by id and incarnation.
@@ -205,8 +153,8 @@ impl SlotTable {
             let Some(target) = target.filter(|_| range.owner == owner && range.decided_at <= known) else {
                 return false;
             };
-            let entry = SlotEntry::assigned_to(target, self.version + 1);
-            *range = SlotEntry { continues: range.epoch, ..entry }.to_range(range.start, range.end);
+            let slot = SlotEntry::from(&*range).handed_to(target, self.replicas > 0, self.version + 1);
+            *range = slot.to_range(range.start, range.end);
             true
         };
         let ranges = self.edited_ranges(&parts, change).ok_or(ChangeError::NoChange)?;
@@ -221,56 +169,16 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Excludes the target of a new migration from the in-sync members of its slots, because the migration
-    /// replaces its keys. Earlier proposals to add it become invalid, also if the migration is cancelled.
-    pub(super) fn remove_migration_target(&mut self, start: u16, end: u16, target: usize) {
-        let decided_at = self.version + 1;
-        let change = |_, range: &mut SlotRange| {
-            let mut slot = SlotEntry { decided_at, ..SlotEntry::from(&*range) };
-            slot.remove_replica(target, decided_at);
-            *range = slot.to_range(range.start, range.end);
-            true
-        };
-        if let Some(ranges) = self.edited_ranges(&[(start, end)], change) {
-            self.set_ranges(ranges);
-        }
-    }
-
-    /// Gives slots without an owner to their in-sync members. It prefers the owner in `target_owners`, then the
-    /// member with the smallest share for its weight.
+    /// Gives slots without an owner to their in-sync members. It prefers the owner in `target_owners`, then a member
+    /// that does not drain.
     pub(super) fn promote_replicas(&self, slots: &mut [SlotEntry], target_owners: &[u16]) {
-        let candidates = self.candidates();
-        let mut counts = vec![0u32; self.members.len()];
-        for slot in slots.iter() {
-            if let Some(count) = counts.get_mut(usize::from(slot.owner)) {
-                *count += 1;
+        for (slot, target) in slots.iter_mut().zip(target_owners).filter(|(slot, _)| slot.owner == NO_OWNER) {
+            let replicas = slot.in_sync.into_iter().filter(|index| *index != NO_OWNER);
+            let rank = |index: &u16| (index != target, !self.members[usize::from(*index)].accepts_slots());
+            if let Some(owner) = replicas.min_by_key(rank) {
+                let entry = SlotEntry::assigned_to(owner, self.version + 1);
+                *slot = SlotEntry { continues: slot.continues, old_copy: slot.old_copy, ..entry };
             }
-        }
-        let mut last = (NO_REPLICAS, NO_OWNER);
-        for (number, (slot, target)) in slots.iter_mut().zip(target_owners).enumerate() {
-            if slot.owner != NO_OWNER || !slot.has_replicas() {
-                continue;
-            }
-            let in_sync = slot.in_sync;
-            let share = |index: u16| {
-                let (count, weight) = (counts[usize::from(index)], candidates[usize::from(index)].weight);
-                (u128::from(count) << u64::BITS).checked_div(u128::from(weight)).unwrap_or(u128::MAX)
-            };
-            // One owner for the slots of a stripe keeps the ranges long.
-            let is_same_stripe = last.0 == in_sync && number % STRIPE_SLOTS != 0;
-            let members = in_sync.into_iter().filter(|index| *index != NO_OWNER);
-            let owner = match members.clone().find(|index| index == target) {
-                Some(target) => target,
-                None if is_same_stripe => last.1,
-                None => match members.min_by_key(|index| share(*index)) {
-                    Some(index) => index,
-                    None => continue,
-                },
-            };
-            last = (in_sync, owner);
-            counts[usize::from(owner)] += 1;
-            let entry = SlotEntry::assigned_to(owner, self.version + 1);
-            *slot = SlotEntry { continues: slot.continues, old_copy: slot.old_copy, ..entry };
         }
     }
 
@@ -293,11 +201,6 @@ impl SlotTable {
             None => Ok(()),
         }
     }
-}
-
-/// Members that are among `these`, but not among `others`.
-fn difference(these: &[u16; REPLICAS_MAX], others: &[u16; REPLICAS_MAX]) -> impl Iterator<Item = u16> {
-    these.iter().copied().filter(|index| *index != NO_OWNER && !others.contains(index))
 }
 
 fn check_ranges(slots: &[(u16, u16)]) -> Result<(), ChangeError> {
@@ -329,10 +232,11 @@ mod tests {
     use proptest::collection::vec;
     use proptest::proptest as property;
 
-    use super::{NO_REPLICAS, ReplicaChange, SLOT_COUNT};
+    use super::{NO_REPLICAS, ReplicaChange, SLOT_COUNT, SlotSet};
     use crate::cluster::id::{ClusterId, NodeId};
+    use crate::cluster::migration_backoff::MigrationBackoff;
     use crate::cluster::placement::NO_OWNER;
-    use crate::cluster::rebalance::misplaced;
+    use crate::cluster::rebalance::{misplaced, plan};
     use crate::cluster::slot_table::tests::member;
     use crate::cluster::slot_table::{ChangeError, Member, SlotRange, SlotTable, TableChange};
 
@@ -354,32 +258,37 @@ mod tests {
         table
     }
 
-    /// Executes the changes that the primaries plan, until there are none.
-    fn attach_all(table: &mut SlotTable) {
+    /// Executes the changes that the primaries and the leader plan, until there are none. Returns the number of
+    /// slots that were copied to each member.
+    fn attach_all(table: &mut SlotTable) -> Vec<usize> {
+        let mut copied = vec![0; table.members.len()];
         loop {
             let before = table.version;
             for Member { id, incarnation, .. } in table.members.clone() {
-                for change in table.replica_changes(id) {
-                    let ReplicaChange { replica, replica_incarnation, joins, slots } = change;
-                    let known = table.version;
-                    let change = TableChange::SetInSync {
-                        id,
-                        incarnation,
-                        replica,
-                        replica_incarnation,
-                        joins,
-                        slots,
-                        known,
-                    };
-                    table.apply(&change).expect("a planned change");
+                let (changes, known) = (table.replica_plan().changes(id), table.version);
+                for change in changes.iter().filter(|change| change.joins) {
+                    let index = table.index_of(change.replica).expect("a member");
+                    copied[index] += SlotSet::from_ranges(&change.slots).len();
                 }
+                if !changes.is_empty() {
+                    table
+                        .apply(&TableChange::SetInSync { id, incarnation, changes, known })
+                        .expect("a planned change");
+                }
+            }
+            for (start, end, source, target) in plan(table, &BTreeSet::new(), &MigrationBackoff::default(), 0)
+            {
+                let id = table
+                    .apply(&TableChange::StartMigration { start, end, source, target })
+                    .expect("a planned migration");
+                table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
             }
             table.validate().expect("a valid table");
             if table.version == before {
-                break;
+                assert_eq!((table.under_replicated(), misplaced(table)), (0, 0));
+                return copied;
             }
         }
-        assert_eq!(table.under_replicated(), 0);
     }
 
     /// Proposal of the slot's primary for a replica.
@@ -388,8 +297,8 @@ mod tests {
             |member: Option<&Member>| member.map_or((replica, 0), |found| (found.id, found.incarnation));
         let (id, incarnation) = process(table.owner(slot));
         let (replica, replica_incarnation) = process(table.member(replica));
-        let slots = vec![(slot, slot)];
-        TableChange::SetInSync { id, incarnation, replica, replica_incarnation, joins, slots, known }
+        let changes = vec![ReplicaChange { replica, replica_incarnation, joins, slots: vec![(slot, slot)] }];
+        TableChange::SetInSync { id, incarnation, changes, known }
     }
 
     fn range(table: &SlotTable, slot: u16) -> SlotRange {
@@ -431,9 +340,8 @@ mod tests {
         let mut table = replicated(4, 2);
         let before = table.version;
         let [first, second] = [0, 1].map(|number| (member(number).id, 1));
-        for removal in table.silent_replicas(first, &[first, second]) {
-            table.apply(&removal).expect("a replica that leaves");
-        }
+        let removal = table.silent_replicas(first, &[first, second]).expect("a silent replica");
+        table.apply(&removal).expect("a replica that leaves");
         for (id, incarnation) in [first, second] {
             table.apply(&TableChange::Leave { id, incarnation }).expect("a member");
         }
@@ -442,7 +350,7 @@ mod tests {
 
         let table = replicated(3, 2);
         let all = [0, 1, 2].map(|number| (member(number).id, 1));
-        assert!(table.silent_replicas(first, &all).is_empty(), "one of them may be alive");
+        assert!(table.silent_replicas(first, &all).is_none(), "one of them may be alive");
     }
 
     #[test]
@@ -453,20 +361,33 @@ mod tests {
         assert!(table.ranges.iter().all(|range| range.owner != NO_OWNER));
     }
 
-    /// The node follows these slots now, so its old keys are gone.
+    /// The other nodes may be full, so they must not need more copies than they had.
     #[test]
-    fn an_old_copy_ends_when_its_holder_is_in_sync() {
-        let mut table = replicated(4, 1);
-        let id = member(1).id;
-        table.apply(&TableChange::Leave { id, incarnation: 1 }).expect("a member");
-        let copies: Vec<u16> = SLOTS.filter(|slot| table.kept_epoch(*slot, id, 1).is_some()).collect();
-        table.apply(&TableChange::Join(member(1))).expect("the same process");
-        attach_all(&mut table);
-        let is_followed = |slot: &&u16| table.in_sync(**slot).any(|replica| replica.id == id);
-        let (followed, others): (Vec<&u16>, Vec<&u16>) = copies.iter().partition(is_followed);
-        assert!(!followed.is_empty() && !others.is_empty());
-        assert!(followed.into_iter().all(|slot| !table.has_old_copy(*slot)));
-        assert!(others.into_iter().all(|slot| table.kept_epoch(*slot, id, 1).is_some()));
+    fn a_replacement_gets_the_copies_that_were_lost() {
+        for count in [3, 4, 5] {
+            let mut table = replicated(count, 1);
+            for number in 0..2 * count {
+                table.apply(&TableChange::Leave { id: member(number).id, incarnation: 1 }).expect("a member");
+                table.apply(&TableChange::Join(member(count + number))).expect("a new member");
+                let mut copied = attach_all(&mut table);
+                let new = copied.remove(table.index_of(member(count + number).id).expect("a member"));
+                assert!(new < 2 * SLOT_COUNT / usize::from(count) + 100, "{count} nodes: {new}");
+                assert!(copied.iter().all(|slots| *slots <= 64), "{count} nodes, step {number}: {copied:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_join_copies_little_more_than_the_share_of_the_new_member() {
+        for count in [2, 3, 5, 9] {
+            let mut table = replicated(count, 1);
+            table.apply(&TableChange::Join(member(count))).expect("a new member");
+            let copied: usize = attach_all(&mut table).iter().sum();
+            let share = 2 * SLOT_COUNT / usize::from(count + 1);
+            assert!(copied < share * 11 / 10, "{count} nodes: {copied} slots for a share of {share}");
+            let ranges: usize = table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum();
+            assert!(ranges <= 2 * table.members.len(), "{count} nodes: {ranges} ranges");
+        }
     }
 
     #[test]
@@ -501,30 +422,22 @@ mod tests {
     }
 
     #[test]
-    fn the_target_of_a_migration_is_not_in_sync() {
+    fn all_copies_stay_in_sync_through_a_migration() {
         let mut table = replicated(3, 2);
         let [source, target, other] = [0, 1, 2].map(|number| member(number).id);
         let slot = table.merged_ranges(source)[0].0;
-        let begin = TableChange::StartMigration { start: slot, end: slot, source, target };
-        let before = table.version;
-        let id = table.apply(&begin).expect("a possible migration");
-        table.validate().expect("a valid table");
-        assert!(table.in_sync(slot).map(|replica| replica.id).eq([other]));
-        assert_eq!(table.in_sync(slot + 1).count(), 2, "this slot does not migrate");
-        let joins = proposal(&table, slot, target, true, table.version);
-        assert_eq!(table.apply(&joins), Err(ChangeError::NoChange));
-        table.apply(&TableChange::CancelMigration { id }).expect("a running migration");
-        let late = proposal(&table, slot, target, true, before);
-        assert_eq!(table.apply(&late), Err(ChangeError::NoChange), "the target has purged its keys since");
-        attach_all(&mut table);
+        let id = table
+            .apply(&TableChange::StartMigration { start: slot, end: slot, source, target })
+            .expect("a possible migration");
+        let mut drained = table.clone();
+        table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
+        assert!(table.in_sync(slot).map(|replica| replica.id).eq([source, other]));
 
-        table.apply(&begin).expect("a possible migration");
-        let (slots, known) = (vec![(slot, slot, other)], table.version);
-        table
+        let (slots, known) = (vec![(slot, slot, other)], drained.version);
+        drained
             .apply(&TableChange::HandOver { id: source, incarnation: 1, slots, known })
             .expect("a replica in sync");
-        table.validate().expect("a valid table");
-        assert!(table.migrations.is_empty(), "the source does not own the slot any more");
+        assert!(drained.migrations.is_empty(), "the source does not own the slot any more");
     }
 
     #[test]
@@ -554,15 +467,8 @@ mod tests {
             let targets = slots.iter().map(|(start, end)| (*start, *end, replica)).collect();
             let hand_over = TableChange::HandOver { id, incarnation, slots: targets, known };
             assert_eq!(table.apply(&hand_over), Err(ChangeError::InvalidSlots));
-            let leaves = TableChange::SetInSync {
-                id,
-                incarnation,
-                replica,
-                replica_incarnation: 1,
-                joins: false,
-                slots,
-                known,
-            };
+            let changes = vec![ReplicaChange { replica, replica_incarnation: 1, joins: false, slots }];
+            let leaves = TableChange::SetInSync { id, incarnation, changes, known };
             assert_eq!(table.apply(&leaves), Err(ChangeError::InvalidSlots));
         }
     }
@@ -599,7 +505,9 @@ mod tests {
         if old_owner == owner {
             return;
         }
-        assert!(in_sync.is_empty(), "slot {slot}: a new owner starts alone");
+        let stays = |process: &Process| known.is_some() && Some(*process) != owner;
+        let expected = old_in_sync.iter().copied().chain(old_owner).filter(stays).collect();
+        assert_eq!(in_sync, expected, "slot {slot}: only a hand-over keeps the other copies");
         let is_alive = |(id, incarnation): &Process| table.current_member(*id, *incarnation).is_some();
         if old_in_sync.iter().any(is_alive) {
             assert!(owner.is_some_and(|owner| old_in_sync.contains(&owner)), "slot {slot}");

@@ -1,12 +1,24 @@
 //! Migrations in the slot table: their start, commit and cancellation.
 
 use super::entries::SlotEntry;
-use super::{ChangeError, MembershipState, SlotMigration, SlotTable};
+use super::{ChangeError, MembershipState, SlotMigration, SlotRange, SlotTable};
 use crate::base::limits::MIGRATIONS_MAX;
 use crate::base::slot::SLOT_COUNT;
 use crate::cluster::id::NodeId;
+use crate::cluster::slot_set::SlotSet;
 
 impl SlotTable {
+    /// Slots of the migrations that `is_selected` accepts.
+    pub fn migrating_slots(&self, is_selected: impl Fn(&SlotMigration) -> bool) -> SlotSet {
+        let selected = self.migrations.iter().filter(|migration| is_selected(migration));
+        SlotSet::from_ranges(&selected.map(|migration| (migration.start, migration.end)).collect::<Vec<_>>())
+    }
+
+    /// Whether a migration is running.
+    pub fn has_migration(&self, id: u64) -> bool {
+        self.migrations.iter().any(|migration| migration.id == id)
+    }
+
     pub(super) fn start_migration(
         &mut self,
         start: u16,
@@ -22,10 +34,10 @@ impl SlotTable {
         }
         let source_index = self.index_of(source).ok_or(ChangeError::Stale)?;
         let target_index = self.index_of(target).ok_or(ChangeError::Stale)?;
-        let slots = &self.slots()[start as usize..=end as usize];
+
         let is_migrating = self.migrations.iter().any(|other| other.start <= end && start <= other.end);
         if is_migrating
-            || slots.iter().any(|slot| slot.owner as usize != source_index)
+            || !SlotSet::from_ranges(&[(start, end)]).is_subset(&self.owned_slots(source))
             || self.members[target_index].state != MembershipState::Active
         {
             return Err(ChangeError::NotMigratable);
@@ -38,19 +50,25 @@ impl SlotTable {
             source_incarnation: self.members[source_index].incarnation,
             target,
             target_incarnation: self.members[target_index].incarnation,
+            completes_copy: (start..=end).all(|slot| self.completes_copy(slot, target_index)),
         });
-        self.remove_migration_target(start, end, target_index);
+
         Ok(())
     }
 
     pub(super) fn commit_migration(&mut self, id: u64) -> Result<(), ChangeError> {
         let migration = self.take_migration(id)?;
         let target = self.current_index(migration.target, migration.target_incarnation)?;
-        let mut slots = self.slots();
-        for slot in &mut slots[migration.start as usize..=migration.end as usize] {
-            *slot = SlotEntry { migration_id: id, ..SlotEntry::assigned_to(target as u16, self.version + 1) };
+        // A completed copy has keys that all other copies lack.
+        let keeps_copies = self.replicas > 0 && !migration.completes_copy;
+        let change = |_, range: &mut SlotRange| {
+            let slot = SlotEntry::from(&*range).handed_to(target as u16, keeps_copies, self.version + 1);
+            *range = slot.to_range(range.start, range.end);
+            true
+        };
+        if let Some(ranges) = self.edited_ranges(&[(migration.start, migration.end)], change) {
+            self.set_ranges(ranges);
         }
-        self.set_slots(&slots);
         Ok(())
     }
 

@@ -19,9 +19,11 @@ pub mod absent;
 mod entries;
 pub mod in_sync;
 mod migrations;
+pub mod replica_plan;
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +32,10 @@ use super::id::{ClusterId, NodeId};
 use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use crate::base::slot::SLOT_COUNT;
 use crate::cluster::placement::{self, Candidate, NO_OWNER};
-use absent::{OldCopy, AbsentMember};
+use crate::cluster::slot_set::SlotSet;
+use absent::{AbsentMember, OldCopy};
 use entries::{SlotEntry, UNOWNED};
+use in_sync::ReplicaChange;
 
 /// Network from which a client sees the cluster. It decides which addresses the client is given.
 ///
@@ -114,6 +118,11 @@ impl Member {
     pub fn lease_ns(&self) -> u64 {
         u64::from(self.lease_ms) * 1_000_000
     }
+
+    /// Whether it receives slots of other members, as their owner or replica.
+    pub fn accepts_slots(&self) -> bool {
+        self.state == MembershipState::Active && self.weight > 0
+    }
 }
 
 /// Consecutive slots with the same state.
@@ -126,10 +135,7 @@ pub struct SlotRange {
     pub owner: u16,
     /// Table version at which the owner received the slots.
     pub epoch: u64,
-    /// Migration that brought the slots with their keys; 0 for none.
-    pub migration_id: u64,
-    /// Epoch whose keys the owner took over as an in-sync replica; 0 for none. Without a migration either, the
-    /// slots started empty.
+    /// Epoch whose keys the owner took over, in a hand-over or a failover; 0 if the slots started empty.
     pub continues: u64,
     /// Members that have all acknowledged writes, as ascending indices into [`SlotTable::members`]. The owner is
     /// not among them. Unused places have [`NO_OWNER`].
@@ -139,6 +145,13 @@ pub struct SlotRange {
     pub decided_at: u64,
     /// Copy of the absent member that owned the slots before, while it is valid.
     pub old_copy: Option<OldCopy>,
+}
+
+impl SlotRange {
+    /// The slots, as indices into an array with one element for each.
+    pub fn numbers(&self) -> RangeInclusive<usize> {
+        usize::from(self.start)..=usize::from(self.end)
+    }
 }
 
 /// Increase of the version at each recovery. The node that recovers may not know the last changes of the old
@@ -160,6 +173,8 @@ pub struct SlotMigration {
     /// Target, which owns the slots after the commit.
     pub target: NodeId,
     pub target_incarnation: u64,
+    /// The target has an [old copy](absent) with keys that the source lacks, and keeps them.
+    pub completes_copy: bool,
 }
 
 /// Change of the slot table, as an entry of the Raft log.
@@ -188,7 +203,7 @@ pub enum TableChange {
         /// Target of the migration.
         target: NodeId,
     },
-    /// Makes the target the owner, once it has every key.
+    /// Makes the target the owner. The source has paused the slots, and the target and all replicas have every write.
     CommitMigration { id: u64 },
     /// Ends a failed migration. The source keeps the slots.
     CancelMigration { id: u64 },
@@ -196,21 +211,16 @@ pub enum TableChange {
     ForgetAbsent { removed_at: u64 },
     /// Sets the number of replicas of each slot, at most [`REPLICAS_MAX`].
     SetReplicas(u8),
-    /// Adds a replica to the in-sync members of slots, or removes it. Only the primary of the slots proposes
-    /// that.
+    /// Adds replicas to the in-sync members of a primary's slots, or removes them.
     ///
-    /// Slots of other members are left out, and so are those with a decision after the version `known`. If the
+    /// Slots of other members are left out, and so are those with a decision after the version `known`. If a
     /// replica has the proposed state already, this is a new decision all the same. It invalidates earlier
     /// proposals whose result is unknown.
     SetInSync {
         /// Primary.
         id: NodeId,
         incarnation: u64,
-        replica: NodeId,
-        replica_incarnation: u64,
-        joins: bool,
-        /// First and last slots of ascending ranges.
-        slots: Vec<(u16, u16)>,
+        changes: Vec<ReplicaChange>,
         /// Version of the table on which the primary based the proposal.
         known: u64,
     },
@@ -326,9 +336,8 @@ impl SlotTable {
             }
             TableChange::ForgetAbsent { removed_at } => self.forget_absent(*removed_at)?,
             TableChange::SetReplicas(replicas) => self.set_replicas(*replicas)?,
-            TableChange::SetInSync { id, incarnation, replica, replica_incarnation, joins, slots, known } => {
-                let replica = (*replica, *replica_incarnation);
-                self.set_in_sync((*id, *incarnation), replica, *joins, slots, *known)?
+            TableChange::SetInSync { id, incarnation, changes, known } => {
+                self.set_in_sync((*id, *incarnation), changes, *known)?
             }
             TableChange::HandOver { id, incarnation, slots, known } => {
                 self.hand_over((*id, *incarnation), slots, *known)?
@@ -377,10 +386,26 @@ impl SlotTable {
 
     /// Owner of each slot as an index into [`Self::members`], or [`NO_OWNER`].
     pub fn owners(&self) -> Vec<u16> {
-        self.slots().iter().map(|slot| slot.owner).collect()
+        let mut owners = vec![NO_OWNER; SLOT_COUNT];
+        self.ranges.iter().for_each(|range| owners[range.numbers()].fill(range.owner));
+        owners
     }
 
-    /// Ranges of a member, ascending. Adjacent ones differ in epoch or migration.
+    /// Slots of the ranges that `is_selected` accepts.
+    pub fn slots_where(&self, is_selected: impl Fn(&SlotRange) -> bool) -> SlotSet {
+        let mut slots = SlotSet::default();
+        for range in self.ranges.iter().filter(|range| is_selected(range)) {
+            slots.insert_range(range.start, range.end);
+        }
+        slots
+    }
+
+    /// Slots of a member.
+    pub fn owned_slots(&self, id: NodeId) -> SlotSet {
+        SlotSet::from_ranges(&self.merged_ranges(id))
+    }
+
+    /// Ranges of a member, ascending. Adjacent ones differ in epoch or replicas.
     pub fn owned_ranges(&self, id: NodeId) -> impl Iterator<Item = &SlotRange> {
         let index = self.index_of(id);
         self.ranges.iter().filter(move |range| Some(range.owner as usize) == index)
@@ -417,12 +442,16 @@ impl SlotTable {
 
     fn place(&self, slots: &[SlotEntry]) -> Vec<u16> {
         let candidates = self.candidates();
-        placement::place(&self.owners_with_returned(slots, &candidates), &candidates)
+        let mut owners = self.owners_with_returned(slots, &candidates);
+        if self.replicas > 0 {
+            self.prefer_present_copies(&mut owners, slots, &candidates);
+        }
+        placement::place(&owners, &candidates)
     }
 
     /// Whether some member accepts slots of others.
     fn can_migrate(&self) -> bool {
-        self.members.iter().any(|member| member.state == MembershipState::Active && member.weight > 0)
+        self.members.iter().any(Member::accepts_slots)
     }
 
     /// FNV-1a hash of the encoded table, to compare the tables of two nodes.
@@ -577,7 +606,7 @@ impl SlotTable {
         let forget = |slot: SlotEntry| SlotEntry {
             owner: slot.owner,
             epoch: slot.epoch,
-            migration_id: slot.migration_id,
+
             decided_at: version,
             ..UNOWNED
         };

@@ -13,6 +13,7 @@ use crate::base::slot::SLOT_COUNT;
 use crate::cluster::generation::Generation;
 use crate::cluster::migration_backoff::MigrationBackoff;
 use crate::cluster::rebalance;
+use crate::cluster::slot_table::in_sync::ReplicaChange;
 
 /// First process of node `number`.
 pub(crate) fn member(number: u8) -> Member {
@@ -127,12 +128,12 @@ fn the_slots_of_a_leaving_member_go_to_the_others() {
 fn a_restarted_member_owns_its_slots_empty() {
     let mut table = table_of(2);
     let slot = table.merged_ranges(member(1).id)[0].0;
-    assert_ne!(table.range_containing(slot).expect("a range").migration_id, 0, "a migration brought it");
+    assert_ne!(table.range_containing(slot).expect("a range").continues, 0, "a migration brought it");
     let mut restarted = member(1);
     restarted.incarnation = 2;
     let version = table.apply(&TableChange::Join(restarted.clone())).expect("a newer process");
     let range = *table.range_containing(slot).expect("a range");
-    assert_eq!((range.epoch, range.migration_id), (version, 0));
+    assert_eq!((range.epoch, range.continues), (version, 0));
     assert_eq!(table.apply(&TableChange::Join(restarted)), Err(ChangeError::NoChange));
     assert_eq!(table.apply(&TableChange::Join(member(1))), Err(ChangeError::Stale));
 }
@@ -165,8 +166,8 @@ fn a_migration_is_committed_once_and_only_between_live_processes() {
     assert_eq!(table.apply(&TableChange::CommitMigration { id }), Err(ChangeError::UnknownMigration));
     let range = table.range_containing(start).expect("a range");
     assert_eq!(
-        (table.owner(start).expect("an owner").id, range.epoch, range.migration_id),
-        (target, version, id)
+        (table.owner(start).expect("an owner").id, range.epoch, range.continues),
+        (target, version, 1)
     );
 
     let begin = TableChange::StartMigration { start: start + 4, end: start + 4, source, target };
@@ -230,10 +231,12 @@ fn any_change() -> impl Strategy<Value = TableChange> {
                 TableChange::SetInSync {
                     id: member(ids.0).id,
                     incarnation: 1,
-                    replica: member(ids.1).id,
-                    replica_incarnation: 1,
-                    joins,
-                    slots: vec![(start, start.saturating_add(length))],
+                    changes: vec![ReplicaChange {
+                        replica: member(ids.1).id,
+                        replica_incarnation: 1,
+                        joins,
+                        slots: vec![(start, start.saturating_add(length))],
+                    }],
                     known,
                 }
             }

@@ -3,6 +3,7 @@
 //! All shards are locked, and each detaches its part of the database in O(1). The memory is freed after the locks
 //! are released: by the command (SYNC) or by the background thread (ASYNC).
 
+use crate::base::limits::FLUSHED_IN_PLACE_MAX;
 use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
@@ -76,10 +77,18 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
         Some(how) if how.eq_ignore_ascii_case(b"sync") => false,
         Some(_) => return Err(Error::Syntax),
     };
-    let mut detached = Vec::new();
+    let (mut detached, mut removed) = (Vec::new(), 0);
     cx.data.for_each_shard(|_, shard| {
-        detached.extend(numbers.clone().filter_map(|number| shard.take_db(number)))
+        for number in numbers.clone() {
+            match shard.existing_db_mut(number) {
+                Some(db) if db.follows_any() && removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
+                    removed += db.flush_visible_slots()
+                }
+                _ => detached.extend(shard.take_db(number)),
+            }
+        }
     });
+    cx.data.dirty += removed as u64;
     invalidate_client_caches(cx);
     cx.data.dirty += detached.iter().map(|db| db.entries() as u64).sum::<u64>();
     // Freeing memory takes long, so a transaction leaves it to the background thread while it holds the locks.

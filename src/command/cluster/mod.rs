@@ -13,7 +13,7 @@ mod specs;
 mod state;
 mod topology;
 
-pub use state::{copied_slot_count, owned_slot_count, reachable_member_count};
+pub use state::{owned_slot_count, reachable_member_count};
 pub use topology::{misplaced_slots, own_replicas};
 
 use crate::cluster::id::NodeId;

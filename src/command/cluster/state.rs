@@ -8,6 +8,7 @@ use super::topology::{
     digest, epoch_of, is_fully_assigned, misplaced_slots, replica_lines, unreachable_members,
 };
 use super::{is_leased, my_id as id_of, require_cluster};
+use crate::cluster::forecast::SlotCounts;
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_table::SlotTable;
@@ -94,7 +95,9 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_slots_served", routes.served().len());
     lines.field("cluster_slots_misplaced", misplaced_slots(view));
     lines.field("cluster_replicas", table.replicas);
-    lines.field("cluster_slots_copied", copied_slot_count(table, id_of(cx.hub, view)));
+    let slots = SlotCounts::of(table, id_of(cx.hub, view));
+    lines.field("cluster_slots_replicated", slots.owned - slots.unreplicated);
+    lines.field("cluster_slots_copied", slots.copied);
     lines.field("cluster_slots_under_replicated", table.under_replicated());
     lines.field("cluster_replica_lag_ms", status.replica_lag_ms);
     lines.field(
@@ -134,13 +137,6 @@ fn rebalance_eta_ms(cx: &Cx<'_>, view: &RoutingView) -> Option<u64> {
 /// Counts the slots that a member owns.
 pub fn owned_slot_count(table: &SlotTable, id: NodeId) -> u32 {
     table.index_of(id).map_or(0, |place| table.slot_counts()[place])
-}
-
-/// Counts the slots of which a member is a replica in sync.
-pub fn copied_slot_count(table: &SlotTable, id: NodeId) -> u32 {
-    let Some(own) = table.index_of(id) else { return 0 };
-    let copied = table.ranges.iter().filter(|run| run.in_sync.contains(&(own as u16)));
-    copied.map(|run| u32::from(run.end - run.start) + 1).sum()
 }
 
 /// Replaces line ends and colons, which would start another field.

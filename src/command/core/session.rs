@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::slot::Slot;
-use crate::cluster::routing::SlotSet;
+use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::core::registry::Command;
 use crate::command::core::replicated_writes::ReplicatedWrites;

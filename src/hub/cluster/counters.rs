@@ -31,10 +31,12 @@ counters! {
         migrations_committed = CLUSTER_MIGRATIONS ["committed"];
         /// Cancelled migrations with this node as source.
         migrations_cancelled = CLUSTER_MIGRATIONS ["cancelled"];
-        /// Keys sent by migrations.
+        /// Keys sent by migrations and to new replicas.
         migrated_keys = CLUSTER_MIGRATED_KEYS [];
-        /// Bytes sent by migrations.
+        /// Bytes sent by migrations and to new replicas.
         migrated_bytes = CLUSTER_MIGRATED_BYTES [];
+        /// Copies of own slots whose checksum differed.
+        diverged_slots = CLUSTER_DIVERGED_SLOTS [];
         gossip_sent_messages = CLUSTER_GOSSIP_MESSAGES ["sent"];
         gossip_received_messages = CLUSTER_GOSSIP_MESSAGES ["received"];
         gossip_sent_bytes = CLUSTER_GOSSIP_BYTES ["sent"];

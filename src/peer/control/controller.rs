@@ -119,7 +119,7 @@ async fn expire_nodes(node: &Arc<Node>, table: &Arc<SlotTable>) {
     let expired = node.lease_grantor().expire(table).await;
     let silent = if expired.is_empty() { Vec::new() } else { node.lease_grantor().overdue() };
     let removals: Vec<TableChange> =
-        expired.iter().flat_map(|primary| table.silent_replicas(*primary, &silent)).collect();
+        expired.iter().filter_map(|primary| table.silent_replicas(*primary, &silent)).collect();
     for removal in removals {
         // Without it, the slots may go to a dead replica, and then lose their keys.
         let _ = node.consensus().propose(removal).await;
@@ -168,6 +168,7 @@ async fn start_migrations(
             source_incarnation: from_incarnation,
             target: to,
             target_incarnation: to_incarnation,
+            completes_copy: false,
         });
     }
     MigrationDemand::Pending

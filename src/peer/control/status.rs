@@ -165,9 +165,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, lacks_replicas: bool) -> N
 
 /// Memory of the members that would receive the slots of `leaving`.
 fn drain_targets(leaving: NodeId, table: &SlotTable, view: &MembershipView) -> Vec<NodeMemory> {
-    let is_target = |member: &&Member| {
-        member.id != leaving && member.weight > 0 && member.state == MembershipState::Active
-    };
+    let is_target = |member: &&Member| member.id != leaving && member.accepts_slots();
     let targets = table.members.iter().filter(is_target).filter_map(|member| view.peers.get(&member.id));
     targets.filter(|peer| peer.alive).map(|peer| peer.metadata.memory).collect()
 }
@@ -235,15 +233,14 @@ fn connection_status(node: &Arc<Node>, queues: &PeerQueues) -> Vec<PeerConnectio
 
 fn migration_status(node: &Arc<Node>) -> Vec<MigrationStatus> {
     let table = node.ownership().table();
-    let (exports, imports) = (node.exports().progress(), node.imports().progress());
+    let (exports, imports) = (node.exports().progress(), node.receiver().imports().progress());
     let is_own = |source: NodeId, target: NodeId| source == node.id() || target == node.id();
     let own = table.migrations.iter().filter(|migration| is_own(migration.source, migration.target));
     own.map(|migration| {
         let is_source = migration.source == node.id();
-        let export = exports.get(&migration.id).map(|export| (export.keys, export.bytes, export.began_ms));
-        let import = imports.iter().find(|import| import.id == migration.id);
-        let import = import.map(|import| (import.keys, import.bytes, import.began_ms));
-        let (keys, bytes, started_ms) = export.or(import).unwrap_or_default();
+        let progress = exports.get(&migration.id).or(imports.get(&migration.id));
+        let (keys, bytes, started_ms) =
+            progress.map(|progress| (progress.keys, progress.bytes, progress.began_ms)).unwrap_or_default();
         MigrationStatus {
             id: migration.id,
             slots: (migration.start, migration.end),

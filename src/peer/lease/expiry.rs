@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::cluster::id::NodeId;
-use crate::cluster::routing::SlotSet;
+use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::peer::slots::ownership::SlotOwnership;

@@ -1,22 +1,16 @@
-//! Slot migration between nodes: the source copies keys and changes, pauses the slots briefly and commits the
-//! new owner.
+//! Slot migration: the target becomes a replica of the slots, and the source hands them over. Both steps are those of
+//! [`replication`](crate::peer::replication), also in a cluster without replicas.
 //!
-//! - `source`: performs the migrations from this node, and limits their pauses
-//! - `target`: imports the slots that other nodes send
-//! - `progress`: progress of the migrations from this node
+//! - `source`: performs the migrations from this node
+//! - `progress`: progress of the migrations from and to this node
 //!
 //! | Phase | Slot table | Source | Target |
 //! |---|---|---|---|
-//! | Prepare | lists the migration | serves the slots | purges old keys |
-//! | Copy | | serves, and sends keys and changes | applies records, which stay hidden |
-//! | Pause | | commands wait | applies the last changes, then marks the import as complete |
-//! | Commit | gives the slots to the target | redirects with MOVED | serves the slots |
-//! | Cancel | drops the migration | serves the slots again | purges the keys |
-//!
-//! A node that was declared dead while it lived still has the keys of its slots. If such a slot returns, and the
-//! source knows every change since then, the target keeps its old keys. The source sends all keys that it has,
-//! and the names of those that it removed. After a cancelled migration, a later one can still complete the old copy.
+//! | Copy | lists the migration | serves, and sends the keys that the target lacks | stores them, hidden |
+//! | Stream | | serves, and sends its log | applies the changes |
+//! | Pause | | commands wait | applies the last changes; its commands wait, too |
+//! | Commit | gives the slots to the target | redirects with MOVED, and stays a replica | serves the slots |
+//! | Cancel | drops the migration | serves the slots again | purges the keys, unless it is a replica |
 
 pub mod progress;
 pub mod source;
-pub mod target;

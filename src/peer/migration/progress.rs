@@ -1,30 +1,31 @@
-//! Progress of the slot migrations from this node, for `CLUSTER GETSLOTMIGRATIONS`.
+//! Progress of the slot migrations from or to this node, for `CLUSTER GETSLOTMIGRATIONS`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use crate::base::lock::Mutex;
+use crate::cluster::slot_table::SlotTable;
 
-/// The running slot migrations from this node.
+/// The running slot migrations from or to this node.
 #[derive(Default)]
-pub struct ExportRegistry {
-    active: Mutex<BTreeMap<u64, ExportProgress>>,
+pub struct ProgressRegistry {
+    active: Mutex<BTreeMap<u64, Progress>>,
 }
 
-/// Progress of a slot migration from this node.
+/// Progress of a slot migration from or to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExportProgress {
-    /// Number of sent keys.
+pub struct Progress {
+    /// Number of copied keys.
     pub keys: u64,
-    /// Number of sent bytes.
+    /// Number of copied bytes.
     pub bytes: u64,
     /// Start of the migration, in Unix ms.
     pub began_ms: u64,
 }
 
-impl ExportRegistry {
+impl ProgressRegistry {
     /// Progress of all migrations, by id.
-    pub fn progress(&self) -> BTreeMap<u64, ExportProgress> {
+    pub fn progress(&self) -> BTreeMap<u64, Progress> {
         self.active.lock().clone()
     }
 
@@ -32,25 +33,23 @@ impl ExportRegistry {
     pub fn begin(&self, id: u64, began_ms: u64) -> bool {
         match self.active.lock().entry(id) {
             Entry::Vacant(entry) => {
-                entry.insert(ExportProgress { keys: 0, bytes: 0, began_ms });
+                entry.insert(Progress { keys: 0, bytes: 0, began_ms });
                 true
             }
             Entry::Occupied(_) => false,
         }
     }
 
-    /// Updates the total of sent keys, and adds `bytes`. Returns the number of keys since the last call.
-    pub fn record(&self, id: u64, keys: u64, bytes: u64) -> u64 {
-        let mut active = self.active.lock();
-        let Some(progress) = active.get_mut(&id) else { return 0 };
-        let new_keys = keys.saturating_sub(progress.keys);
-        progress.keys = keys;
-        progress.bytes += bytes;
-        new_keys
+    /// Adds copied keys and bytes.
+    pub fn record(&self, id: u64, keys: u64, bytes: u64) {
+        if let Some(progress) = self.active.lock().get_mut(&id) {
+            progress.keys += keys;
+            progress.bytes += bytes;
+        }
     }
 
-    /// Removes a migration that has ended.
-    pub fn end(&self, id: u64) {
-        self.active.lock().remove(&id);
+    /// Removes the migrations that the slot table no longer lists.
+    pub fn remove_ended(&self, table: &SlotTable) {
+        self.active.lock().retain(|id, _| table.has_migration(*id));
     }
 }

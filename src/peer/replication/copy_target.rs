@@ -1,108 +1,125 @@
-//! First copy at the replica: empties the slots, and applies the records of the primary in order.
+//! First copy at the replica: lists the keys that it still has, and applies the records of the primary in order.
+
+use std::sync::Arc;
 
 use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
+use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::cpu_yield::yield_to_others;
+use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
-use crate::store::migration::dirty_keys::MIGRATION_DB;
+use crate::store::index::ScanPosition;
 use crate::store::migration::import::SlotImport;
 
-/// A first copy that this node receives.
+/// Steps of one response with old keys: about 1,000 keys.
+const LIST_STEPS_MAX: usize = 64;
+
+/// A first copy that this node receives. Its methods return the reason if the copy has failed.
 pub struct IncomingCopy {
-    /// Number of the copy.
-    pub number: u64,
-    pub slots: Vec<Slot>,
+    hub: Arc<Hub>,
+    ownership: Arc<SlotOwnership>,
+    primary: NodeId,
+    pub request: CopyRequest,
+    pub slots: SlotSet,
+    /// Slots with old keys that were not listed yet, and the position in the last one.
+    unlisted: Vec<Slot>,
+    position: ScanPosition,
     import: SlotImport,
     /// Number of received messages.
-    pub messages: u64,
+    messages: u64,
+    /// Revision of the node's copies at the last check.
+    revision: u64,
 }
 
 impl IncomingCopy {
-    /// Empties the slots, hides them, and marks them as those of a replica.
-    ///
-    /// # Errors
-    /// Returns the reason if this node cannot copy the slots now.
-    pub async fn prepare(
-        hub: &Hub,
-        ownership: &SlotOwnership,
+    /// Hides the slots, and marks them as those of a replica.
+    pub fn begin(
+        hub: Arc<Hub>,
+        ownership: Arc<SlotOwnership>,
         primary: NodeId,
-        (number, slots, bytes): (u64, Vec<Slot>, u64),
+        request: CopyRequest,
     ) -> Result<Self, String> {
-        if !hub.keyspace.admits_copies(bytes, hub.clock.wall_ms()) {
-            return Err("there is no room for the slots".to_owned());
-        }
-        if !ownership.begin_copies(primary, &slots) {
-            return Err("the replica knows another owner of the slots, or a migration to itself".to_owned());
-        }
-        loop {
-            match ownership.purge_copies_some(primary, &slots) {
-                Some(true) => break,
-                Some(false) => yield_to_others().await,
-                None => return Err("the owner of the slots has changed".to_owned()),
-            }
-        }
-        let import = SlotImport::begin(&hub.keyspace, &slots)
-            .map_err(|slot| format!("slot {} is not ready", slot.number()))?;
-        let shard_map = hub.keyspace.shard_map();
-        for &slot in &slots {
-            let mut shard = hub.keyspace.lock(shard_map.shard_of(slot));
-            shard.db(MIGRATION_DB).set_followed(shard_map.slot_in_shard(slot), true);
-        }
-        Ok(Self { number, slots, import, messages: 0 })
+        let slots = SlotSet::from_ranges(&request.slots);
+        let unlisted = ownership.begin_copies(primary, &slots, request.completes_copy);
+        let unlisted = unlisted.ok_or("the other node has another slot table")?.iter().collect();
+        let (import, position) =
+            (SlotImport::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>()), ScanPosition::default());
+        Ok(Self {
+            hub,
+            ownership,
+            primary,
+            request,
+            slots,
+            unlisted,
+            position,
+            import,
+            messages: 0,
+            revision: 0,
+        })
     }
 
-    /// Applies the next message. A repeated message is ignored.
-    ///
-    /// # Errors
-    /// Returns the reason if the copy has failed.
-    pub async fn apply(
-        &mut self,
-        hub: &Hub,
-        ownership: &SlotOwnership,
-        primary: NodeId,
-        (sequence, sent_ms): (u64, u64),
-        records: &[u8],
-    ) -> Result<(), String> {
-        if sequence < self.messages {
-            return Ok(());
+    /// Whether the primary must ask for old keys.
+    pub fn has_old_keys(&self) -> bool {
+        !self.unlisted.is_empty()
+    }
+
+    /// Lists the next old keys with their digests.
+    pub async fn list_old_keys(&mut self, seed: u64) -> Result<RpcResponse, String> {
+        let mut keys = Vec::new();
+        for _ in 0..LIST_STEPS_MAX {
+            self.check_current()?;
+            let (Some(&slot), now_ms) = (self.unlisted.last(), self.hub.clock.wall_ms()) else { break };
+            let next = self.hub.keyspace.with_slot(slot, |db, number| {
+                db.list_outdated_step((number, self.position), seed, now_ms, &mut keys)
+            });
+            self.position = next.unwrap_or_default();
+            self.unlisted.pop_if(|_| next.is_none());
+            yield_to_others().await;
         }
-        if sequence > self.messages {
+        Ok(RpcResponse::OldKeys { keys, has_more: self.has_old_keys() })
+    }
+
+    /// Applies the next message, which the primary sent at `sent_ms` by its clock. Returns the number of its keys.
+    pub async fn apply(&mut self, (sequence, sent_ms): (u64, u64), records: &[u8]) -> Result<u64, String> {
+        if sequence != self.messages {
             return Err("records of the copy are missing".to_owned());
         }
-        self.import.set_clock_offset(sent_ms, hub.clock.wall_ms());
-        let mut rest = records;
+        self.import.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
+        let (mut rest, before) = (records, self.import.entries());
         while !rest.is_empty() {
-            // Checked in each step: other keys may be there after a change of the slot table.
-            if !ownership.has_copies(primary, &self.slots) {
-                return Err("the owner of the slots has changed".to_owned());
-            }
-            match self.import.apply(&hub.keyspace, rest, hub.clock.wall_ms()) {
-                Ok(done) => rest = &rest[done.min(rest.len())..],
-                Err(error) => return Err(error.to_string()),
-            }
+            self.check_current()?;
+            let done =
+                self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()).map_err(|error| {
+                    self.ownership.discard_copies(&self.slots);
+                    error.to_string()
+                })?;
+            rest = &rest[done.min(rest.len())..];
             yield_to_others().await;
         }
         self.messages += 1;
-        Ok(())
+        Ok(self.import.entries() - before)
     }
 
-    /// Ends the copy after its last message. Returns the import, which accepts further changes.
-    ///
-    /// # Errors
-    /// Returns the reason if the copy is not usable.
-    pub fn complete(
-        self,
-        hub: &Hub,
-        ownership: &SlotOwnership,
-        primary: NodeId,
-    ) -> Result<SlotImport, &'static str> {
-        if self.import.was_flushed(&hub.keyspace) {
-            Err("FLUSHALL removed the copied keys")
-        } else if !ownership.complete_copies(primary, &self.slots) {
-            Err("the owner of the slots has changed")
-        } else {
-            Ok(self.import)
+    /// Ends the copy after this number of messages. Returns the keys that the primary must send again.
+    pub fn complete(mut self, messages: u64) -> Result<Vec<Vec<u8>>, String> {
+        self.check_current()?;
+        if messages != self.messages || self.has_old_keys() {
+            return Err("records of the copy are missing".to_owned());
         }
+        self.ownership.complete_copies(&self.slots);
+        Ok(self.import.take_lost_keys().into_iter().map(Vec::from).collect())
+    }
+
+    /// Call it before each step: other keys may be in the slots after a change of the slot table.
+    fn check_current(&mut self) -> Result<(), &'static str> {
+        if self.revision != self.ownership.copies_revision() {
+            let copies = self.ownership.copies_of(self.primary);
+            if !self.slots.is_subset(&copies.followed.without(&copies.complete)) {
+                return Err("the slots have another owner, or FLUSHALL removed the copied keys");
+            }
+            self.revision = copies.revision;
+        }
+        Ok(())
     }
 }

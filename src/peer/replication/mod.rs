@@ -2,9 +2,12 @@
 //!
 //! Primary:
 //! - `in_sync`: decides which slots to copy to which replicas, and proposes replicas as in sync
-//! - `sync`: the first copy of some slots, after which they join a stream of changes
+//! - `copy_batches`: the size and time of the next first copy
+//! - `copy_source`: the first copy of some slots, after which they join a stream of changes
 //! - `sender`: seals the logs of changed shards, and sends their blocks to each replica
-//! - `handover`: gives the slots of a draining node to their replicas
+//! - `handover`: makes replicas the owners of slots, in a migration or a drain
+//! - `anti_entropy`: finds replicas whose copies have diverged
+//! - `error`: reasons why a copy or a hand-over fails
 //! - `streams`, `stream`: the slots and blocks that each replica has
 //!
 //! Replica:
@@ -13,7 +16,7 @@
 //!
 //! Both:
 //! - `blocks`: format of the changes in a message
-//! - `slot_sets`: sets of slots as ranges
+//! - `checksum`: checksums of slots
 //!
 //! | Step | Primary | Replica |
 //! |---|---|---|
@@ -24,13 +27,16 @@
 //! | In sync | proposes the replica when it has all changes | can take the slots over with their keys |
 //! | Hand-over | pauses the slots until the slot table names the replica | serves the slots |
 
+pub mod anti_entropy;
 pub mod blocks;
+pub mod checksum;
+mod copy_batches;
+pub mod copy_source;
 pub mod copy_target;
+pub mod error;
 pub mod handover;
 pub mod in_sync;
 pub mod receiver;
 pub mod sender;
-pub mod slot_sets;
 pub mod stream;
 pub mod streams;
-pub mod sync;

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,17 +19,18 @@ use tokio::time::{sleep, timeout};
 use crate::base::lock::Mutex;
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
-use crate::cluster::routing::SlotSet;
-use crate::cluster::slot_table::TableVersion;
+use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::cpu_yield::yield_to_others;
+use crate::peer::migration::progress::ProgressRegistry;
 use crate::peer::replication::blocks::{self, BlockPart};
+use crate::peer::replication::checksum::checksums;
 use crate::peer::replication::copy_target::IncomingCopy;
-use crate::peer::replication::slot_sets::{from_ranges, to_ranges, to_set};
 use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::replication::streams::{LOCK_WAIT, Process};
 use crate::peer::rpc::client::RpcClient;
-use crate::peer::rpc::message::{RpcRequest, RpcResponse};
+use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
+use crate::peer::slots::followed::CopiesOf;
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::peer_error::PeerError;
@@ -42,8 +44,8 @@ const QUEUE_MAX: usize = 1024;
 const UNIT_MAX_BYTES: usize = 1 << 30;
 /// Steps of a unit that run without a pause. Each holds the lock of one shard, for some 20 µs.
 const STEPS_PER_TURN: usize = 8;
-/// Time between two checks whether FLUSHALL on this node has removed the copies.
-const FLUSH_CHECK_MS: u64 = 100;
+/// Time after the last change of a primary in which this node asks it for free memory.
+const PRESSURE_MS: u64 = 500;
 /// Time between two requests for free memory.
 const PRESSURE_PERIOD_MS: u64 = 50;
 /// Bytes of lost keys that are reported at a time. The copies of slots with further ones end.
@@ -57,14 +59,20 @@ pub struct ReplicaReceiver {
     ownership: Arc<SlotOwnership>,
     rpc: Arc<RpcClient>,
     primaries: Mutex<BTreeMap<NodeId, Arc<Primary>>>,
+    imports: ProgressRegistry,
 }
 
 /// A node whose slots this one replicates.
+#[derive(Default)]
 struct Primary {
     process: Process,
     queue: Mutex<Option<StreamQueue>>,
     copies: AsyncMutex<Copies>,
     incoming: AsyncMutex<Option<IncomingCopy>>,
+    /// Number of the latest first copy. A delayed request must not begin an earlier one.
+    last_copy: AtomicU64,
+    /// Memory that the first copy in progress needs.
+    expected_bytes: AtomicU64,
 }
 
 /// Queue of the messages of the present stream.
@@ -84,14 +92,16 @@ struct QueuedBlocks {
 }
 
 /// Copies of the slots of one primary.
+#[derive(Default)]
 struct Copies {
     stream: u64,
     /// Number of applied messages of the stream.
     messages: u64,
     /// Accepts the slots with complete copies.
     import: SlotImport,
-    /// Version of the slot table by which the import accepts slots.
-    version: TableVersion,
+    present: CopiesOf,
+    /// Slots of which the primary believes that this node has a copy.
+    promised: SlotSet,
     /// For each shard of the primary, the last applied block.
     applied: BTreeMap<u8, u64>,
     /// Changes of units that are incomplete, by shard.
@@ -100,8 +110,8 @@ struct Copies {
     missing: Vec<Vec<u8>>,
     /// Number of the first of these keys within the stream, from 0.
     first_missing: u64,
-    /// Time of the next check for FLUSHALL, on the monotonic clock.
-    flush_check_ns: u64,
+    /// End of the requests for free memory, on the monotonic clock.
+    pressure_until_ns: u64,
 }
 
 /// Reason to end a stream; `None` if this node has lost keys.
@@ -110,7 +120,12 @@ type Refusal = Option<PeerError>;
 impl ReplicaReceiver {
     /// Creates the state of a node that replicates no slots.
     pub fn new(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, rpc: Arc<RpcClient>) -> Self {
-        Self { hub, ownership, rpc, primaries: Mutex::default() }
+        Self { hub, ownership, rpc, primaries: Mutex::default(), imports: ProgressRegistry::default() }
+    }
+
+    /// Progress of the migrations to this node.
+    pub fn imports(&self) -> &ProgressRegistry {
+        &self.imports
     }
 
     /// The state of a primary. `None` if the process is no member.
@@ -128,20 +143,7 @@ impl ReplicaReceiver {
         if let Some(known) = primaries.get(&process.0) {
             return Some(Arc::clone(known));
         }
-        let import = SlotImport::begin(&self.hub.keyspace, &[]).ok()?;
-        let copies = Copies {
-            stream: 0,
-            messages: 0,
-            import,
-            version: TableVersion::default(),
-            applied: BTreeMap::new(),
-            units: BTreeMap::new(),
-            missing: Vec::new(),
-            first_missing: 0,
-            flush_check_ns: 0,
-        };
-        let (queue, incoming) = (Mutex::default(), AsyncMutex::default());
-        let primary = Arc::new(Primary { process, queue, copies: AsyncMutex::new(copies), incoming });
+        let primary = Arc::new(Primary { process, ..Primary::default() });
         primaries.insert(process.0, Arc::clone(&primary));
         Some(primary)
     }
@@ -163,47 +165,85 @@ impl ReplicaReceiver {
             RpcRequest::Attach { stream, slots, kept, copy, .. } => {
                 self.attach(&primary, (*stream, *copy), (slots, kept)).await
             }
-            RpcRequest::PrepareCopy { copy, slots, bytes } => {
-                self.prepare_copy(&primary, *copy, slots, *bytes).await
-            }
-            RpcRequest::CopyRecords { copy, sequence, now_ms } => {
-                let mut incoming = primary.incoming.lock().await;
-                match incoming.as_mut().filter(|incoming| incoming.number == *copy) {
-                    Some(incoming) => {
-                        let at = (*sequence, *now_ms);
-                        let applied = incoming.apply(&self.hub, &self.ownership, from.0, at, payload).await;
-                        applied.map(|()| RpcResponse::Done)
-                    }
-                    None => Err("the copy was not prepared".to_owned()),
-                }
+            RpcRequest::PrepareCopy(request) => self.prepare_copy(&primary, request).await,
+            RpcRequest::ListOldKeys { copy, .. } | RpcRequest::CopyRecords { copy, .. } => {
+                self.continue_copy(&primary, *copy, request, payload).await
             }
             RpcRequest::CompleteCopy { copy, messages } => {
                 self.complete_copy(&primary, *copy, *messages).await
+            }
+            RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.0, slots),
+            RpcRequest::Checksums { slots, seed } => {
+                Ok(RpcResponse::Checksums(checksums(&self.hub, &SlotSet::from_ranges(slots), *seed).await))
             }
             _ => return RpcResponse::Malformed,
         };
         result.unwrap_or_else(RpcResponse::Refused)
     }
 
-    async fn prepare_copy(
+    fn prepare_hand_over(&self, primary: NodeId, slots: &[(u16, u16)]) -> Result<RpcResponse, String> {
+        if !self.hub.cluster.router.is_leased(self.hub.clock.boot_ns()) {
+            return Err("the new owner has no lease".to_owned());
+        }
+        match self.ownership.expect_hand_over(primary, &SlotSet::from_ranges(slots)) {
+            true => Ok(RpcResponse::Done),
+            false => Err("the new owner has lost its copy, or has another slot table".to_owned()),
+        }
+    }
+
+    async fn prepare_copy(&self, primary: &Primary, request: &CopyRequest) -> Result<RpcResponse, String> {
+        let mut incoming = primary.incoming.lock().await;
+        if primary.last_copy.fetch_max(request.copy, Ordering::Relaxed) >= request.copy {
+            return Err("a later copy has begun".to_owned());
+        }
+        *incoming = None;
+        primary.expected_bytes.store(0, Ordering::Relaxed);
+        let from = primary.process.0;
+        self.ownership.release_copies(from, &self.ownership.copies_of(from).complete);
+        if let Some(id) = request.migration {
+            self.imports.begin(id, self.hub.clock.wall_ms());
+        } else if !self.ownership.admits_copies(
+            &SlotSet::from_ranges(&request.slots),
+            request.bytes.saturating_add(self.expected_bytes()),
+        ) {
+            return Ok(RpcResponse::NoRoom);
+        }
+        let copy =
+            IncomingCopy::begin(Arc::clone(&self.hub), Arc::clone(&self.ownership), from, request.clone())?;
+        primary.expected_bytes.store(request.bytes, Ordering::Relaxed);
+        Ok(RpcResponse::OldKeys { keys: Vec::new(), has_more: incoming.insert(copy).has_old_keys() })
+    }
+
+    /// Memory that the first copies in progress will need.
+    fn expected_bytes(&self) -> u64 {
+        let primaries = self.primaries.lock();
+        primaries
+            .values()
+            .map(|primary| primary.expected_bytes.load(Ordering::Relaxed))
+            .fold(0, u64::saturating_add)
+    }
+
+    async fn continue_copy(
         &self,
         primary: &Primary,
         number: u64,
-        slots: &[(u16, u16)],
-        bytes: u64,
+        request: &RpcRequest,
+        records: &[u8],
     ) -> Result<RpcResponse, String> {
         let mut incoming = primary.incoming.lock().await;
-        if incoming.as_ref().is_some_and(|known| known.number >= number) {
-            return Err("a later copy has begun".to_owned());
+        let copy =
+            incoming.as_mut().filter(|copy| copy.request.copy == number).ok_or("the copy has ended")?;
+        match *request {
+            RpcRequest::ListOldKeys { seed, .. } => copy.list_old_keys(seed).await,
+            RpcRequest::CopyRecords { sequence, now_ms, .. } => {
+                let keys = copy.apply((sequence, now_ms), records).await?;
+                if let Some(id) = copy.request.migration {
+                    self.imports.record(id, keys, records.len() as u64);
+                }
+                Ok(RpcResponse::Done)
+            }
+            _ => Ok(RpcResponse::Malformed),
         }
-        if let Some(earlier) = incoming.take() {
-            let is_part = |slot: Slot, is_complete: bool| !is_complete && earlier.slots.contains(&slot);
-            self.ownership.end_copies(primary.process.0, is_part);
-        }
-        let copy = (number, from_ranges(slots).iter().collect(), bytes);
-        let prepared = IncomingCopy::prepare(&self.hub, &self.ownership, primary.process.0, copy).await?;
-        *incoming = Some(prepared);
-        Ok(RpcResponse::Done)
     }
 
     async fn complete_copy(
@@ -213,17 +253,15 @@ impl ReplicaReceiver {
         messages: u64,
     ) -> Result<RpcResponse, String> {
         let mut incoming = primary.incoming.lock().await;
-        let is_complete = |copy: &mut IncomingCopy| copy.number == number && copy.messages == messages;
-        let Some(copy) = incoming.take_if(is_complete) else {
-            return Err("records of the copy are missing".to_owned());
-        };
+        let copy = incoming.take_if(|copy| copy.request.copy == number).ok_or("the copy has ended")?;
+        primary.expected_bytes.store(0, Ordering::Relaxed);
         let mut copies = primary.copies.lock().await;
-        let mut import = copy.complete(&self.hub, &self.ownership, primary.process.0)?;
-        let missing: Vec<Vec<u8>> = import.take_lost_keys().into_iter().map(Vec::from).collect();
+        let slots = copy.slots.clone();
+        let missing = copy.complete(messages)?;
         if missing.iter().map(Vec::len).sum::<usize>() > MISSING_MAX_BYTES {
             return Err("the replica has lost too many keys of the copy".to_owned());
         }
-        copies.import.absorb(import);
+        copies.promised = copies.promised.union(&slots);
         Ok(RpcResponse::CopyCompleted { missing })
     }
 
@@ -234,12 +272,6 @@ impl ReplicaReceiver {
         (stream, copy): (u64, u64),
         (slots, kept): (&[(u16, u16)], &[(u16, u16)]),
     ) -> Result<RpcResponse, String> {
-        // `None` while records are being applied.
-        let copying = primary.incoming.try_lock().ok().map(|mut incoming| {
-            incoming.take_if(|known| known.number != copy);
-            to_set(incoming.iter().flat_map(|known| known.slots.iter().copied()))
-        });
-        let is_copying = |slot: Slot| copying.as_ref().is_none_or(|slots| slots.contains(slot));
         // Waits until the messages of the earlier stream are applied, or end with it.
         let mut copies = primary.copies.lock().await;
         if stream <= copies.stream {
@@ -247,22 +279,25 @@ impl ReplicaReceiver {
         }
         (copies.stream, copies.messages, copies.first_missing) = (stream, 0, 0);
         copies.units.clear();
-        let (wanted, kept) = (from_ranges(slots), from_ranges(kept));
+        let (wanted, kept) = (SlotSet::from_ranges(slots), SlotSet::from_ranges(kept));
         let from = primary.process.0;
-        let is_flushed = copies.import.was_flushed(&self.hub.keyspace);
-        self.ownership.end_copies(from, |slot, is_complete| match is_complete {
-            true => is_flushed || !wanted.contains(slot) && !kept.contains(slot),
-            false => !is_copying(slot),
-        });
-        self.update_slots(&mut copies, from, true);
-        copies.import.retain_slots(&self.hub.keyspace, |slot| wanted.contains(slot));
-        let followed = to_set(wanted.iter().filter(|slot| copies.import.has_slot(*slot)));
+        let present = self.ownership.copies_of(from);
+        let last_copy = primary.last_copy.load(Ordering::Relaxed);
+        // Streams and copies share their numbers, so a higher one has overtaken this request.
+        let copying = if last_copy == copy || last_copy > stream {
+            present.followed.without(&present.complete)
+        } else {
+            primary.expected_bytes.store(0, Ordering::Relaxed);
+            SlotSet::default()
+        };
+        self.ownership.release_copies(from, &wanted.union(&kept).union(&copying));
+        copies.promised = wanted.intersection(&present.complete);
         let (messages, queue) = mpsc::channel(QUEUE_MAX);
         let room = Arc::new(Semaphore::new(CREDIT_BYTES + 4 * MESSAGE_BYTES));
         *primary.queue.lock() = Some(StreamQueue { stream, messages, room });
         tokio::spawn(Arc::clone(self).apply_stream(Arc::clone(primary), stream, queue));
         Ok(RpcResponse::Attached {
-            slots: to_ranges(&followed),
+            slots: copies.promised.to_ranges(),
             blocks: copies.applied.iter().map(|(shard, number)| (*shard, *number)).collect(),
             credit: CREDIT_BYTES as u32,
             missing: copies.missing.clone(),
@@ -270,13 +305,19 @@ impl ReplicaReceiver {
     }
 
     /// Accepts only changes of slots of which this node has a complete copy, by the current slot table.
-    fn update_slots(&self, copies: &mut Copies, from: NodeId, is_changed: bool) {
-        let version = self.ownership.table().full_version();
-        if is_changed || copies.version != version {
-            let followed = self.ownership.complete_copies_of(from);
-            copies.import.retain_slots(&self.hub.keyspace, |slot| followed.contains(slot));
-            copies.version = version;
+    ///
+    /// # Errors
+    /// This node has lost a copy. The primary learns of it from the next stream.
+    fn update_slots(&self, copies: &mut Copies, from: NodeId) -> Result<(), Refusal> {
+        if copies.present.revision == self.ownership.copies_revision() {
+            return Ok(());
         }
+        let before = std::mem::replace(&mut copies.present, self.ownership.copies_of(from));
+        if before.complete != copies.present.complete {
+            copies.import.set_slots(copies.present.complete.iter());
+        }
+        let needed = copies.promised.intersection(&self.ownership.table().owned_slots(from));
+        needed.is_subset(&copies.present.complete).then_some(()).ok_or(None)
     }
 
     /// Queues [`RpcRequest::Blocks`] for the task of its stream.
@@ -313,9 +354,8 @@ impl ReplicaReceiver {
         stream: u64,
         mut queue: mpsc::Receiver<QueuedBlocks>,
     ) {
-        let mut idle_ms = 0;
+        let (mut idle_ms, mut pressure_bytes) = (0, 0);
         loop {
-            let pressure_bytes = self.hub.keyspace.pressure_bytes();
             let wait_ms = if pressure_bytes > 0 { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
             let next = timeout(Duration::from_millis(wait_ms), queue.recv()).await;
             let mut copies = primary.copies.lock().await;
@@ -332,7 +372,9 @@ impl ReplicaReceiver {
                 let address = self.rpc.address(primary.process.0);
                 address.into_iter().for_each(|peer| self.rpc.pool().peer_errors().record(error, peer));
             }
-            let is_refused = self.note_missing(&mut copies, primary.process.0) || result.is_err();
+            let is_growing = self.hub.clock.mono_ns() < copies.pressure_until_ns;
+            pressure_bytes = if is_growing { self.hub.keyspace.pressure_bytes() } else { 0 };
+            let is_refused = self.note_missing(&mut copies) || result.is_err();
             let response = RpcRequest::Applied {
                 stream,
                 messages: copies.messages,
@@ -355,16 +397,15 @@ impl ReplicaReceiver {
     /// Ends copies without a stream of changes, unless the primary opens another one in time.
     async fn end_idle_copies(&self, primary: &Primary, stream: u64) {
         sleep(Duration::from_millis(STREAM_IDLE_MS)).await;
-        let mut copies = primary.copies.lock().await;
-        if copies.stream == stream {
-            self.ownership.end_idle_copies(primary.process.0);
-            self.update_slots(&mut copies, primary.process.0, true);
+        if primary.copies.lock().await.stream == stream {
+            primary.expected_bytes.store(0, Ordering::Relaxed);
+            self.ownership.release_copies(primary.process.0, &SlotSet::default());
         }
     }
 
     /// Notes the keys that the primary must send as a whole. The copies of slots with too many of them end. Returns
     /// whether there are such slots.
-    fn note_missing(&self, copies: &mut Copies, from: NodeId) -> bool {
+    fn note_missing(&self, copies: &mut Copies) -> bool {
         let mut bytes: usize = copies.missing.iter().map(Vec::len).sum();
         let mut broken = SlotSet::default();
         for key in copies.import.take_lost_keys() {
@@ -376,15 +417,9 @@ impl ReplicaReceiver {
             }
         }
         if !broken.is_empty() {
-            self.end_copies(copies, from, &broken);
+            self.ownership.discard_copies(&broken);
         }
         !broken.is_empty()
-    }
-
-    /// Ends copies of this node. The caller must end the stream, too: the primary learns of it from the next one.
-    fn end_copies(&self, copies: &mut Copies, from: NodeId, slots: &SlotSet) {
-        self.ownership.end_copies(from, |slot, _| slots.contains(slot));
-        self.update_slots(copies, from, true);
     }
 
     async fn apply_message(
@@ -398,12 +433,8 @@ impl ReplicaReceiver {
         }
         let known = message.known_missing.saturating_sub(copies.first_missing) as usize;
         copies.first_missing += copies.missing.drain(..known.min(copies.missing.len())).count() as u64;
-        let now_ns = self.hub.clock.mono_ns();
-        if now_ns >= copies.flush_check_ns {
-            copies.flush_check_ns = now_ns + FLUSH_CHECK_MS * 1_000_000;
-            if copies.import.was_flushed(&self.hub.keyspace) {
-                return Err(None);
-            }
+        if !message.payload.is_empty() {
+            copies.pressure_until_ns = self.hub.clock.mono_ns() + PRESSURE_MS * 1_000_000;
         }
         copies.import.set_clock_offset(message.sent_ms, self.hub.clock.wall_ms());
         for part in blocks::parts(&message.payload) {
@@ -427,7 +458,7 @@ impl ReplicaReceiver {
             copies.applied.insert(shard, number);
         }
         copies.messages += 1;
-        Ok(())
+        self.update_slots(copies, from)
     }
 
     /// Waits while long commands of clients hold the locks of a unit's shards, without blocking the thread.
@@ -450,21 +481,23 @@ impl ReplicaReceiver {
     async fn apply_unit(&self, copies: &mut Copies, from: NodeId, unit: &[u8]) -> Result<(), Refusal> {
         self.wait_for_shards(unit).await;
         // The slots may have a new owner since the last unit of the same message.
-        self.update_slots(copies, from, false);
+        self.update_slots(copies, from)?;
         let mut records = Vec::with_capacity(unit.len());
         for change in blocks::changes(unit) {
             let (slot, change) = change.ok_or(Some(PeerError::Undecodable))?;
-            if !copies.import.has_slot(slot) {
-                return Err(Some(PeerError::ForeignSlot));
+            if !copies.present.complete.contains(slot) {
+                // The primary may not know yet that the slot has a new owner.
+                return Err(Some(PeerError::ForeignSlot).filter(|_| !copies.promised.contains(slot)));
             }
             records.extend_from_slice(change);
         }
-        let slots = || to_set(blocks::changes(unit).flatten().map(|(slot, _): (Slot, _)| slot));
-        let (mut rest, mut steps, mut in_unit) = (&records[..], 0, None);
-        let mut result = Ok(());
+        let slots = || SlotSet::from_iter(blocks::changes(unit).flatten().map(|(slot, _): (Slot, _)| slot));
+        // Clients that read from this replica must not see a part of the unit.
+        let in_unit = (!SlotImport::is_one_step(&self.hub.keyspace, &records))
+            .then(|| UnitInProgress::begin(&self.ownership, slots()));
+        let (mut rest, mut steps, mut result) = (&records[..], 0, Ok(()));
         while !rest.is_empty() && result.is_ok() {
             if steps == STEPS_PER_TURN {
-                in_unit.get_or_insert_with(|| UnitInProgress::begin(&self.ownership, slots()));
                 yield_to_others().await;
                 steps = 0;
             }
@@ -475,7 +508,7 @@ impl ReplicaReceiver {
             }
         }
         if result.is_err() {
-            self.end_copies(copies, from, &slots());
+            self.ownership.discard_copies(&slots());
         }
         drop(in_unit);
         result

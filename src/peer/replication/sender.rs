@@ -24,7 +24,7 @@ const IDLE_GATHER_MS: u64 = 10;
 const IDLE_AFTER_MS: u64 = 1_000;
 /// Timeout of the request that opens a stream.
 const OPEN_TIMEOUT_MS: u64 = 2_000;
-/// Pause before the next stream after one has ended.
+/// Shortest time between two streams.
 const REOPEN_MS: u64 = 2;
 /// Pause before a retry.
 const RETRY_MS: u64 = 50;
@@ -58,6 +58,7 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
     // A later stream to the same process has another signal, and a task of its own.
     let is_current = || streams.wake_signal(to).is_some_and(|current| Arc::ptr_eq(&current, &wake));
     while is_current() {
+        let opened_ns = node.clock().mono_ns();
         if !open(&node, to).await {
             sleep(Duration::from_millis(RETRY_MS)).await;
             continue;
@@ -79,7 +80,9 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
             }
         }
         // A replica may refuse each stream.
-        sleep(Duration::from_millis(REOPEN_MS)).await;
+        if node.clock().mono_ns() < opened_ns + REOPEN_MS * 1_000_000 {
+            sleep(Duration::from_millis(REOPEN_MS)).await;
+        }
     }
 }
 

@@ -5,13 +5,13 @@
 //! ends the stream. The next one continues after the blocks that the replica has applied.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::base::slot::Slot;
-use crate::cluster::routing::SlotSet;
+use crate::cluster::slot_set::SlotSet;
 use crate::peer::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
-use crate::peer::replication::slot_sets::to_set;
 use crate::store::keyspace::Keyspace;
 use crate::store::replication::block::Block;
 
@@ -19,6 +19,8 @@ use crate::store::replication::block::Block;
 pub const MESSAGE_BYTES: usize = 256 * 1024;
 /// Time without messages after which an empty one is sent, so that the replica can report a loss.
 pub const KEEPALIVE_MS: u64 = 500;
+/// Longest wait for the lock of a shard. Its blocks are sent later if a command holds it for longer.
+const BUSY_WAIT: Duration = Duration::from_millis(50);
 
 /// A stream, and the state that continues from one stream to the next.
 #[derive(Debug)]
@@ -28,6 +30,8 @@ pub struct Stream {
     /// Number of the present stream; 0 before the first.
     pub number: u64,
     pub is_open: bool,
+    /// Number of the stream that is being opened; 0 if its request is outdated.
+    pub opening: u64,
     /// Slots with a complete copy at the replica.
     pub slots: SlotSet,
     /// Slots for which replies wait for the replica. It keeps its copies of them, also without further changes.
@@ -50,6 +54,8 @@ pub struct Stream {
     pub progress_ns: u64,
     /// Whether a pause of this node was left out since then.
     is_excused: bool,
+    /// Blocks that the replica has not applied, one for each shard, and a time at which they were sealed already.
+    checkpoint: (Vec<u64>, u64),
     /// Whether the replica had everything when the last message was built or acknowledged.
     is_caught_up: bool,
     /// Time of the last message, on the monotonic clock.
@@ -99,6 +105,7 @@ impl Stream {
             incarnation,
             number: 0,
             is_open: false,
+            opening: 0,
             slots: SlotSet::default(),
             counted: SlotSet::default(),
             lacking: 0,
@@ -112,6 +119,7 @@ impl Stream {
             first_shard: 0,
             progress_ns: now_ns,
             is_excused: false,
+            checkpoint: (Vec::new(), now_ns),
             is_caught_up: true,
             sent_ns: now_ns,
             applied: Vec::new(),
@@ -120,7 +128,7 @@ impl Stream {
 
     /// Ends the present stream. Messages on their way do not count any more.
     pub fn close(&mut self) {
-        self.is_open = false;
+        (self.is_open, self.opening) = (false, 0);
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.long_block = None;
@@ -129,10 +137,10 @@ impl Stream {
     /// Opens a stream with this number. The replica has copies of these slots, and has applied these blocks.
     pub fn open(&mut self, number: u64, slots: &SlotSet, blocks: &[(u8, u64)], credit: usize) {
         self.close();
-        if self.slots.iter().any(|slot| !slots.contains(slot)) {
+        if !self.slots.is_subset(slots) {
             self.lacking = u64::MAX;
         }
-        self.slots = to_set(self.slots.iter().filter(|slot| slots.contains(*slot)));
+        self.slots = self.slots.intersection(slots);
         for &(shard, applied) in blocks {
             if let Some(position) = self.shards.get_mut(usize::from(shard)).filter(|known| known.next != 0) {
                 position.applied = position.applied.max(applied.min(position.next - 1));
@@ -146,9 +154,15 @@ impl Stream {
     }
 
     /// Removes slots from the stream.
-    pub fn remove_slots(&mut self, keyspace: &Keyspace, is_removed: impl Fn(Slot) -> bool) {
-        self.slots = to_set(self.slots.iter().filter(|slot| !is_removed(*slot)));
-        let used = self.slots.iter().fold(0u64, |used, slot| used | 1 << keyspace.shard_map().shard_of(slot));
+    pub fn remove_slots(&mut self, keyspace: &Keyspace, removed: &SlotSet) {
+        self.slots = self.slots.without(removed);
+        self.lacking |= keyspace.shard_map().shards_of(self.counted.intersection(removed).iter());
+        self.forget_unused_shards(keyspace);
+    }
+
+    /// Drops the positions in shards without a slot of this stream, whose logs may end.
+    pub fn forget_unused_shards(&mut self, keyspace: &Keyspace) {
+        let used = keyspace.shard_map().shards_of(self.slots.iter());
         for (shard, position) in self.shards.iter_mut().enumerate() {
             if used >> shard & 1 == 0 {
                 let ShardPosition { held, repaired_by, .. } = *position;
@@ -169,7 +183,7 @@ impl Stream {
 
     /// Adds slots of which the replica has a copy up to the held blocks. Returns false while earlier blocks are
     /// missing there.
-    pub fn join(&mut self, slots: &[Slot]) -> bool {
+    pub fn join(&mut self, slots: &SlotSet) -> bool {
         let is_missing = |position: &ShardPosition| {
             position.held.is_some_and(|first| position.next != 0 && position.applied + 1 < first)
         };
@@ -179,12 +193,36 @@ impl Stream {
         for shard in 0..self.shards.len() {
             let position = &mut self.shards[shard];
             if let Some(first) = position.held.take() {
-                (position.next, position.applied) = (first, first - 1);
+                if position.next == 0 {
+                    (position.next, position.applied) = (first, first - 1);
+                }
                 self.report_applied(shard);
             }
         }
-        slots.iter().for_each(|slot| self.slots.insert(*slot));
+        self.slots = self.slots.union(slots);
         true
+    }
+
+    /// Adds slots that this node has taken over with the same keys as the replica. Their changes begin with the blocks
+    /// in `first`: shards and numbers. The next stream tells the replica.
+    pub fn adopt(&mut self, slots: &SlotSet, first: impl Iterator<Item = (usize, u64)>) {
+        for (shard, first) in first {
+            let position = &mut self.shards[shard];
+            if position.next == 0 {
+                position.next = position.held.unwrap_or(first).min(first);
+                position.applied = position.next - 1;
+            }
+        }
+        self.slots = self.slots.union(slots);
+        self.close();
+    }
+
+    /// Time since some block was sealed that the replica has not applied. It is as exact as the calls are frequent.
+    pub fn lag_ns(&mut self, sealed: &[u64], now_ns: u64) -> u64 {
+        if self.has_applied(&self.checkpoint.0) {
+            self.checkpoint = (sealed.iter().map(|end| end.saturating_sub(1)).collect(), now_ns);
+        }
+        now_ns.saturating_sub(self.checkpoint.1)
     }
 
     /// Whether blocks of a shard wait for a first copy.
@@ -226,7 +264,9 @@ impl Stream {
     pub fn excuse(&mut self, paused_ns: u64, now_ns: u64) {
         if !std::mem::replace(&mut self.is_excused, true) {
             let times = self.in_flight.iter_mut().map(|message| &mut message.sent_ns);
-            times.chain([&mut self.progress_ns]).for_each(|time| *time = now_ns.min(*time + paused_ns));
+            times
+                .chain([&mut self.progress_ns, &mut self.checkpoint.1])
+                .for_each(|time| *time = now_ns.min(*time + paused_ns));
         }
     }
 
@@ -296,11 +336,17 @@ impl Stream {
         if next == 0 || next >= end {
             return;
         }
-        let Some(blocks) = keyspace.lock(shard).blocks_from(next) else {
+        let Some(blocks) = keyspace.try_lock_for(shard, BUSY_WAIT).map(|shard| shard.blocks_from(next))
+        else {
+            return;
+        };
+        let Some(blocks) = blocks else {
             // The log has dropped blocks that the replica needs. Messages on their way must not reach its next
             // copy.
             self.lacking |= 1 << shard;
-            self.remove_slots(keyspace, |slot| keyspace.shard_map().shard_of(slot) == shard);
+            let lost =
+                self.slots.iter().filter(|slot| keyspace.shard_map().shard_of(*slot) == shard).collect();
+            self.remove_slots(keyspace, &lost);
             return self.close();
         };
         for block in blocks.iter().take_while(|block| block.number < end) {
@@ -394,8 +440,8 @@ impl Stream {
     /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have an old copy.
     /// Then no write in this shard counts as applied, until the slot no longer does.
     pub fn set_counted(&mut self, counted: &SlotSet, shard_of: impl Fn(Slot) -> usize) {
-        let missing = counted.iter().filter(|slot| !self.slots.contains(*slot));
-        let lacking = missing.fold(0, |shards, slot| shards | 1 << shard_of(slot));
+        let lacking =
+            counted.without(&self.slots).iter().fold(0, |shards, slot| shards | 1 << shard_of(slot));
         if std::mem::replace(&mut self.lacking, lacking) != lacking {
             (0..self.shards.len()).for_each(|shard| self.report_applied(shard));
         }
@@ -421,7 +467,7 @@ mod tests {
 
     use super::{KEEPALIVE_MS, MESSAGE_BYTES, Stream};
     use crate::base::slot::{Slot, slot_of};
-    use crate::cluster::routing::SlotSet;
+    use crate::cluster::slot_set::SlotSet;
     use crate::peer::replication::blocks::{changes, parts};
     use crate::store::db::{ExpiryUpdate, NewString};
     use crate::store::eviction::policy::Policy;
@@ -453,7 +499,7 @@ mod tests {
             let first = keyspace.lock(0).log_slots(&numbers);
             let mut stream = Stream::new(1, 1, 0);
             stream.hold(0, first);
-            assert!(stream.join(&slots[..1]), "there are no earlier blocks");
+            assert!(stream.join(&SlotSet::from_iter([slots[0]])), "there are no earlier blocks");
             let mut own = SlotSet::default();
             own.insert(slots[0]);
             stream.open(1, &own, &[], CREDIT);
@@ -551,7 +597,7 @@ mod tests {
         let before = scene.write("a", 1);
         scene.stream.hold(0, before + 1);
         scene.write("b", 1);
-        let joining = [scene.slots[1]];
+        let joining = SlotSet::from_iter([scene.slots[1]]);
         assert!(!scene.stream.join(&joining), "the replica lacks the first block");
         assert!(scene.send(false).is_some());
         assert_eq!(scene.acknowledge(), Some(before));

@@ -7,20 +7,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 use crate::base::lock::Mutex;
-use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
-use crate::cluster::routing::SlotSet;
+use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
-use crate::peer::replication::slot_sets::{from_ranges, to_ranges, to_set};
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 
 /// A stream without a response for this long is opened again, because messages were lost.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
 
+/// A replica that makes progress may lag by this many times the time that one without progress has.
+const LAG_PER_STALL: u64 = 4;
 /// Time between two steps from which this node counts as suspended. While slots are logged, it seals them several
 /// times in it.
 const SUSPENDED_MS: u64 = 100;
@@ -36,6 +36,8 @@ pub struct ReplicaStreams {
     state: Mutex<StreamsState>,
     /// Whether the changes of any slot are logged.
     is_logging: watch::Sender<bool>,
+    /// Notified when a replica has applied blocks.
+    progress: Notify,
 }
 
 struct StreamsState {
@@ -43,7 +45,13 @@ struct StreamsState {
     /// Numbers of the first copies in progress, by replica.
     copies: BTreeMap<NodeId, u64>,
     /// First copies that the log continues already, by replica.
-    joining: BTreeMap<NodeId, Vec<Slot>>,
+    joining: BTreeMap<NodeId, SlotSet>,
+    /// A node receives one first copy at a time from this one.
+    copy_turns: BTreeMap<NodeId, Arc<AsyncMutex<()>>>,
+    /// For each shard, the bytes of its backlog.
+    backlog: Vec<usize>,
+    /// Shards with sealed blocks, as bits.
+    unreleased: u64,
     /// For each shard, the number of the first block that is not sealed.
     sealed: Vec<u64>,
     logged: SlotSet,
@@ -82,13 +90,16 @@ impl ReplicaStreams {
             streams: BTreeMap::new(),
             copies: BTreeMap::new(),
             joining: BTreeMap::new(),
+            copy_turns: BTreeMap::new(),
+            backlog: vec![0; hub.keyspace.shards()],
+            unreleased: 0,
             sealed: vec![0; hub.keyspace.shards()],
             logged: SlotSet::default(),
             awaited: SlotSet::default(),
             last_number: 0,
             seen_ns: 0,
         };
-        Self { hub, state: Mutex::new(state), is_logging: watch::Sender::new(false) }
+        Self { hub, state: Mutex::new(state), is_logging: watch::Sender::new(false), progress: Notify::new() }
     }
 
     /// A number that is higher than those of all earlier streams and first copies.
@@ -105,6 +116,7 @@ impl ReplicaStreams {
         state.streams.retain(|id, (stream, wake)| {
             let is_current = replicas.contains(&(*id, stream.incarnation));
             if !is_current {
+                self.hub.replication.forget(*id);
                 wake.notify_one();
             }
             is_current
@@ -132,10 +144,24 @@ impl ReplicaStreams {
         let StreamsState { streams, sealed, .. } = &mut *state;
         let (stream, wake) = streams.get_mut(&to.0).filter(|(stream, _)| stream.incarnation == to.1)?;
         let result = with((stream, sealed, wake));
-        for (shard, block) in stream.take_applied() {
+        let applied = stream.take_applied();
+        if !applied.is_empty() {
+            self.progress.notify_waiters();
+        }
+        for (shard, block) in applied {
             self.hub.replication.record_applied(to.0, shard, block);
         }
         Some(result)
+    }
+
+    /// Waits until a replica has applied further blocks.
+    pub async fn progress(&self) {
+        self.progress.notified().await;
+    }
+
+    /// The processes to which this node has streams.
+    pub fn replicas(&self) -> Vec<Process> {
+        self.state.lock().streams.iter().map(|(id, (stream, _))| (*id, stream.incarnation)).collect()
     }
 
     /// The signal that there may be changes to send. `None` once the stream has ended for good.
@@ -149,24 +175,30 @@ impl ReplicaStreams {
     pub fn reopen(&self, to: Process) -> Option<(u64, RpcRequest)> {
         let stream = self.next_number();
         let copy = self.state.lock().copies.get(&to.0).copied().unwrap_or(0);
+        let joining = self.state.lock().joining.get(&to.0).cloned().unwrap_or_default();
         let table = self.hub.cluster.router.view().table.full_version();
         self.with_stream(to, |(current, ..)| {
             current.close();
-            let kept = to_ranges(&current.counted);
-            (stream, RpcRequest::Attach { stream, slots: to_ranges(&current.slots), kept, copy, table })
+            current.opening = stream;
+            let kept = current.counted.union(&joining).to_ranges();
+            (stream, RpcRequest::Attach { stream, slots: current.slots.to_ranges(), kept, copy, table })
         })
     }
 
     /// Opens a stream if the replica has accepted the request. Returns whether it has.
     pub fn open(&self, to: Process, number: u64, response: &RpcResponse) -> bool {
         let RpcResponse::Attached { slots, blocks, credit, missing } = response else { return false };
-        let slots = from_ranges(slots);
+        let slots = SlotSet::from_ranges(slots);
         let credit = *credit as usize;
         // Blocks do not count as applied before these keys have arrived.
         self.repair(to, missing);
         self.with_stream(to, |(stream, ..)| {
-            stream.open(number, &slots, blocks, credit);
-            stream.known_missing = missing.len() as u64;
+            // The response knows nothing of slots that were added since the request.
+            if stream.opening == number {
+                stream.open(number, &slots, blocks, credit);
+                stream.forget_unused_shards(&self.hub.keyspace);
+                stream.known_missing = missing.len() as u64;
+            }
         });
         self.end_unused_logs(&mut self.state.lock());
         true
@@ -183,6 +215,14 @@ impl ReplicaStreams {
     /// Number of the present stream to a replica; `None` while none is open.
     pub fn open_stream(&self, to: Process) -> Option<u64> {
         self.with_stream(to, |(stream, ..)| stream.is_open.then_some(stream.number))?
+    }
+
+    /// Whether a node knows that it needs no copy of this node's slots.
+    pub fn is_idle(&self, to: Process) -> bool {
+        let is_idle =
+            |stream: &Stream| stream.is_open && stream.slots.is_empty() && stream.counted.is_empty();
+        let is_copying = self.state.lock().copies.contains_key(&to.0);
+        self.with_stream(to, |(stream, ..)| is_idle(stream) && !is_copying).unwrap_or(true)
     }
 
     /// The next message for a replica, if there is one. A stream without responses is closed instead.
@@ -256,7 +296,9 @@ impl ReplicaStreams {
     pub fn seal(&self, shards: u64) -> UnsealedShards {
         let (mut state, keyspace) = (self.state.lock(), &self.hub.keyspace);
         state.note_time(self.hub.clock.mono_ns());
-        let StreamsState { streams, sealed, .. } = &mut *state;
+        let StreamsState { streams, sealed, backlog, unreleased, .. } = &mut *state;
+        // Applied blocks are released here, too.
+        let shards = shards | *unreleased;
         let (mut unsealed, mut has_changes) = (UnsealedShards::default(), false);
         for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
             let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
@@ -273,9 +315,19 @@ impl ReplicaStreams {
             let end = end.map_or(0, |number| number + 1);
             if end > sealed[shard] {
                 (sealed[shard], has_changes) = (end, true);
-                let needed = streams.values().filter_map(|(stream, _)| stream.first_needed(shard)).min();
-                guard.release_blocks(needed.unwrap_or(end));
             }
+            let needed =
+                streams.values().filter_map(|(stream, _)| stream.first_needed(shard)).min().unwrap_or(end);
+            guard.release_blocks(needed);
+            backlog[shard] = guard.backlog_bytes();
+            let is_too_long = backlog.iter().sum::<usize>() > keyspace.backlog_bytes_max();
+            if is_too_long && backlog.iter().all(|bytes| *bytes <= backlog[shard]) {
+                // Only the slowest replica loses its copies.
+                let others = streams.values().filter_map(|(stream, _)| stream.first_needed(shard));
+                guard.release_blocks(others.filter(|first| *first > needed).min().unwrap_or(end));
+                backlog[shard] = guard.backlog_bytes();
+            }
+            *unreleased = *unreleased & !(1 << shard) | u64::from(needed < end) << shard;
         }
         if has_changes {
             streams.values().for_each(|(_, wake)| wake.notify_one());
@@ -290,6 +342,47 @@ impl ReplicaStreams {
         let _ = changes.wait_for(|is_logging| *is_logging).await;
     }
 
+    /// The lock that a first copy to a node holds.
+    pub fn copy_turn(&self, to: NodeId) -> Arc<AsyncMutex<()>> {
+        let turns = &mut self.state.lock().copy_turns;
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(turns.entry(to).or_default())
+    }
+
+    /// Begins the log of slots that this node has taken over and does not serve yet. The `replicas` have the same keys
+    /// in their slots, so their streams continue without a copy.
+    pub fn adopt(&self, slots: &SlotSet, replicas: &[(Process, SlotSet)]) {
+        let (keyspace, mut first) = (&self.hub.keyspace, Vec::new());
+        for (shard, numbers) in self.by_shard(slots) {
+            first.push((shard, keyspace.lock(shard).log_slots(&numbers)));
+        }
+        self.note_logged(slots, &first);
+        for (to, slots) in replicas.iter().filter(|(_, slots)| !slots.is_empty()) {
+            let shards = keyspace.shard_map().shards_of(slots.iter());
+            self.with_stream(*to, |(stream, ..)| {
+                stream.adopt(slots, first.iter().copied().filter(|(shard, _)| shards >> shard & 1 != 0))
+            });
+        }
+    }
+
+    /// Records that slots are logged from the blocks in `first` on: shards and numbers.
+    fn note_logged(&self, slots: &SlotSet, first: &[(usize, u64)]) {
+        let mut state = self.state.lock();
+        first.iter().for_each(|&(shard, first)| state.sealed[shard] = state.sealed[shard].max(first));
+        state.logged = state.logged.union(slots);
+        self.is_logging.send_replace(true);
+        // Earlier blocks may have been sealed just now.
+        state.streams.values().for_each(|(_, wake)| wake.notify_one());
+    }
+
+    /// The shards of some slots, each with the numbers that the slots have there.
+    fn by_shard(&self, slots: &SlotSet) -> impl Iterator<Item = (usize, Vec<u32>)> + use<> {
+        let shard_map = self.hub.keyspace.shard_map();
+        let mut shards = vec![Vec::new(); shard_map.shards()];
+        slots.iter().for_each(|slot| shards[shard_map.shard_of(slot)].push(shard_map.slot_in_shard(slot)));
+        shards.into_iter().enumerate().filter(|(_, numbers)| !numbers.is_empty())
+    }
+
     /// Records the begin of a first copy, and returns its number.
     pub fn begin_copy(&self, to: Process) -> u64 {
         let number = self.next_number();
@@ -299,33 +392,28 @@ impl ReplicaStreams {
 
     /// Records that the log continues a first copy in a shard, from the block `first` on. The stream holds
     /// these blocks until the slots have joined.
-    pub fn hold(&self, to: Process, slots: &[Slot], (shard, first): (usize, u64)) {
+    pub fn hold(&self, to: Process, slots: &SlotSet, (shard, first): (usize, u64)) {
         self.with_stream(to, |(stream, ..)| stream.hold(shard, first));
-        let mut state = self.state.lock();
-        state.sealed[shard] = state.sealed[shard].max(first);
-        let shard_map = self.hub.keyspace.shard_map();
-        let of_shard = slots.iter().filter(|slot| shard_map.shard_of(**slot) == shard);
-        of_shard.for_each(|slot| state.logged.insert(*slot));
-        state.joining.insert(to.0, slots.to_vec());
-        self.is_logging.send_replace(true);
-        self.hub.replication.set_active(true);
-        // Earlier blocks may have been sealed just now.
-        state.streams.values().for_each(|(_, wake)| wake.notify_one());
+        self.state.lock().joining.insert(to.0, slots.clone());
+        self.note_logged(slots, &[(shard, first)]);
     }
 
-    /// Adds slots to an open stream after their first copy. Returns false while the replica lacks earlier
-    /// blocks, and `None` if the stream is not open any more.
-    pub fn join(&self, to: Process, number: u64, slots: &[Slot]) -> Option<bool> {
-        self.open_stream(to).filter(|open| *open == number)?;
+    /// Adds slots to a stream after their first copy, which the replica completed during the stream `number`. Returns
+    /// false while the replica lacks earlier blocks, and `None` if the stream has ended for good.
+    pub fn join(&self, to: Process, number: Option<u64>, slots: &SlotSet) -> Option<bool> {
         let shard_map = self.hub.keyspace.shard_map();
-        let has_joined = self.with_stream(to, |(stream, ..)| {
+        let has_joined = self.with_stream(to, |(stream, _, wake)| {
             // The process may have left the slot table and returned since, and its new stream holds nothing.
-            let is_held = slots.iter().all(|slot| stream.is_held(shard_map.shard_of(*slot)));
+            let is_held = slots.iter().all(|slot| stream.is_held(shard_map.shard_of(slot)));
+            wake.notify_one();
             is_held.then(|| stream.join(slots))
         })??;
         if has_joined {
             self.state.lock().joining.remove(&to.0);
-            self.with_stream(to, |(_, _, wake)| wake.notify_one());
+            if number.is_none() || self.open_stream(to) != number {
+                // The next stream shows whether the replica still has the copy.
+                self.close(to);
+            }
         }
         Some(has_joined)
     }
@@ -359,7 +447,7 @@ impl ReplicaStreams {
         self.with_stream(to, |(stream, _, wake)| {
             stream.set_counted(counted, |slot| shard_map.shard_of(slot));
             let earlier = std::mem::replace(&mut stream.counted, counted.clone());
-            if earlier.iter().any(|slot| !counted.contains(slot) && !stream.slots.contains(slot)) {
+            if !earlier.is_subset(&counted.union(&stream.slots)) {
                 // The next stream tells the replica that it can drop its copy.
                 stream.close();
                 wake.notify_one();
@@ -368,11 +456,11 @@ impl ReplicaStreams {
     }
 
     /// Removes slots from the stream to a replica, which then drops its copies.
-    pub fn remove_slots(&self, to: Process, is_removed: impl Fn(Slot) -> bool) {
+    pub fn remove_slots(&self, to: Process, removed: &SlotSet) {
         let is_changed = self.with_stream(to, |(stream, _, wake)| {
-            let is_changed = stream.slots.iter().any(&is_removed);
+            let is_changed = stream.slots.intersects(removed);
             if is_changed {
-                stream.remove_slots(&self.hub.keyspace, is_removed);
+                stream.remove_slots(&self.hub.keyspace, removed);
                 stream.close();
                 wake.notify_one();
             }
@@ -383,7 +471,8 @@ impl ReplicaStreams {
         }
     }
 
-    /// Whether a replica has made no progress for this long although there are changes, or cannot be reached.
+    /// Whether a replica has made no progress for this long although there are changes, cannot be reached, or lags by
+    /// `LAG_PER_STALL` times as long.
     pub fn is_stalled(&self, to: Process, limit_ns: u64) -> bool {
         let now_ns = self.hub.clock.mono_ns();
         self.state.lock().note_time(now_ns);
@@ -391,23 +480,35 @@ impl ReplicaStreams {
             if stream.is_open && !stream.is_behind(sealed) {
                 stream.progress_ns = now_ns;
             }
-            now_ns.saturating_sub(stream.progress_ns) > limit_ns
+            stream.lag_ns(sealed, now_ns) > LAG_PER_STALL * limit_ns
+                || now_ns.saturating_sub(stream.progress_ns) > limit_ns
         });
         is_stalled.unwrap_or(true)
     }
 
-    /// Longest time for which a replica has made no progress although there are changes, or cannot be reached.
+    /// Age of the oldest change that a replica has not applied.
     pub fn lag_ns(&self) -> u64 {
-        let (state, now_ns) = (self.state.lock(), self.hub.clock.mono_ns());
-        let streams = state.streams.values().map(|(stream, _)| stream);
-        let behind = streams.filter(|stream| !stream.is_open || stream.is_behind(&state.sealed));
-        behind.map(|stream| now_ns.saturating_sub(stream.progress_ns)).max().unwrap_or(0)
+        let StreamsState { streams, sealed, .. } = &mut *self.state.lock();
+        let now_ns = self.hub.clock.mono_ns();
+        streams.values_mut().map(|(stream, _)| stream.lag_ns(sealed, now_ns)).max().unwrap_or(0)
     }
 
-    /// For each shard, the block that has all changes until now.
-    pub fn log_positions(&self) -> Vec<u64> {
+    /// For each shard of these slots, the block that has all changes until now; 0 for other shards.
+    pub fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
         let keyspace = &self.hub.keyspace;
-        (0..keyspace.shards()).map(|shard| keyspace.lock(shard).log_position().unwrap_or(0)).collect()
+        let shards = keyspace.shard_map().shards_of(slots.iter());
+        let position =
+            |shard| (shards >> shard & 1 != 0).then(|| keyspace.lock(shard).log_position()).flatten();
+        (0..keyspace.shards()).map(|shard: usize| position(shard).unwrap_or(0)).collect()
+    }
+
+    /// Whether all replicas for which replies in these slots wait have the slots, and have applied these blocks.
+    pub fn counted_have_applied(&self, slots: &SlotSet, blocks: &[u64]) -> bool {
+        self.state.lock().streams.values().all(|(stream, _)| {
+            let counted = stream.counted.intersection(slots);
+            counted.is_empty()
+                || counted.is_subset(&stream.slots) && stream.is_open && stream.has_applied(blocks)
+        })
     }
 
     /// Whether a replica has applied these blocks, one for each shard.
@@ -421,33 +522,17 @@ impl ReplicaStreams {
         let mut state = self.state.lock();
         state.awaited = slots;
         self.end_unused_logs(&mut state);
-        if state.awaited.is_empty() && state.logged.is_empty() {
-            self.hub.replication.set_active(false);
-        }
     }
 
     /// Ends the logs of slots that no replica follows any more.
     fn end_unused_logs(&self, state: &mut StreamsState) {
         let StreamsState { streams, joining, logged, awaited, .. } = state;
-        let is_used = |slot: &Slot| {
-            awaited.contains(*slot)
-                || streams.values().any(|(stream, _)| stream.slots.contains(*slot))
-                || joining.values().any(|slots| slots.contains(slot))
-        };
-        let unused = to_set(logged.iter().filter(|slot| !is_used(slot)));
-        if unused.is_empty() {
-            return;
+        let used = streams.values().map(|(stream, _)| &stream.slots).chain(joining.values());
+        let unused = used.fold(logged.without(awaited), |unused, used| unused.without(used));
+        for (shard, numbers) in self.by_shard(&unused) {
+            self.hub.keyspace.lock(shard).unlog_slots(&numbers);
         }
-        let keyspace = &self.hub.keyspace;
-        let shard_map = keyspace.shard_map();
-        for shard in 0..keyspace.shards() {
-            let own = unused.iter().filter(|slot| shard_map.shard_of(*slot) == shard);
-            let numbers: Vec<u32> = own.map(|slot| shard_map.slot_in_shard(slot)).collect();
-            if !numbers.is_empty() {
-                keyspace.lock(shard).unlog_slots(&numbers);
-            }
-        }
-        *logged = to_set(logged.iter().filter(|slot| !unused.contains(*slot)));
+        *logged = logged.without(&unused);
         self.is_logging.send_replace(!logged.is_empty());
     }
 }

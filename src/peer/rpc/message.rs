@@ -11,6 +11,7 @@ use crate::cluster::bootstrap;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{ChangeResult, SlotTable, TableChange, TableVersion};
 use crate::hub::pubsub::forward::Scope;
+use crate::store::replication::digest::KeyDigest;
 
 /// First byte of an RPC message. Gossip messages have another one.
 const MESSAGE_TAG: u8 = b'N';
@@ -34,6 +35,23 @@ pub fn voters_digest(nodes: &[NodeId]) -> u32 {
     nodes.iter().map(start).fold(0, |all, one| all ^ one)
 }
 
+/// Start of a first copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyRequest {
+    /// Number of the copy; higher for each later one of the same process.
+    pub copy: u64,
+    /// Ascending ranges.
+    pub slots: Vec<(u16, u16)>,
+    /// Expected memory of the keys.
+    pub bytes: u64,
+    /// The migration that needs the copy. The receiver then evicts keys for it.
+    pub migration: Option<u64>,
+    /// The sender has recorded all removals as the interim owner, so the receiver may keep its old copy.
+    pub completes_copy: bool,
+    /// Version of the sender's slot table.
+    pub table: TableVersion,
+}
+
 /// Request to another node. Some are sent as notifications, without a response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RpcRequest {
@@ -52,27 +70,6 @@ pub enum RpcRequest {
     /// A slot table, in the payload. As a notification it was just committed; as a request it comes from a
     /// new leader.
     TableUpdate,
-    /// Start of a slot migration: the target prepares the slots.
-    PrepareImport {
-        id: u64,
-        /// The source has recorded all changes since it became the owner of the slots. So the target may keep its old
-        /// copy of them.
-        completes_copy: bool,
-    },
-    /// Records of a slot migration, in the payload.
-    ImportRecords {
-        id: u64,
-        /// Number of the message within the migration, from 0.
-        sequence: u64,
-        /// The wall clock of the source, in Unix ms.
-        now_ms: u64,
-    },
-    /// End of the records of a slot migration.
-    CompleteImport {
-        id: u64,
-        /// Number of messages with records.
-        messages: u64,
-    },
     /// Published messages of the sender's clients, in the payload.
     Publish {
         /// Number of the batch, from 1; increases with each batch.
@@ -123,14 +120,13 @@ pub enum RpcRequest {
         is_refused: bool,
     },
     /// Start of a first copy: the replica prepares the slots.
-    PrepareCopy {
-        /// Number of the copy; higher for each later one of the same process.
-        copy: u64,
-        /// Ascending ranges.
-        slots: Vec<(u16, u16)>,
-        /// Expected memory of the keys.
-        bytes: u64,
-    },
+    PrepareCopy(CopyRequest),
+    /// Request for the next keys that the replica still has in the slots of a first copy.
+    ListOldKeys { copy: u64, seed: u64 },
+    /// The sender has paused these slots, and will propose the receiver as their owner.
+    PrepareHandOver { slots: Vec<(u16, u16)>, table: TableVersion },
+    /// Request for the checksums of the replica's copies of these slots.
+    Checksums { slots: Vec<(u16, u16)>, seed: u64 },
     /// Records of a first copy, in the payload.
     CopyRecords {
         copy: u64,
@@ -178,8 +174,15 @@ pub enum RpcResponse {
     Refused(String),
     /// The request cannot be decoded, or is not allowed.
     Malformed,
-    /// The records are stored, but large collections in these slots are missing and must be sent again.
-    MissingCollections(Vec<u16>),
+    /// The replica has no memory for a first copy.
+    NoRoom,
+    /// Keys that the replica still has in the slots of a first copy.
+    OldKeys {
+        keys: Vec<KeyDigest>,
+        has_more: bool,
+    },
+    /// A checksum for each requested slot.
+    Checksums(Vec<u64>),
     /// A stream of changes is open.
     Attached {
         /// Slots of the stream of which the replica has a complete copy, as ascending ranges.
@@ -228,10 +231,10 @@ mod tests {
 
     #[test]
     fn messages_survive_a_round_trip() {
-        let message = encode(&RpcRequest::ImportRecords { id: 7, sequence: 9, now_ms: 5 }, b"tail");
+        let message = encode(&RpcRequest::CopyRecords { copy: 7, sequence: 9, now_ms: 5 }, b"tail");
         assert_eq!(
             decode::<RpcRequest>(&message),
-            Some((RpcRequest::ImportRecords { id: 7, sequence: 9, now_ms: 5 }, &b"tail"[..]))
+            Some((RpcRequest::CopyRecords { copy: 7, sequence: 9, now_ms: 5 }, &b"tail"[..]))
         );
         for length in 0..message.len() - b"tail".len() {
             assert_eq!(decode::<RpcRequest>(&message[..length]), None, "cut to {length} bytes");

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::base::lock::Mutex;
 use crate::base::slot::slot_of;
-use crate::cluster::routing::SlotSet;
+use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::tracking::SlotLoss;
 use crate::peer::cpu_yield::yield_to_others;

@@ -1,145 +1,252 @@
-//! Followed slots: the hidden copies that this node has as a replica.
+//! Followed slots: the hidden copies that this node has as a replica, or as the target of a migration.
 //!
-//! A copy belongs to one epoch of one primary's ownership. It ends when the slot table shows another owner or
-//! epoch (R5), and its keys are purged. If the table then names this node as the owner, and says that it
-//! continues with the keys of that epoch, this node serves the slot with them.
+//! A copy belongs to one epoch of one primary's ownership (R5). It passes into the next epoch if the slot table says
+//! that the new owner continues with those keys, and names this node as the owner or as in sync. Otherwise it ends.
+//!
+//! An ended copy stays as long as this node is likely to replicate the slot again. Then its keys are purged.
 
 use std::sync::Arc;
 
-use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
-use crate::cluster::routing::SlotSet;
-use crate::peer::slots::ownership::{FollowedCopy, OwnershipState, SlotOwnership, migrates_to};
-use crate::store::migration::export::PURGED_PER_STEP;
+use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::{MembershipState, SlotTable};
+use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
 
-impl OwnershipState {
-    /// Whether this node has a copy of a slot from its present primary.
-    fn follows(&self, primary: NodeId, slot: Slot) -> bool {
-        self.followed[usize::from(slot.number())].epoch != 0
-            && self.view.owner(slot).is_some_and(|owner| owner.id == primary)
-    }
-
-    fn end_copy(&mut self, slot: Slot) {
-        self.followed[usize::from(slot.number())] = FollowedCopy::default();
-        self.dirty.insert(slot);
-    }
+/// The copies that this node has of one primary's slots.
+#[derive(Default)]
+pub struct CopiesOf {
+    /// [`SlotOwnership::copies_revision`] at the time of the call.
+    pub revision: u64,
+    pub followed: SlotSet,
+    pub complete: SlotSet,
 }
 
 impl SlotOwnership {
-    /// Begins copies of slots as a replica of their primary. Returns false if the current table names another
-    /// primary for a slot, or if this node serves or imports it. [`Self::purge_copies_some`] must empty the
-    /// slots next.
-    pub fn begin_copies(&self, primary: NodeId, slots: &[Slot]) -> bool {
-        let mut state = self.state.lock();
-        let view = &state.view;
-        let is_possible = |slot: &Slot| {
-            view.owner(*slot).is_some_and(|owner| owner.id == primary && owner.id != view.node_id)
-                && !migrates_to(&view.table, view.node_id, *slot)
-                && !state.is_importing(*slot)
-                && !state.in_unit.contains(*slot)
-        };
-        if !slots.iter().all(is_possible) {
-            return false;
-        }
-        let table = Arc::clone(&view.table);
-        for slot in slots {
-            let (number, range) = (usize::from(slot.number()), table.range_containing(slot.number()));
-            // From here on the copy purges the slot.
-            state.dirty.remove(*slot);
-            state.kept[number] = 0;
-            let epoch = range.map_or(0, |range| range.epoch);
-            state.followed[number] = FollowedCopy { epoch, is_complete: false };
-        }
-        self.update_copy_reads(&state);
-        true
-    }
-
-    /// Purges some stale keys from slots with incomplete copies. Returns whether the slots are empty and
-    /// visible, or `None` if a copy has ended.
-    pub fn purge_copies_some(&self, primary: NodeId, slots: &[Slot]) -> Option<bool> {
-        let state = self.state.lock();
-        let is_incomplete = |slot: &Slot| {
-            state.follows(primary, *slot) && !state.followed[usize::from(slot.number())].is_complete
-        };
-        if !slots.iter().all(is_incomplete) {
-            return None;
-        }
-        let keyspace = &self.hub.keyspace;
-        let is_empty = slots.iter().all(|&slot| keyspace.purge_slot(slot, PURGED_PER_STEP));
-        if is_empty {
-            slots.iter().for_each(|&slot| keyspace.show_slot(slot));
-        }
-        Some(is_empty)
-    }
-
-    /// Whether the copies of all these slots still belong to the primary and epoch with which they began.
-    pub fn has_copies(&self, primary: NodeId, slots: &[Slot]) -> bool {
-        let state = self.state.lock();
-        slots.iter().all(|slot| state.follows(primary, *slot))
-    }
-
-    /// Marks copies as complete: from now on, this node can take the slots over with these keys. Returns false,
-    /// and changes nothing, if a copy has ended.
-    pub fn complete_copies(&self, primary: NodeId, slots: &[Slot]) -> bool {
-        let mut state = self.state.lock();
-        let is_valid = slots.iter().all(|slot| state.follows(primary, *slot));
-        if is_valid {
-            slots.iter().for_each(|slot| state.followed[usize::from(slot.number())].is_complete = true);
-        }
-        is_valid
-    }
-
-    /// The slots of a primary of which this node has a complete copy.
-    pub fn complete_copies_of(&self, primary: NodeId) -> SlotSet {
-        let (state, mut complete) = (self.state.lock(), SlotSet::default());
-        let numbers = (0..).zip(&state.followed).filter(|(_, copy)| copy.is_complete);
-        let slots = numbers.filter_map(|(number, _)| Slot::new(number));
-        slots.filter(|slot| state.follows(primary, *slot)).for_each(|slot| complete.insert(slot));
-        complete
-    }
-
-    /// Ends the copies of a primary's slots for which `is_ended` returns true. It also gets whether the copy is
-    /// complete. The keys are purged.
-    pub fn end_copies(&self, primary: NodeId, is_ended: impl Fn(Slot, bool) -> bool) {
-        let mut state = self.state.lock();
-        for slot in (0..state.followed.len() as u16).filter_map(Slot::new) {
-            let is_complete = state.followed[usize::from(slot.number())].is_complete;
-            if state.follows(primary, slot) && is_ended(slot, is_complete) {
-                state.end_copy(slot);
+    /// Adjusts the copies to a new slot table. This node has owned the `lost` slots, and the keys of the `stale` ones
+    /// belong to no ownership any more.
+    pub(super) fn carry_copies_over(
+        &self,
+        state: &mut OwnershipState,
+        before: &SlotTable,
+        lost: &SlotSet,
+        stale: &SlotSet,
+    ) {
+        let (table, id) = (Arc::clone(&state.view.table), self.process.0);
+        let (mut unchanged, mut continued) = (SlotSet::default(), SlotSet::default());
+        // A recovery may continue from an older table, which does not know all later owners.
+        for range in table.ranges.iter().filter(|_| table.generation == before.generation) {
+            let earlier = &before.ranges[before.ranges.partition_point(|old| old.end < range.start)..];
+            for old in earlier.iter().take_while(|old| old.start <= range.end) {
+                let (start, end) = (old.start.max(range.start), old.end.min(range.end));
+                if old.epoch == range.epoch {
+                    unchanged.insert_range(start, end);
+                } else if old.epoch == range.continues {
+                    continued.insert_range(start, end);
+                }
             }
         }
-        self.update_copy_reads(&state);
-        self.has_dirty_slots.notify_one();
+        let (owned, in_sync, copies) = (table.owned_slots(id), table.in_sync_slots(id), &mut state.copies);
+        let demoted = lost.intersection(&continued).intersection(&in_sync);
+        demoted.iter().for_each(|slot| self.hub.keyspace.follow_slot(slot, true));
+        copies.followed = copies.followed.union(&demoted);
+        copies.complete = copies.complete.union(&demoted);
+        let carried = copies.complete.intersection(&continued).intersection(&owned.union(&in_sync));
+        let valid = copies.followed.intersection(&unchanged).union(&carried);
+        let expected = expected_slots(&table, id).intersection(&unchanged);
+        copies.arriving = copies.arriving.intersection(&expected);
+        let ended = copies.followed.union(stale).without(&valid);
+        self.retire(state, &ended);
+        self.purge_outdated(state, &owned);
     }
 
-    /// Ends the copies of a primary's slots of which this node is no in-sync member, because the primary does
-    /// not send their changes any more.
-    pub fn end_idle_copies(&self, primary: NodeId) {
-        let (table, own) = (self.table(), self.process.0);
-        self.end_copies(primary, |slot, _| table.in_sync(slot.number()).all(|member| member.id != own));
+    /// Ends copies. They become outdated, unless they are valid old copies.
+    fn retire(&self, state: &mut OwnershipState, slots: &SlotSet) {
+        for slot in slots.iter() {
+            state.copies.take(slot);
+            match state.kept[usize::from(slot.number())] {
+                0 => state.copies.outdated.insert(slot),
+                _ => self.hub.keyspace.follow_slot(slot, false),
+            }
+        }
+        if state.view.table.replicas == 0 {
+            self.purge_outdated(state, &SlotSet::all());
+        }
+    }
+
+    fn purge_outdated(&self, state: &mut OwnershipState, slots: &SlotSet) {
+        let purged = state.copies.outdated.intersection(slots);
+        if !purged.is_empty() {
+            state.copies.outdated = state.copies.outdated.without(&purged);
+            state.dirty = state.dirty.union(&purged);
+            self.has_dirty_slots.notify_one();
+        }
+    }
+
+    /// Tells the router which copies clients may read, and which slots are about to be served here. Call it after
+    /// each change of the copies.
+    pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
+        let (router, copies) = (&self.hub.cluster.router, &mut state.copies);
+        copies.revision += 1;
+        let in_sync = state.view.table.in_sync_slots(self.process.0);
+        router.set_copies(&copies.complete.intersection(&in_sync).without(&copies.in_unit));
+        // FLUSHALL waits for these slots: their replicas would miss it.
+        let arriving = copies.arriving.union(&state.unlogged.all);
+        router.set_importing(&arriving, true);
+        router.set_importing(&SlotSet::all().without(&arriving), false);
+    }
+
+    /// Ends all copies if the store has dropped some of their keys.
+    pub(super) fn drop_flushed_copies(&self, state: &mut OwnershipState) {
+        let losses = self.hub.keyspace.copy_losses();
+        if std::mem::replace(&mut state.copies.losses, losses) != losses {
+            let followed = state.copies.followed.clone();
+            self.discard(state, &followed);
+        }
+    }
+
+    fn discard(&self, state: &mut OwnershipState, slots: &SlotSet) {
+        self.retire(state, slots);
+        self.purge_outdated(state, slots);
+        self.publish_copies(state);
+    }
+
+    /// Sets the slots of which this node should be a replica, and purges the outdated copies of others. A node that
+    /// was declared dead keeps them all until its slots are back, because the plan has no replicas for it before.
+    pub fn set_planned_copies(&self, planned: &SlotSet) {
+        let mut state = self.state.lock();
+        state.copies.planned = planned.clone();
+        if state.view.table.absent.iter().all(|absent| (absent.id, absent.incarnation) != self.process) {
+            self.purge_outdated(&mut state, &SlotSet::all().without(planned));
+        }
+    }
+
+    /// Whether there is room for copies of slots with about `bytes`. If not, unplanned copies are purged.
+    pub fn admits_copies(&self, slots: &SlotSet, bytes: u64) -> bool {
+        let (mut state, keyspace) = (self.state.lock(), &self.hub.keyspace);
+        let present: u64 = slots.iter().map(|slot| keyspace.slot_bytes(slot)).sum();
+        let copies = &state.copies;
+        let growth = copies.planned.len().saturating_sub(copies.followed.len()) as u64;
+        let stored = copies.followed.union(&state.view.table.owned_slots(self.process.0)).len() as u64;
+        let planned_bytes = keyspace.counted_bytes() / stored.max(1) * growth;
+        let has_room =
+            keyspace.admits_copies(bytes.saturating_sub(present), planned_bytes, self.hub.clock.wall_ms());
+        if !has_room {
+            let unplanned = SlotSet::all().without(&copies.planned);
+            self.purge_outdated(&mut state, &unplanned);
+        }
+        has_room
+    }
+
+    /// Begins copies of a primary's slots. Returns the slots whose present keys the primary must check. With
+    /// `completes_copy`, the keys of valid old copies stay unchecked.
+    ///
+    /// `None` if the current table names another primary for a slot, or lists this node as in sync.
+    pub fn begin_copies(&self, primary: NodeId, slots: &SlotSet, completes_copy: bool) -> Option<SlotSet> {
+        let mut state = self.state.lock();
+        self.drop_flushed_copies(&mut state);
+        let (table, keyspace) = (&state.view.table, &self.hub.keyspace);
+        let busy = table.in_sync_slots(self.process.0).union(&state.copies.in_unit);
+        if primary == self.process.0 || !slots.is_subset(&table.owned_slots(primary).without(&busy)) {
+            return None;
+        }
+        let mut unchecked = SlotSet::default();
+        for slot in slots.iter() {
+            keyspace.follow_slot(slot, true);
+            state.copies.take(slot);
+            let kept = &mut state.kept[usize::from(slot.number())];
+            *kept = if completes_copy { *kept } else { 0 };
+            if *kept == 0 && keyspace.slot_len(slot) > 0 {
+                unchecked.insert(slot);
+            }
+        }
+        state.dirty = state.dirty.without(slots);
+        state.copies.outdated = state.copies.outdated.without(slots);
+        state.copies.followed = state.copies.followed.union(slots);
+        self.publish_copies(&mut state);
+        Some(unchecked)
+    }
+
+    /// A number that changes whenever the result of [`Self::copies_of`] may.
+    pub fn copies_revision(&self) -> u64 {
+        let mut state = self.state.lock();
+        self.drop_flushed_copies(&mut state);
+        state.copies.revision
+    }
+
+    /// The copies of the slots that a node owns by the current table.
+    pub fn copies_of(&self, primary: NodeId) -> CopiesOf {
+        let (revision, state) = (self.copies_revision(), self.state.lock());
+        let followed = state.copies.followed.intersection(&state.view.table.owned_slots(primary));
+        CopiesOf { revision, complete: state.copies.complete.intersection(&followed), followed }
+    }
+
+    /// Marks copies as complete: from now on, this node can take the slots over with these keys.
+    pub fn complete_copies(&self, slots: &SlotSet) {
+        let mut state = self.state.lock();
+        state.copies.complete = state.copies.complete.union(slots).intersection(&state.copies.followed);
+        self.publish_copies(&mut state);
+    }
+
+    /// Ends the copies of a primary's slots except the `kept` ones, because it does not send their changes any more.
+    /// Copies also stay while this node may still become their owner.
+    pub fn release_copies(&self, primary: NodeId, kept: &SlotSet) {
+        let (followed, mut state) = (self.copies_of(primary).followed, self.state.lock());
+        let needed = state.view.table.in_sync_slots(self.process.0).union(&state.copies.arriving);
+        self.retire(&mut state, &followed.without(kept).without(&needed));
+        self.publish_copies(&mut state);
+    }
+
+    /// Ends copies that are damaged or do not fit, and purges their keys.
+    pub fn discard_copies(&self, slots: &SlotSet) {
+        let mut state = self.state.lock();
+        let followed = state.copies.followed.intersection(slots);
+        self.discard(&mut state, &followed);
+    }
+
+    /// Prepares to take slots over from their primary: commands on them wait here, and so does FLUSHALL. Returns false
+    /// if this node lacks a complete copy, or if the current table gives no reason for the hand-over.
+    pub fn expect_hand_over(&self, primary: NodeId, slots: &SlotSet) -> bool {
+        let has_copies = || slots.is_subset(&self.copies_of(primary).complete);
+        if !has_copies() || !slots.is_subset(&expected_slots(&self.table(), self.process.0)) {
+            return false;
+        }
+        let mut state = self.state.lock();
+        state.copies.arriving = state.copies.arriving.union(slots);
+        self.publish_copies(&mut state);
+        drop(state);
+        // Waits for a FLUSHALL that has begun.
+        self.stop_serving(slots);
+        has_copies()
     }
 
     /// Begins a unit of changes that is applied in several steps. This node does not serve the slots before
     /// [`Self::end_unit`], because clients would see half of the changes.
     pub fn begin_unit(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        slots.iter().for_each(|slot| state.in_unit.insert(slot));
-        self.update_copy_reads(&state);
+        state.copies.in_unit = state.copies.in_unit.union(slots);
+        self.publish_copies(&mut state);
     }
 
     /// Ends a unit, and serves the slots that this node has received since its begin.
     pub fn end_unit(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        slots.iter().for_each(|slot| state.in_unit.remove(slot));
-        self.update_copy_reads(&state);
+        state.copies.in_unit = state.copies.in_unit.without(slots);
         let has_own = slots.iter().any(|slot| state.view.is_local(slot));
         if has_own {
             self.hub.cluster.router.serve(&self.acquire(&mut state));
         }
+        self.publish_copies(&mut state);
         drop(state);
         self.has_dirty_slots.notify_one();
         if has_own {
             self.hub.cluster.wake_waiting_clients();
         }
     }
+}
+
+/// Slots that may be handed over to a node: those that migrate to it, and those of draining members.
+fn expected_slots(table: &SlotTable, id: NodeId) -> SlotSet {
+    let drains = |slot: u16| table.owner(slot).is_some_and(|owner| owner.state == MembershipState::Draining);
+    let draining = table.slots_where(|range| drains(range.start)).intersection(&table.in_sync_slots(id));
+    table.migrating_slots(|migration| migration.target == id).union(&draining)
 }

@@ -1,7 +1,7 @@
 //! Slot ownership: holds the current slot table, and serves the slots that it gives to this node.
 //!
 //! A slot is served when the table gives it to this node *and* its keys belong to that ownership. That is the
-//! case in three situations: a completed migration brought the keys, the slot was empty when it came, or this
+//! case in three situations: this node had a complete copy, the slot was empty when it came, or this
 //! node has owned it in the same epoch. All other keys in a slot are stale. They are purged in small steps, and
 //! the slot is not served before that.
 //!
@@ -17,8 +17,6 @@
 //!
 //! One lock guards all changes. It is never held across an await, and is taken before the lock of any shard.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
@@ -26,11 +24,14 @@ use tokio::sync::{Notify, watch};
 use crate::base::lock::Mutex;
 use crate::base::slot::{SLOT_COUNT, Slot};
 use crate::cluster::id::{ClusterId, NodeId};
-use crate::cluster::routing::{RoutingView, SlotSet};
+use crate::cluster::routing::RoutingView;
+use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::in_sync::NO_REPLICAS;
 use crate::cluster::slot_table::{SlotRange, SlotTable};
 use crate::hub::Hub;
 use crate::peer::slots::client_notices::SlotLossNotifier;
-use crate::store::migration::export::PURGED_PER_STEP;
+use crate::peer::slots::copies::Copies;
+use crate::store::migration::slots::PURGED_PER_STEP;
 
 /// Maximum number of empty slots in one purge step.
 const DIRTY_SLOTS_PER_STEP: usize = 256;
@@ -57,60 +58,25 @@ pub(super) struct OwnershipState {
     /// For each lost slot the epoch to which its old copy belongs; 0 for none. An import may have replaced some of
     /// the keys by later ones.
     pub(super) kept: Vec<u64>,
-    /// For each slot the copy that this node has as a replica.
-    pub(super) followed: Vec<FollowedCopy>,
-    /// Slots in which a replicated unit was applied in part. They are neither served nor purged before its end.
-    pub(super) in_unit: SlotSet,
+    pub(super) copies: Copies,
     /// Slots that may have stale keys.
     pub(super) dirty: SlotSet,
     /// Slots in the final pause of a migration or hand-over from this node.
     paused: SlotSet,
     /// Paused slots of which all in-sync members have every write.
     replicated: SlotSet,
-    /// Migrations to this node, by id.
-    importing: BTreeMap<u64, ImportingSlots>,
+    /// Slots that arrived with in-sync replicas. They are served when their changes reach these replicas.
+    pub(super) unlogged: UnloggedSlots,
     /// Whether slots record their removals, for an old copy on another node.
     records_removals: bool,
 }
 
-/// Copy of a slot that this node has as a replica.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct FollowedCopy {
-    /// Epoch of the primary's ownership; 0 for no copy.
-    pub epoch: u64,
-    /// Whether the copy has all keys, so that changes can follow.
-    pub is_complete: bool,
-}
-
-struct ImportingSlots {
-    slots: Vec<Slot>,
-    complete: bool,
-}
-
-impl OwnershipState {
-    pub(super) fn is_importing(&self, slot: Slot) -> bool {
-        self.importing.values().any(|import| import.slots.contains(&slot))
-    }
-
-    /// Drops the copies of slots that have another owner or epoch now, or that migrate to this node. An owner that
-    /// continues with its copy keeps it.
-    fn revoke_followed(&mut self, is_recovery: bool) {
-        let Self { view, followed, dirty, importing, .. } = self;
-        let table = &view.table;
-        for (slot, copy) in all_slots().zip(followed).filter(|(_, copy)| copy.epoch != 0) {
-            let is_valid =
-                table.range_containing(slot.number()).is_some_and(|range| match view.is_local(slot) {
-                    true => copy.is_complete && range.continues == copy.epoch,
-                    false => range.epoch == copy.epoch && !migrates_to(table, view.node_id, slot),
-                });
-            if is_recovery || !is_valid {
-                *copy = FollowedCopy::default();
-                if !importing.values().any(|import| import.slots.contains(&slot)) {
-                    dirty.insert(slot);
-                }
-            }
-        }
-    }
+/// Slots that arrived with in-sync replicas, and whose log has not begun.
+#[derive(Clone, Default)]
+pub struct UnloggedSlots {
+    pub all: SlotSet,
+    /// Those with the same keys as their replicas. This node has lost its copy of the others.
+    pub continued: SlotSet,
 }
 
 impl SlotOwnership {
@@ -122,12 +88,11 @@ impl SlotOwnership {
             view: Arc::new(RoutingView::new(Arc::default(), process.0)),
             epochs: vec![0; SLOT_COUNT],
             kept: vec![0; SLOT_COUNT],
-            followed: vec![FollowedCopy::default(); SLOT_COUNT],
-            in_unit: SlotSet::default(),
+            copies: Copies::default(),
             dirty: SlotSet::default(),
             paused: SlotSet::default(),
             replicated: SlotSet::default(),
-            importing: BTreeMap::new(),
+            unlogged: UnloggedSlots::default(),
             records_removals: false,
         };
         Self {
@@ -168,17 +133,10 @@ impl SlotOwnership {
             router.end_lease();
         }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.0));
-        let paused = state.paused.clone();
-        let lost = self.revoke(&mut state, &view);
+        self.drop_flushed_copies(&mut state);
+        let (lost, stale) = self.revoke(&mut state, &view);
         self.stop_serving(&lost);
-        // Another migration may have followed a failover.
-        let is_own = |id: u64| state.view.table.migrations.iter().any(|migration| migration.id == id);
-        let has_migrated = |slot: Slot| {
-            let range = table.range_containing(slot.number());
-            state.replicated.contains(slot)
-                || paused.contains(slot) && range.is_some_and(|range| is_own(range.migration_id))
-        };
-        if !lost.iter().all(has_migrated) {
+        if !lost.is_subset(&state.replicated) {
             self.hub.replication.record_failover();
         }
         // DBSIZE and SCAN must not show stale keys until they are purged.
@@ -189,13 +147,11 @@ impl SlotOwnership {
         router.set_has_paused_slots(!state.paused.is_empty());
         router.install_view(Arc::clone(&view));
         self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
-        let is_recovery = view.table.generation != state.view.table.generation;
-        state.view = view;
-        state.revoke_followed(is_recovery);
-        self.update_copy_reads(&state);
-        self.finish_imports(&mut state);
+        let before = std::mem::replace(&mut state.view, view);
+        self.carry_copies_over(&mut state, &before.table, &lost, &stale);
         self.end_needless_records(&mut state);
         router.serve(&self.acquire(&mut state));
+        self.publish_copies(&mut state);
         if !state.dirty.is_empty() {
             self.has_dirty_slots.notify_one();
         }
@@ -208,14 +164,14 @@ impl SlotOwnership {
         true
     }
 
-    /// Returns the slots whose keys no longer belong to their ownership. They become dirty, except for those of
-    /// which the table names the copy of this process.
-    fn revoke(&self, state: &mut OwnershipState, view: &RoutingView) -> SlotSet {
+    /// Returns the slots that this node has lost, and those whose keys are stale from now on. The keys of a lost slot
+    /// are not stale while the table names them as the old copy of this process.
+    fn revoke(&self, state: &mut OwnershipState, view: &RoutingView) -> (SlotSet, SlotSet) {
         let (id, incarnation) = self.process;
-        let mut lost = SlotSet::default();
+        let (mut lost, mut stale) = (SlotSet::default(), SlotSet::default());
         let mut present = vec![0; SLOT_COUNT];
         for range in view.table.owned_ranges(id) {
-            present[range.start as usize..=range.end as usize].fill(range.epoch);
+            present[range.numbers()].fill(range.epoch);
         }
         // A recovery may continue from an older table, which does not know all later owners.
         let is_recovery = view.table.generation != state.view.table.generation;
@@ -224,6 +180,8 @@ impl SlotOwnership {
             if state.epochs[number] != 0 && state.epochs[number] != epoch {
                 state.kept[number] = std::mem::take(&mut state.epochs[number]);
                 state.paused.remove(slot);
+                state.unlogged.all.remove(slot);
+                state.unlogged.continued.remove(slot);
                 lost.insert(slot);
             }
             let kept = state.kept[number];
@@ -237,39 +195,10 @@ impl SlotOwnership {
             };
             if is_recovery || valid != Some(kept) {
                 state.kept[number] = 0;
-                if !state.is_importing(slot) {
-                    state.dirty.insert(slot);
-                }
+                stale.insert(slot);
             }
         }
-        lost
-    }
-
-    /// Removes imports whose migrations have ended. Their keys are stale, unless this node owns the slots now. An
-    /// old copy stays valid: the next migration sends the keys that have changed since, and the removals, again.
-    fn finish_imports(&self, state: &mut OwnershipState) {
-        let OwnershipState { view, importing, epochs, kept, dirty, .. } = state;
-        let table = &view.table;
-        importing.retain(|id, import| {
-            if table.migrations.iter().any(|migration| migration.id == *id) {
-                return true;
-            }
-            self.hub.cluster.router.set_importing(&to_slot_set(&import.slots), false);
-            for &slot in &import.slots {
-                let range = table
-                    .range_containing(slot.number())
-                    .filter(|range| range.migration_id == *id && view.is_local(slot));
-                match range {
-                    Some(range) if import.complete => {
-                        epochs[slot.number() as usize] = range.epoch;
-                        self.hub.keyspace.show_slot(slot);
-                    }
-                    _ if kept[slot.number() as usize] != 0 => {}
-                    _ => dirty.insert(slot),
-                }
-            }
-            false
-        });
+        (lost, stale)
     }
 
     /// Ends the record of removals in slots of which no other process has an old copy any more.
@@ -283,33 +212,56 @@ impl SlotOwnership {
     }
 
     /// Takes over slots whose keys are in place: empty ones, those that no process has served since this one, and
-    /// those of which this node was an in-sync replica. Returns all slots that this node may serve.
+    /// those of which this node has a complete copy. Returns all slots that this node may serve.
     pub(super) fn acquire(&self, state: &mut OwnershipState) -> SlotSet {
-        let mut ready = SlotSet::default();
-        let (view, keyspace) = (Arc::clone(&state.view), &self.hub.keyspace);
-        let slots_of =
-            |range: SlotRange| (range.start..=range.end).filter_map(Slot::new).map(move |slot| (slot, range));
-        for (slot, range) in view.table.owned_ranges(self.process.0).copied().flat_map(slots_of) {
-            let number = slot.number() as usize;
-            let is_new = state.epochs[number] != range.epoch;
-            let is_ready = !state.dirty.contains(slot) && !state.in_unit.contains(slot);
-            if is_new && is_ready && !state.is_importing(slot) {
-                state.epochs[number] = range.epoch;
-                let is_followed = std::mem::take(&mut state.followed[number]).epoch != 0;
-                let is_kept = std::mem::take(&mut state.kept[number]) != 0;
-                if is_kept || is_followed {
-                    keyspace.show_slot(slot);
+        let (view, mut ready) = (Arc::clone(&state.view), SlotSet::default());
+        let busy = state.dirty.union(&state.copies.in_unit);
+        for range in view.table.owned_ranges(self.process.0) {
+            for slot in (range.start..=range.end).filter_map(Slot::new) {
+                if state.epochs[usize::from(slot.number())] != range.epoch {
+                    if busy.contains(slot) {
+                        continue;
+                    }
+                    self.take_over(state, slot, range);
                 }
-                if range.old_copy.is_some() && !is_kept {
-                    keyspace.record_removals(slot);
-                    state.records_removals = true;
-                }
-            }
-            if state.epochs[number] == range.epoch && !state.paused.contains(slot) {
                 ready.insert(slot);
             }
         }
-        ready
+        ready.without(&state.paused).without(&state.unlogged.all)
+    }
+
+    fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange) {
+        let (keyspace, number) = (&self.hub.keyspace, usize::from(slot.number()));
+        state.epochs[number] = range.epoch;
+        let has_copy = state.copies.take(slot);
+        let is_kept = std::mem::take(&mut state.kept[number]) != 0;
+        if is_kept || has_copy {
+            keyspace.show_slot(slot);
+        } else if range.old_copy.is_some() && range.continues == 0 {
+            keyspace.record_removals(slot);
+            state.records_removals = true;
+        }
+        if range.in_sync != NO_REPLICAS {
+            state.unlogged.all.insert(slot);
+            if has_copy {
+                state.unlogged.continued.insert(slot);
+            }
+        }
+    }
+
+    /// The slots that wait for [`Self::serve_logged`].
+    pub fn unlogged(&self) -> UnloggedSlots {
+        self.state.lock().unlogged.clone()
+    }
+
+    /// Serves the slots that arrived with in-sync replicas. Replies to their writes must wait for these replicas.
+    pub fn serve_logged(&self) {
+        let mut state = self.state.lock();
+        state.unlogged = UnloggedSlots::default();
+        self.hub.cluster.router.serve(&self.acquire(&mut state));
+        self.publish_copies(&mut state);
+        drop(state);
+        self.hub.cluster.wake_waiting_clients();
     }
 
     /// Waits until some slots have stale keys.
@@ -320,7 +272,7 @@ impl SlotOwnership {
     /// Purges some stale keys. Returns whether there are more.
     pub fn purge_dirty_some(&self) -> bool {
         let mut state = self.state.lock();
-        let in_unit = &state.in_unit;
+        let in_unit = &state.copies.in_unit;
         let dirty = state.dirty.iter().filter(|slot| !in_unit.contains(*slot));
         let dirty: Vec<Slot> = dirty.take(DIRTY_SLOTS_PER_STEP).collect();
         let mut has_own = false;
@@ -337,7 +289,7 @@ impl SlotOwnership {
             }
         }
         // The end of a unit wakes the purge again.
-        let has_more = state.dirty.iter().any(|slot| !state.in_unit.contains(slot));
+        let has_more = state.dirty.iter().any(|slot| !state.copies.in_unit.contains(slot));
         if has_own {
             self.hub.cluster.router.serve(&self.acquire(&mut state));
             drop(state);
@@ -357,6 +309,7 @@ impl SlotOwnership {
         slots.iter().for_each(|slot| state.paused.insert(slot));
         self.hub.cluster.router.set_has_paused_slots(true);
         self.stop_serving(slots);
+        self.suspend_eviction(slots, true);
         true
     }
 
@@ -377,72 +330,25 @@ impl SlotOwnership {
         self.hub.cluster.router.serve(&self.acquire(&mut state));
         drop(state);
         self.hub.cluster.wake_waiting_clients();
+        self.suspend_eviction(slots, false);
         self.loss_notifier.notify_resumed(slots);
     }
 
-    /// Registers the import of a migration and returns its slots, or `None` if the current table has no such
-    /// migration to this node. Also returns whether the import completes an old copy of all its slots, which the
-    /// source must allow by `completes_copy`. Otherwise, [`Self::purge_import_some`] must empty the slots before
-    /// any key is imported.
-    pub fn begin_import(&self, id: u64, completes_copy: bool) -> Option<(Vec<Slot>, bool)> {
-        let mut state = self.state.lock();
-        let migration = state.view.table.migrations.iter().find(|migration| migration.id == id).copied()?;
-        if migration.target != self.process.0 {
-            return None;
-        }
-        let slots: Vec<Slot> = (migration.start..=migration.end).filter_map(Slot::new).collect();
-        let has_copy = slots.iter().all(|slot| state.kept[slot.number() as usize] != 0);
-        let resumes = completes_copy && has_copy;
-        for &slot in &slots {
-            // From here on the import purges the slot.
-            state.dirty.remove(slot);
-            if !resumes {
-                state.kept[slot.number() as usize] = 0;
-            }
-        }
-        state.importing.insert(id, ImportingSlots { slots: slots.clone(), complete: false });
-        Some((slots, resumes))
-    }
-
-    /// Purges some stale keys from the slots of an import. Returns whether the slots are empty and ready, or
-    /// `None` if there is no such import.
-    pub fn purge_import_some(&self, id: u64) -> Option<bool> {
-        let state = self.state.lock();
-        let import = state.importing.get(&id).filter(|import| !import.complete)?;
-        let keyspace = &self.hub.keyspace;
-        // The rest of a replicated unit would bring stale keys back.
-        let purge = |slot: Slot| !state.in_unit.contains(slot) && keyspace.purge_slot(slot, PURGED_PER_STEP);
-        let is_empty = import.slots.iter().all(|&slot| purge(slot));
-        if is_empty {
-            import.slots.iter().for_each(|&slot| keyspace.show_slot(slot));
-        }
-        Some(is_empty)
-    }
-
-    /// Sets whether an import is complete. Only then are its slots served with the imported keys, once the
-    /// table gives them to this node. Returns false if there is no such import.
-    pub fn set_import_complete(&self, id: u64, complete: bool) -> bool {
-        match self.state.lock().importing.get_mut(&id) {
-            Some(import) => {
-                if import.complete != complete {
-                    import.complete = complete;
-                    self.hub.cluster.router.set_importing(&to_slot_set(&import.slots), complete);
-                }
-                true
-            }
-            None => false,
+    fn suspend_eviction(&self, slots: &SlotSet, is_paused: bool) {
+        for slot in slots.iter() {
+            self.hub.keyspace.with_slot(slot, |db, number| db.set_paused(number, is_paused));
         }
     }
 
     /// Withdraws slots, and waits until no command runs in them. A command checks its slot under the lock of
     /// its shard, so the next holder of the lock is outside.
-    fn stop_serving(&self, slots: &SlotSet) {
+    pub(super) fn stop_serving(&self, slots: &SlotSet) {
         if slots.is_empty() {
             return;
         }
         self.hub.cluster.router.stop_serving(slots);
         let layout = self.hub.keyspace.shard_map();
-        let shards = slots.iter().fold(0u64, |shards, slot| shards | 1 << layout.shard_of(slot));
+        let shards = layout.shards_of(slots.iter());
         for shard in (0..layout.shards()).filter(|shard| shards >> shard & 1 != 0) {
             drop(self.hub.keyspace.lock(shard));
         }
@@ -456,18 +362,6 @@ fn is_successor(table: &SlotTable, current: &SlotTable, known_cluster: ClusterId
     table.cluster.is_bootstrapped()
         && (!own.is_bootstrapped() || own == table.cluster)
         && table.full_version() > current.full_version()
-}
-
-/// Whether a slot migrates to this target.
-pub(super) fn migrates_to(table: &SlotTable, target: NodeId, slot: Slot) -> bool {
-    let has_slot = |range: RangeInclusive<u16>| range.contains(&slot.number());
-    table.migrations.iter().any(|other| other.target == target && has_slot(other.start..=other.end))
-}
-
-fn to_slot_set(slots: &[Slot]) -> SlotSet {
-    let mut set = SlotSet::default();
-    slots.iter().for_each(|slot| set.insert(*slot));
-    set
 }
 
 fn all_slots() -> impl Iterator<Item = Slot> {

@@ -1,7 +1,8 @@
 //! Retry policy: decides whether a failed part is sent again, or which error it gets.
 
 use crate::base::limits::{GATEWAY_REDIRECTS_MAX, GATEWAY_RETRY_MAX_MS};
-use crate::cluster::routing::{RoutingView, SlotSet};
+use crate::cluster::routing::RoutingView;
+use crate::cluster::slot_set::SlotSet;
 use crate::command::core::context::WorkerLocal;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;

@@ -29,12 +29,20 @@ const DRAWN_MAX: usize = 16;
 
 impl Db {
     /// Evicts one entry by the policy and returns the bytes of its slot and object. `None` if no entry may be
-    /// evicted or the slice is exhausted.
+    /// evicted or the slice is exhausted. An entry of a paused slot gets another turn instead, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let handle = if self.follows_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
         let queue = entry::queue(self.arena.slot(handle));
         let bytes = self.footprint(handle);
         let (hashed, found) = self.find_by_handle(handle)?;
+        if self.is_paused(hashed.slot) {
+            if queue != Queue::None {
+                self.queues.remove(&mut self.arena, handle, bytes);
+                self.queues.push(&mut self.arena, queue, handle, bytes);
+            }
+            slice.evicted += 1;
+            return Some(0);
+        }
         self.set_removal_cause(KeyEvent::Evicted);
         self.remove(hashed, found);
         if !matches!(self.policy, Policy::AllkeysRandom | Policy::VolatileRandom | Policy::VolatileTtl) {

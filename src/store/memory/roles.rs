@@ -15,7 +15,9 @@
 //!
 //! A new copy displaces no key at first, because a missing node may return and take its slots. But the nodes of a
 //! cache are usually full, and slots must not stay without replicas for good. So a node that has refused copies
-//! for some minutes evicts its own keys for them, as long as its own slots are the fuller ones.
+//! for some minutes evicts its own keys for them.
+//!
+//! Within the excess only writes cause evictions. So a full cluster keeps all keys while its nodes are replaced.
 
 use std::sync::atomic::Ordering;
 
@@ -78,12 +80,13 @@ impl Keyspace {
         self.roles.spares_own.store(own.is_below(copies), Ordering::Relaxed);
     }
 
-    /// Whether this node may receive new copies of about this size. Call it from one thread.
-    pub fn admits_copies(&self, bytes: u64, now_ms: u64) -> bool {
-        let limit_bytes = self.effective_limit.load(Ordering::Relaxed);
-        // New keys fill free slots first.
-        let used_bytes = self.used_bytes().saturating_sub(self.reusable_bytes());
-        if limit_bytes == 0 || used_bytes.saturating_add(bytes) <= limit_bytes {
+    /// Whether this node may receive new copies of about `bytes`. They may use the tolerated excess if the whole
+    /// planned growth of the node, `planned_bytes`, fits into half of it. Call it from one thread.
+    pub fn admits_copies(&self, bytes: u64, planned_bytes: u64, now_ms: u64) -> bool {
+        let free_bytes = self.excess_bytes().saturating_neg();
+        let fits = |bytes: u64, excess: i64| i128::from(bytes) <= i128::from(free_bytes) + i128::from(excess);
+        let excess = self.excess_max() / 2;
+        if bytes == 0 || fits(bytes, 0) || fits(bytes.max(planned_bytes), excess) {
             return true;
         }
         let refused_ms = self.roles.refused_ms.swap(now_ms, Ordering::Relaxed);
@@ -91,7 +94,7 @@ impl Keyspace {
             self.roles.crowded_since_ms.store(now_ms, Ordering::Relaxed);
         }
         let crowded_ms = now_ms.saturating_sub(self.roles.crowded_since_ms.load(Ordering::Relaxed));
-        crowded_ms >= CROWDED_MAX_MS && self.evicts() && !self.roles.spares_own.load(Ordering::Relaxed)
+        crowded_ms >= CROWDED_MAX_MS && self.evicts()
     }
 
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
@@ -281,22 +284,13 @@ mod tests {
     #[test]
     fn new_copies_displace_keys_only_after_some_minutes() {
         let keyspace = replica(Policy::AllkeysLru);
-        let admits = |second: u64| keyspace.admits_copies(LIMIT_BYTES / 8, NOW_MS + second * 1000);
+        let admits = |second: u64| keyspace.admits_copies(LIMIT_BYTES / 8, 0, NOW_MS + second * 1000);
         assert!(admits(0));
         fill(&keyspace, 0..1_000_000, |_, is_own| is_own, || keyspace.counted_bytes() > FULL_BYTES);
         keyspace.balance_roles();
         assert!(!(0..300).any(admits) && admits(300));
         // After a pause, the time starts again.
         assert!(!(400..700).any(admits) && admits(700));
-        // Once the followed slots have their share, no further copy may displace keys.
-        let have_share = || {
-            let shard = keyspace.lock(0);
-            let db = shard.existing_db(0).expect("a database");
-            db.hidden_counts().0 > db.entries() / 8 * 9
-        };
-        fill(&keyspace, 0..1_000_000, |_, is_own| !is_own, have_share);
-        keyspace.balance_roles();
-        assert!(!admits(701));
     }
 
     #[test]

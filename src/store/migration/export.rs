@@ -1,5 +1,5 @@
-//! Slot migration, source side: scans the slots while clients write, resends dirty keys, and purges the slots
-//! after the target owns them.
+//! Slot migration, source side: scans the slots while clients write, and resends dirty keys. A new replica
+//! receives its first copy in the same way.
 //!
 //! Only database 0 migrates. Each step holds one shard's lock for at most [`ENTRIES_PER_STEP`] entries and about
 //! [`BYTES_PER_STEP`] bytes. Values in objects are shared under the lock, not copied. A client that edits one
@@ -16,7 +16,7 @@
 //! before the scan begins, so the last state of a key is always sent last. Records may be sent twice. If any is
 //! lost, the migration starts over.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Bound;
 
 use crate::base::slot::Slot;
@@ -31,7 +31,9 @@ use crate::store::memory::object::Object;
 use crate::store::migration::dirty_keys::{DIRTY_KEYS_MAX, DirtyKeysId, MIGRATION_DB};
 use crate::store::migration::send_buffer::SendBuffer;
 use crate::store::migration::wire::{BodyKind, EntryMeta, Record};
+use crate::store::replication::digest::{EntryDigest, KeyDigest};
 use crate::store::value::Value;
+use crate::store::value::digest::of_bytes;
 use crate::store::value::dirty_elements::{Tracker, TrackerId};
 use crate::store::value::rdb::{self, PartSize};
 
@@ -51,10 +53,8 @@ const DEFERRED_CHANGES_MAX: usize = DIRTY_KEYS_MAX / 8;
 const TRACKED_COLLECTIONS_MAX: usize = 256;
 /// Changed elements of a large collection from which they are sent during the scan. Tracking holds many more.
 const DELTA_MIN_ELEMENTS: usize = 256;
-/// Times that a migration resends collections that the target lost. Beyond that, they count as evicted.
-const RESENDS_MAX: u32 = 16;
-/// Entries that one step of a purge removes.
-pub const PURGED_PER_STEP: usize = 512;
+/// Keys that a scan leaves out because the target has them. Each takes 9 to 18 bytes.
+const UNCHANGED_KEYS_MAX: usize = 1 << 20;
 /// Leading bytes of an entry that are prefetched.
 const PREFETCH_BYTES: usize = 256;
 
@@ -73,6 +73,7 @@ impl Db {
         &mut self,
         slot: Slot,
         mut from: ScanPosition,
+        is_unchanged: impl Fn(&[u8]) -> bool,
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<ScanPosition> {
@@ -86,8 +87,8 @@ impl Db {
                 let slot = self.arena.slot(handle);
                 cpu::prefetch(&slot[..slot.len().min(PREFETCH_BYTES)]);
             }
-            bytes +=
-                handles.iter().map(|&handle| self.export_entry(slot, handle, now_ms, out)).sum::<usize>();
+            let changed = handles.iter().filter(|&&handle| !is_unchanged(self.key_of(handle)));
+            bytes += changed.map(|&handle| self.export_entry(slot, handle, now_ms, out)).sum::<usize>();
             entries += handles.len();
             match next {
                 Some(position) if entries < ENTRIES_PER_STEP && bytes < BYTES_PER_STEP => from = position,
@@ -280,27 +281,12 @@ impl Db {
             None => out.push_absent(key.bytes, key.slot),
         }
     }
-
-    /// Removes about `max` entries of a slot (numbered within the shard). Returns whether it is empty. This
-    /// invalidates WATCH, but counts neither as expiry nor as eviction.
-    pub fn purge_slot(&mut self, slot: u32, max: usize) -> bool {
-        let mut handles = std::mem::take(&mut self.handle_buffer);
-        handles.clear();
-        self.index.scan(slot, ScanPosition::default(), max.max(1), &mut handles);
-        for &handle in &handles {
-            if let Some((hashed, found)) = self.find_by_handle(handle) {
-                self.remove(hashed, found);
-            }
-        }
-        self.handle_buffer = handles;
-        self.index.slot_len(slot) == 0
-    }
 }
 
 /// The source side of a migration: dirty-key sets in all shards of its slots, and the progress of the scan.
 ///
 /// [`SlotExport::end`] must be called at the end. Until then the shards record dirty keys.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SlotExport {
     dirty_keys: Vec<(usize, DirtyKeysId)>,
     /// All slots have recorded their removals.
@@ -319,8 +305,10 @@ pub struct SlotExport {
     last_checked: Box<[u8]>,
     /// Bytes of large collections that must be sent again from the start.
     restarted_bytes: u64,
-    /// Number of resends because the target lost a collection.
-    resends: u32,
+    /// Digests of the names of keys that the target has already.
+    unchanged: HashSet<u64>,
+    /// Seed of these digests.
+    seed: u64,
 }
 
 impl SlotExport {
@@ -328,21 +316,8 @@ impl SlotExport {
     /// as many dirty-key sets as it can.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Option<Self> {
         let shard_map = keyspace.shard_map();
-        let walk = slots.iter().copied().collect();
-        let mut export = Self {
-            dirty_keys: Vec::new(),
-            completes_copy: true,
-            unscanned: walk,
-            position: ScanPosition::default(),
-            next_shard: 0,
-            overflows: 0,
-            partial_send: None,
-            large_keys: VecDeque::new(),
-            tracked: BTreeMap::new(),
-            last_checked: Box::default(),
-            restarted_bytes: 0,
-            resends: 0,
-        };
+        let unscanned = slots.iter().copied().collect();
+        let mut export = Self { completes_copy: true, unscanned, ..Self::default() };
         for shard in 0..keyspace.shards() {
             let own = slots.iter().filter(|&&slot| shard_map.shard_of(slot) == shard);
             let numbers = own.map(|&slot| shard_map.slot_in_shard(slot));
@@ -363,15 +338,40 @@ impl SlotExport {
                 }
             }
         }
+        // Keys that are created from now on are dirty.
+        export.unscanned.retain(|&slot| keyspace.slot_len(slot) > 0);
         Some(export)
     }
 
-    /// Whether the target may keep an old copy of the slots ([`SlotImport::resume`]): this migration replaces or
-    /// removes all keys that have changed since. A target without a copy starts empty.
-    ///
-    /// [`SlotImport::resume`]: crate::store::migration::import::SlotImport::resume
+    /// Whether the target may keep an old copy of the slots: this migration replaces or removes all keys that have
+    /// changed since.
     pub fn completes_copy(&self) -> bool {
         self.completes_copy
+    }
+
+    /// Compares a key of the target's outdated copy before the scan. The scan leaves it out if it is unchanged, and
+    /// the target removes it if it is gone. All calls need the same `seed`.
+    pub fn compare(
+        &mut self,
+        keyspace: &Keyspace,
+        (name, digest): &KeyDigest,
+        seed: u64,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) {
+        let key = keyspace.shard_map().key(name);
+        let mut shard = keyspace.lock(key.shard);
+        let db = shard.db(MIGRATION_DB);
+        let Some(found) = db.peek_live(&key, now_ms) else { return out.push_absent(name, key.slot) };
+        if self.unchanged.len() < UNCHANGED_KEYS_MAX
+            && db.entry_digest(found, seed, now_ms) == Some(EntryDigest::Exact(*digest))
+        {
+            self.seed = seed;
+            self.unchanged.insert(of_bytes(seed, 0, name));
+            if let expires_at_ms @ Some(_) = db.expires_at_ms(found) {
+                Record::Expiry { key: name, expires_at_ms }.encode_into(out.records_mut());
+            }
+        }
     }
 
     /// Sends the next entries of the scan or the next part of a large collection, and dirty keys if there are
@@ -384,7 +384,10 @@ impl SlotExport {
                 let number = keyspace.shard_map().shard_of(slot);
                 let mut shard = keyspace.lock(number);
                 let db = shard.existing_db_mut(MIGRATION_DB);
-                let next = db.and_then(|db| db.export_step(slot, self.position, now_ms, out));
+                let is_unchanged = |key: &[u8]| {
+                    !self.unchanged.is_empty() && self.unchanged.contains(&of_bytes(self.seed, 0, key))
+                };
+                let next = db.and_then(|db| db.export_step(slot, self.position, is_unchanged, now_ms, out));
                 self.position = next.unwrap_or_default();
                 if next.is_none() {
                     self.unscanned.pop_front();
@@ -488,6 +491,7 @@ impl SlotExport {
         let changes = db.take_dirty_keys(set, CHANGES_PER_STEP);
         let shard_map = &db.shard_map.clone();
         if changes.flushed || changes.overflowed {
+            self.unchanged.clear();
             self.stop_tracking(db, |key| key.shard == number);
             self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
             let slots = db.dirty_keys_slots(set).filter_map(|slot| shard_map.slot_at(number, slot));
@@ -575,27 +579,6 @@ impl SlotExport {
         });
     }
 
-    /// Resends the tracked collections of a slot, because the target lost one: it expired there or was evicted.
-    /// Returns false if the slot has none, or after `RESENDS_MAX` resends.
-    pub fn resend_collections(&mut self, keyspace: &Keyspace, slot: Slot, now_ms: u64) -> bool {
-        let names: Vec<Box<[u8]>> =
-            self.tracked.keys().filter(|name| keyspace.shard_map().key(name).slot == slot).cloned().collect();
-        let number = keyspace.shard_map().shard_of(slot);
-        let set = self.dirty_keys.iter().find(|(shard, _)| *shard == number).map(|(_, set)| *set);
-        let Some(set) = set.filter(|_| !names.is_empty() && self.resends < RESENDS_MAX) else {
-            return false;
-        };
-        self.resends += 1;
-        let mut shard = keyspace.lock(number);
-        let db = shard.db(MIGRATION_DB);
-        self.stop_tracking(db, |key| key.slot == slot);
-        for name in names {
-            self.restarted_bytes += db.object_bytes(&keyspace.shard_map().key(&name), now_ms) as u64;
-            db.put_back_dirty_key(set, &name);
-        }
-        true
-    }
-
     /// Stops sending the current collection in parts if `is_lost` returns true for its key.
     fn abandon_partial_send(&mut self, db: &Db, is_lost: impl Fn(&[u8]) -> bool, now_ms: u64) {
         if let Some(PartialSend { key, .. }) = self.partial_send.take_if(|partial| is_lost(&partial.key)) {
@@ -664,27 +647,5 @@ impl SlotExport {
         for (shard, set) in self.dirty_keys {
             keyspace.lock(shard).db(MIGRATION_DB).close_dirty_keys(set);
         }
-    }
-}
-
-impl Keyspace {
-    /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its shard's lock.
-    /// Returns whether the slot is empty.
-    pub fn purge_slot(&self, slot: Slot, max: usize) -> bool {
-        let number = self.shard_map().slot_in_shard(slot);
-        let mut shard = self.lock(self.shard_map().shard_of(slot));
-        shard.existing_db_mut(MIGRATION_DB).is_none_or(|db| db.purge_slot(number, max.min(PURGED_PER_STEP)))
-    }
-
-    /// Hides a slot in O(1): its entries are neither counted nor listed.
-    pub fn hide_slot(&self, slot: Slot) {
-        let number = self.shard_map().slot_in_shard(slot);
-        self.lock(self.shard_map().shard_of(slot)).db(MIGRATION_DB).hide_slot(number);
-    }
-
-    /// Shows a hidden slot, in O(1).
-    pub fn show_slot(&self, slot: Slot) {
-        let number = self.shard_map().slot_in_shard(slot);
-        self.lock(self.shard_map().shard_of(slot)).db(MIGRATION_DB).show_slot(number);
     }
 }

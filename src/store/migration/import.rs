@@ -15,7 +15,7 @@ use crate::store::key::Key;
 use crate::store::keyspace::{Keyspace, OutOfMemory};
 use crate::store::memory::arena::ArenaFull;
 use crate::store::migration::dirty_keys::MIGRATION_DB;
-use crate::store::migration::export::PURGED_PER_STEP;
+use crate::store::migration::slots::PURGED_PER_STEP;
 use crate::store::migration::wire::{BodyKind, EntryMeta, Record, RecordError};
 use crate::store::value::rdb::{self, CollectionDelta};
 use crate::store::value::{Thresholds, Value, ValueType};
@@ -70,14 +70,11 @@ impl From<ArenaFull> for ImportError {
     }
 }
 
-/// The target side of a migration. It must end with [`SlotImport::complete`], or with [`SlotImport::abort_step`]
-/// until that returns true.
-#[derive(Debug)]
+/// The receiving side of a copy or of a stream of changes.
+#[derive(Debug, Default)]
 pub struct SlotImport {
     /// Ascending.
     slots: Vec<Slot>,
-    /// The flush epoch of each shard when its slots were hidden.
-    flush_epochs: Vec<(usize, u64)>,
     partial_entry: Option<PartialEntry>,
     partial_collection: Option<PartialCollection>,
     /// Keys for which changes arrived, but which are missing here.
@@ -145,59 +142,18 @@ enum ImportedChange<'a> {
 }
 
 impl SlotImport {
-    /// Hides the slots, which must be empty and visible.
-    ///
-    /// # Errors
-    /// Returns the first slot that is not. No slot is hidden then.
-    pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Result<Self, Slot> {
-        Self::start(keyspace, slots, false)
+    /// Hides slots and accepts their records. They keep their keys until a record replaces or removes them.
+    pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
+        slots.iter().for_each(|&slot| keyspace.hide_slot(slot));
+        let mut import = Self::default();
+        import.set_slots(slots.iter().copied());
+        import
     }
 
-    /// Completes an old copy of the slots: hidden slots keep their keys until the source replaces or removes them.
-    /// Use it only if the source reports [`SlotExport::completes_copy`]. Visible slots must be empty.
-    ///
-    /// [`SlotExport::completes_copy`]: crate::store::migration::export::SlotExport::completes_copy
-    ///
-    /// # Errors
-    /// Returns the first visible slot with keys. All slots are as before then.
-    pub fn resume(keyspace: &Keyspace, slots: &[Slot]) -> Result<Self, Slot> {
-        Self::start(keyspace, slots, true)
-    }
-
-    fn start(keyspace: &Keyspace, slots: &[Slot], may_be_hidden: bool) -> Result<Self, Slot> {
-        let shard_map = keyspace.shard_map();
-        let mut import = Self {
-            slots: Vec::new(),
-            flush_epochs: Vec::new(),
-            partial_entry: None,
-            partial_collection: None,
-            lost_keys: Vec::new(),
-            entries: 0,
-            clock_offset_ms: 0,
-        };
-        let mut slots = slots.to_vec();
-        slots.sort_unstable();
-        let mut newly_hidden = Vec::new();
-        for slot in slots {
-            let (shard, number) = (shard_map.shard_of(slot), shard_map.slot_in_shard(slot));
-            let mut guard = keyspace.lock(shard);
-            let db = guard.db(MIGRATION_DB);
-            let is_hidden = db.is_hidden(number);
-            if is_hidden && !may_be_hidden || db.slot_entries(number) > 0 {
-                drop(guard);
-                newly_hidden.into_iter().for_each(|slot| keyspace.show_slot(slot));
-                return Err(slot);
-            }
-            if !is_hidden {
-                db.hide_slot(number);
-                newly_hidden.push(slot);
-            }
-            if import.flush_epochs.iter().all(|&(other, _)| other != shard) {
-                import.flush_epochs.push((shard, db.flush_epoch()));
-            }
-            import.slots.push(slot);
-        }
-        Ok(import)
+    /// Accepts records of other slots from now on, which must be hidden.
+    pub fn set_slots(&mut self, slots: impl IntoIterator<Item = Slot>) {
+        self.slots = slots.into_iter().collect();
+        self.slots.sort_unstable();
     }
 
     /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock, and it is
@@ -220,6 +176,28 @@ impl SlotImport {
             access_clock: meta.access_clock.wrapping_add(offset_seconds),
             ..meta
         }
+    }
+
+    /// Whether one call of [`SlotImport::apply`] applies all these records, under one hold of a lock.
+    pub fn is_one_step(keyspace: &Keyspace, mut records: &[u8]) -> bool {
+        if records.len() + RECORDS_PER_STEP * ENTRY_OVERHEAD_BYTES >= BYTES_PER_STEP {
+            return false;
+        }
+        let mut shard = None;
+        for _ in 0..RECORDS_PER_STEP {
+            let Ok((record, length)) = Record::decode(records) else { break };
+            let key = match record {
+                Record::Entry { meta, key, .. } if meta.body.is_whole() => key,
+                Record::Absent { key } | Record::Patch { key, .. } | Record::Expiry { key, .. } => key,
+                _ => break,
+            };
+            let number = keyspace.shard_map().shard_of(slot_of(key));
+            if *shard.get_or_insert(number) != number {
+                break;
+            }
+            records = &records[length..];
+        }
+        records.is_empty()
     }
 
     /// Applies records from the start of `records` and returns their length. Call it again with the rest. A length
@@ -347,14 +325,6 @@ impl SlotImport {
         std::mem::take(&mut self.lost_keys)
     }
 
-    /// As [`SlotImport::take_lost_keys`], but returns their slots.
-    pub fn take_lost_slots(&mut self) -> Vec<Slot> {
-        let mut slots: Vec<Slot> = self.take_lost_keys().iter().map(|key| slot_of(key)).collect();
-        slots.sort_unstable();
-        slots.dedup();
-        slots
-    }
-
     fn apply_delta(
         &mut self,
         keyspace: &Keyspace,
@@ -378,10 +348,7 @@ impl SlotImport {
         keyspace.evict_for_import(key.shard, room)?;
         let mut shard = keyspace.lock(key.shard);
         let taken = shard.db(MIGRATION_DB).take_importing_value(key)?;
-        // Clients may read the copies of a replica, and must not see the entry without its value. They access no
-        // other hidden slots, whose values are edited outside the lock.
-        let is_followed = shard.db(MIGRATION_DB).is_followed(key.hashed.slot);
-        let locked = Some(shard).filter(|_| is_followed);
+        // The lock stays taken: clients may read the copy, and must not see the entry without its value.
         let value = match taken {
             Some(mut value) => apply(self, &mut value)?.then_some(value),
             None => None,
@@ -390,7 +357,7 @@ impl SlotImport {
             self.lost_keys.push(key.bytes.into());
         }
         let imported = value.and_then(|value| non_empty_collection(meta, value));
-        let mut shard = locked.unwrap_or_else(|| keyspace.lock(key.shard));
+
         shard.db(MIGRATION_DB).put_imported(key, imported, now_ms)
     }
 
@@ -477,58 +444,9 @@ impl SlotImport {
         value
     }
 
-    /// Whether records of this slot are accepted.
-    pub fn has_slot(&self, slot: Slot) -> bool {
-        self.slots.binary_search(&slot).is_ok()
-    }
-
-    /// Refuses records of all slots for which `is_kept` returns false. These slots stay as they are.
-    pub fn retain_slots(&mut self, keyspace: &Keyspace, is_kept: impl Fn(Slot) -> bool) {
-        let Self { slots, flush_epochs, .. } = self;
-        slots.retain(|&slot| is_kept(slot));
-        flush_epochs
-            .retain(|&(shard, _)| slots.iter().any(|&slot| keyspace.shard_map().shard_of(slot) == shard));
-    }
-
-    /// Continues with the slots of another import, too, after all its records were applied.
-    pub fn absorb(&mut self, mut other: Self) {
-        self.slots.append(&mut other.slots);
-        self.slots.sort_unstable();
-        self.slots.dedup();
-        self.lost_keys.append(&mut other.lost_keys);
-        for (shard, epoch) in other.flush_epochs {
-            if self.flush_epochs.iter().all(|&(known, _)| known != shard) {
-                self.flush_epochs.push((shard, epoch));
-            }
-        }
-    }
-
-    /// Whether a flush on this node removed imported entries, so that the migration must start over.
-    pub fn was_flushed(&self, keyspace: &Keyspace) -> bool {
-        let now = |shard| keyspace.lock(shard).existing_db_mut(MIGRATION_DB).map_or(0, |db| db.flush_epoch());
-        self.flush_epochs.iter().any(|&(shard, before)| now(shard) != before)
-    }
-
     /// Number of applied entries. An entry that was sent twice counts twice.
     pub fn entries(&self) -> u64 {
         self.entries
-    }
-
-    /// Shows the slots, which this node owns now.
-    pub fn complete(self, keyspace: &Keyspace) {
-        self.slots.into_iter().for_each(|slot| keyspace.show_slot(slot));
-    }
-
-    /// Aborts the import in steps: purges the slots and shows the empty ones. Returns true once all are done.
-    pub fn abort_step(&mut self, keyspace: &Keyspace) -> bool {
-        (self.partial_entry, self.partial_collection) = (None, None);
-        if let Some(&slot) = self.slots.last()
-            && keyspace.purge_slot(slot, PURGED_PER_STEP)
-        {
-            keyspace.show_slot(slot);
-            self.slots.pop();
-        }
-        self.slots.is_empty()
     }
 }
 

@@ -30,8 +30,10 @@ pub(super) const HIDDEN: u8 = 1 << 7;
 pub(super) const RECORDS_REMOVALS: u8 = 1 << 6;
 /// Bit of a slot's flags: this node is a replica of the slot. Only hidden slots have it.
 pub(super) const FOLLOWED: u8 = 1 << 5;
+/// Bit of a slot's flags: the slot is being handed over. An eviction would make its copies differ.
+pub(super) const PAUSED: u8 = 1 << 4;
 /// The lower bits of a slot's flags: the number of its dirty-key set plus one, or 0.
-pub(super) const DIRTY_KEY_SET: u8 = FOLLOWED - 1;
+pub(super) const DIRTY_KEY_SET: u8 = PAUSED - 1;
 
 /// Memory of a watched or blocking key beyond its own bytes: allocations and map entry.
 pub(super) const OBSERVED_KEY_BYTES: usize = 96;
@@ -74,8 +76,6 @@ pub(in crate::store) struct Observers {
     pub(super) hidden_with_ttl: usize,
     /// Number of slots of which this node is a replica.
     pub(super) followed_slots: usize,
-    /// Number of times that all entries of the hidden slots were removed at once.
-    pub(super) flush_epoch: u64,
     /// `None` if no other node is a replica of these slots.
     pub(in crate::store) log: Option<Box<ReplicationLog>>,
 }

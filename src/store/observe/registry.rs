@@ -12,7 +12,7 @@ use crate::store::migration::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MI
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::observe::observers::{
-    DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, RECORDS_REMOVALS,
+    DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, RECORDS_REMOVALS,
 };
 use crate::store::shard::Shard;
 
@@ -224,7 +224,6 @@ impl Db {
         }
         // Old copies of the slots on other nodes are outdated as a whole.
         taken.retain_removals(|_| false);
-        taken.flush_epoch += u64::from(!taken.hidden.is_empty());
         (taken.hidden_entries, taken.hidden_with_ttl) = (0, 0);
         for (&slot, with_ttl) in &mut taken.hidden {
             *with_ttl = self
@@ -321,13 +320,11 @@ impl Db {
     /// Treats a key as removed if it is absent and its slot records removals.
     fn note_missed_delete(&mut self, key: &Key<'_>, now_ms: u64) {
         let slot = key.hashed.slot;
-        let observers = self.observers.as_ref();
-        if observers.is_some_and(|observers| observers.flags_of(slot) & RECORDS_REMOVALS != 0)
-            && self.peek_live(key, now_ms).is_none()
-        {
+        if self.has_all_removals(slot) && self.peek_live(key, now_ms).is_none() {
             let observers = self.observers_mut();
             observers.record_removal(slot, key.bytes);
             observers.record_dirty_key(slot, key.bytes);
+            self.log_whole_key(key);
         }
         if !self.records_removals() {
             self.release_idle_observers();
@@ -423,10 +420,43 @@ impl Db {
             .is_some_and(|observers| observers.hidden.keys().any(|slot| slots.contains(slot)))
     }
 
-    /// Number of times that all entries of this database were removed at once (FLUSHALL, SWAPDB) while slots were
-    /// hidden. Compare it with its value when a slot was hidden; it is valid while the slot stays hidden.
-    pub fn flush_epoch(&self) -> u64 {
-        self.observers.as_ref().map_or(0, |observers| observers.flush_epoch)
+    /// Sets whether a logged slot is being handed over, so that none of its keys may be evicted.
+    pub fn set_paused(&mut self, slot: u32, is_paused: bool) {
+        if let Some(observers) = &mut self.observers {
+            let flags = observers.flags_mut(slot, self.shard_map.slots_per_shard());
+            *flags = if is_paused { *flags | PAUSED } else { *flags & !PAUSED };
+        }
+    }
+
+    pub(in crate::store) fn is_paused(&self, slot: u32) -> bool {
+        self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
+    }
+
+    /// Whether a slot has recorded all its removals since this node became its interim owner.
+    pub fn has_all_removals(&self, slot: u32) -> bool {
+        self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & RECORDS_REMOVALS != 0)
+    }
+
+    /// Removes the entries of all visible slots one by one, and keeps the copies of other nodes' slots. Observers see
+    /// a flush. Returns the number of removed entries.
+    pub fn flush_visible_slots(&mut self) -> usize {
+        let entries = self.entries();
+        // The caller invalidates all client-side caches, and the log gets one record for each slot.
+        let observers = self.observers_mut();
+        let (mut log, was_enabled) =
+            (observers.log.take(), std::mem::take(&mut observers.modified_keys_enabled));
+        observers.retain_removals(|_| false);
+        let mut next = 0;
+        while let Some(slot) = self.next_visible_slot(next) {
+            self.purge_slot(slot, entries);
+            next = slot;
+        }
+        log.iter_mut().for_each(|log| log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot)));
+        let observers = self.observers_mut();
+        observers.dirty_keys.iter_mut().flatten().for_each(|set| set.mark_flushed());
+        (observers.log, observers.modified_keys_enabled) = (log, was_enabled);
+        self.release_idle_observers();
+        entries
     }
 
     /// Number of entries in hidden slots, and of those with an expiration.

@@ -26,22 +26,36 @@ pub struct Block {
 impl Block {
     /// The changes in order: each with its slot, numbered within the shard, and its records.
     pub fn changes(&self) -> impl Iterator<Item = (u32, &[u8])> {
-        let mut rest = &self.records[..];
-        std::iter::from_fn(move || {
-            let (head, behind) = rest.split_first_chunk::<HEAD_BYTES>()?;
-            let [slot_low, slot_high, length @ ..] = *head;
-            let (records, behind) = behind.split_at_checked(u32::from_le_bytes(length) as usize)?;
-            rest = behind;
-            Some((u32::from(u16::from_le_bytes([slot_low, slot_high])), records))
-        })
+        frames(&self.records)
     }
 
     /// Appends the records of all slots for which `is_wanted` returns true, without frames. Slots are numbered
     /// within the shard.
+    #[cfg(test)]
     pub fn copy_records(&self, is_wanted: impl Fn(u32) -> bool, out: &mut Vec<u8>) {
         let wanted = self.changes().filter(|&(slot, _)| is_wanted(slot));
         wanted.for_each(|(_, records)| out.extend_from_slice(records));
     }
+}
+
+fn frames(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        let (head, behind) = rest.split_first_chunk::<HEAD_BYTES>()?;
+        let [slot_low, slot_high, length @ ..] = *head;
+        let (records, behind) = behind.split_at_checked(u32::from_le_bytes(length) as usize)?;
+        rest = behind;
+        Some((u32::from(u16::from_le_bytes([slot_low, slot_high])), records))
+    })
+}
+
+/// The frames of the slots that `is_kept` accepts; `None` if these are all.
+pub(super) fn filtered(records: &[u8], is_kept: impl Fn(u32) -> bool) -> Option<Vec<u8>> {
+    frames(records).find(|(slot, _)| !is_kept(*slot))?;
+    let mut kept = Vec::new();
+    for (slot, records) in frames(records).filter(|(slot, _)| is_kept(*slot)) {
+        put_frame(slot, &mut kept, |out| out.extend_from_slice(records));
+    }
+    Some(kept)
 }
 
 /// Appends a frame with the records that `encode` appends. Returns false, and appends nothing, if they are too

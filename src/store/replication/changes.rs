@@ -163,7 +163,7 @@ impl Db {
     }
 
     /// Sends a key as a whole in the next block, if its slot is logged.
-    pub(super) fn log_whole_key(&mut self, key: &Key<'_>) {
+    pub(in crate::store) fn log_whole_key(&mut self, key: &Key<'_>) {
         let slot = key.hashed.slot;
         if self.log().is_some_and(|log| log.has_slot(slot)) {
             self.stop_log_tracker(key);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::base::slot::Slot;
 use crate::store::migration::dirty_keys::KEY_OVERHEAD_BYTES;
 use crate::store::migration::wire::Record;
-use crate::store::replication::block::{Block, put_frame};
+use crate::store::replication::block::{Block, filtered, put_frame};
 
 /// Length of the open block from which the log is dropped: a replica could not hold the unit. A single change may
 /// be longer.
@@ -42,6 +42,8 @@ pub struct ReplicationLog {
     pub(super) unit_blocks: usize,
     sealed: VecDeque<Arc<Block>>,
     sealed_bytes: usize,
+    /// Upper bound of the longest sealed block. It is no part of the backlog, so any value can be replicated.
+    longest_bytes: usize,
 }
 
 impl ReplicationLog {
@@ -57,6 +59,7 @@ impl ReplicationLog {
             unit_blocks: 0,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
+            longest_bytes: 0,
         }
     }
 
@@ -111,6 +114,27 @@ impl ReplicationLog {
             + self.sealed_bytes
     }
 
+    /// Bytes of the sealed blocks, without the longest one.
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.sealed_bytes.saturating_sub(self.longest_bytes)
+    }
+
+    /// Drops the changes of slots that are not logged any more. If such a slot returns to this node, a replica that
+    /// lags must not receive its old changes.
+    pub(super) fn drop_unlogged_changes(&mut self) {
+        let Self { slots, records, sealed, .. } = self;
+        let is_logged = |slot: u32| slots[slot as usize] != NOT_LOGGED;
+        if let Some(kept) = filtered(records, is_logged) {
+            *records = kept;
+        }
+        for block in sealed.iter_mut() {
+            if let Some(kept) = filtered(&block.records, is_logged) {
+                Arc::make_mut(block).records = kept.into();
+            }
+        }
+        self.sealed_bytes = sealed.iter().map(|block| block_bytes(block)).sum();
+    }
+
     /// Whether a key is encoded when the block is sealed.
     pub(super) fn lists(&self, key: &[u8]) -> bool {
         self.listed.contains(key)
@@ -130,15 +154,16 @@ impl ReplicationLog {
         std::mem::take(&mut self.listed).into_iter().collect()
     }
 
-    /// Seals the open block, and drops the oldest blocks beyond `sealed_bytes_max`. The latest one always stays.
+    /// Seals the open block, and drops the oldest blocks beyond `sealed_bytes_max`.
     pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Block> {
         let ends_unit = self.listed.is_empty();
         let block = Arc::new(Block { number: self.open_block, records: self.take_records(), ends_unit });
         self.open_block += 1;
         self.unit_blocks = if ends_unit { 0 } else { self.unit_blocks + 1 };
         self.sealed_bytes += block_bytes(&block);
+        self.longest_bytes = self.longest_bytes.max(block_bytes(&block));
         self.sealed.push_back(Arc::clone(&block));
-        while self.sealed_bytes > sealed_bytes_max && self.sealed.len() > 1 {
+        while self.backlog_bytes() > sealed_bytes_max && self.sealed.len() > 1 {
             self.drop_oldest_block();
         }
         block
@@ -158,6 +183,7 @@ impl ReplicationLog {
     fn drop_oldest_block(&mut self) {
         if let Some(block) = self.sealed.pop_front() {
             self.sealed_bytes -= block_bytes(&block);
+            self.longest_bytes = self.longest_bytes.min(self.sealed_bytes);
         }
     }
 
@@ -182,7 +208,7 @@ impl ReplicationLog {
         self.listed_bytes = 0;
         self.records = Vec::new();
         self.sealed.clear();
-        (self.sealed_bytes, self.unit_blocks) = (0, 0);
+        (self.sealed_bytes, self.longest_bytes, self.unit_blocks) = (0, 0, 0);
         self.open_block += 1;
     }
 

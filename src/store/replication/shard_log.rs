@@ -11,17 +11,25 @@ use std::sync::Arc;
 
 use crate::store::db::Db;
 use crate::store::key::Key;
-use crate::store::keyspace::ShardGuard;
+use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::migration::dirty_keys::MIGRATION_DB;
 use crate::store::replication::block::Block;
 use crate::store::replication::log::ReplicationLog;
 use crate::store::shard::Shard;
 
-/// The sealed blocks of all shards may take `maxmemory` divided by this, and at most the next number of bytes.
-const SEALED_SHARE: u64 = 64;
-const SEALED_BYTES_MAX: u64 = 64 << 20;
-/// Those of one shard may always take this much. Otherwise, a short pause of a replica would cost it its copies.
-const SHARD_SEALED_BYTES_MIN: usize = 256 * 1024;
+/// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
+const BACKLOG_SHARE: u64 = 8;
+const BACKLOG_BYTES_MIN: u64 = 1 << 20;
+/// Redis disconnects a replica at the same size.
+const BACKLOG_BYTES_MAX: u64 = 256 << 20;
+
+impl Keyspace {
+    /// Bound of the backlog: the sealed blocks of all shards that some replica has not applied.
+    pub fn backlog_bytes_max(&self) -> usize {
+        let limit_bytes = Some(self.limit_bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX);
+        (limit_bytes / BACKLOG_SHARE).clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX) as usize
+    }
+}
 
 impl ShardGuard<'_> {
     /// Logs the changes of slots (numbered within the shard) from now on. Returns the first block with them: a new
@@ -36,10 +44,8 @@ impl ShardGuard<'_> {
     /// Seals the open block. `None` if nothing has changed since the last one. If the block does not end a unit,
     /// call this again after a short release of the lock. The caller must skip reserved shards.
     pub fn seal(&mut self) -> Option<Arc<Block>> {
-        let limit_bytes = Some(self.keyspace.limit_bytes()).filter(|&bytes| bytes > 0);
-        let share = limit_bytes.map_or(SEALED_BYTES_MAX, |bytes| bytes / SEALED_SHARE);
-        let sealed_bytes = share.min(SEALED_BYTES_MAX) as usize / self.keyspace.shards();
-        self.existing_db_mut(MIGRATION_DB)?.seal_log(sealed_bytes.max(SHARD_SEALED_BYTES_MIN))
+        let bytes_max = self.keyspace.backlog_bytes_max();
+        self.existing_db_mut(MIGRATION_DB)?.seal_log(bytes_max)
     }
 }
 
@@ -74,6 +80,11 @@ impl Shard {
         self.log()?.blocks_from(number)
     }
 
+    /// This shard's part of the [backlog](Keyspace::backlog_bytes_max).
+    pub fn backlog_bytes(&self) -> usize {
+        self.log().map_or(0, ReplicationLog::backlog_bytes)
+    }
+
     /// Sends a key as a whole in the next block, because a replica has lost it.
     pub fn log_key(&mut self, key: &Key<'_>) {
         if let Some(db) = self.existing_db_mut(MIGRATION_DB) {
@@ -97,6 +108,7 @@ impl Db {
         let log = observers.log.get_or_insert_with(|| Box::new(create()));
         let open_block = log.open_block;
         let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
+        log.drop_unlogged_changes();
         slots.iter().for_each(|&slot| log.add_slot(slot));
         if has_other_replica {
             self.stop_list_trackers();

@@ -113,7 +113,7 @@ impl Copying {
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
         Self {
             export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
-            import: SlotImport::begin(&keyspace, &slots).expect("the slots are empty"),
+            import: SlotImport::begin(&keyspace, &slots),
             keyspace,
         }
     }

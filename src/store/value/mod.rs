@@ -11,11 +11,13 @@
 //! listpack  intset               packed encodings
 //! hash_table  small_bytes        building blocks of large collections
 //! dirty_elements                 elements changed since another node received them
+//! digest                         digests of values
 //! rdb                            values in RDB format
 //! ```
 //!
 //! To add a type, create its module, implement [`Collection`] there and add a line to `types!` below.
 
+pub mod digest;
 pub mod dirty_elements;
 pub mod hash;
 pub mod hash_table;

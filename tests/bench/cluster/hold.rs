@@ -31,7 +31,7 @@ impl Held {
 
 /// Adds a fourth node and drains it, `rounds` times.
 pub fn hold(rounds: usize, keys: usize) {
-    let mut cluster = Cluster::start(3, &["--maxmemory", "2gb"]);
+    let mut cluster = super::start(3, &["--maxmemory", "2gb"]);
     cluster.wait_ok();
     super::fill(&cluster, keys, &"v".repeat(VALUE_BYTES));
     let stop = Arc::new(AtomicBool::new(false));

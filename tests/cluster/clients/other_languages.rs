@@ -178,7 +178,7 @@ fn phpredis_works_with_all_slots() {
 }
 
 #[test]
-fn no_caller_notices_a_node_that_joins_and_one_that_leaves() {
+fn no_caller_notices_nodes_that_join_leave_and_restart() {
     let _turn = shared_turn();
     let mut clients = Vec::new();
     if has_python() {
@@ -203,6 +203,7 @@ fn no_caller_notices_a_node_that_joins_and_one_that_leaves() {
     // The second node leaves, because the clients know the cluster through the first.
     assert_eq!(cluster.stop(1), Some(0), "{}", cluster.output());
     cluster.wait_ok();
+    cluster.restart_in_turn();
     loads.into_iter().for_each(Load::finish);
     if !clients.is_empty() {
         assert_eq!(keys(&cluster).iter().sum::<i64>(), 16_384);

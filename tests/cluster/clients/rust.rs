@@ -65,12 +65,6 @@ fn cluster_of(nodes: usize) -> Cluster {
     cluster
 }
 
-/// The number of keys in the cluster.
-fn keys_in(cluster: &Cluster) -> i64 {
-    let running = cluster.running().into_iter();
-    running.map(|number| cluster.connect(number).cmd(&["DBSIZE"]).integer()).sum()
-}
-
 fn redis_rs(address: SocketAddr, protocol: ProtocolVersion) -> ClusterClient {
     let builder = ClusterClient::builder(vec![format!("redis://{address}")]);
     builder.use_protocol(protocol).build().expect("a client")
@@ -176,7 +170,7 @@ fn redis_rs_works_with_all_slots() {
             let replies: Vec<String> = pipe.query(&mut link).expect("answers");
             assert!(replies.iter().all(|reply| reply == "OK"), "{replies:?}");
         }
-        assert_eq!(keys_in(&cluster), SLOTS as i64);
+        assert_eq!(cluster.key_count(), SLOTS as i64);
         for key in keys.iter().step_by(10) {
             assert_eq!(link.get::<_, String>(key).expect("an answer"), value(key));
         }
@@ -205,7 +199,7 @@ fn redis_rs_asynchronous_works_with_all_slots() {
             let replies: (String, i64) = pipe.query_async(&mut link).await.expect("an answer");
             assert_eq!(replies, ("2".to_owned(), 1));
         });
-        assert_eq!(keys_in(&cluster), SLOTS as i64);
+        assert_eq!(cluster.key_count(), SLOTS as i64);
     }
 }
 
@@ -271,7 +265,7 @@ fn fred_works_with_all_slots() {
             }
             client.quit().await.expect("the end");
         });
-        assert_eq!(keys_in(&cluster), SLOTS as i64);
+        assert_eq!(cluster.key_count(), SLOTS as i64);
     }
 }
 
@@ -298,7 +292,7 @@ fn load_blocking(address: SocketAddr, filled: Sender<()>, is_over: &AtomicBool) 
 /// The asynchronous client of redis-rs 1.8 is excluded. It sometimes waits forever after a node has left,
 /// although every node has answered all its requests.
 #[test]
-fn no_caller_notices_a_node_that_joins_and_one_that_leaves() {
+fn no_caller_notices_nodes_that_join_leave_and_restart() {
     let _turn = shared_turn();
     let mut cluster = cluster_of(3);
     let address = cluster.address(0);
@@ -321,8 +315,9 @@ fn no_caller_notices_a_node_that_joins_and_one_that_leaves() {
     println!("a fourth node serves after {:?}", cluster.wait_ok());
     assert_eq!(cluster.stop(1), Some(0), "{}", cluster.output());
     cluster.wait_ok();
+    cluster.restart_in_turn();
     is_over.store(true, Ordering::Relaxed);
     redis_rs.join().expect("redis-rs sees no error");
     fred.join().expect("fred sees no error");
-    assert_eq!(keys_in(&cluster), SLOTS as i64);
+    assert_eq!(cluster.key_count(), SLOTS as i64);
 }

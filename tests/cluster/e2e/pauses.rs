@@ -8,8 +8,13 @@ use crate::support::cluster::{Cluster, ClusterClient};
 use crate::support::frame::Frame;
 
 /// Lengths of the pauses. A lease lasts 2 s, and a node is replaced soon after that.
-const PAUSES: [Duration; 4] =
-    [Duration::from_secs(1), Duration::from_millis(1900), Duration::from_secs(3), Duration::from_secs(10)];
+const PAUSES: [Duration; 5] = [
+    Duration::from_secs(1),
+    Duration::from_millis(1900),
+    Duration::from_secs(3),
+    Duration::from_secs(5),
+    Duration::from_secs(10),
+];
 /// Number of keys.
 const KEYS: usize = 3_000;
 /// One of so many keys is changed, each during one of the pauses.
@@ -43,8 +48,8 @@ fn choose(cluster: &Cluster, is_leader: bool) -> usize {
     chosen.expect("a node")
 }
 
-fn pause_repeatedly(is_leader: bool) {
-    let cluster = Cluster::start(3, &[]);
+fn pause_repeatedly(is_leader: bool, replicas: &str) {
+    let cluster = Cluster::start(3, &["--cluster-replicas", replicas, "--cluster-write-acks", "all"]);
     cluster.wait_ok();
     let mut client = cluster.client();
     client.limit_replies(REPLY_LIMIT);
@@ -80,7 +85,7 @@ fn pause_repeatedly(is_leader: bool) {
                 };
                 let found = read(&mut client, checked);
                 assert!(
-                    found.is_none() || found.as_deref() == expected,
+                    found.is_none() && replicas == "0" || found.as_deref() == expected,
                     "key:{checked} is {found:?} and not {expected:?} after {pause:?}\n{}",
                     cluster.output()
                 );
@@ -98,10 +103,20 @@ fn pause_repeatedly(is_leader: bool) {
 
 #[test]
 fn a_paused_node_keeps_its_keys() {
-    pause_repeatedly(false);
+    pause_repeatedly(false, "0");
 }
 
 #[test]
 fn a_paused_leader_keeps_its_keys() {
-    pause_repeatedly(true);
+    pause_repeatedly(true, "0");
+}
+
+#[test]
+fn no_key_is_ever_missing_with_replicas_and_a_paused_node() {
+    pause_repeatedly(false, "1");
+}
+
+#[test]
+fn no_key_is_ever_missing_with_replicas_and_a_paused_leader() {
+    pause_repeatedly(true, "1");
 }

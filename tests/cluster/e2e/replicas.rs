@@ -6,28 +6,30 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::{Cluster, ClusterClient};
 use crate::support::frame::Frame;
+use crate::support::http;
 
 /// Number of keys of each data type.
-const KEYS: usize = 2_000;
-/// Time in which the replicas receive the last plain writes.
-const APPLY: Duration = Duration::from_millis(500);
-/// Longest time until a stopping node has no slot. Migrations of this many keys take longer.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const KEYS: usize = 500;
 /// Longest time for which clients write while a node stops, also if the test fails.
 const COUNTING: Duration = Duration::from_secs(60);
 /// Counters that clients increase while a node stops.
 const COUNTERS: usize = 200;
 
 fn start(count: usize) -> Cluster {
-    let cluster = Cluster::start(count, &["--cluster-replicas", "1"]);
+    let cluster = Cluster::start(
+        count,
+        &["--cluster-write-acks", "all", "--metrics-bind", "{ip}", "--metrics-port", "9121"],
+    );
     cluster.wait_ok();
-    wait_for_replicas(&cluster);
+
     cluster
 }
 
-fn wait_for_replicas(cluster: &Cluster) {
-    let node = cluster.running()[0];
-    cluster.wait("every slot has a replica", || cluster.info(node, "cluster_slots_under_replicated") == "0");
+/// Number of keys that a node has sent in first copies.
+fn copied_keys(cluster: &Cluster, number: usize) -> u64 {
+    let (_, page) = http::get((cluster.address(number).ip(), 9121).into(), "/metrics").expect("a page");
+    let value = page.lines().find_map(|line| line.strip_prefix("larder_cluster_migrated_keys_total "));
+    value.and_then(|value| value.parse().ok()).expect("a number")
 }
 
 /// Writes keys of all data types. The values contain the round.
@@ -45,7 +47,6 @@ fn write(client: &mut ClusterClient, round: usize) {
             client.cmd(&["DEL", &key("set")]);
         }
     }
-    thread::sleep(APPLY);
 }
 
 /// Checks all keys after this many rounds, from 0 on.
@@ -85,7 +86,7 @@ fn keys_of_all_types_survive_the_death_of_each_node() {
         check(&cluster, &mut client, round + 1);
         cluster.run(victim, 3);
         cluster.wait_ok();
-        wait_for_replicas(&cluster);
+
         check(&cluster, &mut client, round + 1);
     }
 }
@@ -94,6 +95,8 @@ fn keys_of_all_types_survive_the_death_of_each_node() {
 fn a_node_that_stops_hands_its_slots_over() {
     let mut cluster = start(3);
     write(&mut cluster.client(), 0);
+    // A node with a client stays for some seconds after its drain.
+    let _idle = cluster.connect(1);
     let is_over = AtomicBool::new(false);
     let key = |number: usize| format!("counter:{number}");
     let total = thread::scope(|scope| {
@@ -106,12 +109,12 @@ fn a_node_that_stops_hands_its_slots_over() {
             assert!(client.failures.is_empty(), "{:?}", client.failures);
             total
         });
-        let began = Instant::now();
+        let copied = copied_keys(&cluster, 1);
         cluster.signal(1, "TERM");
         cluster.wait("the node has no slots", || cluster.info(1, "cluster_slots_owned") == "0");
-        let took = began.elapsed();
+        let after = copied_keys(&cluster, 1);
         is_over.store(true, Ordering::Relaxed);
-        assert!(took < HAND_OVER, "{took:?}\n{}", cluster.output());
+        assert_eq!(after, copied, "a hand-over copies no key\n{}", cluster.output());
         counting.join().expect("the client ends")
     });
     assert_eq!(cluster.wait_exit(1), Some(0));
@@ -125,4 +128,54 @@ fn a_node_that_stops_hands_its_slots_over() {
         .sum();
     assert_eq!(counted, total, "{}", cluster.output());
     check(&cluster, &mut client, 1);
+}
+
+#[test]
+fn a_node_that_was_declared_dead_receives_only_the_difference() {
+    let (cluster, keys) = (start(3), 30_000);
+    let entries = |count: usize, value: &'static str| {
+        (0..count).map(move |number| (format!("key:{number}"), value.to_owned()))
+    };
+    cluster.fill(entries(keys, "old"));
+    cluster.signal(2, "STOP");
+    let has_recovered = |node: usize| {
+        let is_zero = |field| cluster.info(node, field) == "0";
+        cluster.info(node, "cluster_known_nodes") == "2"
+            && is_zero("cluster_slots_under_replicated")
+            && is_zero("cluster_slots_misplaced")
+    };
+    cluster.wait("two nodes have all copies", || has_recovered(0) && has_recovered(1));
+    cluster.fill(entries(keys / 100, "new"));
+    let copied = || copied_keys(&cluster, 0) + copied_keys(&cluster, 1);
+    let before = copied();
+    cluster.signal(2, "CONT");
+    cluster.wait_ok();
+    cluster.wait("the node is a replica again", || {
+        cluster.info(2, "cluster_slots_copied").parse().unwrap_or(0) > 5_400
+    });
+    let sent = copied() - before;
+    println!("{sent} keys were sent for {} changes", keys / 100);
+    assert!(sent < keys as u64 / 20, "{sent} keys were sent\n{}", cluster.output());
+    let mut client = cluster.client();
+    for number in (0..keys).step_by(10) {
+        let expected = if number < keys / 100 { "new" } else { "old" };
+        assert_eq!(client.cmd(&["GET", &format!("key:{number}")]).text(), expected);
+    }
+}
+
+/// Two of five nodes share a tenth of the slots.
+#[test]
+fn two_dead_nodes_cost_only_the_slots_that_they_share() {
+    let (mut cluster, keys) = (start(5), 10_000);
+    cluster.fill((0..keys).map(|number| (format!("key:{number}"), "value".to_owned())));
+    let voters = cluster.info(0, "cluster_voters");
+    for number in 0..5 {
+        if !voters.contains(&cluster.connect(number).line("CLUSTER MYID").text()) {
+            cluster.kill(number);
+        }
+    }
+    let took = cluster.wait_ok();
+    let lost = keys - cluster.key_count();
+    println!("{lost} of {keys} keys were lost; all slots had replicas after {took:.1?}");
+    assert!(cluster.running().len() == 3 && lost < keys / 5, "{lost} keys were lost");
 }

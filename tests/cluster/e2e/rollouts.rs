@@ -3,9 +3,11 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::time::Instant;
 
 use crate::support::cluster::Cluster;
 use crate::support::http;
+use crate::support::server::steady;
 use crate::support::tool::{self, Finished};
 
 const METRICS_PORT: u16 = 9121;
@@ -56,14 +58,9 @@ fn larder(cluster: &Cluster, number: usize, words: &[&str]) -> Finished {
     tool::run(&mut command, b"")
 }
 
-fn key_count(cluster: &Cluster) -> i64 {
-    let keys = |number: usize| cluster.connect(number).cmd(&["DBSIZE"]).integer();
-    cluster.running().into_iter().map(keys).sum()
-}
-
 #[test]
 fn a_drain_says_what_will_not_fit() {
-    let mut cluster = Cluster::start(3, &["--maxmemory", "16mb"]);
+    let mut cluster = Cluster::start(3, &["--maxmemory", "16mb", "--cluster-replicas", "0"]);
     cluster.wait_ok();
     let value = "v".repeat(10_000);
     let fill = |numbers: std::ops::Range<usize>| {
@@ -83,9 +80,9 @@ fn a_drain_says_what_will_not_fit() {
     assert!(!refused.status.success() && refused.stderr.contains(NO_ROOM), "{}", refused.all());
     assert_eq!(cluster.info(0, "cluster_node_state"), "serving");
 
-    let before = key_count(&cluster);
+    let before = cluster.key_count();
     assert_eq!(cluster.stop(0), Some(0));
-    let lost = before - key_count(&cluster);
+    let lost = before - cluster.key_count();
     let output = cluster.output();
     let line = output.lines().find(|line| line.contains(NO_ROOM)).unwrap_or_else(|| panic!("{output}"));
     let said = line.split("draining: about ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
@@ -94,4 +91,40 @@ fn a_drain_says_what_will_not_fit() {
     let second = cluster.address(1).to_string();
     let forced = larder(&cluster, 2, &["drain", "--force", &second]);
     assert!(forced.stdout.contains("is draining"), "{}", forced.all());
+}
+
+/// Fills a cluster until all nodes evict, and replaces them as a StatefulSet does: each at a new address, and the next
+/// one as soon as the last is ready.
+fn replace_full_nodes(count: usize, flags: &[&str]) {
+    let port = METRICS_PORT.to_string();
+    let common = ["--metrics-bind", "{ip}", "--metrics-port", &port, "--maxmemory", "24mb"];
+    let mut cluster = Cluster::start(count, &[&common, flags].concat());
+    cluster.wait_ok();
+    let written = 50_000 * count;
+    cluster.fill((0..written).map(|number| (format!("key:{number}"), "v".repeat(16 << (number % 7)))));
+    // The nodes evict for each other a little longer than the writes last.
+    let keys = steady("the number of keys", || cluster.key_count());
+    assert!((written / 2..written * 9 / 10).contains(&(keys as usize)), "{keys} of {written} keys fit");
+    cluster.wait_ok();
+    for number in 0..count {
+        let began = Instant::now();
+        assert_eq!(cluster.stop(number), Some(0));
+        cluster.relocate(number, 100 + number);
+        cluster.run(number, count);
+        cluster.wait("the new node is ready", || readiness(&cluster, number).0);
+        println!("node {number} of {count} was replaced in {:.1?}", began.elapsed());
+    }
+    cluster.wait_ok();
+    assert_eq!(cluster.key_count(), keys, "{}", cluster.output());
+    assert!(!cluster.output().contains(NO_ROOM), "{}", cluster.output());
+}
+
+#[test]
+fn three_full_nodes_are_replaced_without_a_lost_key() {
+    replace_full_nodes(3, &[]);
+}
+
+#[test]
+fn five_full_nodes_with_volumes_are_replaced_without_a_lost_key() {
+    replace_full_nodes(5, &["--dir", "{dir}"]);
 }

@@ -2,7 +2,7 @@
 //! Commands with keys continue.
 
 use larder::base::slot::slot_of;
-use larder::cluster::routing::SlotSet;
+use larder::cluster::slot_set::SlotSet;
 use std::sync::atomic::Ordering;
 
 use crate::nodes::{Node, cluster};

@@ -14,8 +14,8 @@ use larder::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTa
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
-use larder::peer::migration::target::ImportRegistry;
-use larder::peer::rpc::message::RpcResponse;
+use larder::peer::replication::copy_target::IncomingCopy;
+use larder::peer::rpc::message::{CopyRequest, RpcResponse};
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::migration::export::SlotExport;
@@ -51,26 +51,54 @@ fn key(number: usize) -> String {
     format!("{{moved}}{number}")
 }
 
-/// The records that a source sends for a slot with [`KEYS`] keys.
-fn records(slot: Slot) -> Vec<u8> {
+/// A source with [`KEYS`] keys in one slot.
+fn source_with_keys() -> Arc<Hub> {
     let source = hub();
-    let keyspace = &source.keyspace;
-    for number in 0..KEYS {
-        let name = key(number);
-        let key = keyspace.shard_map().key(name.as_bytes());
+    for name in (0..KEYS).map(key) {
+        let key = source.keyspace.shard_map().key(name.as_bytes());
         let value = NewString { bytes: b"value", raw: false };
-        keyspace
+        source
+            .keyspace
             .lock(key.shard)
             .db(0)
             .set_string(&key, None, value, ExpiryUpdate::Clear, NOW_MS)
             .expect("room");
     }
-    let mut departure = SlotExport::begin(keyspace, &[slot]).expect("no feed is open");
-    let (mut export, mut records) = (SendBuffer::default(), Vec::new());
-    while departure.scan_step(keyspace, NOW_MS, &mut export) {}
-    while export.fill(&mut records, usize::MAX) {}
-    departure.end(keyspace);
-    records
+    source
+}
+
+/// Begins a first copy of a slot without a network. Returns the copy at the target, and all its records.
+pub fn begin_copy(
+    (id, source): (NodeId, &Hub),
+    (target, ownership): (&Arc<Hub>, &Arc<SlotOwnership>),
+    slot: Slot,
+) -> (IncomingCopy, Vec<u8>) {
+    let (keyspace, now_ms) = (&source.keyspace, source.clock.wall_ms());
+    let mut export = SlotExport::begin(keyspace, &[slot]).expect("the slot does not migrate yet");
+    let slots = vec![(slot.number(), slot.number())];
+    let request = CopyRequest { slots, completes_copy: export.completes_copy(), ..CopyRequest::default() };
+    let mut copy = IncomingCopy::begin(Arc::clone(target), Arc::clone(ownership), id, request)
+        .expect("the source owns the slot");
+    let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
+    while copy.has_old_keys() {
+        let Ok(RpcResponse::OldKeys { keys, .. }) = finish(pin!(copy.list_old_keys(1))) else {
+            panic!("no list")
+        };
+        keys.iter().for_each(|key| export.compare(keyspace, key, 1, now_ms, &mut buffer));
+    }
+    while export.scan_step(keyspace, now_ms, &mut buffer) {}
+    while export.dirty_keys_step(keyspace, now_ms, &mut buffer) > 0 {}
+    while buffer.fill(&mut records, usize::MAX) {}
+    export.end(keyspace);
+    (copy, records)
+}
+
+/// Copies a slot without a network. Returns the number of keys that were sent.
+pub fn copy_slot(source: (NodeId, &Hub), target: (&Arc<Hub>, &Arc<SlotOwnership>), slot: Slot) -> u64 {
+    let (mut copy, records) = begin_copy(source, target, slot);
+    let keys = finish(pin!(copy.apply((0, source.1.clock.wall_ms()), &records))).expect("valid records");
+    assert_eq!(copy.complete(1), Ok(Vec::new()));
+    keys
 }
 
 /// The result of a future that only yields.
@@ -87,14 +115,13 @@ pub fn finish<T>(mut future: std::pin::Pin<&mut impl Future<Output = T>>) -> T {
 fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let slot = slot_of(b"{moved}");
     let (source, me) = (member(1), member(2));
-    let hub = hub();
+    let (hub, empty) = (hub(), hub());
     hub.cluster.router.extend_lease(u64::MAX);
-    let ground = Arc::new(SlotOwnership::new(Arc::clone(&hub), (me.id, 1), ClusterId::default()));
-    let arrivals = ImportRegistry::new(Arc::clone(&hub), Arc::clone(&ground));
+    let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), (me.id, 1), ClusterId::default()));
     let mut table = SlotTable::default();
     let mut change = |change: TableChange| {
         let version = table.apply(&change).expect("a change that fits");
-        ground.install(Arc::new(table.clone()));
+        ownership.install(Arc::new(table.clone()));
         version
     };
     change(TableChange::Bootstrap { cluster: ClusterId(7), members: vec![source.clone()], replicas: 0 });
@@ -102,19 +129,15 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let (start, end) = (slot.number(), slot.number());
     let begin = TableChange::StartMigration { start, end, source: source.id, target: me.id };
     let first = change(begin.clone());
-    assert_eq!(finish(pin!(arrivals.prepare((first, source.id), false))), RpcResponse::Done);
-
-    let records = records(slot);
-    let mut taking = pin!(arrivals.apply_records((first, source.id), (0, NOW_MS), &records));
+    let (mut copy, records) = begin_copy((source.id, &source_with_keys()), (&hub, &ownership), slot);
+    let mut taking = pin!(copy.apply((0, NOW_MS), &records));
     let begun = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert!(begun.is_pending(), "the target yields before it has applied all records");
     change(TableChange::CancelMigration { id: first });
     let second = change(begin);
-    assert_eq!(finish(pin!(arrivals.prepare((second, source.id), false))), RpcResponse::Done);
-    assert!(matches!(finish(taking), RpcResponse::Refused(_)), "its migration is over");
-
     // The source has no keys left.
-    assert_eq!(finish(pin!(arrivals.complete(second, source.id, 0))), RpcResponse::Done);
+    copy_slot((source.id, &empty), (&hub, &ownership), slot);
+    assert!(finish(taking).is_err(), "its migration is over");
     change(TableChange::CommitMigration { id: second });
     assert!(hub.cluster.router.serves(slot));
     assert_eq!(hub.keyspace.entries(0), 0, "records of the first migration were applied");

@@ -2,7 +2,8 @@
 
 use larder::app;
 use larder::cluster::id::{ClusterId, NodeId};
-use larder::cluster::routing::{RoutingView, SlotSet};
+use larder::cluster::routing::RoutingView;
+use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTable, TableChange};
 use larder::config::param;
 use larder::config::sources::{self, Setting};
@@ -170,6 +171,7 @@ fn try_start_node(number: u8, port: u16, gateway: u16) -> Result<Node, String> {
         setting("bind", "127.0.0.1"),
         setting("metrics-port", "0"),
         setting("threads", "1"),
+        setting("enable-debug-command", "yes"),
     ];
     let config = sources::configure(&settings)?;
     let hub = app::build(Arc::new(ConfigStore::new(config, None)));

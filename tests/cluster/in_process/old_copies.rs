@@ -1,20 +1,16 @@
 //! A node that is declared dead while it lives. It returns with its keys, except those that the interim owner
 //! has changed.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::generation::Generation;
 use larder::cluster::id::ClusterId;
+use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{Member, SlotTable, TableChange};
-use larder::peer::migration::target::ImportRegistry;
-use larder::peer::rpc::message::RpcResponse;
 use larder::peer::slots::ownership::SlotOwnership;
-use larder::store::migration::export::SlotExport;
-use larder::store::migration::send_buffer::SendBuffer;
 
-use crate::migration_target::finish;
+use crate::migration_target::copy_slot;
 use crate::nodes::{Node, bootstrapped_table, member, start_node};
 use crate::support::client::Client;
 use crate::support::server::wait_until;
@@ -23,7 +19,6 @@ use crate::support::server::wait_until;
 struct Process {
     node: Node,
     ownership: Arc<SlotOwnership>,
-    imports: ImportRegistry,
     client: Client,
 }
 
@@ -32,10 +27,9 @@ impl Process {
         let node = start_node(number);
         let ownership =
             Arc::new(SlotOwnership::new(Arc::clone(&node.hub), (node.id, 1), ClusterId::default()));
-        let imports = ImportRegistry::new(Arc::clone(&node.hub), Arc::clone(&ownership));
         node.hub.cluster.router.extend_lease(u64::MAX - 1);
         let client = node.connect(false);
-        Self { node, ownership, imports, client }
+        Self { node, ownership, client }
     }
 
     fn member(&self, number: u8) -> Member {
@@ -48,20 +42,9 @@ impl Process {
         while self.ownership.purge_dirty_some() {}
     }
 
-    /// Sends a slot to the target of a migration, except the changes from now on.
-    fn send(&self, target: &Self, id: u64, slot: Slot) -> SlotExport {
-        let (keyspace, now_ms) = (&self.node.hub.keyspace, self.node.hub.clock.wall_ms());
-        let mut export = SlotExport::begin(keyspace, &[slot]).expect("the slot does not migrate yet");
-        let from = (id, self.node.id);
-        let prepared = finish(pin!(target.imports.prepare(from, export.completes_copy())));
-        assert_eq!(prepared, RpcResponse::Done);
-        let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
-        while export.scan_step(keyspace, now_ms, &mut buffer) {}
-        while export.dirty_keys_step(keyspace, now_ms, &mut buffer) > 0 {}
-        while buffer.fill(&mut records, usize::MAX) {}
-        let applied = finish(pin!(target.imports.apply_records(from, (0, now_ms), &records)));
-        assert_eq!(applied, RpcResponse::Done);
-        export
+    /// Sends a slot to the target of a migration.
+    fn send(&self, target: &Self, slot: Slot) {
+        copy_slot((self.node.id, &self.node.hub), (&target.node.hub, &target.ownership), slot);
     }
 }
 
@@ -124,12 +107,10 @@ impl Scene {
     /// Migrates the slot to the first node.
     fn return_slot(&mut self) {
         let id = self.start_return();
-        let export = self.other.send(&self.own, id, self.slot);
-        let complete = finish(pin!(self.own.imports.complete(id, self.other.node.id, 1)));
-        assert_eq!(complete, RpcResponse::Done);
+        self.other.send(&self.own, self.slot);
         self.change(&TableChange::CommitMigration { id });
         self.other.install(&self.table);
-        export.end(&self.other.node.hub.keyspace);
+
         self.own.install(&self.table);
     }
 
@@ -159,8 +140,8 @@ fn a_returned_node_has_all_keys_that_were_not_changed() {
 
     // A first migration is cancelled after all keys were sent.
     let id = scene.start_return();
-    let export = scene.other.send(&scene.own, id, scene.slot);
-    export.end(&scene.other.node.hub.keyspace);
+    scene.other.send(&scene.own, scene.slot);
+    scene.own.ownership.release_copies(scene.other.node.id, &SlotSet::default());
     scene.change(&TableChange::CancelMigration { id });
     scene.own.install(&scene.table);
     scene.other.install(&scene.table);

@@ -1,7 +1,8 @@
 //! Replicas as clients and operators see them.
 
 use larder::base::slot::slot_of;
-use larder::cluster::routing::SlotSet;
+use larder::cluster::slot_set::SlotSet;
+use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::store::db::{ExpiryUpdate, NewString};
 use std::sync::Arc;
@@ -16,10 +17,12 @@ fn replicated_cluster() -> (Vec<Node>, SlotTable) {
     let in_sync = TableChange::SetInSync {
         id: id(0),
         incarnation: 1,
-        replica: id(1),
-        replica_incarnation: 1,
-        joins: true,
-        slots: table.merged_ranges(id(0)),
+        changes: vec![ReplicaChange {
+            replica: id(1),
+            replica_incarnation: 1,
+            joins: true,
+            slots: table.merged_ranges(id(0)),
+        }],
         known: table.version,
     };
     table.apply(&in_sync).expect("a replica");

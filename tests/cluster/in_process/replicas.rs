@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,14 +13,15 @@ use larder::base::clock::Clock;
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::ClusterId;
-use larder::cluster::routing::SlotSet;
+use larder::cluster::slot_set::SlotSet;
+use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{ClientAddress, Member, SlotTable, TableChange, TableVersion};
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::peer::node::Node;
 use larder::peer::raft::WriteMode;
+use larder::peer::replication::anti_entropy;
 use larder::peer::replication::blocks::{BlockPart, put_change};
-use larder::peer::replication::copy_target::IncomingCopy;
 use larder::peer::replication::stream::MESSAGE_BYTES;
 use larder::peer::replication::streams::{ReplicaStreams, UnsealedShards};
 use larder::peer::rpc::message::{RpcRequest, RpcResponse};
@@ -30,11 +31,9 @@ use larder::peer::transport::frame::{LinkClass, PeerHello};
 use larder::peer::transport::net::TcpNet;
 use larder::peer::transport::peer_error::PeerError;
 use larder::store::db::{ExpiryUpdate, NewString};
-use larder::store::migration::export::SlotExport;
-use larder::store::migration::send_buffer::SendBuffer;
 use tokio::time::{sleep, timeout};
 
-use crate::migration_target::finish;
+use crate::migration_target::copy_slot;
 use crate::nodes;
 use crate::support::server::free_port;
 
@@ -214,6 +213,36 @@ fn a_flushed_replica_gets_its_copies_again() {
     });
 }
 
+#[test]
+fn a_diverged_replica_is_reported_and_repaired() {
+    run(async {
+        let mut pair = Pair::new().await;
+        pair.write("key", 5_000);
+        pair.wait_until_equal().await;
+        let [primary, replica] = &pair.nodes;
+        let diverged = || primary.hub().cluster.counters.diverged_slots.load(Ordering::Relaxed);
+        let process = (replica.id(), replica.incarnation());
+        anti_entropy::verify(primary, process, &SlotSet::all()).await;
+        assert_eq!(diverged(), 0);
+        let keyspace = &replica.hub().keyspace;
+        let key = keyspace.shard_map().key(pair.keys.keys().next().expect("a key").as_bytes());
+        let wrong = NewString { bytes: b"wrong", raw: false };
+        keyspace
+            .with_slot(key.slot, |db, _| db.set_string(&key, db.peek(&key), wrong, ExpiryUpdate::Clear, 0))
+            .expect("room");
+        let finding = async {
+            while diverged() == 0 {
+                anti_entropy::verify(primary, process, &SlotSet::all()).await;
+            }
+        };
+        timeout(LIMIT, finding).await.expect("the checksums differ");
+        let is_in_sync = || primary.ownership().table().in_sync_slots(process.0).contains(key.slot);
+        eventually("the replica cannot be promoted", || !is_in_sync()).await;
+        eventually("the replica is in sync again", is_in_sync).await;
+        assert!(pair.is_equal() && diverged() == 1);
+    });
+}
+
 /// By the later slot table, the replica may own slots with the keys of its copies.
 #[test]
 fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
@@ -282,7 +311,7 @@ fn a_long_command_does_not_block_the_replication() {
 struct Copied {
     table: SlotTable,
     replica: nodes::Node,
-    ownership: SlotOwnership,
+    ownership: Arc<SlotOwnership>,
     primary: nodes::Node,
     key: String,
     slot: Slot,
@@ -294,7 +323,8 @@ impl Copied {
         let members = [(0, &primary), (1, &replica)];
         let members = members.map(|(number, node)| nodes::member(number, node.address.port()));
         let table = nodes::bootstrapped_table(members.to_vec());
-        let ownership = SlotOwnership::new(Arc::clone(&replica.hub), (replica.id, 1), ClusterId::default());
+        let ownership =
+            Arc::new(SlotOwnership::new(Arc::clone(&replica.hub), (replica.id, 1), ClusterId::default()));
         replica.hub.cluster.router.extend_lease(u64::MAX - 1);
         primary.follow(&Arc::new(table.clone()));
         let is_own = |key: &String| {
@@ -317,23 +347,13 @@ impl Copied {
         self.install();
     }
 
-    /// Writes the key, and copies its slot.
-    fn copy(&self) {
-        let (from, hub) = (&self.primary.hub, &self.replica.hub);
+    /// Writes the key, and copies its slot. Returns the number of keys that were sent.
+    fn copy(&self) -> u64 {
         assert_eq!(self.primary.connect(false).cmd(&["SET", &self.key, "value"]).text(), "OK");
-        let (slots, primary) = (vec![self.slot], self.primary.id);
-        let prepared = finish(pin!(IncomingCopy::prepare(hub, &self.ownership, primary, (1, slots, 0))));
-        let mut copy = prepared.expect("the table names the primary");
-        let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
-        let now_ms = hub.clock.wall_ms();
-        let mut export = SlotExport::begin(&from.keyspace, &[self.slot]).expect("no migration");
-        while export.scan_step(&from.keyspace, now_ms, &mut buffer) {}
-        while buffer.fill(&mut records, usize::MAX) {}
-        export.end(&from.keyspace);
-        let applied = finish(pin!(copy.apply(hub, &self.ownership, primary, (0, now_ms), &records)));
-        assert_eq!(applied, Ok(()));
-        copy.complete(hub, &self.ownership, primary).expect("the copy is complete");
-        assert_eq!(hub.keyspace.entries(0), 0, "the copy is hidden");
+        let keys =
+            copy_slot((self.primary.id, &self.primary.hub), (&self.replica.hub, &self.ownership), self.slot);
+        assert_eq!(self.replica.hub.keyspace.entries(0), 0, "the copy is hidden");
+        keys
     }
 
     fn set_in_sync(&mut self) {
@@ -342,10 +362,12 @@ impl Copied {
         self.change(&TableChange::SetInSync {
             id: self.primary.id,
             incarnation: 1,
-            replica: self.replica.id,
-            replica_incarnation: 1,
-            joins: true,
-            slots: vec![(number, number)],
+            changes: vec![ReplicaChange {
+                replica: self.replica.id,
+                replica_incarnation: 1,
+                joins: true,
+                slots: vec![(number, number)],
+            }],
             known,
         });
     }
@@ -385,13 +407,12 @@ fn a_replica_that_is_not_in_sync_takes_over_without_keys() {
 fn a_copy_ends_with_the_epoch_of_its_primary() {
     let mut copied = Copied::new();
     copied.copy();
-    let slots = [copied.slot];
-    assert!(copied.ownership.has_copies(copied.primary.id, &slots));
+
+    assert!(copied.ownership.copies_of(copied.primary.id).complete.contains(copied.slot));
     let restarted = nodes::member(0, copied.primary.address.port());
     let restarted = Member { incarnation: 2, ..restarted };
     copied.change(&TableChange::Join(restarted));
-    assert!(!copied.ownership.has_copies(copied.primary.id, &slots));
-    assert!(!copied.ownership.complete_copies(copied.primary.id, &slots));
+    assert!(!copied.ownership.copies_of(copied.primary.id).complete.contains(copied.slot));
 }
 
 /// Half of a transaction must not be visible.
@@ -411,21 +432,70 @@ fn a_slot_is_not_served_within_a_unit() {
     copied.check("\"value\"");
 }
 
-/// The rest of the unit would bring keys back that the source has deleted since.
+/// The rest of the unit would bring keys back that the primary has deleted since.
 #[test]
-fn an_import_waits_for_the_end_of_a_unit() {
+fn a_copy_waits_for_the_end_of_a_unit() {
+    let copied = Copied::new();
+    copied.copy();
+    let unit = SlotSet::from_iter([copied.slot]);
+    copied.ownership.begin_unit(&unit);
+    assert!(copied.ownership.begin_copies(copied.primary.id, &unit, false).is_none());
+    copied.ownership.end_unit(&unit);
+    assert!(copied.ownership.begin_copies(copied.primary.id, &unit, false).is_some());
+}
+
+#[test]
+fn an_outdated_copy_receives_only_the_difference() {
+    let mut copied = Copied::new();
+    let (mut primary, tag) = (copied.primary.connect(false), format!("{{{}}}", copied.key));
+    let mut run = |lines: &[&str]| {
+        lines.iter().for_each(|line| assert!(!primary.line(&line.replace('@', &tag)).is_error(), "{line}"));
+        primary.line("DEBUG DIGEST").text()
+    };
+    for number in 0..3_000 {
+        let name = format!("{tag}{number}");
+        let (keyspace, value) = (&copied.primary.hub.keyspace, NewString { bytes: b"v", raw: false });
+        let key = keyspace.shard_map().key(name.as_bytes());
+        keyspace.lock(key.shard).db(0).set_string(&key, None, value, ExpiryUpdate::Clear, 0).expect("room");
+    }
+    run(&[
+        "HSET @hash a 1",
+        "RPUSH @list a b",
+        "ZADD @zset 1 a",
+        "SADD @set a",
+        "EXPIRE @1 100",
+        "EXPIRE @2 100",
+    ]);
+    assert_eq!(copied.copy(), 3_005);
+    let sent = [
+        "SET @0 w",
+        "PERSIST @1",
+        "SET @new v",
+        "HEXPIRE @hash 100 FIELDS 1 a",
+        "LMOVE @list @list LEFT RIGHT",
+        "ZADD @zset 2 a",
+    ];
+    run(&sent);
+    let digest = run(&["DEL @3", "EXPIRE @2 9000"]);
+    assert_eq!(copied.copy(), sent.len() as u64);
+    copied.set_in_sync();
+    copied.declare_dead();
+    let mut replica = copied.replica.connect(false);
+    assert_eq!(replica.line("DEBUG DIGEST").text(), digest);
+    assert!(replica.line(&format!("TTL {tag}2")).integer() > 8_000);
+}
+
+#[test]
+fn a_flush_keeps_the_copies_of_other_nodes() {
     let mut copied = Copied::new();
     copied.copy();
-    let (start, source, target) = (copied.slot.number(), copied.primary.id, copied.replica.id);
-    let mut unit = SlotSet::default();
-    unit.insert(copied.slot);
-    copied.ownership.begin_unit(&unit);
-    copied.change(&TableChange::StartMigration { start, end: start, source, target });
-    let id = copied.table.version;
-    assert!(copied.ownership.begin_import(id, false).is_some());
-    assert_eq!(copied.ownership.purge_import_some(id), Some(false));
-    copied.ownership.end_unit(&unit);
-    assert_eq!(copied.ownership.purge_import_some(id), Some(true));
+    copied.set_in_sync();
+    let mut client = copied.replica.connect(false);
+    assert!((0..100).filter(|number| !client.line(&format!("SET own{number} v")).is_error()).count() > 10);
+    client.check("FLUSHALL", "OK");
+    client.check("DBSIZE", "0");
+    copied.declare_dead();
+    copied.check("\"value\"");
 }
 
 /// The slots were lost empty, and then migrated. The paused node did not see the tables in between.

@@ -1,7 +1,7 @@
 //! Scripts in a cluster: redirections, access to keys, and slot migrations that wait for a running script.
 
 use larder::base::slot::{Slot, slot_of};
-use larder::cluster::routing::SlotSet;
+use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

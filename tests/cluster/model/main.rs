@@ -145,9 +145,13 @@ fn each_lease_rule_is_necessary() {
 const PAIR: Replicas =
     Replicas { without: None, nodes: 2, in_sync: 0b10, tables: 3, writes: 2, crashes: 0, deaths: 1 };
 
+/// A primary and two replicas in sync.
+const TRIO: Replicas = Replicas { nodes: 3, in_sync: 0b110, writes: 1, deaths: 2, ..PAIR };
+
 #[test]
 fn replicas_keep_acknowledged_writes_with_all_rules() {
     holds_within("replicas", PAIR, None);
+    holds("two replicas in sync", TRIO);
     holds("replicas and a restart", Replicas { tables: 4, crashes: 1, ..PAIR });
     if depth().is_none() {
         holds("replicas, six tables", Replicas { tables: 6, ..PAIR });
@@ -168,15 +172,14 @@ fn each_replication_rule_is_necessary() {
         Rule::InSyncOnly,
         Rule::KnownDecision,
         Rule::HoldBeforeHandOver,
+        Rule::WaitAfterHandOver,
         Rule::ResumeByLog,
     ] {
         breaks(&format!("{rule:?}"), Replicas { without: Some(rule), tables: 4, ..PAIR });
     }
-    let without = Some(Rule::AloneAfterPromotion);
-    breaks(
-        "AloneAfterPromotion",
-        Replicas { without, nodes: 3, in_sync: 0b110, writes: 1, deaths: 2, ..PAIR },
-    );
+    for rule in [Rule::AloneAfterPromotion, Rule::AllEqualAtHandOver] {
+        breaks(&format!("{rule:?}"), Replicas { without: Some(rule), ..TRIO });
+    }
 }
 
 #[test]

@@ -40,6 +40,10 @@ pub enum Rule {
     ResumeByLog,
     /// A promoted replica starts without in-sync members.
     AloneAfterPromotion,
+    /// A hand-over waits until all in-sync members have every write, because they stay in sync (R16).
+    AllEqualAtHandOver,
+    /// The new owner waits for these members from its first write on (R16).
+    WaitAfterHandOver,
 }
 
 pub struct Replicas {
@@ -244,8 +248,10 @@ impl Replicas {
         let mut proposals = Vec::new();
         if has(table.in_sync, replica) {
             proposals.push(Message::Shrink { known, replica });
-            let is_paused = this.pause != Pause::None && this.unanswered == 0;
-            if is_paused && has_all || !self.keeps(Rule::HoldBeforeHandOver) {
+            let is_equal =
+                |other: usize| !has(table.in_sync, other) || this.applied[other] >= Some(this.value);
+            let are_equal = (0..self.nodes).all(is_equal) || !self.keeps(Rule::AllEqualAtHandOver);
+            if this.pause != Pause::None && has_all && are_equal || !self.keeps(Rule::HoldBeforeHandOver) {
                 proposals.push(Message::HandOver { known, replica });
             }
         } else {
@@ -294,7 +300,8 @@ impl Replicas {
             Message::Grow { .. } if replica != table.owner => table.in_sync |= 1 << replica,
             Message::Shrink { .. } => table.in_sync &= !(1 << replica),
             Message::HandOver { .. } if has(table.in_sync, replica) => {
-                table = Table { owner: replica, epoch: version, continues: table.epoch, in_sync: 0, ..table };
+                let in_sync = table.in_sync & !(1 << replica) | 1 << table.owner;
+                table = Table { owner: replica, epoch: version, continues: table.epoch, in_sync, ..table };
             }
             _ => return None,
         }
@@ -345,6 +352,14 @@ impl Replicas {
         this.version = version;
         this.is_leased = has(table.members, node) && is_current;
         if table.owner != node || !is_current {
+            let is_continued = table.continues != 0 && [this.epoch, this.follows].contains(&table.continues);
+            if is_continued && is_current && has(table.in_sync, node) {
+                this.follows = table.epoch;
+                state.wire.insert(Message::Applied { by: node, epoch: table.epoch, value: this.value });
+                // A reply that waited at the former owner leaves now.
+                state.acknowledged = state.acknowledged.max(this.unanswered);
+            }
+
             (this.epoch, this.unanswered, this.pause) = (0, 0, Pause::None);
             if this.follows != table.epoch && self.keeps(Rule::FenceStream) {
                 this.follows = 0;
@@ -356,7 +371,9 @@ impl Replicas {
                 this.value = 0;
             }
             (this.epoch, this.unanswered, this.pause) = (table.epoch, 0, Pause::None);
-            (this.waits_for, this.applied) = (table.in_sync, [Some(0); NODES_MAX]);
+            this.waits_for = if self.keeps(Rule::WaitAfterHandOver) { table.in_sync } else { 0 };
+            // A replica confirms its copy when it has seen this table.
+            this.applied = [None; NODES_MAX];
         } else {
             let is_attaching = |replica: usize| growing[replica] || this.applied[replica].is_none();
             let dropped = (0..self.nodes).filter(|replica| !is_attaching(*replica));
@@ -439,7 +456,7 @@ impl Replicas {
         if table.owner == node {
             let copies = if self.keeps(Rule::InSyncOnly) { table.in_sync } else { table.members };
             let successors = if copies == 0 { table.members } else { copies };
-            table.owner = successors.trailing_zeros() as usize;
+            table.owner = successors.ilog2() as usize;
             table.continues = if copies == 0 { 0 } else { table.epoch };
             table.epoch = version;
             table.in_sync &= !(1 << table.owner);
@@ -572,11 +589,14 @@ impl Model for Replicas {
                     state.deaths > 0
                         && state.acknowledged > 0
                         && state.newest().continues != 0
-                        && state.serves(1)
+                        && state.serves(state.newest().owner)
                 },
             ),
             Property::sometimes("a hand-over completes", |_: &Replicas, state: &State| {
-                state.deaths == 0 && state.crashes == 0 && state.newest().continues != 0 && state.serves(1)
+                state.deaths == 0
+                    && state.crashes == 0
+                    && state.newest().continues != 0
+                    && state.serves(state.newest().owner)
             }),
             Property::sometimes("a lost replica is in sync again", |model: &Replicas, state: &State| {
                 let table = state.newest();

@@ -86,6 +86,18 @@ pub fn violations(history: &[Observation]) -> Vec<String> {
     found
 }
 
+/// Reads that miss a key which certainly existed before, in a history without deletions.
+pub fn lost_keys(history: &[Observation]) -> Vec<String> {
+    let mut found = Vec::new();
+    for seen in by_key(history).into_values() {
+        let exists_ns =
+            seen.iter().filter(|one| one.value.is_some()).map(|one| one.answered_ns).min().unwrap_or(NEVER);
+        let missing = seen.iter().filter(|one| one.value.is_none() && one.sent_ns > exists_ns);
+        found.extend(missing.map(|one| format!("the key is lost: {one:?}")));
+    }
+    found
+}
+
 /// Pairs of zones whose values would have to exist at the same time.
 fn overlapping_zones(zones: &[Zone]) -> impl Iterator<Item = (Zone, Zone)> {
     let (mut forward, backward): (Vec<Zone>, Vec<Zone>) = zones.iter().partition(|zone| zone.is_forward());

@@ -17,8 +17,8 @@ use crate::support::namespaces::Network;
 
 /// Number of locks that all clients want.
 pub const LOCKS: usize = 1_000;
-/// Lifetime of a lock: longer than the node timeout, short enough for many grants in a test.
-const LIFETIME: Duration = Duration::from_secs(3);
+/// Lifetime of a lock: longer than a failover, short enough for many grants in a test.
+const LIFETIME: Duration = Duration::from_secs(8);
 /// Resolution of expiration times. They are whole milliseconds, and the clock is read once for several
 /// requests.
 const GRAIN: Duration = Duration::from_millis(2);
@@ -83,7 +83,10 @@ impl LockClients {
                         thread::sleep(AGAIN);
                         continue;
                     };
-                    let lock = (turn + node * LOCKS / 5) % LOCKS;
+                    // The locks come into use one by one, so that some are granted at every moment.
+                    let in_use =
+                        LOCKS.min(1 + (LOCKS as f64 * began.elapsed().div_duration_f64(LIFETIME)) as usize);
+                    let lock = (turn + node * LOCKS / 5) % in_use;
                     let sent_ns = began.elapsed().as_nanos() as u64;
                     let Some(is_granted) = take(&mut client, lock) else { continue };
                     link = Some(client);

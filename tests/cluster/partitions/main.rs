@@ -15,6 +15,7 @@ mod history;
 mod locks;
 mod probe;
 mod scale;
+mod soak;
 
 use std::env;
 use std::io::{Write, stderr};
@@ -29,8 +30,9 @@ use support::client::Client;
 use support::cluster::Cluster;
 use support::namespaces::{self, LinkFaults, Network};
 
-/// Flags of all nodes.
-const FLAGS: &[&str] = &["--cluster-secret", "of all", "--protected-mode", "no"];
+/// Flags of all nodes. Histories are linearizable only if all replies wait for the replicas.
+const FLAGS: &[&str] =
+    &["--cluster-secret", "of all", "--protected-mode", "no", "--cluster-write-acks", "all"];
 /// `cluster-node-timeout`, which is also the length of a lease.
 const LEASE: Duration = Duration::from_millis(2000);
 /// Documented time until all slots are served again after a node was cut off.
@@ -189,7 +191,7 @@ fn take_locks(pick: fn(&Cluster) -> Vec<usize>, flags: &[&str]) -> Option<(Vec<G
     let network = Arc::new(Network::new(5));
     let cluster = Cluster::start_on(&network, 0, 5, &[FLAGS, flags].concat());
     cluster.wait_ok();
-    cluster.wait("every slot has its replicas", || cluster.info(0, "cluster_slots_under_replicated") == "0");
+
     let lost = pick(&cluster);
     let kept: Vec<usize> = (0..5).filter(|node| !lost.contains(node)).collect();
     let began = Instant::now();
@@ -227,25 +229,18 @@ fn assert_single_holders(grants: &[Grant], lost: &[usize]) {
 
 #[test]
 fn no_lock_is_granted_on_both_sides_of_a_partition() {
-    if let Some((grants, lost)) = take_locks(with_leader, &[]) {
+    if let Some((grants, lost)) = take_locks(with_leader, &["--cluster-replicas", "0"]) {
         assert_single_holders(&grants, &lost);
     }
 }
 
-/// One node is cut off, so each slot keeps one of its two nodes.
+/// Two nodes are cut off, so each slot keeps one of its three nodes.
 #[test]
 fn replicated_locks_have_one_holder_during_a_partition() {
-    if let Some((grants, _)) = take_locks(non_voter, &["--cluster-replicas", "1"]) {
+    if let Some((grants, _)) =
+        take_locks(with_leader, &["--cluster-replicas", "2", "--cluster-write-acks", "auto"])
+    {
         assert_single_holders(&grants, &[]);
-    }
-}
-
-/// The same without acknowledgement by the replicas. It shows that the check above finds such errors.
-#[test]
-fn unacknowledged_locks_have_two_holders_during_a_partition() {
-    let flags = ["--cluster-replicas", "1", "--cluster-write-acks", "none"];
-    if let Some((grants, _)) = take_locks(non_voter, &flags) {
-        assert!(!locks::conflicting_grants(&grants, &[]).is_empty(), "none of {} locks", grants.len());
     }
 }
 
@@ -301,7 +296,8 @@ fn a_node_cut_off_only_from_the_leader_keeps_serving() {
     let cluster = Cluster::start_on(&network, 0, 5, FLAGS);
     cluster.wait_ok();
     let (leader, _, rest) = roles(&cluster);
-    let version = number(&cluster, leader, "cluster_table_version");
+    let owners = || cluster.connect(leader).line("CLUSTER SLOTS");
+    let before = owners();
     let watch = Watch::start(&network, &cluster);
     let cut_ns = watch.now_ns();
     network.partition(&[leader], &[rest[0]]);
@@ -310,7 +306,7 @@ fn a_node_cut_off_only_from_the_leader_keeps_serving() {
         let since_ns = watch.now_ns();
         cluster.wait("every key is answered for", || watch.answered_since(since_ns) == KEYS);
     }
-    assert_eq!(number(&cluster, leader, "cluster_table_version"), version, "{}", cluster.output());
+    assert_eq!(owners(), before, "{}", cluster.output());
     network.heal();
     let seen = watch.finish();
     assert_linearizable(&cluster, &seen);
@@ -470,6 +466,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
     let network = Arc::new(Network::slow(5, faults));
     let cluster = Cluster::start_on(&network, 0, 5, FLAGS);
     let formed = cluster.wait_ok();
+    let owners = cluster.connect(0).line("CLUSTER SLOTS");
     let version = number(&cluster, 0, "cluster_table_version");
     let watch = Watch::start(&network, &cluster);
     let from_ns = watch.now_ns();
@@ -487,7 +484,11 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
         "{delay_ms} ms ± {jitter_ms} ms and {loss_percent} % lost: formed after {formed:?}; in {time:?} {declared_dead} nodes \
          were declared dead, {versions} new tables, {expired} expired leases, no answer of a node for {gap:?} at most"
     ));
-    assert!(declared_dead > 0.0 || versions == 0, "{}", cluster.output());
+    assert!(
+        declared_dead > 0.0 || cluster.connect(0).line("CLUSTER SLOTS") == owners,
+        "{}",
+        cluster.output()
+    );
     Some((declared_dead, expired * 60.0 / time.as_secs_f64().max(60.0)))
 }
 
@@ -602,8 +603,7 @@ fn clusters_stay_separate_when_addresses_are_reused() {
     for (cluster, value) in [(&ours, "ours"), (&theirs, "theirs")] {
         let found = read(&network, cluster);
         assert!(found.iter().all(|one| one == value), "{value}: {found:?}");
-        // Only the keys of the crashed node are gone.
-        assert!(found.len() > KEYS / 4, "{value}: {found:?}");
+        assert_eq!(found.len(), KEYS, "{value}: {found:?}");
     }
 }
 

@@ -32,6 +32,7 @@ pub struct Watch {
 }
 
 struct Shared {
+    deletes: bool,
     began: Instant,
     next_value: AtomicU64,
     is_over: AtomicBool,
@@ -43,7 +44,13 @@ struct Shared {
 impl Watch {
     /// Starts one client at each running node.
     pub fn start(network: &Arc<Network>, cluster: &Cluster) -> Watch {
+        Self::start_with(network, cluster, true)
+    }
+
+    /// As [`start`](Self::start). Without `deletes`, a missing key proves a loss.
+    pub fn start_with(network: &Arc<Network>, cluster: &Cluster, deletes: bool) -> Watch {
         let shared = Arc::new(Shared {
+            deletes,
             began: Instant::now(),
             next_value: AtomicU64::new(1),
             is_over: AtomicBool::new(false),
@@ -141,7 +148,9 @@ impl Request {
     /// Returns a reply that no node may give.
     pub fn check_reply(self, answer: &Frame) -> Result<Option<Option<u64>>, String> {
         match (self, answer) {
-            (_, Frame::Error(text)) if text.starts_with("MOVED ") || text.starts_with("CLUSTERDOWN") => {
+            (_, Frame::Error(text))
+                if ["MOVED ", "CLUSTERDOWN", "LOADING"].iter().any(|code| text.starts_with(code)) =>
+            {
                 Ok(None)
             }
             (Request::Write(value), Frame::Simple(text)) if text == "OK" => Ok(Some(Some(value))),
@@ -171,11 +180,11 @@ impl Shared {
                 thread::sleep(AGAIN);
                 continue;
             };
-            // Changes and reads each key in turn.
+            // The read comes first, so that no write hides the loss of an earlier one.
             let (number, round) = ((turn / 2) % KEYS, turn / 2 / KEYS);
             let request = match turn % 2 {
-                0 if round % ROUNDS_PER_DELETION == 0 => Request::Delete,
-                0 => Request::Write(self.next_value.fetch_add(1, Ordering::Relaxed)),
+                1 if self.deletes && round % ROUNDS_PER_DELETION == 0 => Request::Delete,
+                1 => Request::Write(self.next_value.fetch_add(1, Ordering::Relaxed)),
                 _ => Request::Read,
             };
             if self.ask(&mut client, node, number, request) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder::base::slot::SLOT_COUNT;
 use larder::cluster::id::{ClusterId, NodeId};
-use larder::cluster::routing::SlotSet;
+use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{SlotTable, TableVersion};
 use larder::peer::node::Node;
 use larder::peer::raft::RaftStatus;
@@ -108,7 +108,7 @@ impl Seen {
                     node.id().short(),
                     node.hub().clock.wall_ms(),
                     node.exports().progress(),
-                    node.imports().progress(),
+                    node.receiver().imports().progress(),
                     node.tables().probable_leader().map(|id| id.short()),
                     node.tables().leader_hint().leader().map(|id| id.short()),
                 )

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use larder::base::slot::{SLOT_COUNT, Slot, slot_of};
 use larder::cluster::id::NodeId;
-use larder::cluster::routing::{SlotLocation, SlotSet};
+use larder::cluster::routing::SlotLocation;
+use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{ClientNetwork, SlotMigration, SlotTable};
 
 use crate::clients::ask;
@@ -114,8 +115,8 @@ fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step)
     let (Some(source), Some(target)) = (node(movement.source), node(movement.target)) else { return false };
     let is_under_way = table.migrations.iter().any(|other| other.id == movement.id);
     let knows = |table: &SlotTable| table.migrations.iter().any(|other| other.id == movement.id);
-    let arrivals = target.imports().progress();
-    let arrival = arrivals.iter().find(|progress| progress.id == movement.id);
+    let arrivals = target.receiver().imports().progress();
+    let arrival = arrivals.get(&movement.id);
     let (is_open, has_records) = (arrival.is_some(), arrival.is_some_and(|arrival| arrival.bytes > 0));
     let first = Slot::new(movement.start).expect("a slot");
     let place = |routes: &larder::cluster::routing::SlotRouter| routes.locate(first, ClientNetwork::Internal);

@@ -19,8 +19,8 @@ static KEYSPACE: OnceLock<Keyspace> = OnceLock::new();
 pub fn run(input: &[u8]) {
     let keyspace = KEYSPACE
         .get_or_init(|| Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS));
-    let mut import =
-        SlotImport::begin(keyspace, &[slot_of(b""), slot_of(b"a")]).expect("the slots are empty");
+    let slots = [slot_of(b""), slot_of(b"a")];
+    let mut import = SlotImport::begin(keyspace, &slots);
     let (mut unit, mut again) = (Vec::new(), Vec::new());
     for part in parts(input) {
         let Some(part) = part else { break };
@@ -35,7 +35,10 @@ pub fn run(input: &[u8]) {
     // Random input rarely has valid parts.
     apply(&mut import, keyspace, input);
     assert_eq!(keyspace.entries(0), 0, "copies are hidden");
-    while !import.abort_step(keyspace) {}
+    for slot in slots {
+        while !keyspace.purge_slot(slot, usize::MAX) {}
+        keyspace.show_slot(slot);
+    }
     assert_eq!(keyspace.entries(0), 0);
 }
 
@@ -44,7 +47,7 @@ fn apply(import: &mut SlotImport, keyspace: &Keyspace, unit: &[u8]) {
     for change in changes(unit) {
         let Some((slot, mut records)) = change else { break };
         put_change(slot, records, &mut again);
-        while import.has_slot(slot) && !records.is_empty() {
+        while !records.is_empty() {
             match import.apply(keyspace, records, NOW_MS) {
                 Ok(done) => records = &records[done..],
                 Err(_) => break,

@@ -20,7 +20,7 @@ pub fn run(input: &[u8]) {
     let keyspace = KEYSPACE
         .get_or_init(|| Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS));
     let slots = [slot_of(b""), slot_of(b"a")];
-    let mut arrival = SlotImport::begin(keyspace, &slots).expect("the slots are empty");
+    let mut arrival = SlotImport::begin(keyspace, &slots);
     let mut rest = input;
     while let Ok((record, length)) = Record::decode(rest) {
         let mut again = Vec::new();
@@ -30,10 +30,13 @@ pub fn run(input: &[u8]) {
     }
     apply(&mut arrival, keyspace, input);
     // The second migration completes what the first one has left.
-    arrival = SlotImport::resume(keyspace, &slots).expect("the slots are hidden");
+    arrival = SlotImport::begin(keyspace, &slots);
     apply(&mut arrival, keyspace, input);
     assert_eq!(keyspace.entries(0), 0, "incoming keys are hidden");
-    while !arrival.abort_step(keyspace) {}
+    for slot in slots {
+        while !keyspace.purge_slot(slot, usize::MAX) {}
+        keyspace.show_slot(slot);
+    }
     assert_eq!(keyspace.entries(0), 0);
 }
 

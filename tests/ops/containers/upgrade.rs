@@ -2,8 +2,9 @@
 
 use super::nodes::{addresses, ask, form_one_cluster};
 use super::support::cluster::ClusterClient;
-use super::support::docker::{IMAGE, Project, path, with_engine};
+use super::support::docker::{Engine, IMAGE, Project, path, with_engine};
 use super::support::pages;
+use super::support::server::steady;
 use super::support::tool::{self, Finished};
 use std::fs;
 use std::path::Path;
@@ -29,27 +30,36 @@ fn key_count(project: &Project<'_>) -> i64 {
     addresses(project).into_iter().map(keys).sum()
 }
 
+/// Three nodes that have begun to evict keys, from a compose file that is written to `file`.
+fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a> {
+    let text = pages::read("docker/compose.yml");
+    assert!(text.contains(SEEDS));
+    let text = text.replace(
+        SEEDS,
+        &format!(
+            "      LARDER_MAXMEMORY: ${{MAXMEMORY}}\n      LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"
+        ),
+    );
+    fs::write(file, text).expect("written");
+
+    let project = Project::new(engine, &file.display().to_string(), &[("MAXMEMORY", "16mb")]);
+    project.scale(3);
+    let first = addresses(&project);
+    project.wait("three nodes form one cluster", || form_one_cluster(&first));
+    let mut client = ClusterClient::new(first);
+    let value = "v".repeat(10_000);
+    for number in 0..6_000 {
+        client.cmd(&["SET", &format!("key:{number}"), &value]);
+    }
+    project
+}
+
 #[test]
-fn an_upgrade_keeps_all_keys_or_stops() {
-    with_engine("upgrade::an_upgrade_keeps_all_keys_or_stops", |engine| {
+fn an_upgrade_without_replicas_keeps_all_keys_or_stops() {
+    with_engine("upgrade::an_upgrade_without_replicas_keeps_all_keys_or_stops", |engine| {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("compose.yml");
-        let text = pages::read("docker/compose.yml");
-        assert!(text.contains(SEEDS));
-        let text = text.replace(SEEDS, &format!("      LARDER_MAXMEMORY: ${{MAXMEMORY}}\n{SEEDS}"));
-        fs::write(&file, text).expect("written");
-
-        let project = Project::new(engine, &file.display().to_string(), &[("MAXMEMORY", "16mb")]);
-        project.scale(3);
-        let first = addresses(&project);
-        project.wait("three nodes form one cluster", || form_one_cluster(&first));
-        let mut client = ClusterClient::new(first);
-        let value = "v".repeat(10_000);
-        for number in 0..6_000 {
-            client.cmd(&["SET", &format!("key:{number}"), &value]);
-        }
-        drop(client);
-
+        let project = full_cluster(engine, &file, 0);
         let old = project.containers();
         let refused = upgrade(&project, &file, "8mb");
         assert!(!refused.status.success(), "{}", refused.all());
@@ -66,5 +76,18 @@ fn an_upgrade_keeps_all_keys_or_stops() {
         let started: Vec<String> = kept.into_iter().map(|node| node.started).collect();
         let after = project.containers();
         assert!(after.len() == 4 && after.iter().all(|node| !started.contains(&node.started)), "{after:?}");
+    });
+}
+
+#[test]
+fn an_upgrade_of_full_nodes_keeps_all_keys() {
+    with_engine("upgrade::an_upgrade_of_full_nodes_keeps_all_keys", |engine| {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = folder.path().join("compose.yml");
+        let project = full_cluster(engine, &file, 1);
+        let keys = steady("the number of keys", || key_count(&project));
+        let done = upgrade(&project, &file, "16mb");
+        assert!(done.status.success(), "{}", done.all());
+        assert_eq!(steady("the number of keys", || key_count(&project)), keys, "{}", done.all());
     });
 }

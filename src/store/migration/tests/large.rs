@@ -140,7 +140,7 @@ fn scan_until(
 fn large_collections_are_sent_in_small_records() {
     let (source, target) = (source(), keyspace(2, Policy::AllkeysLru, 2));
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &migrating_slots());
     let mut buffer = SendBuffer::default();
     let (mut records, mut longest) = (0, 0);
     loop {
@@ -181,7 +181,7 @@ fn a_clock_difference_does_not_expire_fields() {
         .set_value(&key, None, hash.into_value(), ExpiryUpdate::Clear, START_MS)
         .expect("room");
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &migrating_slots());
     let (mut buffer, mut frame) = (SendBuffer::default(), Vec::new());
     while export.scan_step(&source, START_MS, &mut buffer) {}
     buffer.fill(&mut frame, usize::MAX);
@@ -239,7 +239,7 @@ fn changes_during_the_transfer_are_applied() {
             let (source, target) = (source(), keyspace(0, Policy::AllkeysLru, 2));
             let mut export =
                 SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-            let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+            let mut import = SlotImport::begin(&target, &migrating_slots());
             let mut buffer = SendBuffer::default();
             let steps = Cell::new(0);
             let is_inside = scan_until(&mut export, &source, &mut buffer, |step| {
@@ -268,7 +268,7 @@ fn changes_during_the_transfer_are_applied() {
 #[test]
 fn parts_out_of_sequence_are_rejected() {
     let target = keyspace(0, Policy::AllkeysLru, 2);
-    let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &migrating_slots());
     let bytes_of = |value: Value| value.encode();
     let mut one = Set::new();
     one.add(b"one", &Thresholds::default());
@@ -393,7 +393,7 @@ fn permanent_writes_do_not_restart_the_transfer() {
         let mut rng = Rng::seeded(seed);
         let (source, target) = (source(), keyspace(0, Policy::AllkeysLru, 2));
         let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-        let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+        let mut import = SlotImport::begin(&target, &migrating_slots());
         let (mut buffer, mut sent, mut steps) = (SendBuffer::default(), 0, 0);
         let mut is_walking = true;
         while is_walking {
@@ -426,21 +426,16 @@ fn permanent_writes_do_not_restart_the_transfer() {
 
 /// If the target lost a collection, changed elements must not create an incomplete one.
 #[test]
-fn a_collection_that_the_target_lost_is_resent() {
+fn a_collection_that_the_target_lost_is_reported() {
     let (source, target) = (source(), keyspace(0, Policy::AllkeysLru, 2));
     let (slots, mut rng) = (migrating_slots(), Rng::seeded(1));
     let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &slots).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &slots);
     send_all(&mut export, &mut import, &source, &target, START_MS);
     remove(&target, &name("set"), START_MS);
     change_elements(&source, &mut rng, 10);
     send_all(&mut export, &mut import, &source, &target, START_MS);
-    let missing = import.take_lost_slots();
-    assert_eq!(missing, [source.shard_map().key(&name("set")).slot]);
+    assert_eq!(import.take_lost_keys().first().map(|key| key.to_vec()), Some(name("set")));
     assert!(!entries(&target, &slots).contains_key(&name("set")), "changes alone create no collection");
-    assert!(export.resend_collections(&source, missing[0], START_MS));
-    send_all(&mut export, &mut import, &source, &target, START_MS);
-    assert!(entries(&source, &slots) == entries(&target, &slots), "they differ");
-    assert!(import.take_lost_slots().is_empty());
     export.end(&source);
 }

@@ -16,9 +16,10 @@ use crate::store::index::ScanPosition;
 use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
 use crate::store::migration::dirty_keys::DIRTY_KEYS_MAX;
-use crate::store::migration::export::{PURGED_PER_STEP, SlotExport};
+use crate::store::migration::export::SlotExport;
 use crate::store::migration::import::{ImportError, SlotImport};
 use crate::store::migration::send_buffer::SendBuffer;
+use crate::store::migration::slots::PURGED_PER_STEP;
 use crate::store::migration::wire::{PART_BYTES, Record, RecordError};
 use crate::store::value::listpack::Element;
 use crate::store::value::{ValueRef, rdb};
@@ -117,6 +118,14 @@ pub(in crate::store) fn flush(keyspace: &Keyspace) {
     keyspace.lock_set(keyspace.all_shards()).iter_mut().for_each(|shard| drop(shard.take_db(0)));
 }
 
+/// Empties and shows the migrating slots, as after a cancelled migration.
+fn purge(keyspace: &Keyspace) {
+    for slot in migrating_slots() {
+        while !keyspace.purge_slot(slot, usize::MAX) {}
+        keyspace.show_slot(slot);
+    }
+}
+
 pub(in crate::store) fn deliver(
     import: &mut SlotImport,
     target: &Keyspace,
@@ -160,7 +169,7 @@ fn clients_on_other_threads_lose_nothing() {
     }
     let slots = migrating_slots();
     let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &slots).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &slots);
     std::thread::scope(|scope| {
         for seed in 0..2 {
             let source = &source;
@@ -205,7 +214,7 @@ fn parts_are_put_together_or_refused() {
     let (source, records) = parts();
     assert_eq!(records.len(), 3);
     let target = keyspace(1, Policy::AllkeysLru, 2);
-    let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &migrating_slots());
     import.set_clock_offset(START_MS, START_MS + 70);
     let mut absent = Vec::new();
     Record::Absent { key: MIGRATING[1].as_bytes() }.encode_into(&mut absent);
@@ -237,15 +246,11 @@ fn parts_are_put_together_or_refused() {
 fn nothing_is_written_outside_the_slots_that_arrive() {
     let target = keyspace(1, Policy::AllkeysLru, 2);
     set(&target, b"{d}", b"there", ExpiryUpdate::Clear, START_MS);
-    assert_eq!(SlotImport::begin(&target, &migrating_slots()).err(), Some(slot_of(b"{d}")), "not empty");
+
     let slots = [slot_of(b"{a}"), slot_of(b"{b}")];
-    let mut import = SlotImport::begin(&target, &slots).expect("the slots are empty");
-    assert_eq!(
-        SlotImport::begin(&target, &slots[..1]).err(),
-        Some(slots[0]),
-        "the slot is already being imported"
-    );
-    let other = SlotImport::begin(&target, &[slot_of(b"{c}")]).expect("the slot is empty");
+    let mut import = SlotImport::begin(&target, &slots);
+
+    SlotImport::begin(&target, &[slot_of(b"{c}")]);
     for tag in ["{d}", "{c}"] {
         let mut frame = Vec::new();
         Record::Absent { key: tag.as_bytes() }.encode_into(&mut frame);
@@ -263,8 +268,8 @@ fn nothing_is_written_outside_the_slots_that_arrive() {
     assert_eq!(import.apply(&target, &late, START_MS), Ok(late.len()));
     target.show_slot(slots[0]);
     assert_eq!(import.apply(&target, &late, START_MS), Err(ImportError::UnexpectedSlot(slots[0])));
-    other.complete(&target);
-    import.complete(&target);
+    target.show_slot(slot_of(b"{c}"));
+    slots.iter().for_each(|&slot| target.show_slot(slot));
     assert_eq!(target.entries(0), 1);
 }
 
@@ -273,14 +278,14 @@ fn without_room_nothing_arrives_under_noeviction() {
     let (_, records) = parts();
     let target = keyspace(0, Policy::NoEviction, 2);
     target.set_limit_bytes(target.used_bytes() + 10_000);
-    let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &migrating_slots());
     set(&target, OWN.as_bytes(), &[7; 30_000], ExpiryUpdate::Clear, START_MS);
     assert_eq!(import.apply(&target, &records[0], START_MS), Err(ImportError::OutOfMemory));
-    while !import.abort_step(&target) {}
+    purge(&target);
     // With eviction the same records are applied, and hidden entries may be evicted.
     let target = keyspace(0, Policy::AllkeysLru, 2);
     target.set_limit_bytes(target.used_bytes() + 4_000_000);
-    let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &migrating_slots());
     for _ in 0..3 {
         records.iter().for_each(|record| {
             import.apply(&target, record, START_MS).expect("the records are valid");
@@ -335,7 +340,7 @@ fn what_was_hot_stays_hot() {
     }
     set(&source, cold, b"v", ExpiryUpdate::Clear, START_MS);
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
-    let mut import = SlotImport::begin(&target, &migrating_slots()).expect("the slots are empty");
+    let mut import = SlotImport::begin(&target, &migrating_slots());
     send_all(&mut export, &mut import, &source, &target, START_MS);
     let meta = |keyspace: &Keyspace, key: &[u8]| {
         let mut shard = keyspace.lock(0);

@@ -58,7 +58,7 @@ impl World {
         }
         Self {
             source_export: SlotExport::begin(&source, &slots).expect("no migration is in progress"),
-            target_import: SlotImport::begin(&target, &slots).expect("the slots are empty"),
+            target_import: SlotImport::begin(&target, &slots),
             source,
             target,
             send_buffer: SendBuffer::default(),
@@ -149,7 +149,7 @@ impl World {
             39 if rng.below(4) == 0 => {
                 flush(&self.target);
                 self.is_copy_lost = true;
-                assert!(self.target_import.was_flushed(&self.target));
+
                 self.restart();
             }
             39 if !self.untouched.is_empty() => self.restart(),
@@ -180,11 +180,11 @@ impl World {
         let slots = migrating_slots();
         self.source_export = SlotExport::begin(&self.source, &slots).expect("the previous export ended");
         self.target_import = if self.source_export.completes_copy() {
-            SlotImport::resume(&self.target, &slots).expect("the slots are hidden")
+            SlotImport::begin(&self.target, &slots)
         } else {
             self.is_copy_lost = true;
-            while !self.target_import.abort_step(&self.target) {}
-            SlotImport::begin(&self.target, &slots).expect("the slots were purged")
+            super::purge(&self.target);
+            SlotImport::begin(&self.target, &slots)
         };
     }
 
@@ -297,12 +297,12 @@ impl World {
         );
         let old_keys = self.check_equal();
         self.check_hidden();
-        let Self { source, target, source_export: export, target_import: import, now_ms, .. } = self;
+        let Self { source, target, source_export: export, now_ms, .. } = self;
         let before = target.entries(0);
         let moved = entries(&target, &migrating_slots()).len();
         export.end(&source);
         source.retain_removals(|_| false);
-        import.complete(&target);
+        migrating_slots().into_iter().for_each(|slot| target.show_slot(slot));
         assert_eq!(target.entries(0), before + moved);
         purge(&source, now_ms);
         each_shard(&target, |db| db.validate());

@@ -1,0 +1,144 @@
+//! Sets of slots, as bitmaps of 2 KiB. Messages and the slot table have them as ranges.
+
+use std::iter::from_fn;
+
+use crate::base::slot::{SLOT_COUNT, Slot};
+
+pub(super) const WORDS: usize = SLOT_COUNT / 64;
+
+/// Set of slots, with one bit for each.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotSet(pub(super) [u64; WORDS]);
+
+impl Default for SlotSet {
+    fn default() -> Self {
+        Self([0; WORDS])
+    }
+}
+
+impl FromIterator<Slot> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
+        let mut set = Self::default();
+        slots.into_iter().for_each(|slot| set.insert(slot));
+        set
+    }
+}
+
+impl SlotSet {
+    /// Set of all 16,384 slots.
+    pub fn all() -> Self {
+        Self([u64::MAX; WORDS])
+    }
+
+    /// Set of inclusive ranges. Numbers that are no slots are ignored.
+    pub fn from_ranges(ranges: &[(u16, u16)]) -> Self {
+        let mut set = Self::default();
+        ranges.iter().for_each(|&(start, end)| set.insert_range(start, end));
+        set
+    }
+
+    /// The slots as ascending, inclusive ranges.
+    pub fn to_ranges(&self) -> Vec<(u16, u16)> {
+        let mut ranges: Vec<(u16, u16)> = Vec::new();
+        for number in self.iter().map(Slot::number) {
+            match ranges.last_mut() {
+                Some(last) if last.1 + 1 == number => last.1 = number,
+                _ => ranges.push((number, number)),
+            }
+        }
+        ranges
+    }
+
+    /// Adds the slots from `start` to `end`, inclusive.
+    pub fn insert_range(&mut self, start: u16, end: u16) {
+        let (start, end) = (usize::from(start), usize::from(end).min(SLOT_COUNT - 1));
+        for word in start / 64..=end / 64 {
+            let from = u64::MAX << start.saturating_sub(word * 64);
+            let to = u64::MAX >> (word * 64 + 63).saturating_sub(end);
+            self.0[word] |= from & to;
+        }
+    }
+
+    /// Slots that are in either set.
+    pub fn union(&self, other: &Self) -> Self {
+        self.combined(other, |own, others| own | others)
+    }
+
+    /// Slots that are in both sets.
+    pub fn intersection(&self, other: &Self) -> Self {
+        self.combined(other, |own, others| own & others)
+    }
+
+    /// Slots that are not in the other set.
+    pub fn without(&self, other: &Self) -> Self {
+        self.combined(other, |own, others| own & !others)
+    }
+
+    /// Whether the other set has all these slots.
+    pub fn is_subset(&self, other: &Self) -> bool {
+        self.without(other).is_empty()
+    }
+
+    fn combined(&self, other: &Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        let mut set = self.clone();
+        for word in 0..WORDS {
+            set.0[word] = combine(set.0[word], other.0[word]);
+        }
+        set
+    }
+
+    /// Adds a slot, if it is missing.
+    pub fn insert(&mut self, slot: Slot) {
+        self.0[slot.number() as usize / 64] |= 1 << (slot.number() % 64);
+    }
+
+    /// Removes a slot, if it is in the set.
+    pub fn remove(&mut self, slot: Slot) {
+        self.0[slot.number() as usize / 64] &= !(1 << (slot.number() % 64));
+    }
+
+    /// Whether the slot is in the set.
+    pub fn contains(&self, slot: Slot) -> bool {
+        self.0[slot.number() as usize / 64] >> (slot.number() % 64) & 1 != 0
+    }
+
+    /// Number of slots in the set.
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// Whether the set contains no slot.
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| *word == 0)
+    }
+
+    /// Whether the two sets share a slot.
+    pub fn intersects(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).any(|(own, others)| own & others != 0)
+    }
+
+    /// Slots in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
+        self.0.iter().enumerate().flat_map(|(word, bits)| {
+            let mut left = *bits;
+            from_fn(move || {
+                let bit = left.trailing_zeros();
+                left &= left.checked_sub(1)?;
+                Slot::new((word * 64) as u16 + bit as u16)
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SlotSet;
+
+    #[test]
+    fn ranges_survive_a_round_trip() {
+        let ranges = [(0, 0), (2, 63), (65, 128), (191, 16_383)];
+        assert_eq!(SlotSet::from_ranges(&ranges).to_ranges(), ranges);
+        let invalid = [(16_380, u16::MAX), (9, 3), (20_000, 20_001)];
+        assert_eq!(SlotSet::from_ranges(&invalid).to_ranges(), [(16_380, 16_383)]);
+    }
+}

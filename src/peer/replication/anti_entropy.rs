@@ -1,0 +1,115 @@
+//! Anti-entropy: a primary compares the checksums of its slots with those of its replicas, some slots each second.
+//!
+//! Only slots without writes during the comparison count. A key expires a little later at a replica, so checksums may
+//! differ by chance. A replica has diverged if the *same* difference is still there after two leases. It then leaves
+//! the in-sync members, so that it cannot be promoted, and a new first copy repairs the slot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::base::slot::Slot;
+use crate::cluster::slot_set::SlotSet;
+use crate::hub::cluster::counters::increment;
+use crate::peer::node::Node;
+use crate::peer::replication::checksum::{checksums, digest_seed};
+use crate::peer::replication::streams::Process;
+use crate::peer::rpc::message::{RpcRequest, RpcResponse};
+use crate::store::migration::dirty_keys::MIGRATION_DB;
+
+/// Time between two comparisons.
+const PERIOD_MS: u64 = 1_000;
+/// Bounds of one comparison: about 2 ms of CPU time on each node.
+const SLOTS_MAX: usize = 128;
+const KEYS_MAX: usize = 8_192;
+/// Time in which the replica applies the last changes.
+const SETTLE_MS: u64 = 20;
+const RESPONSE_TIMEOUT_MS: u64 = 30_000;
+
+/// Compares all replicated slots of this node, over and over.
+pub async fn run(node: Arc<Node>) {
+    loop {
+        sleep(Duration::from_millis(PERIOD_MS)).await;
+        for replica in node.streams().replicas() {
+            let mut left = node.streams().slots(replica);
+            while !left.is_empty() {
+                let slots = next_slots(&node, &left);
+                verify(&node, replica, &slots).await;
+                sleep(Duration::from_millis(PERIOD_MS)).await;
+                left = left.without(&slots).intersection(&node.streams().slots(replica));
+            }
+        }
+    }
+}
+
+fn next_slots(node: &Node, left: &SlotSet) -> SlotSet {
+    let (keyspace, mut keys) = (&node.hub().keyspace, 0);
+    let fits = |slot: &Slot| {
+        let (before, shard) = (keys, keyspace.try_lock(keyspace.shard_map().shard_of(*slot)));
+        let number = keyspace.shard_map().slot_in_shard(*slot);
+        keys += shard.map_or(0, |mut shard| shard.db(MIGRATION_DB).slot_entries(number));
+        before < KEYS_MAX
+    };
+    left.iter().take(SLOTS_MAX).take_while(fits).collect()
+}
+
+/// Compares slots with a replica, and ends its copies of those that have diverged.
+pub async fn verify(node: &Node, replica: Process, slots: &SlotSet) {
+    let first = differences(node, replica, slots).await;
+    if first.is_empty() {
+        return;
+    }
+    sleep(Duration::from_nanos(2 * node.local().lease_ns())).await;
+    let second = differences(node, replica, &first.keys().copied().collect()).await;
+    let diverged: SlotSet =
+        first.keys().copied().filter(|slot| first.get(slot) == second.get(slot)).collect();
+    for slot in diverged.iter() {
+        increment(&node.hub().cluster.counters.diverged_slots);
+        tracing::error!(
+            "the copy of slot {} on node {} has diverged and is being replaced; please report this",
+            slot.number(),
+            replica.0.short()
+        );
+    }
+    node.streams().remove_slots(replica, &diverged);
+}
+
+/// The differences between the checksums, for the in-sync slots that have one and were at rest.
+async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap<Slot, u64> {
+    let (streams, seed) = (node.streams(), digest_seed(node.id(), node.incarnation()));
+    let slots = &slots.intersection(&node.ownership().table().in_sync_slots(replica.0));
+    let before = last_changes(node, slots);
+    let mut positions = vec![0; node.hub().keyspace.shards()];
+    for (slot, block) in slots.iter().zip(&before) {
+        let position = &mut positions[node.hub().keyspace.shard_map().shard_of(slot)];
+        *position = block.unwrap_or(0).max(*position);
+    }
+    sleep(Duration::from_millis(SETTLE_MS)).await;
+    if !streams.has_applied(replica, &positions) {
+        return BTreeMap::new();
+    }
+    let request = RpcRequest::Checksums { slots: slots.to_ranges(), seed };
+    let reply = node.rpc().call(replica.0, &request, &[], Duration::from_millis(RESPONSE_TIMEOUT_MS)).await;
+    let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
+        return BTreeMap::new();
+    };
+    let own = checksums(node.hub(), slots, seed).await;
+    let (after, attached) = (last_changes(node, slots), streams.slots(replica));
+    let difference = |(index, (slot, theirs)): (usize, (Slot, u64))| {
+        let is_at_rest = attached.contains(slot) && before[index].is_some() && before[index] == after[index];
+        (is_at_rest && own[index] != theirs).then(|| (slot, own[index].wrapping_sub(theirs)))
+    };
+    slots.iter().zip(theirs).enumerate().filter_map(difference).collect()
+}
+
+/// For each slot the block with its last change; `None` while a command holds its shard.
+fn last_changes(node: &Node, slots: &SlotSet) -> Vec<Option<u64>> {
+    let keyspace = &node.hub().keyspace;
+    let shard_map = keyspace.shard_map();
+    slots
+        .iter()
+        .map(|slot| keyspace.try_lock(shard_map.shard_of(slot))?.last_change(shard_map.slot_in_shard(slot)))
+        .collect()
+}

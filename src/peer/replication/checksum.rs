@@ -1,0 +1,47 @@
+//! Checksums of slots, which a primary and its replicas compute alike.
+
+use tokio::time::sleep;
+
+use crate::base::slot::Slot;
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_set::SlotSet;
+use crate::hub::Hub;
+use crate::peer::cpu_yield::yield_to_others;
+use crate::peer::replication::streams::LOCK_WAIT;
+use crate::store::index::ScanPosition;
+use crate::store::migration::dirty_keys::MIGRATION_DB;
+use crate::store::value::digest::of_bytes;
+
+/// Seed of the digests that a primary asks for. It differs between processes, so no collision lasts.
+pub fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
+    of_bytes(incarnation, 0, &id.0)
+}
+
+/// The checksum of each slot. It is meaningless for a slot that changes during the call.
+pub async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
+    let mut sums = Vec::new();
+    for slot in slots.iter().collect::<Vec<Slot>>() {
+        sums.push(checksum(hub, slot, seed).await);
+    }
+    sums
+}
+
+async fn checksum(hub: &Hub, slot: Slot, seed: u64) -> u64 {
+    let shard_map = hub.keyspace.shard_map();
+    let (mut sum, mut next) = (0, Some(ScanPosition::default()));
+    while let Some(from) = next {
+        let at = (shard_map.slot_in_shard(slot), from);
+        let step = hub
+            .keyspace
+            .try_lock(shard_map.shard_of(slot))
+            .map(|mut shard| shard.db(MIGRATION_DB).checksum_step(at, seed, hub.clock.wall_ms(), &mut sum));
+        match step {
+            Some(position) => next = position,
+            None => sleep(LOCK_WAIT).await,
+        }
+        if sum != 0 || next.is_some() {
+            yield_to_others().await;
+        }
+    }
+    sum
+}

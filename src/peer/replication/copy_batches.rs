@@ -1,0 +1,77 @@
+//! Batches of first copies to one replica: their size, their order, and the backoff after failures.
+
+use crate::base::slot::Slot;
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_set::SlotSet;
+use crate::peer::replication::error::TransferError;
+use crate::store::keyspace::Keyspace;
+
+/// Bounds of a batch. It takes some 20 ms, and a failure repeats no more than that.
+const BATCH_SLOTS_MAX: usize = 4096;
+const BATCH_BYTES_MAX: u64 = 4 << 20;
+/// Pause after a failed batch. The next one is half as large, so a full replica receives all that fits.
+const RETRY_MS: u64 = 20;
+/// Pause after a single slot has failed, or an in-sync replica has lost copies.
+const BACKOFF_MS: u64 = 1_000;
+/// Shortest time between two log lines for one replica.
+const LOG_PERIOD_MS: u64 = 60_000;
+
+/// State of the copies to one replica. Times are those of the monotonic clock.
+#[derive(Default)]
+pub struct CopyBatches {
+    current: SlotSet,
+    /// Size of the next batch, if one has failed.
+    slots_max: Option<usize>,
+    /// A slot that failed alone. The slots behind it come first, so that it does not delay them.
+    failed: Option<Slot>,
+    next_ns: u64,
+    log_ns: u64,
+}
+
+impl CopyBatches {
+    /// The slots that are being copied.
+    pub fn current(&self) -> &SlotSet {
+        &self.current
+    }
+
+    /// Chooses the next batch among the `missing` slots; `None` if it must wait.
+    pub fn begin(&mut self, keyspace: &Keyspace, missing: &SlotSet, now_ns: u64) -> Option<SlotSet> {
+        if now_ns < self.next_ns || !self.current.is_empty() || missing.is_empty() {
+            return None;
+        }
+        self.failed.take_if(|failed| missing.iter().all(|slot| slot <= *failed));
+        let mut bytes = 0;
+        let fits = |slot: &Slot| {
+            let before = bytes;
+            bytes += keyspace.slot_bytes(*slot);
+            before < BATCH_BYTES_MAX
+        };
+        let behind = missing.iter().filter(|slot| Some(*slot) > self.failed);
+        self.current = behind.take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX)).take_while(fits).collect();
+        Some(self.current.clone())
+    }
+
+    /// Records the result of the current batch.
+    pub fn end(&mut self, to: NodeId, result: Result<(), TransferError>, now_ns: u64) {
+        let slots = std::mem::take(&mut self.current);
+        match result {
+            Ok(()) => self.slots_max = self.slots_max.map(|max| (2 * max).min(BATCH_SLOTS_MAX)),
+            Err(TransferError::Outdated) => self.next_ns = now_ns + RETRY_MS * 1_000_000,
+            Err(_) if slots.len() > 1 => {
+                (self.slots_max, self.next_ns) = (Some(slots.len() / 2), now_ns + RETRY_MS * 1_000_000);
+            }
+            Err(error) => {
+                (self.failed, self.next_ns) = (slots.iter().next(), now_ns + BACKOFF_MS * 1_000_000);
+                if now_ns >= self.log_ns {
+                    tracing::info!("cannot copy slots to their replica on node {}: {error}", to.short());
+                    self.log_ns = now_ns + LOG_PERIOD_MS * 1_000_000;
+                }
+            }
+        }
+    }
+
+    /// Records that the replica has lost copies. It may be too slow for the writes, and copies would not help.
+    pub fn note_loss(&mut self, now_ns: u64) {
+        self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
+    }
+}

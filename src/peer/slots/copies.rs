@@ -1,0 +1,36 @@
+//! State of the copies that this node has of other nodes' slots. [`followed`](super::followed) changes it.
+
+use crate::base::slot::Slot;
+use crate::cluster::slot_set::SlotSet;
+
+/// The slots with copies, by condition.
+#[derive(Default)]
+pub(super) struct Copies {
+    /// Copies that belong to the owner and epoch in the current slot table.
+    pub followed: SlotSet,
+    /// Followed slots with all keys, to which changes can be applied.
+    pub complete: SlotSet,
+    /// Complete copies that their primary is handing over to this node.
+    pub arriving: SlotSet,
+    /// Copies that have missed changes. A later copy needs only their difference.
+    pub outdated: SlotSet,
+    /// Slots in which a unit of changes was applied in part. They are neither served nor purged before its end.
+    pub in_unit: SlotSet,
+    /// Slots of which this node should be a replica.
+    pub planned: SlotSet,
+    /// Grows with each change of the copies or of the slot table.
+    pub revision: u64,
+    /// `Keyspace::copy_losses` at the last check.
+    pub losses: u64,
+}
+
+impl Copies {
+    /// Turns the copy of a slot into the node's own keys. Returns whether there was one.
+    pub fn take(&mut self, slot: Slot) -> bool {
+        let is_complete = self.complete.contains(slot);
+        [&mut self.followed, &mut self.complete, &mut self.arriving]
+            .into_iter()
+            .for_each(|set| set.remove(slot));
+        is_complete
+    }
+}

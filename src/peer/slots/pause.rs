@@ -1,0 +1,40 @@
+//! Pause of slots: commands on them wait while their last changes reach the next owner.
+
+use crate::cluster::slot_set::SlotSet;
+use crate::peer::slots::ownership::SlotOwnership;
+
+/// Paused slots. When the value is dropped, this node serves those that it still owns.
+pub struct Pause<'a> {
+    ownership: &'a SlotOwnership,
+    slots: &'a SlotSet,
+    /// On the monotonic clock.
+    began_ns: u64,
+}
+
+impl<'a> Pause<'a> {
+    /// Pauses slots. `None` if this node does not serve all of them, or if a long script runs in their shards.
+    pub fn begin(ownership: &'a SlotOwnership, slots: &'a SlotSet) -> Option<Self> {
+        if ownership.has_running_script(slots) || !ownership.pause(slots) {
+            return None;
+        }
+        let pause = Self { ownership, slots, began_ns: ownership.hub.clock.mono_ns() };
+        // A script may have begun before the slots were withdrawn.
+        Some(pause).filter(|_| !ownership.has_running_script(slots))
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        let hub = &self.ownership.hub;
+        hub.cluster.record_pause(hub.clock.mono_ns().saturating_sub(self.began_ns));
+        self.ownership.resume(self.slots);
+    }
+}
+
+impl SlotOwnership {
+    /// Whether a script runs in a shard of these slots without holding its lock.
+    pub fn has_running_script(&self, slots: &SlotSet) -> bool {
+        let keyspace = &self.hub.keyspace;
+        keyspace.reserved_shards() & keyspace.shard_map().shards_of(slots.iter()) != 0
+    }
+}

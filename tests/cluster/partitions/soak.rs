@@ -1,0 +1,130 @@
+//! Soak: one node after the other is cut off, killed, suspended or drained, and joins again. Clients at all nodes
+//! read, write and take locks throughout.
+//!
+//! The controls show that the checkers can fail: they must catch `cluster-write-acks none`, a cluster without
+//! replicas, and Redis Cluster. Each test has one round of all faults, or lasts `LARDER_TEST_SOAK_SECONDS`.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use larder::base::rng::Rng;
+
+use crate::locks::{self, LockClients};
+use crate::probe::Watch;
+use crate::support::cluster::Cluster;
+use crate::support::namespaces::{self, Network};
+use crate::support::tool;
+use crate::{FLAGS, duration_from_env, history, say};
+
+/// Longest fault. A node is replaced after about 2.3 s.
+const FAULT_MAX_MS: u64 = 8_000;
+
+#[derive(Clone, Copy)]
+enum Fault {
+    Partition,
+    Kill,
+    Pause,
+    Drain,
+}
+
+/// The findings of the checkers.
+struct Findings {
+    /// Observations that no linearizable register allows.
+    violations: Vec<String>,
+    /// Number of locks with two holders.
+    double_grants: usize,
+    output: String,
+}
+
+fn inject(network: &Network, cluster: &mut Cluster, fault: Fault, victim: usize, length: Duration) {
+    let others: Vec<usize> = cluster.running().into_iter().filter(|node| *node != victim).collect();
+    match fault {
+        Fault::Partition => network.partition(&[victim], &others),
+        Fault::Kill => cluster.kill(victim),
+        Fault::Pause => cluster.signal(victim, "STOP"),
+        Fault::Drain => assert_eq!(cluster.stop(victim), Some(0)),
+    }
+    thread::sleep(length);
+    match fault {
+        Fault::Partition => network.heal(),
+        Fault::Pause => cluster.signal(victim, "CONT"),
+        Fault::Kill | Fault::Drain => cluster.run(victim, cluster.len()),
+    }
+    cluster.wait_ok();
+}
+
+/// Runs the faults on the cluster that `start` returns. `None` without namespaces.
+fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Findings> {
+    let network = namespaces::are_possible().then(|| Arc::new(Network::new(6)))?;
+    let mut cluster = start(&network);
+    cluster.wait_ok();
+    let (began, time) = (Instant::now(), duration_from_env("LARDER_TEST_SOAK_SECONDS", Duration::ZERO));
+    let watch = Watch::start_with(&network, &cluster, false);
+    let takers = LockClients::start(&network, &cluster, began);
+    let (mut rng, mut faults) = (Rng::seeded(1), 0);
+    // The first fault lasts long enough for a failover, and hits a primary of Redis Cluster, too.
+    let (mut victim, mut length_ms) = (0, FAULT_MAX_MS);
+    while faults == 0 || began.elapsed() < time {
+        for fault in [Fault::Partition, Fault::Kill, Fault::Pause, Fault::Drain] {
+            inject(&network, &mut cluster, fault, victim, Duration::from_millis(length_ms));
+            (victim, length_ms) = (rng.below(cluster.len() as u64) as usize, rng.below(FAULT_MAX_MS));
+            faults += 1;
+        }
+    }
+    let (seen, grants) = (watch.finish(), takers.finish());
+    let violations = [history::violations(&seen), history::lost_keys(&seen)].concat();
+    let double_grants = locks::conflicting_grants(&grants, &[]).len();
+    say(&format!(
+        "{name}: {faults} faults in {:.0?}; {} violations in {} operations; {double_grants} of {} locks had two holders",
+        began.elapsed(),
+        violations.len(),
+        seen.len(),
+        grants.len()
+    ));
+    Some(Findings { violations, double_grants, output: cluster.output() })
+}
+
+fn soak_larder(flag: &str, value: &str) -> Option<Findings> {
+    let flags = [FLAGS, &["--dir", "{dir}", flag, value]].concat();
+    soak(&format!("{flag} {value}"), |network| Cluster::start_on(network, 0, 5, &flags))
+}
+
+#[track_caller]
+fn assert_caught(findings: Option<Findings>) {
+    let Some(Findings { violations, double_grants, .. }) = findings else { return };
+    assert!(
+        !violations.is_empty() && double_grants > 0,
+        "{} violations, {double_grants} locks",
+        violations.len()
+    );
+}
+
+#[test]
+fn all_keys_are_linearizable_if_all_replies_wait() {
+    let Some(found) = soak_larder("--cluster-write-acks", "all") else { return };
+    assert_eq!((found.violations.first(), found.double_grants), (None, 0), "{}", found.output);
+}
+
+#[test]
+fn locks_have_one_holder_by_default() {
+    let Some(found) = soak_larder("--cluster-write-acks", "auto") else { return };
+    assert_eq!(found.double_grants, 0, "{}", found.output);
+}
+
+#[test]
+fn replies_that_never_wait_are_caught() {
+    assert_caught(soak_larder("--cluster-write-acks", "none"));
+}
+
+#[test]
+fn a_cluster_without_replicas_is_caught() {
+    assert_caught(soak_larder("--cluster-replicas", "0"));
+}
+
+#[test]
+fn redis_cluster_is_caught() {
+    if tool::is_installed("redis-server", &["--version"]) {
+        assert_caught(soak("Redis Cluster", |network| Cluster::start_redis(Some(network))));
+    }
+}
