@@ -125,8 +125,12 @@ impl Db {
             let value = Value::Str(Bytes::from(buffer.into_boxed_slice()));
             return self.set_object(key, found, value, expires_at_ms, true, now_ms).map(|()| length);
         }
+        if let Some(found) = found {
+            self.announce_patch(key, found, &buffer);
+        }
         let result =
             self.set_string(key, found, NewString { bytes: &buffer, raw: true }, ExpiryUpdate::Keep, now_ms);
+        self.end_patch();
         if buffer.capacity() <= SLOT_BYTES_MAX * 2 {
             self.scratch = buffer;
         }

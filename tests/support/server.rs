@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -259,4 +260,13 @@ fn own_flags(program: &str) -> &'static [&'static str] {
 fn read_output(dir: &Path) -> String {
     let bytes = fs::read(dir.join("output")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Sets a flag when it is dropped. So the threads of a scope end also if the test panics.
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }

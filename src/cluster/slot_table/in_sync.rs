@@ -265,8 +265,11 @@ mod tests {
         loop {
             let before = table.version;
             for Member { id, incarnation, .. } in table.members.clone() {
-                let (changes, known) = (table.replica_plan().changes(id), table.version);
-                for change in changes.iter().filter(|change| change.joins) {
+                let (mut changes, known) = (table.replica_plan().changes(id), table.version);
+                for change in changes.iter_mut().filter(|change| change.joins) {
+                    // Copies arrive in batches, and the plan must not change its mind in between.
+                    change.slots =
+                        SlotSet::from_ranges(&change.slots).iter().take(700).collect::<SlotSet>().to_ranges();
                     let index = table.index_of(change.replica).expect("a member");
                     copied[index] += SlotSet::from_ranges(&change.slots).len();
                 }
@@ -372,7 +375,26 @@ mod tests {
                 let mut copied = attach_all(&mut table);
                 let new = copied.remove(table.index_of(member(count + number).id).expect("a member"));
                 assert!(new < 2 * SLOT_COUNT / usize::from(count) + 100, "{count} nodes: {new}");
-                assert!(copied.iter().all(|slots| *slots <= 64), "{count} nodes, step {number}: {copied:?}");
+                assert!(copied.iter().all(|slots| *slots <= 128), "{count} nodes, step {number}: {copied:?}");
+            }
+        }
+    }
+
+    /// Each range costs clients an entry in CLUSTER SLOTS, and a migration when it moves.
+    #[test]
+    fn ranges_stay_long_while_members_join_and_leave() {
+        let mut table = replicated(3, 1);
+        for number in 0..10 {
+            for change in [
+                TableChange::Join(member(3 + number)),
+                TableChange::Leave { id: member(number).id, incarnation: 1 },
+            ] {
+                let version = table.apply(&change).expect("a change that fits");
+                attach_all(&mut table);
+                let ranges: usize =
+                    table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum();
+                let changes = table.version - version;
+                assert!(ranges < 40 && changes < 80, "{ranges} ranges after {changes} changes");
             }
         }
     }

@@ -57,7 +57,8 @@ impl CopyBatches {
         match result {
             Ok(()) => self.slots_max = self.slots_max.map(|max| (2 * max).min(BATCH_SLOTS_MAX)),
             Err(TransferError::Outdated) => self.next_ns = now_ns + RETRY_MS * 1_000_000,
-            Err(_) if slots.len() > 1 => {
+            Err(error) if slots.len() > 1 => {
+                tracing::debug!("cannot copy {} slots to node {}: {error}", slots.len(), to.short());
                 (self.slots_max, self.next_ns) = (Some(slots.len() / 2), now_ns + RETRY_MS * 1_000_000);
             }
             Err(error) => {

@@ -34,6 +34,8 @@ const LAST_ROUND_MAX_BYTES: u64 = 512 * 1024;
 const STALLED_ROUNDS_MAX: u32 = 4;
 /// Time limit for the last step. The stream holds the changes of other slots for as long.
 const JOIN_TIMEOUT_MS: u64 = 1_000;
+/// Part of the backlog that changed long strings may take when the log takes over.
+const DEFERRED_SHARE: usize = 4;
 /// Old keys that are compared without a pause.
 const COMPARED_PER_STEP: usize = 64;
 /// Pause while a script runs.
@@ -106,6 +108,7 @@ impl<'a> FirstCopy<'a> {
             has_joined: false,
             _turn: turn,
         };
+        copy.export.defer_long_strings(node.hub().keyspace.backlog_bytes_max() / DEFERRED_SHARE);
         copy.prepare().await?;
         Ok(copy)
     }

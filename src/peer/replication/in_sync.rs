@@ -287,6 +287,7 @@ impl InSyncSets {
         {
             return;
         }
+        self.log_lost_replicas();
         for change in changes.iter().filter(|change| change.joins) {
             let replica = self.replicas.entry((change.replica, change.replica_incarnation)).or_default();
             replica.proposed = replica.proposed.union(&SlotSet::from_ranges(&change.slots));
@@ -303,6 +304,21 @@ impl InSyncSets {
                 Err(SubmitError::NoLeader) => {}
             }
         });
+    }
+
+    fn log_lost_replicas(&self) {
+        for (process, replica) in &self.replicas {
+            let (lost, reason) = match replica.is_stalled {
+                true => (replica.in_sync.len(), "it does not keep up or does not respond"),
+                false => (
+                    replica.in_sync.without(&self.node.streams().slots(*process)).len(),
+                    "it needs a new copy",
+                ),
+            };
+            if lost > 0 {
+                tracing::info!("node {} is no longer in sync with {lost} slots: {reason}", process.0.short());
+            }
+        }
     }
 
     /// Copies slots to replicas that should have them. A draining node copies its slots by migrations.

@@ -341,12 +341,9 @@ impl Stream {
             return;
         };
         let Some(blocks) = blocks else {
-            // The log has dropped blocks that the replica needs. Messages on their way must not reach its next
-            // copy.
-            self.lacking |= 1 << shard;
-            let lost =
-                self.slots.iter().filter(|slot| keyspace.shard_map().shard_of(*slot) == shard).collect();
-            self.remove_slots(keyspace, &lost);
+            // The log has dropped blocks that the replica needs. The slots of one shard are not adjacent, and would split
+            // the slot table into thousands of ranges. So all slots leave; their next copy is only the difference.
+            self.remove_slots(keyspace, &SlotSet::all());
             return self.close();
         };
         for block in blocks.iter().take_while(|block| block.number < end) {

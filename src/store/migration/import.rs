@@ -473,7 +473,8 @@ impl Db {
         let found = self.peek(key);
         let is_live =
             |meta: &EntryMeta| meta.expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms);
-        let live = imported.filter(|(meta, _)| is_live(meta));
+        // The next change from a primary may prolong the TTL, so a replica removes expired keys late.
+        let live = imported.filter(|(meta, _)| is_live(meta) || self.is_followed(key.hashed.slot));
         let Some((meta, value)) = live else {
             if let Some(found) = found {
                 self.remove(key.hashed, found);

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! export       source side: scan and dirty keys
+//! encode       entries as records
 //! import       target side: applies records to hidden slots
 //! slots        hides, shows and purges whole slots
 //! dirty_keys   keys that changed and must be sent again
@@ -11,6 +12,7 @@
 //! ```
 
 pub mod dirty_keys;
+pub mod encode;
 pub mod export;
 pub mod import;
 pub mod removals;

@@ -22,6 +22,8 @@ use crate::store::value::dirty_elements::Tracker;
 /// Longest entry that is encoded whenever it changes. Longer ones are listed, which costs about as much as copying
 /// this many bytes.
 const RECORDED_BYTES_MAX: usize = 4096;
+/// The same in a slot that has changed in the open block already. A hot key is then sent twice for each block at most.
+const HOT_RECORDED_BYTES_MAX: usize = 256;
 /// Strings from this length on are sent in part if less than half of their bytes changed.
 const PATCHED_BYTES_MIN: usize = 256;
 /// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
@@ -37,6 +39,22 @@ impl Db {
 
     pub(super) fn log_mut(&mut self) -> Option<&mut ReplicationLog> {
         self.observers.as_mut()?.log.as_deref_mut()
+    }
+
+    /// Logs only the new bytes if the string that is about to replace an entry merely extends it.
+    /// [`Db::end_patch`] must follow the replacement.
+    pub(in crate::store) fn announce_patch(&mut self, key: &Key<'_>, found: Found, new: &[u8]) {
+        let old = self.string(found);
+        if !self.log().is_some_and(|log| log.has_slot(key.hashed.slot)) || !new.starts_with(old) {
+            return;
+        }
+        let offset = old.len();
+        self.log_mut().into_iter().for_each(|log| log.next_patch = Some((offset, new.len() - offset)));
+    }
+
+    /// Returns the announced part as an edit, once.
+    pub(in crate::store) fn end_patch(&mut self) -> Option<Edit> {
+        self.log_mut()?.next_patch.take().map(|(offset, length)| Edit::Range(offset, length))
     }
 
     /// Adds a change of a logged slot to the log.
@@ -57,22 +75,26 @@ impl Db {
     /// Encodes a change, unless its key is listed anyway. Returns false if the key must be listed.
     fn record_change(&mut self, change: &Change<'_>) -> bool {
         let &Change { slot, key, edit, .. } = change;
+        let edit = self.end_patch().unwrap_or(edit);
         let Some(handle) = change.entry else {
             return self.put_records(slot, |_, out| Record::Absent { key }.encode_into(out));
         };
-        let is_short = self.is_short(handle);
+
         match edit {
             Edit::Elements | Edit::Unwatched if self.has_log_tracker(handle) => true,
             // The replica has the key, unless it is listed as a whole.
-            Edit::Expiry if is_short || self.has_log_tracker(handle) || !self.is_listed(key) => {
+            Edit::Expiry if self.has_log_tracker(handle) || !self.is_listed(key) => {
                 let expires_at_ms = self.handle_expires_at_ms(handle);
                 self.put_records(slot, |_, out| Record::Expiry { key, expires_at_ms }.encode_into(out))
             }
             Edit::Range(offset, length) if self.is_patched(handle, length) => {
-                (!is_short && self.is_listed(key))
+                self.is_listed(key)
                     || self.put_records(slot, |db, out| db.encode_patches(key, handle, (offset, length), out))
             }
-            _ => is_short && self.put_records(slot, |db, out| db.encode_entry(key, handle, out)),
+            _ => {
+                self.is_short(slot, handle)
+                    && self.put_records(slot, |db, out| db.encode_entry(key, handle, out))
+            }
         }
     }
 
@@ -81,9 +103,12 @@ impl Db {
     }
 
     /// Whether an entry is encoded whenever it changes.
-    fn is_short(&self, handle: Handle) -> bool {
+    fn is_short(&self, slot: u32, handle: Handle) -> bool {
+        let is_hot = || self.log().is_some_and(|log| log.last_change(slot) == Some(log.open_block));
         let bytes = self.arena.slot(handle);
-        entry::kind(bytes) != EntryKind::Object && entry::length(bytes) <= RECORDED_BYTES_MAX
+        let length = entry::length(bytes);
+        entry::kind(bytes) != EntryKind::Object
+            && (length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot())
     }
 
     /// Whether a change of `length` bytes in a string is sent without the rest of the string.

@@ -40,6 +40,8 @@ pub struct ReplicationLog {
     listed_bytes: usize,
     /// Sealed blocks since the last one that ended a unit.
     pub(super) unit_blocks: usize,
+    /// The part of a string that the next change affects, although it replaces the entry: offset and length.
+    pub(super) next_patch: Option<(usize, usize)>,
     sealed: VecDeque<Arc<Block>>,
     sealed_bytes: usize,
     /// Upper bound of the longest sealed block. It is no part of the backlog, so any value can be replicated.
@@ -57,6 +59,7 @@ impl ReplicationLog {
             listed: HashSet::default(),
             listed_bytes: 0,
             unit_blocks: 0,
+            next_patch: None,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
             longest_bytes: 0,

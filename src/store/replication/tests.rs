@@ -111,6 +111,7 @@ impl Copying {
     fn begin(primary: &Keyspace, seed: u64) -> Self {
         let slots = migrating_slots();
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
+        slots.iter().for_each(|&slot| keyspace.follow_slot(slot, true));
         Self {
             export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
             import: SlotImport::begin(&keyspace, &slots),
@@ -425,4 +426,26 @@ fn a_log_beyond_its_bounds_is_dropped() {
     assert!(primary.lock(0).log_slots(&[number]) > first + 1, "no number is used twice");
     primary.lock(0).unlog_slots(&[number]);
     assert!(primary.used_bytes() <= before);
+}
+
+/// Whole values would multiply the traffic of the clients by a hundred, and no replica would keep up.
+#[test]
+fn small_changes_of_a_hot_key_make_few_records() {
+    let primary = keyspace(0, Policy::AllkeysLru, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let name = format!("{}hot", MIGRATING[0]);
+    let key = primary.shard_map().key(name.as_bytes());
+    for appends in [true, false] {
+        for number in 0..400u64 {
+            let edited = primary.with_slot(key.slot, |db, _| {
+                db.edit_string(&key, db.peek(&key), START_MS, |string| {
+                    string.write_at(if appends { string.len() } else { 0 }, &number.to_le_bytes())
+                })
+            });
+            edited.expect("room");
+        }
+        let bytes = replica.catch_up(&primary, START_MS);
+        assert!((3_200..30_000).contains(&bytes), "{bytes} bytes");
+        replica.compare(&primary, START_MS);
+    }
 }

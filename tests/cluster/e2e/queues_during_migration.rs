@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, ClusterClient};
 use crate::support::frame::Frame;
+use crate::support::server::SetOnDrop;
 
 /// Number of elements by default. They need tens of migration records.
 const ELEMENTS: usize = 100_000;
@@ -106,13 +107,14 @@ fn busy_queues_migrate_without_loss_or_reordering() {
     fill(cluster.connect(source), elements);
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
+        let running = SetOnDrop(&stop);
         scope.spawn(|| process_list(cluster.client(), elements, &stop));
         scope.spawn(|| process_stream(cluster.client(), elements, &stop));
         let began = Instant::now();
         cluster.connect(source).check("CLUSTER DRAIN", "OK");
         cluster.wait("the node has exited", || cluster.info(source, "cluster_node_state") == "left");
         println!("the node was empty after {:.1?}", began.elapsed());
-        stop.store(true, Ordering::Relaxed);
+        drop(running);
     });
     assert!(!cluster.connect(1 - source).cmd(&["LLEN", LIST]).is_error(), "the queue is there");
     println!(

@@ -2,16 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use crate::support::cluster::{Cluster, ClusterClient};
 use crate::support::frame::Frame;
 use crate::support::http;
+use crate::support::server::SetOnDrop;
 
 /// Number of keys of each data type.
 const KEYS: usize = 500;
-/// Longest time for which clients write while a node stops, also if the test fails.
-const COUNTING: Duration = Duration::from_secs(60);
 /// Counters that clients increase while a node stops.
 const COUNTERS: usize = 200;
 
@@ -100,9 +98,10 @@ fn a_node_that_stops_hands_its_slots_over() {
     let is_over = AtomicBool::new(false);
     let key = |number: usize| format!("counter:{number}");
     let total = thread::scope(|scope| {
+        let running = SetOnDrop(&is_over);
         let counting = scope.spawn(|| {
-            let (mut client, mut total, began) = (cluster.client(), 0, Instant::now());
-            while !is_over.load(Ordering::Relaxed) && began.elapsed() < COUNTING {
+            let (mut client, mut total) = (cluster.client(), 0);
+            while !is_over.load(Ordering::Relaxed) {
                 client.cmd(&["INCR", &key(total % COUNTERS)]);
                 total += 1;
             }
@@ -113,7 +112,7 @@ fn a_node_that_stops_hands_its_slots_over() {
         cluster.signal(1, "TERM");
         cluster.wait("the node has no slots", || cluster.info(1, "cluster_slots_owned") == "0");
         let after = copied_keys(&cluster, 1);
-        is_over.store(true, Ordering::Relaxed);
+        drop(running);
         assert_eq!(after, copied, "a hand-over copies no key\n{}", cluster.output());
         counting.join().expect("the client ends")
     });

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use larder::base::slot::SLOT_COUNT;
+use larder::base::slot::{SLOT_COUNT, slot_of};
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{SlotTable, TableVersion};
+use larder::hub::replication::WritePosition;
 use larder::peer::node::Node;
 use larder::peer::raft::RaftStatus;
 
@@ -36,6 +38,8 @@ impl Seen {
         let mut served: Vec<(&Host, SlotSet)> = Vec::new();
         for host in hosts {
             let Some(node) = host.node() else { continue };
+            let diverged = node.hub().cluster.counters.diverged_slots.load(Ordering::Relaxed);
+            assert_eq!(diverged, 0, "S2: a replica of {} has diverged", host.name);
             if node.local().has_left() {
                 self.left.insert((node.id(), node.incarnation()));
             }
@@ -74,6 +78,43 @@ impl Seen {
             let gone = self.processes.difference(&processes);
             self.deaths += gone.filter(|process| !self.left.contains(process)).count() as u64;
             self.processes = processes;
+        }
+    }
+
+    /// Checks S2 for a key: once no reply would wait for its last write, all in-sync replicas have that write.
+    pub fn look_at_replicas(&self, hosts: &[Host], key: &str) {
+        let (slot, nodes) = (slot_of(key.as_bytes()), hosts.iter().filter_map(Host::node));
+        let serves = |node: &Arc<Node>| {
+            let router = &node.hub().cluster.router;
+            router.serves(slot) && router.is_leased(node.clock().boot_ns())
+        };
+        let Some(primary) = nodes.clone().find(serves) else { return };
+        let (hub, shard_map) = (primary.hub(), primary.hub().keyspace.shard_map());
+        let shard = shard_map.shard_of(slot);
+        let block = hub.keyspace.lock(shard).last_change(shard_map.slot_in_shard(slot)).unwrap_or(0);
+        let mut writes = vec![WritePosition { slot: Some(slot), shard: shard as u8, block }];
+        hub.replication.drop_applied(&mut writes);
+        if hub.replication.is_active() && !writes.is_empty() {
+            return;
+        }
+        let value = |node: &Node| {
+            let key = node.hub().keyspace.shard_map().key(key.as_bytes());
+            node.hub().keyspace.with_slot(slot, |db, _| db.peek(&key).map(|found| db.string(found).to_vec()))
+        };
+        let is_in_sync = |node: &Arc<Node>| {
+            self.newest
+                .in_sync(slot.number())
+                .any(|member| (member.id, member.incarnation) == (node.id(), node.incarnation()))
+        };
+        for replica in nodes.filter(is_in_sync) {
+            assert_eq!(
+                value(&replica),
+                value(&primary),
+                "S2: {key} of {} on {} at version {}",
+                primary.id().short(),
+                replica.id().short(),
+                self.newest.version
+            );
         }
     }
 

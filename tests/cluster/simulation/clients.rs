@@ -14,7 +14,7 @@ use crate::STEP_MS;
 use crate::host::Host;
 
 /// Number of keys, spread over the slots.
-const KEYS: usize = 48;
+pub const KEYS: usize = 48;
 /// Largest number of redirections for one command.
 const HOPS: usize = 3;
 /// Time before a death in which its node may have written without its replicas: its lease, and the time until a

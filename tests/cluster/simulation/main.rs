@@ -6,6 +6,7 @@
 //! every step of 5 ms the simulation checks these guarantees:
 //!
 //! - S1: No two nodes serve the same slot at the same time, each by its own clock.
+//! - S2: All in-sync replicas have a write as soon as no reply would wait for it any more.
 //! - S5: Each version stands for one slot table.
 //! - S6: A key never returns to an old value. It is missing only after a process was declared dead. It may come
 //!   back with that process.
@@ -98,18 +99,14 @@ impl World {
 
     /// One machine for each element, with or without a disk, and no clients.
     fn of(seed: u64, durable: &[bool]) -> Self {
-        let mut world = Self::empty(seed, false);
-        (world.expect, world.is_quiet) = (durable.len(), true);
-        for &is_durable in durable {
-            world.add_host_with(is_durable);
-        }
-        world
+        Self::replicated(seed, durable, 0)
     }
 
     /// As [`World::of`], with replicas of each slot.
     fn replicated(seed: u64, durable: &[bool], replicas: u8) -> Self {
         let mut world = Self::empty(seed, false);
         (world.expect, world.is_quiet, world.replicas) = (durable.len(), true, replicas);
+        world.clients.has_replicas = replicas > 0;
         durable.iter().for_each(|is_durable| world.add_host_with(*is_durable));
         world
     }
@@ -174,6 +171,9 @@ impl World {
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
             self.clients.act(&self.hosts, self.seen.deaths, self.steps);
             self.publishers.act(&self.hosts);
+            for number in (0..clients::KEYS).filter(|_| self.replicas > 0) {
+                self.seen.look_at_replicas(&self.hosts, &format!("key:{number}"));
+            }
         }
     }
 
@@ -352,7 +352,7 @@ fn play_seeds(number: usize) -> Result<(), Failed> {
 /// A failure must be reproducible from its seed.
 fn a_seed_is_reproducible() -> Result<(), Failed> {
     for seed in [7, 8] {
-        let [one, other] = [(); 2].map(|()| process::start(VERBOSE[0], seed));
+        let [one, other] = [(); 2].map(|()| process::start(VERBOSE[seed as usize % 2], seed));
         let (one, other) = (one?, other?);
         if let Some((line, (one, other))) =
             one.lines().zip(other.lines()).enumerate().find(|(_, (one, other))| one != other)

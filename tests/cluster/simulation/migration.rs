@@ -183,8 +183,8 @@ pub fn ask_until_answered(world: &mut World, first: usize, words: &[&str]) -> St
     panic!("no node answers {words:?}");
 }
 
-fn play(seed: u64, role: Role, step: Step) -> Option<Outcome> {
-    let mut world = World::of(seed, &[!seed.is_multiple_of(2); 3]);
+fn play(seed: u64, role: Role, step: Step, replicas: u8) -> Option<Outcome> {
+    let mut world = World::replicated(seed, &[!seed.is_multiple_of(2); 3], replicas);
     world.is_quiet = false;
     world.settle(FORM_MS);
     for number in 0..KEYS {
@@ -221,8 +221,8 @@ fn play(seed: u64, role: Role, step: Step) -> Option<Outcome> {
             reply => {
                 assert_eq!(reply, "$-1\r\n", "{name}");
                 assert!(
-                    dead.owned.contains(slot_of(name.as_bytes())),
-                    "S6: {name} is lost, although its owner is alive"
+                    replicas == 0 && dead.owned.contains(slot_of(name.as_bytes())),
+                    "S6: {name} is lost, although a node with its slot is alive"
                 );
                 lost += 1;
             }
@@ -232,11 +232,11 @@ fn play(seed: u64, role: Role, step: Step) -> Option<Outcome> {
     Some(Outcome { unserved_ms: absences.longest * STEP_MS, lost })
 }
 
-fn run_seeds(role: Role, step: Step) -> impl fmt::Display {
+fn run_seeds(role: Role, step: Step, replicas: u8) -> impl fmt::Display {
     let seeds = asked("LARDER_SIM_SEEDS").unwrap_or(SEEDS);
     let outcomes: Vec<Outcome> = (0..seeds)
         .filter_map(|seed| {
-            let outcome = play(seed, role, step)?;
+            let outcome = play(seed, role, step, replicas)?;
             let unserved_ms = outcome.unserved_ms;
             assert!(
                 unserved_ms <= UNSERVED_MAX_MS,
@@ -250,18 +250,29 @@ fn run_seeds(role: Role, step: Step) -> impl fmt::Display {
     let longest_ms = outcomes.iter().map(|outcome| outcome.unserved_ms).max().unwrap_or(0);
     let lost: usize = outcomes.iter().map(|outcome| outcome.lost).sum();
     format!(
-        "{role:?} crashes, {step:?}: {times} times of {seeds}; no slot unserved for over {longest_ms} ms; {lost} keys lost"
+        "{role:?} crashes, {step:?}, {replicas} replicas: {times} times of {seeds}; \
+         no slot unserved for over {longest_ms} ms; {lost} keys lost"
     )
 }
 
+fn crash_at_each_step(role: Role) {
+    for step in STEPS {
+        println!("{}", run_seeds(role, step, 0));
+        // With replicas the keys are there before the migration begins.
+        if !matches!(step, Step::Open | Step::Copied) {
+            println!("{}", run_seeds(role, step, 1));
+        }
+    }
+}
+
 pub fn a_source_crashes_at_each_step_of_a_migration() {
-    STEPS.iter().for_each(|step| println!("{}", run_seeds(Role::Source, *step)));
+    crash_at_each_step(Role::Source);
 }
 
 pub fn a_target_crashes_at_each_step_of_a_migration() {
-    STEPS.iter().for_each(|step| println!("{}", run_seeds(Role::Target, *step)));
+    crash_at_each_step(Role::Target);
 }
 
 pub fn the_leader_crashes_at_each_step_of_a_migration() {
-    STEPS.iter().for_each(|step| println!("{}", run_seeds(Role::Leader, *step)));
+    crash_at_each_step(Role::Leader);
 }

@@ -8,6 +8,7 @@ use super::{connect, gateway, key_of, start};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::frame::Frame;
+use crate::support::server::SetOnDrop;
 
 /// Number of keys that the cache reads.
 const KEYS: usize = 200;
@@ -163,6 +164,7 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
     cache.client.check("CLIENT TRACKING ON", "OK");
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
+        let running = SetOnDrop(&stop);
         scope.spawn(|| {
             let numbers = (0..).take_while(|_| !stop.load(Ordering::Relaxed));
             numbers.for_each(|number: usize| {
@@ -180,7 +182,7 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
         cluster.wait_ok();
         cluster.kill(joined);
         cluster.wait_ok();
-        stop.store(true, Ordering::Relaxed);
+        drop(running);
     });
     let mut other = Client::connect(gateway(&cluster, 1)).expect("the gateway");
     cluster.wait("the cache has all values, and none is outdated", || {

@@ -13,6 +13,7 @@ use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
 use crate::support::frame::Frame;
 use crate::support::http;
+use crate::support::server::SetOnDrop;
 use crate::support::tool;
 use larder::base::slot::slot_of;
 use std::collections::HashSet;
@@ -377,12 +378,13 @@ fn clients_see_no_error_while_slots_migrate() {
     let address = gateway(&cluster, 0);
     let stop = std::sync::atomic::AtomicBool::new(false);
     let (counts, errors) = std::thread::scope(|scope| {
+        let running = SetOnDrop(&stop);
         let load = scope.spawn(|| count_up(address, || !stop.load(std::sync::atomic::Ordering::Relaxed)));
         cluster.join();
         cluster.wait_ok();
         assert_eq!(cluster.stop(2), Some(0), "a drained node exits with status 0");
         cluster.wait_ok();
-        stop.store(true, std::sync::atomic::Ordering::Relaxed);
+        drop(running);
         load.join().unwrap_or_else(|_| panic!("the load failed\n{}", cluster.output()))
     });
     assert!(errors.is_empty(), "{} errors, such as {:?}", errors.len(), errors.first());

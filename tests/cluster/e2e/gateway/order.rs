@@ -3,6 +3,7 @@
 use super::{connect, gateway, key_of, start};
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
+use crate::support::server::SetOnDrop;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -63,6 +64,7 @@ fn requests_for_a_key_take_effect_in_order_while_slots_move() {
     let address = gateway(&cluster, 0);
     let stop = AtomicBool::new(false);
     let histories: Vec<ClientHistory> = thread::scope(|scope| {
+        let running = SetOnDrop(&stop);
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| {
                 scope.spawn({
@@ -77,7 +79,7 @@ fn requests_for_a_key_take_effect_in_order_while_slots_move() {
             assert_eq!(cluster.stop(leaves), Some(0), "a drained node exits with status 0");
             cluster.wait_ok();
         }
-        stop.store(true, Ordering::Relaxed);
+        drop(running);
         clients.into_iter().map(|client| client.join().expect("the client makes progress")).collect()
     });
     for (number, history) in histories.iter().enumerate() {

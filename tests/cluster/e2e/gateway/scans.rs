@@ -2,6 +2,7 @@
 
 use super::{connect, gateway, list, start};
 use crate::support::client::Client;
+use crate::support::server::SetOnDrop;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -37,6 +38,7 @@ fn a_scan_returns_every_key_while_slots_migrate() {
     }
     let (address, stop) = (gateway(&cluster, 0), AtomicBool::new(false));
     thread::scope(|scope| {
+        let running = SetOnDrop(&stop);
         let scans = scope.spawn(|| {
             let mut client = Client::connect(address).expect("the gateway");
             while !stop.load(Ordering::Relaxed) {
@@ -49,7 +51,7 @@ fn a_scan_returns_every_key_while_slots_migrate() {
         cluster.wait_ok();
         assert_eq!(cluster.stop(2), Some(0), "a drained node exits with status 0");
         cluster.wait_ok();
-        stop.store(true, Ordering::Relaxed);
+        drop(running);
         scans.join().unwrap_or_else(|_| panic!("a scan failed\n{}", cluster.output()));
     });
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use crate::support::server::SetOnDrop;
+
 use super::{connect, key_of, list, owner, start};
 
 #[test]
@@ -84,6 +86,7 @@ fn no_write_is_lost_while_its_key_is_renamed() {
         reply
     };
     let written = thread::scope(|scope| {
+        let running = SetOnDrop(&stop);
         let load = scope.spawn(|| {
             let numbers = (0..).take_while(|_| !stop.load(Ordering::Relaxed));
             let write = |number: usize| {
@@ -99,7 +102,7 @@ fn no_write_is_lost_while_its_key_is_renamed() {
         });
         cluster.join();
         cluster.wait_ok();
-        stop.store(true, Ordering::Relaxed);
+        drop(running);
         load.join().expect("the writer")
     });
     while take_all() != "-ERR no such key" {}
