@@ -82,24 +82,28 @@ impl Seen {
     }
 
     /// Checks S2 for a key: once no reply would wait for its last write, all in-sync replicas have that write.
-    pub fn look_at_replicas(&self, hosts: &[Host], key: &str) {
+    /// Returns the value then.
+    pub fn replicated_value(&self, hosts: &[Host], key: &str) -> Option<Option<u64>> {
         let (slot, nodes) = (slot_of(key.as_bytes()), hosts.iter().filter_map(Host::node));
         let serves = |node: &Arc<Node>| {
             let router = &node.hub().cluster.router;
             router.serves(slot) && router.is_leased(node.clock().boot_ns())
         };
-        let Some(primary) = nodes.clone().find(serves) else { return };
+        let primary = nodes.clone().find(serves)?;
         let (hub, shard_map) = (primary.hub(), primary.hub().keyspace.shard_map());
         let shard = shard_map.shard_of(slot);
         let block = hub.keyspace.lock(shard).last_change(shard_map.slot_in_shard(slot)).unwrap_or(0);
         let mut writes = vec![WritePosition { slot: Some(slot), shard: shard as u8, block }];
         hub.replication.drop_applied(&mut writes);
         if hub.replication.is_active() && !writes.is_empty() {
-            return;
+            return None;
         }
-        let value = |node: &Node| {
+        let value = |node: &Node| -> Option<u64> {
             let key = node.hub().keyspace.shard_map().key(key.as_bytes());
-            node.hub().keyspace.with_slot(slot, |db, _| db.peek(&key).map(|found| db.string(found).to_vec()))
+            node.hub().keyspace.with_slot(slot, |db, _| {
+                db.peek(&key)
+                    .map(|found| String::from_utf8_lossy(db.string(found)).parse().expect("a number"))
+            })
         };
         let is_in_sync = |node: &Arc<Node>| {
             self.newest
@@ -116,6 +120,7 @@ impl Seen {
                 self.newest.version
             );
         }
+        Some(value(&primary))
     }
 
     /// The newest table that any node has shown.

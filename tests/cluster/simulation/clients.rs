@@ -5,21 +5,16 @@
 //! number written, or nothing if a process was declared dead since the key was last seen. If that process
 //! lives on, the number may come back, but only until the next write or deletion.
 //!
-//! With replicas, the key may instead have one of the numbers from just before the death. These writes do not wait
-//! for the replicas.
+//! With replicas, a death may also undo the writes that the replicas did not have yet, and no others.
 
 use larder::base::rng::Rng;
 
-use crate::STEP_MS;
 use crate::host::Host;
 
 /// Number of keys, spread over the slots.
 pub const KEYS: usize = 48;
 /// Largest number of redirections for one command.
 const HOPS: usize = 3;
-/// Time before a death in which its node may have written without its replicas: its lease, and the time until a
-/// leader is sure that the lease has ended.
-const LOSS_MS: u64 = 10_000;
 
 #[derive(Default)]
 struct Expected {
@@ -29,8 +24,17 @@ struct Expected {
     is_missing: bool,
     /// The number of dead processes when the key was last read or changed.
     deaths: u64,
-    /// Earlier values, each with the step that replaced it. Empty without replicas.
-    replaced: Vec<(Option<u64>, u64)>,
+    /// Earlier values that a replica may still have. Empty without replicas.
+    replaced: Vec<Option<u64>>,
+}
+
+impl Expected {
+    /// Accepts an earlier number if a death may have undone the writes since.
+    fn undo_to(&mut self, shown: Option<u64>, deaths: u64) {
+        if shown.is_some() && (self.is_missing || deaths > self.deaths) && self.replaced.contains(&shown) {
+            self.number = shown;
+        }
+    }
 }
 
 pub struct Clients {
@@ -38,8 +42,6 @@ pub struct Clients {
     next: u64,
     /// Whether a replica may take a slot over.
     pub has_replicas: bool,
-    /// The step of each death.
-    died: Vec<u64>,
     rng: Rng,
     /// Number of commands answered with data or executed.
     pub answered: u64,
@@ -54,17 +56,25 @@ impl Clients {
             keys: std::array::from_fn(|_| Expected::default()),
             next: 0,
             has_replicas: false,
-            died: Vec::new(),
+
             rng: Rng::seeded(seed),
             answered: 0,
             lost: 0,
         }
     }
 
-    /// Runs one command on some node, at a step of the simulation. `deaths` is the number of processes that were
+    /// Records that the primary of a key and all its in-sync replicas have this value.
+    pub fn note_replicated(&mut self, key: usize, value: Option<u64>, deaths: u64) {
+        let expected = &mut self.keys[key];
+        expected.undo_to(value, deaths);
+        if value == expected.number && (value.is_some() || deaths == expected.deaths) {
+            expected.replaced.clear();
+        }
+    }
+
+    /// Runs one command on some node. `deaths` is the number of processes that were
     /// declared dead according to all tables so far.
-    pub fn act(&mut self, hosts: &[Host], deaths: u64, step: u64) {
-        self.died.resize(deaths as usize, step);
+    pub fn act(&mut self, hosts: &[Host], deaths: u64) {
         let number = self.rng.below(KEYS as u64) as usize;
         let key = format!("key:{number}");
         let kind = self.rng.below(5);
@@ -79,17 +89,12 @@ impl Clients {
         let Some((reply, name)) = ask(hosts, any, &words) else { return };
         self.answered += 1;
         let expected = &mut self.keys[number];
-        // Deaths since the key was last seen may have undone the write that replaced a value.
-        let recent = &self.died[expected.deaths as usize..];
-        let may_return = |at: u64| recent.iter().any(|died| at + LOSS_MS / STEP_MS >= *died);
         if kind < 3 {
             let is_done = if kind == 0 { reply.starts_with(':') } else { reply == "+OK\r\n" };
             assert!(is_done, "{words:?} on {name}: {reply:?}");
             let mut replaced = std::mem::take(&mut expected.replaced);
             if self.has_replicas {
-                replaced.iter_mut().filter(|(_, at)| may_return(*at)).for_each(|(_, at)| *at = step);
-                replaced.retain(|(_, at)| *at + LOSS_MS / STEP_MS >= step);
-                replaced.push((expected.number, step));
+                replaced.push(expected.number);
             }
             let number = (kind != 0).then_some(self.next);
             *expected = Expected { number, is_missing: false, deaths, replaced };
@@ -101,13 +106,7 @@ impl Clients {
         };
         let is_missing = shown.is_none() && expected.number.is_some();
         let may_be_missing = expected.is_missing || deaths > expected.deaths;
-        let is_earlier = |(number, at): &(Option<u64>, u64)| *number == shown && may_return(*at);
-        let earlier = expected.replaced.iter().position(is_earlier);
-        let earlier = earlier.filter(|_| shown != expected.number && !is_missing);
-        if let Some(earlier) = earlier {
-            expected.replaced.truncate(earlier);
-            expected.number = shown;
-        }
+        expected.undo_to(shown, deaths);
         assert!(
             shown == expected.number || is_missing && may_be_missing,
             "S6: {key} shows {shown:?} on {name} and not {:?}, after {} deaths in {deaths}",

@@ -169,10 +169,12 @@ impl World {
         }
         self.seen.look(&self.hosts);
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
-            self.clients.act(&self.hosts, self.seen.deaths, self.steps);
+            self.clients.act(&self.hosts, self.seen.deaths);
             self.publishers.act(&self.hosts);
             for number in (0..clients::KEYS).filter(|_| self.replicas > 0) {
-                self.seen.look_at_replicas(&self.hosts, &format!("key:{number}"));
+                if let Some(value) = self.seen.replicated_value(&self.hosts, &format!("key:{number}")) {
+                    self.clients.note_replicated(number, value, self.seen.deaths);
+                }
             }
         }
     }
