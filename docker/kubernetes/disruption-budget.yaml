@@ -1,5 +1,5 @@
 # Evictions (a node of Kubernetes is drained for an upgrade) take one pod at a time: each gives its keys to the others
-# before the next one goes. Larder has no replicas, so two at once that are killed before they are done lose twice.
+# before the next one goes. Two pods that are killed together lose the slots that both of them have.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: A node failed. Its slots were reassigned, and its keys without a replica are lost.
           description: >-
-            {{ $value | humanize }} in 15 minutes. Expect misses until the keys are written again. The leader's log names
+            {{ $value | humanize }} in 15 minutes. Without replicas, expect misses for a while. The leader's log names
             the node; that node's own log, or the kernel's (out of memory), says why. A node that is stopped by SIGTERM
             migrates its keys first and does not count here.
 
