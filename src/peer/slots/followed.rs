@@ -40,17 +40,19 @@ impl SlotOwnership {
                 let (start, end) = (old.start.max(range.start), old.end.min(range.end));
                 if old.epoch == range.epoch {
                     unchanged.insert_range(start, end);
-                } else if old.epoch == range.continues {
+                } else if range.continues != 0 {
+                    // This node may have missed a hand-over, so the epoch of its copy may be an earlier one.
                     continued.insert_range(start, end);
                 }
             }
         }
         let (owned, in_sync, copies) = (table.owned_slots(id), table.in_sync_slots(id), &mut state.copies);
-        let demoted = lost.intersection(&continued).intersection(&in_sync);
+        let continued = continued.intersection(&owned.union(&in_sync));
+        let demoted = lost.intersection(&continued);
         demoted.iter().for_each(|slot| self.hub.keyspace.follow_slot(slot, true));
         copies.followed = copies.followed.union(&demoted);
         copies.complete = copies.complete.union(&demoted);
-        let carried = copies.complete.intersection(&continued).intersection(&owned.union(&in_sync));
+        let carried = copies.complete.intersection(&continued);
         let valid = copies.followed.intersection(&unchanged).union(&carried);
         let expected = expected_slots(&table, id).intersection(&unchanged);
         copies.arriving = copies.arriving.intersection(&expected);

@@ -393,6 +393,22 @@ fn an_in_sync_replica_takes_over_with_the_keys() {
     copied.check("\"value\"");
 }
 
+/// The new owner dies at once, and the former one learns of both events from one table.
+#[test]
+fn a_former_owner_that_missed_its_hand_over_takes_over_with_the_keys() {
+    let mut copied = Copied::new();
+    copied.copy();
+    copied.set_in_sync();
+    copied.change(&TableChange::SetReplicas(1));
+    let (slot, first, second) = (copied.slot.number(), copied.primary.id, copied.replica.id);
+    let hand_over =
+        |id, to| TableChange::HandOver { id, incarnation: 1, slots: vec![(slot, slot, to)], known: u64::MAX };
+    copied.change(&hand_over(first, second));
+    copied.table.apply(&hand_over(second, first)).expect("the former owner is in sync");
+    copied.declare_dead();
+    copied.check("\"value\"");
+}
+
 /// It may lack acknowledged writes. An old value must not return.
 #[test]
 fn a_replica_that_is_not_in_sync_takes_over_without_keys() {

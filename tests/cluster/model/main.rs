@@ -173,6 +173,7 @@ fn each_replication_rule_is_necessary() {
         Rule::KnownDecision,
         Rule::HoldBeforeHandOver,
         Rule::WaitAfterHandOver,
+        Rule::TrustTheTable,
         Rule::ResumeByLog,
     ] {
         breaks(&format!("{rule:?}"), Replicas { without: Some(rule), tables: 4, ..PAIR });

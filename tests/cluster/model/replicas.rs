@@ -44,6 +44,8 @@ pub enum Rule {
     AllEqualAtHandOver,
     /// The new owner waits for these members from its first write on (R16).
     WaitAfterHandOver,
+    /// A node that has missed the table with a hand-over still keeps its copy if a later table says so.
+    TrustTheTable,
 }
 
 pub struct Replicas {
@@ -351,8 +353,10 @@ impl Replicas {
         let is_current = table.incarnation[node] == this.incarnation;
         this.version = version;
         this.is_leased = has(table.members, node) && is_current;
+        let copy = this.epoch.max(this.follows);
+        let is_next = copy == table.continues || self.keeps(Rule::TrustTheTable);
+        let is_continued = table.continues != 0 && copy != 0 && copy != table.epoch && is_next;
         if table.owner != node || !is_current {
-            let is_continued = table.continues != 0 && [this.epoch, this.follows].contains(&table.continues);
             if is_continued && is_current && has(table.in_sync, node) {
                 this.follows = table.epoch;
                 state.wire.insert(Message::Applied { by: node, epoch: table.epoch, value: this.value });
@@ -367,7 +371,7 @@ impl Replicas {
             return;
         }
         if this.epoch != table.epoch {
-            if table.continues == 0 || this.follows != table.continues {
+            if !is_continued {
                 this.value = 0;
             }
             (this.epoch, this.unanswered, this.pause) = (table.epoch, 0, Pause::None);
