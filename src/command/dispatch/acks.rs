@@ -11,7 +11,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::spec::flags::{READONLY, WRITE};
-use crate::command::core::spec::key_spec::RO;
 use crate::command::core::spec::rules::MultiRule;
 use crate::config::choices::WriteAcks;
 use crate::hub::replication::WritePosition;
@@ -57,9 +56,9 @@ fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     }
     // A script has not declared the key.
     let mut slots = SmallVec::<[Slot; 4]>::new();
-    // A command whose keys are unknown has changed none.
-    let _ = keys::for_each_key(command.spec, args, |at, flags| {
-        slots.extend(args.get(at).filter(|_| flags & RO == 0).map(|key| cx.data.key(key).slot));
+    // A command whose keys are unknown has touched none.
+    let _ = keys::for_each_key(command.spec, args, |at, _| {
+        slots.extend(args.get(at).map(|key| cx.data.key(key).slot));
     });
     slots.into_iter().for_each(|slot| note_slot(cx, slot));
 }
