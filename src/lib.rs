@@ -37,7 +37,7 @@
 //! - MOVED, CROSSSLOT and CLUSTERDOWN: `command/dispatch/route.rs` decides with `cluster/routing.rs`
 //! - replies that wait for replicas: `command/dispatch/acks.rs` and the rule in a command's row, then
 //!   `server/connection/held.rs`
-//! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/copy_reads.rs` selects the slots
+//! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/followed.rs` selects the slots
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`
 //! - a slot with blocked, subscribed or caching clients moves away: `peer/slots/client_notices.rs`
 //! - scripts that run for long: `command/scripting/run_control.rs`, then `server/script_thread.rs` or
@@ -63,7 +63,8 @@
 //!   which of them can take over
 //! - a new node has one slot until clients know the node: `cluster/owner_ages.rs`
 //! - copies and changes on their way to replicas: `peer/replication`
-//! - the pause at the end of a migration: `peer/migration/source.rs`
+//! - the pause at the end of a migration or a drain: `peer/replication/handover.rs`
+//! - a replica has diverged: `peer/replication/anti_entropy.rs`
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
 //! # Glossary
@@ -76,6 +77,7 @@
 //! - **gateway**: a port on which any node serves every key, for clients without cluster support.
 //! - **generation**: the number of recoveries of a cluster; part of the slot table.
 //! - **gossip**: messages by which nodes find each other and exchange metadata.
+//! - **hand-over**: a primary makes a replica the owner of slots, without a copy.
 //! - **hub**: the services that all connections of a process share.
 //! - **incarnation**: one process of a node; each restart makes a new one.
 //! - **interim owner**: the next owner of a slot after its owner was declared dead.

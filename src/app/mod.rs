@@ -74,7 +74,7 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         threads = hub.stats.workers.len(),
         shards = hub.keyspace.shards(),
         %maxmemory,
-        "ready to serve; there is no persistence: all keys are lost when this process ends"
+        "ready to serve; there is no persistence: keys are kept in memory only"
     );
 }
 

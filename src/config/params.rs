@@ -286,7 +286,7 @@ parameters! {
         dynamic_hz: bool = Param::plain("dynamic-hz", "yes").mutable().ineffective();
         /// No effect: lists are not compressed.
         list_compress_depth: u64 = Param::integer("list-compress-depth", 0, INT_MAX, "0").mutable().ineffective();
-        /// No effect: there are no replicas.
+        /// No effect: replicas never accept writes.
         replica_read_only: bool = Param::plain("replica-read-only", "yes")
             .alias(&["slave-read-only"]).mutable().ineffective();
         /// No effect: there are no background saves.
@@ -300,8 +300,8 @@ parameters! {
         save: Fixed = Param::only("save", "", "a cache saves no snapshots").mutable().many();
         /// Always `no`: the allocator limits fragmentation.
         activedefrag: Fixed = Param::only("activedefrag", "no", "the allocator limits fragmentation").mutable();
-        /// Always empty: there are no replicas.
-        replicaof: Fixed = Param::only("replicaof", "", "there are no replicas; use a cluster")
+        /// Always empty: a cluster places its replicas itself.
+        replicaof: Fixed = Param::only("replicaof", "", "use a cluster, which places its replicas itself")
             .alias(&["slaveof"]).many().strict();
         /// Always `no`: run the server in the background with a supervisor or a container.
         daemonize: Fixed = Param::only("daemonize", "no", "use a supervisor or a container").strict();

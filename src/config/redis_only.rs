@@ -29,7 +29,7 @@ static IGNORED: &[(&[&str], Param)] = &[
             "replica-*",
             "slave-*",
         ],
-        Param::ignored("there are no replicas"),
+        Param::ignored("a cluster places its replicas itself"),
     ),
     (
         &[

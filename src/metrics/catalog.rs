@@ -163,7 +163,7 @@ catalog! {
     CLUSTER_REPLICAS = Gauge "larder_cluster_replicas" []
         "Nodes that have copies of this node's slots.";
     CLUSTER_REPLICA_LAG = Gauge "larder_cluster_replica_lag_seconds" []
-        "Longest time for which a replica of this node has made no progress although there are changes.";
+        "Age of the oldest change that a replica of this node has not applied.";
     CLUSTER_REPLICA_PRESSURE = Gauge "larder_cluster_replica_pressure_bytes" []
         "Memory above maxmemory that this node, as a replica, asks other nodes to free.";
     CLUSTER_MIGRATING = Gauge "larder_cluster_migrations_active" []

@@ -362,7 +362,7 @@ fn equal_data_has_equal_digests() {
     let values = client.line("DEBUG DIGEST-VALUE a b c nosuch");
     let [a, b, c, nosuch] = values.items() else { panic!("{values}") };
     assert!(a == b && a != c && nosuch.text() == empty, "{values}");
-    assert!(client.line("DEBUG OBJECT a").text().contains(" encoding:embstr serializedlength:4 "));
+    assert!(client.line("DEBUG OBJECT a").text().contains(" encoding:embstr serializedlength:5 "));
 }
 
 #[test]

@@ -30,6 +30,7 @@ fn other_value(param: &Param) -> String {
         "notify-keyspace-events" => "g$KE",
         "enable-debug-command" => "local",
         "appendfsync" => "always",
+        "cluster-write-acks" => "all",
         "cluster-seeds" => "10.0.0.1:17000 larder.cache.svc",
         "cluster-name" | "cluster-secret" | "cluster-zone" => "one of ours",
         "cluster-announce-ip" => "10.0.0.1",
@@ -181,7 +182,7 @@ fn command_lines_for_redis_start_the_server() {
         [
             "--appendonly is ignored, because a cache has no append-only file; remove it",
             "--dbfilename is ignored, because a cache saves no snapshots; remove it",
-            "--replica-announce-ip is ignored, because there are no replicas; remove it",
+            "--replica-announce-ip is ignored, because a cluster places its replicas itself; remove it",
             "--save is ignored, because a cache saves no snapshots; remove it",
             "LARDER_RDBCOMPRESSION is ignored, because a cache saves no snapshots; remove it",
         ]

@@ -73,11 +73,8 @@ impl SlotTable {
     pub fn silent_replicas(&self, primary: (NodeId, u64), silent: &[(NodeId, u64)]) -> Option<TableChange> {
         let silent: Vec<&Member> =
             silent.iter().filter_map(|(id, incarnation)| self.current_member(*id, *incarnation)).collect();
-        let is_silent = |index: u16| {
-            self.members
-                .get(usize::from(index))
-                .is_none_or(|member| silent.iter().any(|other| *other == member))
-        };
+        let is_silent =
+            |index: u16| self.members.get(usize::from(index)).is_none_or(|member| silent.contains(&member));
         let removal = |replica: &&Member| {
             let index = self.index_of(replica.id)? as u16;
             let is_affected = |range: &&SlotRange| {

@@ -260,13 +260,18 @@ fn set_status_reason(context: &BootstrapContext, mut reason: String) {
     context.node.local().set_status_reason(reason);
 }
 
+/// End of the reason of a restarted node that does not find its cluster.
+const KNOWN_CLUSTER_HINT: &str = "; without its data directory this node would join any cluster";
+
+/// Reason of a node that knows its cluster and reaches no leader.
+pub fn no_leader_reason(cluster: ClusterId) -> String {
+    format!("looking for the leader of the cluster {cluster}{KNOWN_CLUSTER_HINT}")
+}
+
 /// Fetches the slot table of an existing cluster from any of its nodes.
 async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
     let node = &context.node;
-    let hint = match context.known_cluster {
-        Some(_) => "; without its data directory this node would join any cluster",
-        None => "",
-    };
+    let hint = context.known_cluster.map_or("", |_| KNOWN_CLUSTER_HINT);
     while !node.ownership().table().cluster.is_bootstrapped() {
         set_status_reason(context, format!("looking for nodes of the cluster {cluster}{hint}"));
         let view = node.gossip().view().borrow().clone();

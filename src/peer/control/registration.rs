@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use crate::cluster::generation::Generation;
 use crate::cluster::slot_table::{ChangeError, TableChange, TableVersion};
+use crate::peer::control::bootstrap::no_leader_reason;
 use crate::peer::gossip::metadata::PeerMetadata;
 use crate::peer::node::Node;
 use crate::peer::table_client::SubmitError;
@@ -31,7 +32,7 @@ pub async fn register(node: Arc<Node>) {
                 local.set_status_reason(format!("join rejected: {error}"));
                 tracing::warn!("join rejected: {error}");
             }
-            Err(SubmitError::NoLeader) => local.set_status_reason("no leader has responded yet".to_owned()),
+            Err(SubmitError::NoLeader) => local.set_status_reason(no_leader_reason(table.cluster)),
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableVersio
 use crate::hub::cluster::{
     MigrationStatus, NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory,
 };
+use crate::peer::control::bootstrap::no_leader_reason;
 use crate::peer::gossip::membership::MembershipView;
 use crate::peer::node::Node;
 use crate::peer::pubsub_state::PeerQueues;
@@ -193,7 +194,11 @@ fn status_reason(node: &Arc<Node>, state: NodeState, raft: &RaftStatus, view: &M
 
 /// The reason that the node has not joined, with a misconfiguration that keeps it apart from other nodes.
 fn not_joined_reason(node: &Arc<Node>) -> String {
-    let reason = node.local().status_reason();
+    let (mut reason, cluster) = (node.local().status_reason(), node.ownership().table().cluster);
+    if reason.is_empty() && cluster.is_bootstrapped() && node.consensus().status().borrow().leader.is_none() {
+        // The slot table comes from the node's own Raft state.
+        reason = no_leader_reason(cluster);
+    }
     match node.rpc().pool().peer_errors().misconfigured() {
         None => reason,
         Some(error) if reason.is_empty() => format!("other nodes are rejected: {error}"),

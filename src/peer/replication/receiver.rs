@@ -163,7 +163,7 @@ impl ReplicaReceiver {
                 Err("the replica has an earlier slot table".to_owned())
             }
             RpcRequest::Attach { stream, slots, kept, copy, .. } => {
-                self.attach(&primary, (*stream, *copy), (slots, kept)).await
+                self.attach(&primary, (*stream, *copy), slots, kept).await
             }
             RpcRequest::PrepareCopy(request) => self.prepare_copy(&primary, request).await,
             RpcRequest::ListOldKeys { copy, .. } | RpcRequest::CopyRecords { copy, .. } => {
@@ -270,7 +270,8 @@ impl ReplicaReceiver {
         self: &Arc<Self>,
         primary: &Arc<Primary>,
         (stream, copy): (u64, u64),
-        (slots, kept): (&[(u16, u16)], &[(u16, u16)]),
+        slots: &[(u16, u16)],
+        kept: &[(u16, u16)],
     ) -> Result<RpcResponse, String> {
         // Waits until the messages of the earlier stream are applied, or end with it.
         let mut copies = primary.copies.lock().await;

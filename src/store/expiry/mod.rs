@@ -322,7 +322,7 @@ mod tests {
             expiry.insert(expires_at_ms[number as usize], Handle::from_bits(number), expiry_of);
         }
         for now_ms in (0..2000).step_by(50) {
-            let is_selected = |handle: Handle| handle.bits() % 2 == 0 && expiry_of(handle) <= now_ms;
+            let is_selected = |handle: Handle| handle.bits().is_multiple_of(2) && expiry_of(handle) <= now_ms;
             let mut expired = Vec::new();
             while expiry.take_selected(now_ms, 1 + rng.below(100) as usize, &mut expired, is_selected) {}
             assert!(expired.iter().all(|&handle| is_selected(handle)));

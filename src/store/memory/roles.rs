@@ -224,7 +224,8 @@ mod tests {
         assert_eq!(keyspace.lock(0).db(0).take_events().len(), own);
         // The node becomes the primary of one slot.
         let name = (0..5000).map(|number: u64| number.to_string());
-        let mut names = name.filter(|name| keyspace.shard_map().key(name.as_bytes()).hashed.slot % 2 == 0);
+        let mut names =
+            name.filter(|name| keyspace.shard_map().key(name.as_bytes()).hashed.slot.is_multiple_of(2));
         let name = names.next().expect("a followed key");
         let key = keyspace.shard_map().key(name.as_bytes());
         keyspace.lock(0).db(0).show_slot(key.hashed.slot);

@@ -19,5 +19,5 @@ pub mod removals;
 pub mod send_buffer;
 pub mod slots;
 #[cfg(test)]
-pub(in crate::store) mod tests;
+pub(super) mod tests;
 pub mod wire;

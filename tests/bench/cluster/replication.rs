@@ -17,9 +17,12 @@ struct Cost {
     bytes: [f64; 2],
 }
 
+/// A name, and the function that starts and measures the servers.
+type Setup = (&'static str, fn() -> Cost);
+
 /// Prints the medians for Larder and Redis Cluster, each without and with a replica.
 pub fn cost(rounds: usize) {
-    let mut setups: Vec<(&str, fn() -> Cost)> =
+    let mut setups: Vec<Setup> =
         vec![("Larder, no replica", || larder("0")), ("Larder, one replica", || larder("1"))];
     if has_redis() {
         setups.push(("Redis, no replica", || redis(false)));

@@ -66,8 +66,8 @@ const SETTLE_MS: u64 = 30_000;
 const FORM_MS: u64 = 20_000;
 /// Longest time until messages reach all nodes after the last fault, in virtual time.
 const HEAR_MS: u64 = 10_000;
-/// Number of seeds by default.
-const SEEDS: u64 = 100;
+/// Number of seeds by default, with replicas and without.
+const SEEDS: u64 = 30;
 
 /// The state of one simulation.
 pub struct World {

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 /// Intended differences from every version of Redis: the command, the field and the reason.
 const DIFFERENCES_FROM_REDIS: &[(&str, &str, &str)] = &[
     ("monitor", "flags", "a feed cannot start within EXEC: refused when queued, not when run"),
-    ("wait", "flags", "it never blocks, as there are no replicas"),
+    ("wait", "flags", "it is repeated until the replicas have the writes, and is no blocking command"),
     ("waitaof", "flags", "it never blocks, as there are no files"),
 ];
 

@@ -181,12 +181,9 @@ fn object(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the length of a string, or of another value in DUMP's format.
+/// Returns the length of a value in an RDB file, without its type, as Redis does.
 fn serialized_length(value: ValueRef<'_>) -> usize {
-    match value {
-        ValueRef::Str(bytes) => bytes.len(),
-        other => value_dump::write(other).len(),
-    }
+    value_dump::body(value).len() - 1
 }
 
 fn set_active_expire(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

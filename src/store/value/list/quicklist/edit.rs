@@ -78,7 +78,9 @@ impl ListEdit {
         self.kept.splice(at..=at, parts.into_iter().filter(|part| part.elements > 0));
         if self.kept.len() > RANGES_MAX {
             let shortest = (0..self.kept.len()).min_by_key(|&at| self.kept[at].elements);
-            shortest.into_iter().for_each(|at| drop(self.kept.remove(at)));
+            if let Some(at) = shortest {
+                self.kept.remove(at);
+            }
         }
     }
 }
