@@ -21,6 +21,9 @@ use crate::cluster::id::NodeId;
 use crate::hub::clients::{Client, signal};
 use crate::store::key::ShardMap;
 
+/// Shorter lists of writes may have several for one slot, because sorting costs more than it saves.
+pub const DEDUPLICATED_WRITES_MIN: usize = 512;
+
 /// Position of a write in the replication log of its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WritePosition {
@@ -41,16 +44,24 @@ pub struct Replication {
     flush_requests: Notify,
 }
 
-/// The replicas of a slot.
-type Replicas = SmallVec<[NodeId; 1]>;
+/// The replicas of some slots. Few sets are in use, so the check of a write stays within the processor's cache.
+#[derive(Debug, Default)]
+struct ReplicaSet {
+    nodes: SmallVec<[NodeId; 1]>,
+    /// Number of slots with these replicas. A set without slots is free.
+    slots: usize,
+    /// The last block that all nodes have applied.
+    applied: Option<u64>,
+}
 
 /// Progress of all replicas in one shard.
 #[derive(Debug, Default)]
 struct ShardProgress {
     /// For each node the last block that it has applied.
     applied: HashMap<NodeId, u64, RandomState>,
-    /// The replicas that count, for each slot that has any.
-    replicas: HashMap<Slot, Replicas, RandomState>,
+    /// The replicas that count, for each slot that has any, as an index into `sets`.
+    set_of_slot: HashMap<Slot, u16, RandomState>,
+    sets: Vec<ReplicaSet>,
     /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.
     departed: HashMap<Slot, u8, RandomState>,
     /// Clients that wait for a write, by id.
@@ -83,18 +94,19 @@ impl Replication {
     /// Forgets the progress of a node that is no replica any more.
     pub fn forget(&self, node: NodeId) {
         for shard in &self.shards {
-            shard.lock().applied.remove(&node);
+            let mut progress = shard.lock();
+            progress.applied.remove(&node);
+            progress.update_sets();
         }
     }
 
     /// Sets the replicas of a slot that count. Replies to its writes wait for all of them.
     pub fn set_replicas(&self, slot: Slot, nodes: &[NodeId]) {
         let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
-        let before = progress.replicas.remove(&slot).unwrap_or_default();
-        if !nodes.is_empty() {
-            progress.replicas.insert(slot, SmallVec::from_slice(nodes));
-        }
-        if before.iter().any(|node| !nodes.contains(node)) {
+        let has_fewer =
+            progress.replicas(slot).is_some_and(|set| set.nodes.iter().any(|node| !nodes.contains(node)));
+        progress.set_replicas(slot, nodes);
+        if has_fewer {
             progress.wake_ready();
         }
     }
@@ -102,7 +114,7 @@ impl Replication {
     /// Records that a slot has a new epoch, at this node or another. Call it before its replicas change.
     pub fn record_new_owner(&self, slot: Slot) {
         let mut progress = self.shards[self.shard_map.shard_of(slot)].lock();
-        match progress.replicas.get(&slot).map(Replicas::len) {
+        match progress.replicas(slot).map(|set| set.nodes.len()) {
             Some(replicas) => progress.departed.insert(slot, replicas as u8),
             None => progress.departed.remove(&slot),
         };
@@ -112,9 +124,9 @@ impl Replication {
     pub fn record_applied(&self, node: NodeId, shard: u8, block: u64) {
         let Some(shard) = self.shards.get(usize::from(shard)) else { return };
         let mut progress = shard.lock();
-        let applied = progress.applied.entry(node).or_default();
-        if *applied < block {
-            *applied = block;
+        if !progress.has_block(&node, block) {
+            progress.applied.insert(node, block);
+            progress.update_sets();
             progress.wake_ready();
         }
     }
@@ -131,26 +143,28 @@ impl Replication {
         }
     }
 
-    /// Removes the writes that all replicas have, and all but the last one of each slot. Returns the removed write
-    /// that the fewest replicas have.
+    /// Removes the writes that all replicas have. A long list keeps only the last write of each slot. Returns the
+    /// removed write that the fewest replicas have.
     pub fn drop_applied(&self, writes: &mut Vec<WritePosition>) -> Option<WritePosition> {
-        writes.sort_unstable_by_key(|at| (at.shard, at.slot, Reverse(at.block)));
-        writes.dedup_by_key(|at| (at.shard, at.slot));
-        let (mut unapplied, mut rarest) = (Vec::new(), None);
-        for writes in writes.chunk_by(|at, next| at.shard == next.shard) {
-            let progress = self.progress_at(writes[0]);
-            for &at in writes {
-                if !progress.is_applied(at) {
-                    unapplied.push(at);
-                    continue;
-                }
-                let copies = progress.copies(at);
-                if rarest.is_none_or(|(fewest, _)| copies < fewest) {
-                    rarest = Some((copies, at));
-                }
+        writes.sort_unstable_by_key(|at| at.shard);
+        let (mut locked, mut rarest) = (None, None);
+        writes.retain(|&at| {
+            drop(locked.take_if(|(shard, _)| *shard != at.shard));
+            let (_, progress) = locked.get_or_insert_with(|| (at.shard, self.progress_at(at)));
+            if !progress.is_applied(at) {
+                return true;
             }
+            let copies = progress.copies(at);
+            if rarest.is_none_or(|(fewest, _)| copies < fewest) {
+                rarest = Some((copies, at));
+            }
+            false
+        });
+        drop(locked);
+        if writes.len() >= DEDUPLICATED_WRITES_MIN {
+            writes.sort_unstable_by_key(|at| (at.shard, at.slot, Reverse(at.block)));
+            writes.dedup_by_key(|at| (at.shard, at.slot));
         }
-        *writes = unapplied;
         rarest.map(|(_, at)| at)
     }
 
@@ -163,7 +177,7 @@ impl Replication {
     pub fn nodes(&self) -> usize {
         let mut nodes: HashSet<NodeId> = HashSet::new();
         for shard in &self.shards {
-            nodes.extend(shard.lock().replicas.values().flatten());
+            nodes.extend(shard.lock().used_sets().flat_map(|set| &set.nodes));
         }
         nodes.len()
     }
@@ -203,26 +217,70 @@ impl Replication {
 }
 
 impl ShardProgress {
+    fn replicas(&self, slot: Slot) -> Option<&ReplicaSet> {
+        self.set_of_slot.get(&slot).map(|&index| &self.sets[usize::from(index)])
+    }
+
+    fn used_sets(&self) -> impl Iterator<Item = &ReplicaSet> {
+        self.sets.iter().filter(|set| set.slots > 0)
+    }
+
+    fn set_replicas(&mut self, slot: Slot, nodes: &[NodeId]) {
+        if let Some(index) = self.set_of_slot.remove(&slot) {
+            self.sets[usize::from(index)].slots -= 1;
+        }
+        if nodes.is_empty() {
+            return;
+        }
+        let index =
+            self.sets.iter().position(|set| *set.nodes == *nodes).unwrap_or_else(|| self.add_set(nodes));
+        self.sets[index].slots += 1;
+        self.set_of_slot.insert(slot, index as u16);
+    }
+
+    /// Returns the index of a new set. It replaces a free one, so there are never more sets than slots.
+    fn add_set(&mut self, nodes: &[NodeId]) -> usize {
+        let index = self.sets.iter().position(|set| set.slots == 0).unwrap_or(self.sets.len());
+        if index == self.sets.len() {
+            self.sets.push(ReplicaSet::default());
+        }
+        self.sets[index].nodes = SmallVec::from_slice(nodes);
+        self.update_sets();
+        index
+    }
+
+    fn update_sets(&mut self) {
+        for set in &mut self.sets {
+            set.applied = set.nodes.iter().map(|node| self.applied.get(node).copied()).min().flatten();
+        }
+    }
+
     fn has_block(&self, node: &NodeId, block: u64) -> bool {
         self.applied.get(node).is_some_and(|applied| *applied >= block)
     }
 
     fn is_applied(&self, at: WritePosition) -> bool {
-        let have_write = |nodes: &Replicas| nodes.iter().all(|node| self.has_block(node, at.block));
+        let have_write = |set: &ReplicaSet| set.applied >= Some(at.block);
         match at.slot {
-            Some(slot) => self.replicas.get(&slot).is_none_or(have_write),
-            None => self.replicas.values().all(have_write),
+            Some(slot) => self.replicas(slot).is_none_or(have_write),
+            None => self.used_sets().all(have_write),
         }
     }
 
     fn copies(&self, at: WritePosition) -> usize {
-        let count = |nodes: &Replicas| nodes.iter().filter(|node| self.has_block(node, at.block)).count();
+        let count = |set: &ReplicaSet| {
+            if set.applied >= Some(at.block) {
+                set.nodes.len()
+            } else {
+                set.nodes.iter().filter(|node| self.has_block(node, at.block)).count()
+            }
+        };
         match at.slot {
-            Some(slot) => match self.replicas.get(&slot) {
-                Some(nodes) => count(nodes),
+            Some(slot) => match self.replicas(slot) {
+                Some(set) => count(set),
                 None => self.departed.get(&slot).copied().map_or(0, usize::from),
             },
-            None => self.replicas.values().map(count).min().unwrap_or(0),
+            None => self.used_sets().map(count).min().unwrap_or(0),
         }
     }
 

@@ -3,7 +3,7 @@
 //! A reply that waits for the replicas also waits for all earlier writes of the connection. Otherwise a crash could
 //! undo a write that a lock protected, but not the release of the lock.
 //!
-//! Bound: the lists are pruned before they grow. Then they have one entry for each slot with a write that a
+//! Bound: the lists are pruned before they grow. Then a long list has one entry for each slot with a write that a
 //! replica lacks.
 
 use std::mem::{replace, take};
@@ -13,7 +13,7 @@ use crate::hub::clients::Client;
 use crate::hub::replication::{Replication, WritePosition};
 
 /// Fewest writes for which the lists are pruned.
-const PRUNED_WRITES_MIN: usize = 16;
+const PRUNED_WRITES_MIN: usize = 64;
 
 /// Writes of a connection while other nodes replicate its slots.
 #[derive(Debug, Default)]
@@ -130,7 +130,7 @@ mod tests {
     use crate::base::slot::Slot;
     use crate::cluster::id::NodeId;
     use crate::hub::clients::{Client, signal};
-    use crate::hub::replication::{Replication, WritePosition};
+    use crate::hub::replication::{DEDUPLICATED_WRITES_MIN, Replication, WritePosition};
     use crate::store::key::ShardMap;
 
     const NODE: NodeId = NodeId([1; 20]);
@@ -208,11 +208,11 @@ mod tests {
     }
 
     #[test]
-    fn one_write_of_each_slot_is_kept_while_a_replica_lags() {
+    fn the_list_is_bounded_while_a_replica_lags() {
         let (replication, mut writes) = (replication(10), ReplicatedWrites::default());
         for block in 1..10_000 {
             writes.add(&replication, write(block as u16 % 10, block));
-            assert!(writes.recent.len() <= 20);
+            assert!(writes.recent.len() <= 2 * DEDUPLICATED_WRITES_MIN);
         }
     }
 
