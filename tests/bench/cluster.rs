@@ -2,7 +2,7 @@
 //! Cluster if redis-server is installed.
 //!
 //! `cargo bench --bench cluster [-- form|fail|drain|cost|move|hold|large|redis] [-- --rounds N] [-- --keys N] [--
-//! --replicas N] [-- --members N] [-- --blocked N] [-- --watching N]`
+//! --replicas N] [-- --nodes N] [-- --members N] [-- --blocked N] [-- --watching N]`
 //!
 //! All processes run on loopback. The output shows medians and maxima, which depend on the other load of the machine.
 
@@ -165,7 +165,7 @@ fn drain(keys: usize) -> Option<Duration> {
 
 /// Adds a fourth node to three with `keys` keys, while a client reads and writes.
 fn grow(keys: usize) {
-    let mut cluster = start(3, &["--maxmemory", "2gb"]);
+    let mut cluster = start(number("--nodes", 3), &["--maxmemory", "2gb"]);
     cluster.wait_ok();
     let value = "v".repeat(VALUE_BYTES);
     let began = Instant::now();
@@ -205,7 +205,7 @@ fn grow(keys: usize) {
     let (took, failures) = load.join().expect("the load ends");
     let has = cluster.connect(newcomer).cmd(&["DBSIZE"]).integer();
     println!(
-        "a fourth node has its share, {has} keys, after {moving:.2?}: {:.0} keys/s; {} misses, {} failures",
+        "the new node has its share, {has} keys, after {moving:.2?}: {:.0} keys/s; {} misses, {} failures",
         has as f64 / moving.as_secs_f64(),
         misses.load(Ordering::Relaxed),
         failures.len()
