@@ -178,3 +178,30 @@ fn two_dead_nodes_cost_only_the_slots_that_they_share() {
     println!("{lost} of {keys} keys were lost; all slots had replicas after {took:.1?}");
     assert!(cluster.running().len() == 3 && lost < keys / 5, "{lost} keys were lost");
 }
+
+#[test]
+fn the_loss_of_a_zone_costs_no_key() {
+    let mut cluster = Cluster::start(3, &["--cluster-write-acks", "all", "--cluster-zone", "{ip}"]);
+    cluster.wait_ok();
+    let zone = cluster.address(0).ip().to_string();
+    let neighbour = cluster.join_with(&["--cluster-zone", &zone]);
+    cluster.wait_ok();
+    let mut client = cluster.client();
+    write(&mut client, 0);
+    cluster.kill(0);
+    cluster.kill(neighbour);
+    check(&cluster, &mut client, 1);
+}
+
+#[test]
+fn a_node_that_restarts_at_once_never_answers_from_its_empty_memory() {
+    let mut cluster = Cluster::start(3, &["--cluster-write-acks", "all", "--dir", "{dir}"]);
+    let mut client = cluster.client();
+    for victim in 0..3 {
+        cluster.wait_ok();
+        write(&mut client, victim);
+        cluster.kill(victim);
+        cluster.run(victim, 3);
+        check(&cluster, &mut client, victim + 1);
+    }
+}
