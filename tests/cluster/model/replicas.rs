@@ -193,6 +193,10 @@ impl State {
         })
     }
 
+    fn acknowledge(&mut self, node: usize) {
+        self.acknowledged = self.acknowledged.max(std::mem::take(&mut self.nodes[node].unanswered));
+    }
+
     fn serves(&self, node: usize) -> bool {
         let this = &self.nodes[node];
         this.is_leased && this.pause == Pause::None && self.owned(node).is_some()
@@ -360,8 +364,6 @@ impl Replicas {
             if is_continued && is_current && has(table.in_sync, node) {
                 this.follows = table.epoch;
                 state.wire.insert(Message::Applied { by: node, epoch: table.epoch, value: this.value });
-                // A reply that waited at the former owner leaves now.
-                state.acknowledged = state.acknowledged.max(this.unanswered);
             }
 
             (this.epoch, this.unanswered, this.pause) = (0, 0, Pause::None);
@@ -538,10 +540,7 @@ impl Model for Replicas {
         match action {
             Action::Apply(node) => self.apply(&mut state, node),
             Action::Write(node) => Self::write(&mut state, node),
-            Action::Reply(node) => {
-                let unanswered = std::mem::take(&mut state.nodes[node].unanswered);
-                state.acknowledged = state.acknowledged.max(unanswered);
-            }
+            Action::Reply(node) => state.acknowledge(node),
             Action::Attach(node, to) => self.attach(&mut state, node, to),
             Action::Propose(node, proposal) => self.propose(&mut state, node, proposal),
             Action::Hold(node) => state.nodes[node].pause = Pause::Paused,
@@ -550,6 +549,11 @@ impl Model for Replicas {
             Action::Decide(proposal) => {
                 state.wire.remove(&proposal);
                 state.log.extend(self.decide(last, proposal));
+                let former = last.newest().owner;
+                if state.newest().owner != former {
+                    // A reply that waits at the former owner may leave at any time from now on.
+                    state.acknowledge(former);
+                }
             }
             Action::Confirm => state.log.push(Table { decided_at: version, ..state.newest() }),
             Action::Crash(node) => {
@@ -587,6 +591,21 @@ impl Model for Replicas {
                 let has_all = |node: usize| state.nodes[node].value >= state.acknowledged;
                 (0..model.nodes).all(|node| !state.serves(node) || has_all(node))
             }),
+            // The real stream sends differences, so such a replica would diverge for good.
+            Property::always(
+                "no replica has a write that its primary lacks",
+                |_: &Replicas, state: &State| {
+                    let is_ahead = |replica: &Node, primary: &Node| {
+                        primary.epoch != 0
+                            && replica.follows == primary.epoch
+                            && replica.value > primary.value
+                    };
+                    !state
+                        .nodes
+                        .iter()
+                        .any(|replica| state.nodes.iter().any(|primary| is_ahead(replica, primary)))
+                },
+            ),
             Property::sometimes(
                 "a promoted replica serves an acknowledged write",
                 |_: &Replicas, state: &State| {
