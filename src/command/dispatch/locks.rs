@@ -105,9 +105,13 @@ pub fn lock_mask(data: &Data<'_>, command: &Command, args: Args<'_>, keeps_locks
 #[inline]
 pub fn unlock(cx: &mut Cx<'_>) {
     let is_observed = cx.data.event_classes != 0 || cx.hub.clients.blocked.any() || cx.hub.tracking.any();
-    let events = if is_observed { publish_changes(cx) } else { None };
-    cx.data.unlock();
-    drop(events);
+    if is_observed {
+        let events = publish_changes(cx);
+        cx.data.unlock();
+        drop(events);
+    } else {
+        cx.data.unlock();
+    }
 }
 
 /// Queues keyspace events, and collects changed keys for blocked and tracking clients. The shards must still be
