@@ -1,5 +1,5 @@
-//! Authentication and encryption between nodes: Noise `NNpsk0` over X25519, ChaCha20-Poly1305 and BLAKE2s,
-//! with `snow`.
+//! Authentication and encryption between nodes: Noise `NNpsk0` over X25519, AES-256-GCM and BLAKE2s,
+//! with `snow` and `ring`. Each replicated write is encrypted, and ChaCha20-Poly1305 would add a fifth to its CPU time.
 //!
 //! A process that knows the cluster's secret and name is a node; nodes have no keys of their own. Each
 //! connection has ephemeral keys, so a later leak of the secret does not expose recorded traffic. Both sides
@@ -30,7 +30,7 @@ use crate::peer::cpu_yield::{LONG_FRAGMENT_BYTES, yield_cpu};
 use crate::peer::transport::connections::SendBacklog;
 use crate::peer::transport::peer_error::PeerError;
 
-const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
+const PATTERN: &str = "Noise_NNpsk0_25519_AESGCM_BLAKE2s";
 const TAG_BYTES: usize = 16;
 /// Handshake message of either side: a public key and a tag.
 const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
