@@ -1,8 +1,7 @@
 //! Replica placement: chooses the replicas of each slot, with a bounded load for each node.
 //!
 //! - The slots of a node are cut into one run for each of the other nodes, at most 16. So they share the load of a
-//!   dead node evenly, and all take part in the repair. Three nodes need 6 ranges in the slot table. A random replica
-//!   for each stripe needs about 500, and a failover shows a third of them to clients.
+//!   dead node evenly, and all take part in the repair. Three nodes need 6 ranges in the slot table.
 //! - The copies of a slot are in as many zones as possible. This outranks the bound of the load.
 //! - Present replicas stay, unless one of these rules is violated. So the result changes little while the
 //!   replicas that it lacks are attached one after the other.
