@@ -406,7 +406,8 @@ fn a_small_node_keeps_blocks_for_a_short_pause() {
 
 #[test]
 fn a_log_beyond_its_bounds_is_dropped() {
-    const VALUE_BYTES: usize = 3_000;
+    // Longer values of a hot key are not logged for each write.
+    const VALUE_BYTES: usize = 200;
     let (primary, slot) = (keyspace(0, Policy::NoEviction, 1), migrating_slots()[0]);
     let number = number_of(&primary, slot);
     set(&primary, MIGRATING[0].as_bytes(), &[b'v'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
