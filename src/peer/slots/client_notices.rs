@@ -87,10 +87,15 @@ async fn wake_blocked(hub: &Hub, is_affected: impl Fn(&[u8]) -> bool) {
 
 async fn end_subscriptions(hub: &Hub, lost: &SlotSet) {
     let limits = hub.config.load().client_output_buffer_limit;
+    let mut notified = 0;
     for (name, clients) in hub.pubsub.shard_channels(|slot| lost.contains(slot)) {
         for batch in clients.chunks(CLIENTS_PER_BATCH) {
             hub.pubsub.end_shard_subscriptions(&name, batch, &limits, hub.clock.wall_ms());
-            sleep(Duration::from_millis(PAUSE_MS)).await;
+            notified += batch.len();
+            if notified >= CLIENTS_PER_BATCH {
+                notified = 0;
+                sleep(Duration::from_millis(PAUSE_MS)).await;
+            }
         }
     }
 }

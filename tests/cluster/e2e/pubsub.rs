@@ -355,10 +355,11 @@ fn a_migrated_slot_ends_its_shard_subscriptions() {
     cluster.join();
     cluster
         .wait("the new node has its share", || slots_of(&cluster, 2) >= 16384 / 3 && cluster.nodes_agree());
-    stop.store(true, Ordering::Relaxed);
     let kept: HashSet<String> =
         mine.iter().filter(|name| owner(&cluster, 1, name) == first).cloned().collect();
     assert!(!kept.is_empty() && kept.len() < mine.len(), "some have moved: {}", kept.len());
+    cluster.wait("the subscribers of the lost slots are notified", || active(&cluster, 0).is_subset(&kept));
+    stop.store(true, Ordering::Relaxed);
     let [held, same] = listeners.each_mut().map(|listener| remaining_subscriptions(listener, &mine));
     assert_eq!(held, same);
     // On a busy machine a slot may have left and returned.
