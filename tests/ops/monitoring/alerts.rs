@@ -377,7 +377,8 @@ fn the_alert_for_missing_replicas_fires() {
     if !prometheus::is_installed() {
         return;
     }
-    let cluster = Cluster::start(2, &[&flags()[..], &["--maxmemory", "16mb"]].concat());
+    let cluster =
+        Cluster::start(2, &[&flags()[..], &["--maxmemory", "16mb", "--cluster-replicas", "0"]].concat());
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     // Full nodes have no room for copies.
