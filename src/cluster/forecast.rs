@@ -67,6 +67,11 @@ impl NodeMemory {
     }
 }
 
+/// Free memory of all these nodes. Without a limit it is `i64::MAX`, which all clients can parse.
+pub fn free_bytes(nodes: &[NodeMemory]) -> u64 {
+    nodes.iter().fold(0u64, |sum, node| sum.saturating_add(node.free_bytes())).min(i64::MAX as u64)
+}
+
 /// Data that the other nodes will evict after a drain. The `Display` text is for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortfall {
@@ -79,8 +84,7 @@ impl Shortfall {
     /// The data of a node with this number of keys that will not fit into `targets`, the nodes that receive its slots.
     /// `None` if all of it fits, or if there is no target, because the drain fails then.
     pub fn forecast(node: NodeMemory, keys: u64, targets: &[NodeMemory]) -> Option<Self> {
-        let free_bytes = targets.iter().fold(0u64, |sum, target| sum.saturating_add(target.free_bytes()));
-        let bytes = node.used_bytes.saturating_sub(free_bytes);
+        let bytes = node.used_bytes.saturating_sub(free_bytes(targets));
         if targets.is_empty() || bytes <= node.used_bytes / TOLERANCE_DIVISOR {
             return None;
         }

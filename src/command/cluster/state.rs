@@ -8,7 +8,7 @@ use super::topology::{
     digest, epoch_of, is_fully_assigned, misplaced_slots, replica_lines, unreachable_members,
 };
 use super::{is_leased, my_id as id_of, require_cluster};
-use crate::cluster::forecast::SlotCounts;
+use crate::cluster::forecast::{SlotCounts, free_bytes};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_table::SlotTable;
@@ -100,6 +100,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_slots_copied", slots.copied);
     lines.field("cluster_slots_under_replicated", table.under_replicated());
     lines.field("cluster_replica_lag_ms", status.replica_lag_ms);
+    lines.field("cluster_drain_free_bytes", free_bytes(&status.drain_targets));
     lines.field(
         "cluster_rebalance_eta_ms",
         rebalance_eta_ms(cx, view).map_or_else(String::new, |ms| ms.to_string()),

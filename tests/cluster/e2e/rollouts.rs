@@ -80,6 +80,9 @@ fn a_drain_says_what_will_not_fit() {
     assert!(!refused.status.success() && refused.stderr.contains(NO_ROOM), "{}", refused.all());
     assert_eq!(cluster.info(0, "cluster_node_state"), "serving");
 
+    cluster.wait("gossip reports that the other nodes are full", || {
+        cluster.info(0, "cluster_drain_free_bytes").parse().is_ok_and(|bytes: u64| bytes < 2 << 20)
+    });
     let before = cluster.key_count();
     assert_eq!(cluster.stop(0), Some(0));
     let lost = before - cluster.key_count();
