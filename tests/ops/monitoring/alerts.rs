@@ -254,8 +254,9 @@ fn alerts_for_overloaded_nodes_fire() {
         return;
     }
     // Equal weights: the shares of slots would follow `maxmemory`, which the load below changes, and the slots of
-    // an overloaded node would migrate away.
-    let mut cluster = Cluster::start(3, &[&flags()[..], &["--cluster-weight", "1"]].concat());
+    // an overloaded node would migrate away. No replicas: the keys of one overloaded node would fill another one.
+    let mut cluster =
+        Cluster::start(3, &[&flags()[..], &["--cluster-weight", "1", "--cluster-replicas", "0"]].concat());
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     // A further node joins, so that this slot table is newer than that of the second cluster below.
