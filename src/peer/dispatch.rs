@@ -100,6 +100,7 @@ async fn handle_request(
         RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::Propose(change) => propose(node, change).await,
+        RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
@@ -139,6 +140,17 @@ async fn relay_or_grant_lease(
         }
         _ => node.handle_lease_request(request).await,
     }
+}
+
+/// Passes a change on to the leader (R11). The leader does not pass it on again.
+async fn relay_proposal(node: &Arc<Node>, change: TableChange) -> RpcResponse {
+    let leader = node.consensus().status().borrow().leader;
+    let Some(leader) = leader.filter(|leader| *leader != node.id()) else {
+        return propose(node, change).await;
+    };
+    let timeout = Duration::from_nanos(node.local().lease_ns() / 2);
+    let reply = node.rpc().call(leader, &RpcRequest::Propose(change), &[], timeout).await;
+    reply.map_or(RpcResponse::NotLeader(None), |reply| reply.response)
 }
 
 async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {

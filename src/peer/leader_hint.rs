@@ -17,6 +17,8 @@ struct HintState {
     voters: Vec<NodeId>,
     /// The voter that relayed the last request.
     relay: Option<NodeId>,
+    /// Whether `relay` has been tried again since.
+    is_relay_used: bool,
     relay_index: usize,
     rng: Rng,
 }
@@ -24,7 +26,14 @@ struct HintState {
 impl LeaderHint {
     /// Creates an empty hint for the node `own_id`.
     pub fn new(own_id: NodeId, rng: Rng) -> Self {
-        let state = HintState { leader: None, voters: Vec::new(), relay: None, relay_index: 0, rng };
+        let state = HintState {
+            leader: None,
+            voters: Vec::new(),
+            relay: None,
+            is_relay_used: false,
+            relay_index: 0,
+            rng,
+        };
         Self { own_id, state: Mutex::new(state) }
     }
 
@@ -68,7 +77,8 @@ impl LeaderHint {
         let mut state = self.state.lock();
         let mut others = if state.voters.is_empty() { members() } else { state.voters.clone() };
         others.retain(|id| *id != leader && *id != self.own_id);
-        if let Some(relay) = state.relay.take().filter(|relay| others.contains(relay)) {
+        let is_used = std::mem::replace(&mut state.is_relay_used, true);
+        if let Some(relay) = state.relay.filter(|relay| !is_used && others.contains(relay)) {
             return Some(relay);
         }
         state.relay_index = state.relay_index.wrapping_add(1);
@@ -77,7 +87,13 @@ impl LeaderHint {
 
     /// Records that `relay` has relayed a request successfully.
     pub fn set_relay(&self, relay: NodeId) {
-        self.state.lock().relay = Some(relay);
+        let mut state = self.state.lock();
+        (state.relay, state.is_relay_used) = (Some(relay), false);
+    }
+
+    /// The last node that has relayed a request successfully.
+    pub fn relay(&self) -> Option<NodeId> {
+        self.state.lock().relay
     }
 
     /// Forgets leader, voters and relay: they belong to an earlier generation.

@@ -109,22 +109,29 @@ impl TableClient {
                 }
             }
             if let Some(leader) = self.remote_leader() {
-                let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
-                match self.rpc.call(leader, &RpcRequest::Propose(change.clone()), &[], timeout).await {
-                    Ok(reply) => match reply.response {
-                        RpcResponse::Proposed(result) => return result.map_err(SubmitError::Rejected),
-                        RpcResponse::NotLeader(hint) => self.leader_hint.set_leader(leader, hint),
-                        _ => return Err(SubmitError::NoLeader),
-                    },
-                    Err(error) => {
-                        tracing::debug!("cannot submit a slot table change: {error}");
-                        self.leader_hint.set_leader(leader, None);
-                    }
+                match self.send_proposal(leader, &change).await {
+                    Some(RpcResponse::Proposed(result)) => return result.map_err(SubmitError::Rejected),
+                    Some(RpcResponse::NotLeader(hint)) => self.leader_hint.set_leader(leader, hint),
+                    Some(_) => return Err(SubmitError::NoLeader),
+                    None => self.leader_hint.set_leader(leader, None),
                 }
             }
             sleep(Duration::from_millis(RETRY_MS)).await;
         }
         Err(SubmitError::NoLeader)
+    }
+
+    /// Sends a change to the leader, or through another voter if the leader is unreachable (R11). A primary keeps its
+    /// lease in that case, and its replies would wait for the leader's replicas until the link is back.
+    async fn send_proposal(&self, leader: NodeId, change: &TableChange) -> Option<RpcResponse> {
+        let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
+        match self.rpc.call(leader, &RpcRequest::Propose(change.clone()), &[], timeout).await {
+            Ok(reply) => return Some(reply.response),
+            Err(error) => tracing::debug!("cannot submit a slot table change: {error}"),
+        }
+        let relay = self.leader_hint.relay().filter(|relay| *relay != leader)?;
+        let reply = self.rpc.call(relay, &RpcRequest::RelayProposal(change.clone()), &[], timeout).await;
+        reply.ok().map(|reply| reply.response)
     }
 
     /// Waits until this node has a table of `version` or later. Stops waiting soon, as the table may never

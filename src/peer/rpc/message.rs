@@ -141,6 +141,8 @@ pub enum RpcRequest {
         /// Number of messages with records.
         messages: u64,
     },
+    /// A change from a node that cannot reach the leader. The receiver proposes it there (R11).
+    RelayProposal(TableChange),
 }
 
 /// Response to a [`RpcRequest`].
