@@ -29,6 +29,8 @@ use crate::peer::rpc::message::RpcRequest;
 const TICK_MS: u64 = 100;
 /// Period of the checks of the voters.
 const VOTER_CHECK_MS: u64 = 500;
+/// Time for which a node may still have clients after it has left: it waits up to 5 s for its successor as a voter.
+const DEPARTED_INFORMED_MS: u64 = 10_000;
 
 /// Runs the control loop. It is idle while another node leads.
 pub async fn run(node: Arc<Node>) {
@@ -96,17 +98,24 @@ fn now_ms(node: &Node) -> u64 {
     node.clock().boot_ns() / 1_000_000
 }
 
-/// Installs each committed slot table. The leader also sends it to all members.
+/// Installs each committed slot table. The leader also sends it to all members, and for [`DEPARTED_INFORMED_MS`] to
+/// those that have left on request. Their last clients would otherwise read outdated slots from them.
 pub async fn broadcast_table(node: Arc<Node>) {
     let mut agreed = node.consensus().table();
+    let (mut draining, mut departed) = (Vec::new(), Vec::new());
     loop {
         let table = Arc::clone(&agreed.borrow_and_update());
         node.tables().install(Arc::clone(&table));
+        departed.extend(draining.drain(..).map(|id| (id, now_ms(&node) + DEPARTED_INFORMED_MS)));
+        departed.retain(|(id, until_ms)| table.member(*id).is_none() && now_ms(&node) < *until_ms);
+        let is_draining = |member: &&Member| member.state == MembershipState::Draining;
+        draining.extend(table.members.iter().filter(is_draining).map(|member| member.id));
         if node.consensus().status().borrow().is_leader
             && let Ok(encoded) = postcard::to_allocvec(&*table)
         {
-            for member in table.members.iter().filter(|member| member.id != node.id()) {
-                node.rpc().notify(member.id, &RpcRequest::TableUpdate, &encoded);
+            let members = table.members.iter().map(|member| member.id);
+            for id in members.chain(departed.iter().map(|(id, _)| *id)).filter(|id| *id != node.id()) {
+                node.rpc().notify(id, &RpcRequest::TableUpdate, &encoded);
             }
         }
         if agreed.changed().await.is_err() {

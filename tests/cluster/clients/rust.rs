@@ -29,7 +29,10 @@ const SLOTS: usize = 16384;
 /// Keys in one batch.
 const BATCH: usize = 512;
 /// Connections that fred tries for one command.
-const ATTEMPTS: u32 = 16;
+const ATTEMPTS: u32 = 1_000;
+/// Redirections that fred follows for one command, and its pause before each. Together they last a lease.
+const REDIRECTIONS: u32 = 1_000;
+const SLOTS_DELAY: Duration = Duration::from_millis(2);
 /// Longest wait until the load has written all its keys.
 const FILL_LIMIT: Duration = Duration::from_secs(60);
 /// Longest delay of an invalidation message.
@@ -76,7 +79,12 @@ fn fred_client(address: SocketAddr, version: RespVersion) -> fred::clients::Clie
     let mut builder = fred::types::Builder::from_config(config);
     builder.set_policy(ReconnectPolicy::new_constant(0, 100));
     // By default fred fails a command after three connections, which many small migrations can exhaust.
-    builder.with_connection_config(|connection| connection.max_command_attempts = ATTEMPTS);
+    // After MOVED, fred ignores the address and asks any node for the slots. That node may get the new table later.
+    builder.with_connection_config(|connection| {
+        connection.max_command_attempts = ATTEMPTS;
+        connection.max_redirections = REDIRECTIONS;
+        connection.cluster_cache_update_delay = SLOTS_DELAY;
+    });
     builder.build().expect("a client")
 }
 
