@@ -472,10 +472,33 @@ impl Cluster {
     pub fn wait(&self, what: &str, mut condition: impl FnMut() -> bool) -> Duration {
         let began = Instant::now();
         while !condition() {
-            assert!(began.elapsed() < LIMIT, "timed out after {LIMIT:?}: {what}\n{}", self.output());
+            assert!(
+                began.elapsed() < LIMIT,
+                "timed out after {LIMIT:?}: {what}\n{}{}",
+                self.output(),
+                self.states()
+            );
             thread::sleep(PAUSE);
         }
         began.elapsed()
+    }
+
+    /// The fields of CLUSTER INFO that [`Self::wait_ok`] waits for, with a line for each running node.
+    fn states(&self) -> String {
+        const FIELDS: [&str; 6] = [
+            "state",
+            "known_nodes",
+            "voters",
+            "migrations_active",
+            "slots_misplaced",
+            "slots_under_replicated",
+        ];
+        let line = |number| {
+            let values =
+                FIELDS.map(|field| format!("{field}={}", self.info(number, &format!("cluster_{field}"))));
+            format!("--- node {number}: {}\n", values.join(" "))
+        };
+        self.running().into_iter().map(line).collect()
     }
 
     /// The output of all processes.

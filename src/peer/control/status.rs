@@ -175,8 +175,12 @@ fn known_leader(node: &Arc<Node>, raft: &RaftStatus) -> Option<NodeId> {
     raft.leader.or_else(|| node.tables().leader_hint().leader())
 }
 
+/// A voter that was removed while it was unreachable never receives that entry of the log. So the voters
+/// that the leader names with each lease take precedence if they exclude this node.
 fn known_voters(node: &Arc<Node>, raft: &RaftStatus) -> Vec<NodeId> {
-    if raft.is_voter { raft.voters.clone() } else { node.tables().leader_hint().voters() }
+    let named = node.tables().leader_hint().voters();
+    let is_removed = !named.is_empty() && !named.contains(&node.id()) && raft.leader != Some(node.id());
+    if raft.is_voter && !is_removed { raft.voters.clone() } else { named }
 }
 
 /// The reason that the node does not serve, and a failure of Raft, which does not keep it from serving.
