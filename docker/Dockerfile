@@ -33,7 +33,7 @@ STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30m --retries=3 CMD ["/larder", "healthcheck"]
 ENTRYPOINT ["/larder"]
 
-# /data is for `dir`, where a node may keep its name over restarts: mount a volume there and set LARDER_DIR=/data.
+# /data is for `dir`, where a node may keep its id and its keys over restarts: mount a volume there and set LARDER_DIR=/data.
 FROM shape AS local
 COPY --chown=65532:65532 data /data
 COPY larder /larder

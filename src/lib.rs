@@ -7,10 +7,14 @@
 //! 6  app, cli (and main)   start: build all parts from the configuration; command line
 //! 5  server                sockets, tasks and timers for clients; the gateway
 //!    peer                  sockets, tasks and timers between the nodes of a cluster
+//!    persistence           threads that save, load and send snapshots
+//!    import                follows a Redis as its replica, and writes its keys to Larder
 //! 4  command               all commands, from the parsed request to the reply; synchronous
 //! 3  hub                   services that all connections share: clients, pub/sub, tracking, scripts, statistics
 //! 2  cluster               decisions of a cluster as pure functions: slot table, placement, leases, routing
 //!    dump                  DUMP payloads
+//!    snapshot              reader and writer of RDB files
+//!    remote                blocking connections to other servers, also with TLS
 //!    script                the Lua engine
 //! 1  store                 the keyspace: data types, expiry, eviction, memory limit, export of slots
 //!    resp                  parser and writer of the Redis protocol
@@ -53,6 +57,12 @@
 //! - the encoding of a data type: `store/value`
 //! - the changes that replicas receive: `store/replication`
 //!
+//! Snapshots; `persistence/README.md` explains their use:
+//! - a consistent copy of a slot without a fork: `store/snapshot`
+//! - a command waits for a key that is not loaded yet: `command/dispatch/restrictions.rs`
+//! - the steps of a restart and of an upgrade in place: `app/restart.rs`, `app/upgrade.rs`
+//! - `larder import` and `larder export`: `cli/transfer`
+//!
 //! Clusters; `cluster/README.md` explains the design and its guarantees:
 //! - the first start: `cluster/bootstrap` decides, `peer/control/bootstrap.rs` executes
 //! - a node is declared dead: `cluster/lease.rs` decides, `peer/control/controller.rs` removes the node
@@ -65,6 +75,7 @@
 //! - copies and changes on their way to replicas: `peer/replication`
 //! - the pause at the end of a migration or a drain: `peer/replication/handover.rs`
 //! - a replica has diverged: `peer/replication/anti_entropy.rs`
+//! - a node restarts with its snapshot: `cluster/slot_table/restart.rs` decides, `peer/control/restart.rs` executes
 //! - loss of the quorum: `peer/control/recovery.rs`
 //!
 //! # Glossary
@@ -97,6 +108,7 @@
 //! - **shard**: a part of one node's store with its own lock; not a shard of Redis Cluster.
 //! - **slot**: one of 16,384 parts of the key space, by the CRC16 of the key or its hash tag.
 //! - **slot table**: the members, the owner of each slot, and the migrations in progress; replicated by Raft.
+//! - **snapshot**: the keys of a node in Redis's RDB format.
 //! - **source**, **target**: the node that gives slots in a migration, and the one that receives them.
 //! - **term**: the number of a Raft election.
 //! - **upstream**: a connection of the gateway to another node's client port.
@@ -113,9 +125,13 @@ pub mod command;
 pub mod config;
 pub mod dump;
 pub mod hub;
+pub mod import;
 pub mod metrics;
 pub mod peer;
+pub mod persistence;
+pub mod remote;
 pub mod resp;
 pub mod script;
 pub mod server;
+pub mod snapshot;
 pub mod store;

@@ -33,6 +33,7 @@ fn run() -> Result<(), String> {
         }
         Invocation::Probe(probe) => print(probe.run()?),
         Invocation::Cluster(call) => print(&call.run()?),
+        Invocation::Transfer(server, transfer) => print(&transfer.run(&server, &|line| eprintln!("{line}"))?),
         Invocation::Serve(config) => serve(Arc::new(config)),
     }
 }

@@ -108,6 +108,9 @@ spec:
               value: "10"
             - name: LARDER_DIR
               value: /data
+            # A pod cannot tell a restart from a scale-in, so it always drains. The last pods save their keys in /data.
+            - name: LARDER_CLUSTER_RESTART_GRACE
+              value: "0"
             - name: LARDER_LOGFORMAT
               value: json
           # maxmemory is 75 % of the memory limit, the number of threads is the whole cores of the CPU limit: both follow
@@ -158,7 +161,7 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
-  # A few kilobytes: the node's name and the slot table, never keys. Volumes of pods that are scaled away go with them:
+  # The node's id, the slot table, and room for two snapshots. Volumes of pods that are scaled away go with them:
   # such a node has left the cluster, and comes back as a new one.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Delete
@@ -172,4 +175,4 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            storage: 16Mi
+            storage: 2Gi

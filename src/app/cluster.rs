@@ -7,14 +7,16 @@ use std::sync::mpsc;
 use std::thread;
 
 use tokio::runtime::Builder;
+use tokio::sync::oneshot;
 
 use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use crate::base::rng::Rng;
+use crate::cluster::saved_node::SavedNode;
+use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::ClientAddress;
 use crate::config::Config;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
-use crate::hub::shutdown_signal::ShutdownMode;
 use crate::peer::control::advertised_address;
 use crate::peer::gossip::metadata::is_safe_text;
 use crate::peer::gossip::seeds::{Seed, SystemResolver};
@@ -30,22 +32,41 @@ const HOST_MAX_BYTES: usize = 253;
 /// Weight, in MiB, of a node without a memory limit.
 const WEIGHT_UNBOUNDED: u64 = 1024;
 
+/// The thread of a running cluster node.
+pub struct NodeThread {
+    has_no_clients: oneshot::Sender<()>,
+    thread: thread::JoinHandle<Option<(SavedNode, SlotSet)>>,
+}
+
+impl NodeThread {
+    /// Ends the node after the last client has gone. Returns its state for the next process, and the slots with its
+    /// keys.
+    pub fn stop(self) -> Option<(SavedNode, SlotSet)> {
+        drop(self.has_no_clients);
+        self.thread.join().ok().flatten()
+    }
+}
+
 /// Starts the cluster node if the configuration enables one. `clients` are the addresses that serve clients.
 ///
 /// # Errors
 /// One line for the operator.
-pub fn start(hub: &Arc<Hub>, config: &Config, clients: &[SocketAddr]) -> Result<(), String> {
-    if !config.is_clustered() {
-        return Ok(());
-    }
-    let mut settings = settings(config, clients)?;
+pub fn start(
+    hub: &Arc<Hub>,
+    config: &Config,
+    clients: &[SocketAddr],
+    saved: Option<SavedNode>,
+) -> Result<NodeThread, String> {
+    let mut settings = NodeConfig { saved, ..settings(config, clients)? };
+    let (has_no_clients, clients_gone) = oneshot::channel();
     let hub = Arc::clone(hub);
     let (report, started) = mpsc::sync_channel(1);
     let run = move || {
         let runtime = match Builder::new_current_thread().enable_io().enable_time().build() {
             Ok(runtime) => runtime,
             Err(error) => {
-                return drop(report.send(Err(format!("cannot start the cluster runtime: {error}"))));
+                drop(report.send(Err(format!("cannot start the cluster runtime: {error}"))));
+                return None;
             }
         };
         runtime.block_on(async {
@@ -56,16 +77,21 @@ pub fn start(hub: &Arc<Hub>, config: &Config, clients: &[SocketAddr]) -> Result<
                 Ok(node) => {
                     follow_maxmemory(&hub, &node);
                     drop(report.send(Ok(())));
-                    // The node stays a member until the process ends, so that it serves its last connections.
-                    hub.shutdown_signal.wait_requested(ShutdownMode::Immediate).await;
+                    // The node serves its last connections. No task runs after that, so state and keys stay as they are.
+                    let _ = clients_gone.await;
+                    Some(node.ownership().save())
                 }
-                Err(why) => drop(report.send(Err(why.to_string()))),
+                Err(why) => {
+                    drop(report.send(Err(why.to_string())));
+                    None
+                }
             }
-        });
+        })
     };
     let spawned = thread::Builder::new().name("larder-cluster".to_owned()).spawn(run);
-    spawned.map_err(|error| format!("cannot start the cluster thread: {error}"))?;
-    started.recv().unwrap_or_else(|_| Err("the cluster thread ended during the start".to_owned()))
+    let thread = spawned.map_err(|error| format!("cannot start the cluster thread: {error}"))?;
+    started.recv().unwrap_or_else(|_| Err("the cluster thread ended during the start".to_owned()))?;
+    Ok(NodeThread { has_no_clients, thread })
 }
 
 /// Keeps the node's weight equal to its memory limit after CONFIG SET.
@@ -117,6 +143,7 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, Strin
         return Err("cluster-announce-external-host: requires cluster-external-port".to_owned());
     }
     Ok(NodeConfig {
+        saved: None,
         cluster_name: config.cluster_name.clone(),
         cluster_secret: config.cluster_secret.expose().to_owned(),
         seeds: config.cluster_seeds.clone(),

@@ -15,7 +15,8 @@ use crate::hub::Hub;
 use crate::hub::cluster::NodeState;
 use crate::hub::pubsub::{PubSub, SubscriptionKind};
 use crate::metrics::exporter::{
-    ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, WorkerSample,
+    ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, SnapshotSample,
+    WorkerSample,
 };
 use crate::metrics::process;
 use crate::metrics::workers::Totals;
@@ -32,12 +33,15 @@ pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> Result<Option<HttpSer
 
 /// Readiness for `/readyz`; the error is the reason.
 ///
-/// A server is not ready while it shuts down. A cluster node is not ready before it has received its share of the
+/// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready before it has received its share of the
 /// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys, and for
 /// the replicas of all slots.
 pub fn readiness(hub: &Hub) -> Result<(), String> {
     if hub.shutdown_signal.requested().is_some() {
         return Err("stopping".to_owned());
+    }
+    if let Some(progress) = hub.persistence.load_progress(hub.clock.wall_ms()) {
+        return Err(progress);
     }
     if !hub.cluster.is_enabled() {
         return Ok(());
@@ -100,6 +104,7 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         clients_max: config.maxclients,
         clients_blocked: hub.clients.blocked_count() as u64,
         slowlog_len: hub.stats.slowlog.entries() as u64,
+        snapshots: snapshots(hub),
         pubsub: pubsub(&hub.pubsub),
         tracking: hub.tracking.totals(),
         cluster: hub.cluster.is_enabled().then(|| cluster(hub)),
@@ -128,6 +133,24 @@ fn scripts(hub: &Hub, totals: &Totals, names: &[String]) -> ScriptSample {
         interpreter_bytes: hub.scripting.cache.interpreter_bytes()
             + hub.scripting.functions.interpreter_bytes(),
         text_bytes: hub.scripting.cache.bytes() + libraries.bytes() as u64,
+    }
+}
+
+fn snapshots(hub: &Hub) -> SnapshotSample {
+    let (changes, status) = (hub.stats.changes(), hub.persistence.status());
+    let (save, load) = (&status.save, &status.load);
+    SnapshotSample {
+        successes: save.successes,
+        failures: save.failures,
+        is_running: save.running.is_some(),
+        succeeded_seconds: save.succeeded_ms as f64 / 1e3,
+        duration_seconds: save
+            .last_attempt
+            .map_or(0.0, |(from_ms, to_ms)| to_ms.saturating_sub(from_ms) as f64 / 1e3),
+        bytes: save.file_bytes,
+        unsaved_changes: changes.saturating_sub(save.saved_changes),
+        loaded_keys: [load.keys, load.expired_keys, load.skipped_keys],
+        damaged_sections: load.damaged_sections,
     }
 }
 

@@ -2,13 +2,21 @@
 //!
 //! - [`cluster`]: starts the cluster node
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
+//! - `restart`: loads the snapshot at the start, and saves it at the end
+//! - `background`: starts snapshots, replication with Redis and upgrades when they are requested
+//! - `upgrade`: replaces the program, and passes sockets and keys on
 
+mod background;
 pub mod cluster;
 pub mod metrics_endpoint;
+mod restart;
+mod upgrade;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::app::background::Background;
+use crate::app::upgrade::Program;
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::version;
@@ -43,19 +51,35 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
     allocator::set_decay();
     store.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     warn_of_maxmemory(&config);
+    let (program, inherited) = (Program::of_this_process(), upgrade::inherit());
     let hub = build(store);
     shutdown::handle_signals(&hub, reopen_log)
         .map_err(|error| format!("cannot install signal handlers: {error}"))?;
+    let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot);
+    hub.persistence.set_primary(config.replicaof.0.clone());
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
-    let server = Server::start(Arc::clone(&hub), &config)?;
+    let server = Server::start(Arc::clone(&hub), &config, inherited.listeners)?;
     let http = metrics_endpoint::start(&hub, http_port)?;
-    cluster::start(&hub, &config, server.local_addrs())?;
-    announce(&hub, server.local_addrs(), http.as_ref());
-    server.wait();
+    let node = if config.is_clustered() {
+        let saved = restart::load(&hub, snapshot);
+        // After a shutdown during the load, the node does not join, so its snapshot stays valid.
+        let start = || cluster::start(&hub, &config, server.local_addrs(), saved);
+        let node = (!hub.shutdown_signal.commit()).then(start).transpose()?;
+        node.inspect(|_| announce(&hub, server.local_addrs(), http.as_ref()))
+    } else {
+        announce(&hub, server.local_addrs(), http.as_ref());
+        restart::load(&hub, snapshot);
+        None
+    };
+    restart::end_load(&hub);
+    let background = Background::start(&hub, program.clone())?;
+    let listeners = server.wait();
+    background.stop();
+    let ended = restart::end(&hub, node.and_then(cluster::NodeThread::stop), (&program, listeners));
     drop(http);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());
-    Ok(())
+    ended
 }
 
 /// Logs the settings that matter to an operator at the start.
@@ -67,6 +91,10 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         0 => "none".to_owned(),
         bytes => human_memory(bytes),
     };
+    let keys = match hub.config.load().snapshot_path() {
+        Some(path) => format!("snapshots go to {}", path.display()),
+        None => "keys are kept in memory only: set --dir to keep them over a restart".to_owned(),
+    };
     tracing::info!(
         version = %version::with_commit(),
         addresses = %addresses.join(","),
@@ -74,7 +102,7 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         threads = hub.stats.workers.len(),
         shards = hub.keyspace.shards(),
         %maxmemory,
-        "ready to serve; there is no persistence: keys are kept in memory only"
+        "ready to serve; {keys}"
     );
 }
 
@@ -147,6 +175,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
             SlotRouter::standalone()
         }),
         replication,
+        persistence: Default::default(),
         stats: Stats::new(config.worker_count(), families::table().count()),
         process: ProcessState::new(run_id, clock.wall_ms()),
         shutdown_signal: Default::default(),

@@ -6,28 +6,29 @@
 //!
 //! - [`cluster`](mod@cluster): `larder cluster`
 //! - [`probe`](mod@probe): `larder ping` and `larder healthcheck`
-//! - [`import`] (`--import-config`)
+//! - [`transfer`]: `larder import`, `larder export` and `larder upgrade`
+//! - [`redis_conf`]: `--import-config`, and `--check-config` for a `redis.conf`
 //! - [`logging`]: the log of this process
-//! - [`connection`]: a blocking connection to a server
 
 pub mod cluster;
-pub mod connection;
-pub mod import;
 pub mod logging;
 pub mod probe;
+pub mod redis_conf;
+pub mod transfer;
 
 use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use crate::base::version;
 use crate::cli::cluster::{ClusterCommand, ClusterTask};
-use crate::cli::connection::ServerTarget;
-use crate::cli::import::Imported;
-use crate::cli::probe::{Endpoint, Health, Probe};
+use crate::cli::probe::{Health, Probe};
+use crate::cli::redis_conf::Imported;
+use crate::cli::transfer::Transfer;
 use crate::config::file;
 use crate::config::param::{self, Param, ValueKind};
 use crate::config::params::{Config, PARAMS};
 use crate::config::sources::{self, Environment, Setting};
 use crate::config::store::ConfigStore;
 use crate::config::types::BindAddress;
+use crate::remote::endpoint::{Endpoint, ServerTarget};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use std::ffi::OsString;
@@ -67,7 +68,7 @@ const COMMON: [&str; 15] = [
 /// Names of other servers' programs, which the first word of the command line may repeat.
 const REDIS_PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
 /// Subcommands; they have their own flags.
-const SUBCOMMANDS: [&str; 4] = ["ping", "healthcheck", "cluster", "help"];
+const SUBCOMMANDS: [&str; 7] = ["ping", "healthcheck", "cluster", "import", "export", "upgrade", "help"];
 
 /// Default timeout of a subcommand's steps.
 const STEP_SECONDS: u64 = 5;
@@ -83,6 +84,8 @@ pub enum Invocation {
     Probe(Probe),
     /// Runs a `larder cluster` subcommand.
     Cluster(ClusterCommand),
+    /// Runs `larder import`, `export` or `upgrade` on this server.
+    Transfer(ServerTarget, Transfer),
 }
 
 /// Parses the command line, which starts with the program's name, and the environment. The error is one line for
@@ -112,6 +115,9 @@ pub fn parse(
     };
     match matches.subcommand() {
         Some(("cluster", matches)) => cluster_call(matches, &environment).map(Invocation::Cluster),
+        Some((name @ ("import" | "export" | "upgrade"), matches)) => {
+            Ok(Invocation::Transfer(target(matches, &environment)?.0, Transfer::parse(name, matches)?))
+        }
         Some((name, matches)) => probe(name, matches, &environment).map(Invocation::Probe),
         None => server(&matches, &environment, ignored),
     }
@@ -226,7 +232,7 @@ fn command() -> Command {
                 .conflicts_with("config"),
         )
         .arg(file("config", "Configuration file (TOML) [env: LARDER_CONFIG]"))
-        .arg(file("check-config", "Check a configuration file and exit"))
+        .arg(file("check-config", "Check a configuration file or a redis.conf and exit"))
         .arg(file("import-config", "Convert a redis.conf to Larder's format, print it and exit"))
         .arg(print(
             "print-config",
@@ -240,6 +246,7 @@ fn command() -> Command {
             "Exit with status 0 if a running server is ready, otherwise 1",
         ))
         .subcommand(cluster_command())
+        .subcommands(transfer::commands().map(with_connection_flags))
 }
 
 fn flag(param: &'static Param) -> Arg {
@@ -378,6 +385,9 @@ fn server(
         return Ok(Invocation::Print(Config::markdown()));
     }
     if let Some(path) = matches.get_one::<PathBuf>("check-config") {
+        if path.extension().is_some_and(|extension| extension == "conf") {
+            return redis_conf::check(path).map(Invocation::Print);
+        }
         let settings = file::read(path)?;
         sources::configure(&settings)?;
         let mut lines: Vec<String> = settings.iter().filter_map(Setting::warning).collect();
@@ -385,7 +395,7 @@ fn server(
         return Ok(Invocation::Print(lines.join("\n")));
     }
     if let Some(path) = matches.get_one::<PathBuf>("import-config") {
-        return import::read(path).map(Invocation::Import);
+        return redis_conf::read(path).map(Invocation::Import);
     }
     let path = file_of(matches, environment);
     let mut settings = sources::gather(path.as_deref(), &environment.settings, &flags(matches))?;
@@ -480,6 +490,7 @@ fn target(matches: &ArgMatches, environment: &Environment) -> Result<(ServerTarg
             Some(path) => Endpoint::Unix(PathBuf::from(path)),
             None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
         },
+        user: String::new(),
         password: given("password").unwrap_or_else(|| String::from(config.requirepass.expose())),
         timeout: Duration::from_secs(STEP_SECONDS),
     };

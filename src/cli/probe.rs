@@ -3,25 +3,14 @@
 //! It sends one or two commands over one connection and never retries.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::peer::gossip::seeds::resolve_host_blocking;
+use crate::remote::endpoint::{ByteStream, Endpoint};
 
 /// Maximum length of a line from the server.
 const LINE_BYTES_MAX: u64 = 4096;
 /// Maximum size of a reply to CLUSTER INFO.
 const INFO_BYTES_MAX: u64 = 64 << 10;
-
-/// Address of a server's client port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Endpoint {
-    /// Host name or address, and port.
-    Tcp(String, u16),
-    Unix(PathBuf),
-}
 
 /// A check of a running server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,18 +32,10 @@ pub struct Health {
     pub readiness: Option<(String, u16)>,
 }
 
-/// A TCP or unix socket.
-pub trait ByteStream: Read + Write {}
-impl<T: Read + Write> ByteStream for T {}
-
 impl Probe {
     /// Runs the check. Returns the text to print; the error is one line for the user.
     pub fn run(&self) -> Result<&'static str, String> {
-        let stream: Box<dyn ByteStream> = match &self.endpoint {
-            Endpoint::Tcp(host, port) => Box::new(connect(host, *port, self.timeout)?),
-            Endpoint::Unix(path) => Box::new(connect_unix(path, self.timeout)?),
-        };
-        let mut stream = BufReader::new(stream);
+        let mut stream = BufReader::new(self.endpoint.connect(self.timeout)?);
         if !self.password.is_empty() {
             let reply = command(&mut stream, &["AUTH", &self.password])?;
             if reply != "+OK" {
@@ -77,37 +58,6 @@ impl Probe {
         }
         Ok("")
     }
-}
-
-/// Connects to the first reachable address of the host. Reads and writes have the same timeout.
-pub fn connect(host: &str, port: u16, timeout: Duration) -> Result<TcpStream, String> {
-    let cannot = |why: &dyn std::fmt::Display| format!("cannot connect to {host}:{port}: {why}");
-    let addresses = resolve_host_blocking(host).map_err(|error| cannot(&error))?;
-    let mut last = cannot(&"no address");
-    for address in addresses {
-        let attempt =
-            TcpStream::connect_timeout(&SocketAddr::new(address, port), timeout).and_then(|stream| {
-                stream.set_read_timeout(Some(timeout))?;
-                stream.set_write_timeout(Some(timeout))?;
-                Ok(stream)
-            });
-        match attempt {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = cannot(&error),
-        }
-    }
-    Err(last)
-}
-
-/// Connects to a unix socket. Reads and writes have the same timeout.
-pub fn connect_unix(path: &PathBuf, timeout: Duration) -> Result<UnixStream, String> {
-    UnixStream::connect(path)
-        .and_then(|stream| {
-            stream.set_read_timeout(Some(timeout))?;
-            stream.set_write_timeout(Some(timeout))?;
-            Ok(stream)
-        })
-        .map_err(|error| format!("cannot connect to {}: {error}", path.display()))
 }
 
 /// Sends a command and reads the first line of its reply.
@@ -148,7 +98,7 @@ fn cluster_is_up(stream: &mut BufReader<Box<dyn ByteStream>>) -> Result<(), Stri
 
 /// Checks `/readyz`. A closed port is healthy, because the page may be disabled.
 fn check_ready(host: &str, port: u16, timeout: Duration) -> Result<(), String> {
-    let Ok(stream) = connect(host, port, timeout) else {
+    let Ok(stream) = Endpoint::Tcp(host.to_owned(), port).connect(timeout) else {
         return Ok(());
     };
     let mut stream = BufReader::new(stream);

@@ -2,7 +2,7 @@
 //!
 //! They have no sockets, tasks, clock or randomness. So all nodes reach the same decision from the same input,
 //! and the models and simulations of the tests run the production code. `src/peer` executes the decisions.
-//! `README.md` explains the design and defines the rules R1 to R15, to which the code refers.
+//! `README.md` explains the design and defines the rules R1 to R17, to which the code refers.
 //!
 //! - [`id`]: ids of nodes and clusters.
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
@@ -16,6 +16,7 @@
 //! - [`migration_backoff`]: waits before failed migrations are retried.
 //! - [`forecast`]: the keys that will not fit into the other nodes if a node leaves.
 //! - [`lease`]: the leader's record of leases, which decides when a node is dead.
+//! - [`saved_node`]: the state that a node saves with its keys for a restart.
 //! - [`voters`]: the members that take part in Raft.
 //! - [`routing`]: the check before each command whether this node serves the slot.
 
@@ -30,6 +31,7 @@ pub mod placement;
 pub mod rebalance;
 pub mod replica_placement;
 pub mod routing;
+pub mod saved_node;
 pub mod slot_set;
 pub mod slot_table;
 pub mod voters;

@@ -1,8 +1,8 @@
 //! All commands, in the order of COMMAND. A new family needs a line in `FAMILIES`.
 
 use crate::command::admin::{
-    acl, client, config, connection, debug, flush, info, introspect, latency, memory, monitor, server,
-    shutdown, slowlog, unsupported,
+    acl, client, config, connection, debug, flush, info, introspect, latency, memory, monitor, persistence,
+    server, shutdown, slowlog, unsupported,
 };
 use crate::command::core::registry::{self, CommandTable};
 use crate::command::core::spec::Spec;
@@ -81,6 +81,8 @@ static FAMILIES: &[&[Spec]] = &[
     acl::COMMANDS,
     debug::COMMANDS,
     server::COMMANDS,
+    persistence::save::COMMANDS,
+    persistence::replication::COMMANDS,
     unsupported::COMMANDS,
     cluster::COMMANDS,
     transaction::COMMANDS,

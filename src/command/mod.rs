@@ -8,6 +8,7 @@
 //! - `scripting`: EVAL, SCRIPT, FUNCTION, and the host that runs their commands.
 //! - `pubsub`: PUBLISH, SUBSCRIBE, PUBSUB.
 //! - `admin`: commands for connections, statistics, configuration and diagnosis.
+//! - `import_client`: runs commands for a snapshot or a primary, without a socket.
 //! - `cluster`: CLUSTER, and the gateway's plans for commands on several nodes.
 
 pub mod admin;
@@ -16,6 +17,7 @@ pub mod core;
 pub mod data;
 pub mod dispatch;
 pub mod families;
+pub mod import_client;
 pub mod pubsub;
 pub mod scripting;
 pub mod transaction;

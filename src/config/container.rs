@@ -24,6 +24,13 @@ pub fn memory_bytes() -> Option<u64> {
     }
 }
 
+/// Memory that this process can still take, given that it has `resident_bytes`; `None` if that is unknown.
+pub fn free_memory_bytes(resident_bytes: u64) -> Option<u64> {
+    let of_machine =
+        read_to_string("/proc/meminfo").ok().and_then(|text| meminfo_bytes(&text, "MemAvailable:"));
+    memory_bytes().map(|limit| limit.saturating_sub(resident_bytes)).into_iter().chain(of_machine).min()
+}
+
 /// The smallest memory limit from the process's cgroup up to the root.
 /// `membership` is the path of `/proc/self/cgroup`, `mount` that of the cgroup file systems.
 fn cgroup_limit_bytes(membership: &Path, mount: &Path) -> Option<u64> {
@@ -69,7 +76,11 @@ fn limit_on_path(root: &Path, path: &str, file: &str) -> Option<u64> {
 
 /// `MemTotal` of `/proc/meminfo`, in bytes.
 fn physical_bytes(meminfo: &str) -> Option<u64> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    meminfo_bytes(meminfo, "MemTotal:")
+}
+
+fn meminfo_bytes(meminfo: &str, field: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(field))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kib.checked_mul(1024)
 }

@@ -7,7 +7,7 @@
 //! - [`params`]: the table of parameters; add a parameter there
 //! - [`param`]: a row of the table, and lookup by name
 //! - [`redis_only`]: parameters of Redis that Larder lacks
-//! - [`types`], [`choices`]: value types, their parsing and printing
+//! - [`types`], [`choices`], [`persistence`]: value types, their parsing and printing
 //! - [`file`](mod@file), [`sources`]: the TOML file; precedence of flags, environment and file
 //! - [`store`]: the published snapshot, CONFIG GET and SET
 //! - [`container`]: memory limit and cores of this machine or container
@@ -17,6 +17,7 @@ pub mod container;
 pub mod file;
 pub mod param;
 pub mod params;
+pub mod persistence;
 pub mod redis_only;
 pub mod sources;
 pub mod store;

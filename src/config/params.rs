@@ -4,12 +4,15 @@
 //! struct [`Config`] and the list [`PARAMS`]. Mark a parameter without effect `.ineffective()`; its documentation
 //! names the replacement.
 
+use std::path::{Path, PathBuf};
+
 use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
 use crate::config::choices::{
     Allowed, AppendFsync, EvictionPolicy, KeyspaceEvents, LogFormat, LogLevel, WriteAcks,
 };
 use crate::config::container;
 use crate::config::param::{Access, Param};
+use crate::config::persistence::{FileName, HostAndPort, SavePoints};
 use crate::config::types::{
     BindAddress, ClientsLimit, FileMode, Fixed, MemoryLimit, OutputLimits, Percentiles, Secret, Value,
 };
@@ -142,6 +145,28 @@ parameters! {
         /// `g$lshzxetdmn` or `A`. Events without subscribers cost nothing.
         notify_keyspace_events: KeyspaceEvents = Param::plain("notify-keyspace-events", "").mutable();
     }
+    "Snapshots" {
+        /// Directory for the snapshot, and for a cluster node's id and slot table. Empty for none; a restart then
+        /// loses all keys, and a node restarts as a new one.
+        dir: String = Param::plain("dir", "");
+        /// Name of the snapshot in `dir`, an RDB file that is loaded at the start.
+        dbfilename: FileName = Param::plain("dbfilename", "dump.rdb");
+        /// Pairs of seconds and changes: a snapshot is saved when both have been reached since the last one. Empty for
+        /// no periodic snapshots.
+        save: SavePoints = Param::plain("save", "").mutable().many();
+        /// Whether SIGTERM and SHUTDOWN save a snapshot in `dir`.
+        save_on_shutdown: bool = Param::plain("save-on-shutdown", "yes").mutable();
+        /// Bytes per second of a background snapshot, so that clients do not notice it; 0 for no limit.
+        save_max_rate: u64 = Param::memory("save-max-rate", 0, SIZE_MAX, "100mb").mutable();
+    }
+    "Replication from Redis" {
+        /// Host and port of a Redis or Valkey that a single server replicates from its start; empty for none.
+        replicaof: HostAndPort = Param::plain("replicaof", "").alias(&["slaveof"]).many();
+        /// User for that server; empty for `default`.
+        masteruser: String = Param::plain("masteruser", "").alias(&["primaryuser"]).mutable();
+        /// Password for that server; empty for none.
+        masterauth: Secret = Param::plain("masterauth", "").alias(&["primaryauth"]).mutable().secret();
+    }
     "Shutdown" {
         /// Maximum time, in seconds, that a shutdown waits for clients to read their replies.
         shutdown_timeout: u64 = Param::integer("shutdown-timeout", 0, INT_MAX, "10").mutable();
@@ -212,6 +237,9 @@ parameters! {
         cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "2000");
         /// Maximum time, in seconds, that a shutdown spends migrating this node's slots to others; 0 to skip it.
         cluster_drain_timeout: u64 = Param::integer("cluster-drain-timeout", 0, INT_MAX, "30").mutable();
+        /// Time, in seconds, for which the others wait for a node that restarts with a snapshot, before they replace its
+        /// replicas. With 0 a node drains at each shutdown.
+        cluster_restart_grace: u64 = Param::integer("cluster-restart-grace", 0, 300, "30").mutable();
         /// Time, in seconds, for which a new node has only one slot before it gets its share of the slots. Clients
         /// that refresh their slot table periodically find the node in that time. 0 for none.
         cluster_join_delay: u64 = Param::integer("cluster-join-delay", 0, 3600, "6").mutable();
@@ -223,9 +251,6 @@ parameters! {
         cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();
         /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
         cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();
-        /// Directory for the cluster state that survives a restart: node id and slot table, never keys. Empty for
-        /// none; the node then restarts as a new one.
-        dir: String = Param::plain("dir", "");
         /// TCP port for clients without cluster support: any node serves every key there. 0 for none.
         gateway_port: u16 = Param::integer("gateway-port", 0, 65535, "0");
     }
@@ -289,20 +314,15 @@ parameters! {
         /// No effect: replicas never accept writes.
         replica_read_only: bool = Param::plain("replica-read-only", "yes")
             .alias(&["slave-read-only"]).mutable().ineffective();
-        /// No effect: there are no background saves.
+        /// No effect: the server accepts writes after a failed snapshot.
         stop_writes_on_bgsave_error: bool =
             Param::plain("stop-writes-on-bgsave-error", "yes").mutable().ineffective();
         /// No effect: there is no append-only file.
         appendfsync: AppendFsync = Param::plain("appendfsync", "everysec").mutable().ineffective();
         /// Always `no`: there is no append-only file.
         appendonly: Fixed = Param::only("appendonly", "no", "a cache has no append-only file").mutable();
-        /// Always empty: there are no snapshots.
-        save: Fixed = Param::only("save", "", "a cache saves no snapshots").mutable().many();
         /// Always `no`: the allocator limits fragmentation.
         activedefrag: Fixed = Param::only("activedefrag", "no", "the allocator limits fragmentation").mutable();
-        /// Always empty: a cluster places its replicas itself.
-        replicaof: Fixed = Param::only("replicaof", "", "use a cluster, which places its replicas itself")
-            .alias(&["slaveof"]).many().strict();
         /// Always `no`: run the server in the background with a supervisor or a container.
         daemonize: Fixed = Param::only("daemonize", "no", "use a supervisor or a container").strict();
     }
@@ -337,6 +357,11 @@ impl Config {
             self.cluster_enabled = true;
             self.databases = 1;
         }
+    }
+
+    /// Path of the snapshot; `None` without `dir`.
+    pub fn snapshot_path(&self) -> Option<PathBuf> {
+        (!self.dir.is_empty()).then(|| Path::new(&self.dir).join(&self.dbfilename.0))
     }
 
     /// Whether this server is configured as a cluster node.

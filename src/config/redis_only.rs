@@ -9,8 +9,8 @@ use crate::config::param::Param;
 /// Parameters that are ignored. A name with a final `*` stands for all names with this beginning.
 static IGNORED: &[(&[&str], Param)] = &[
     (
-        &["dbfilename", "rdb-*", "rdbchecksum", "rdbcompression", "sanitize-dump-payload"],
-        Param::ignored("a cache saves no snapshots"),
+        &["rdb-*", "rdbchecksum", "rdbcompression", "sanitize-dump-payload"],
+        Param::ignored("snapshots always have checksums, are validated and are not compressed"),
     ),
     (
         &["aof-*", "appenddirname", "appendfilename", "auto-aof-*", "no-appendfsync-on-rewrite"],
@@ -20,8 +20,6 @@ static IGNORED: &[(&[&str], Param)] = &[
         &[
             "close-on-replica-write",
             "close-on-slave-write",
-            "masterauth",
-            "masteruser",
             "min-replicas-*",
             "min-slaves-*",
             "primary*",

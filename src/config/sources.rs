@@ -9,9 +9,12 @@ use std::path::Path;
 
 const PREFIX: &str = "LARDER_";
 const FILE_VARIABLE: &str = "LARDER_CONFIG";
+/// Set by a server for the program that replaces it in an upgrade.
+pub const UPGRADE_VARIABLE: &str = "LARDER_UPGRADE_FROM";
 /// Prefixes of unrelated `LARDER_` variables. Tests and benchmarks set some. Kubernetes and Docker set others in
 /// each container next to a service called "larder".
-const FOREIGN: [&str; 8] = [
+const FOREIGN: [&str; 9] = [
+    UPGRADE_VARIABLE,
     "LARDER_TEST_",
     "LARDER_WRITE_",
     "LARDER_FUZZ_",
@@ -126,6 +129,11 @@ pub fn configure(settings: &[Setting]) -> Result<Config, String> {
     let mut config = Config::default();
     apply(&mut config, settings)?;
     config.reconcile();
+    if config.is_clustered() && config.replicaof.0.is_some() {
+        return Err(String::from(
+            "replicaof: a cluster node cannot replicate another server; use `larder import`",
+        ));
+    }
     Ok(config)
 }
 

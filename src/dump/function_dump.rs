@@ -5,10 +5,8 @@
 //! [`DECOMPRESSED_MAX_BYTES`].
 
 use crate::dump::value_dump;
-use crate::store::value::rdb::{DECOMPRESSED_MAX_BYTES, put_text, take_text};
+use crate::store::value::rdb::{DECOMPRESSED_MAX_BYTES, opcode, put_text, take_text};
 
-/// RDB opcode before a library (`RDB_OPCODE_FUNCTION2`).
-const LIBRARY: u8 = 245;
 /// Opcode of the format that only release candidates of Redis 7.0 wrote.
 const LIBRARY_PRERELEASE: u8 = 246;
 /// First RDB version with libraries.
@@ -31,7 +29,7 @@ pub enum InvalidFunctionDump {
 pub fn write<'a>(sources: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     for source in sources {
-        payload.push(LIBRARY);
+        payload.push(opcode::FUNCTION);
         put_text(&mut payload, source);
     }
     value_dump::append_footer(&mut payload, VERSION);
@@ -48,7 +46,7 @@ pub fn read(payload: &[u8]) -> Result<Vec<Vec<u8>>, InvalidFunctionDump> {
     let mut left_bytes = DECOMPRESSED_MAX_BYTES;
     while let Some((kind, body)) = rest.split_first() {
         match *kind {
-            LIBRARY => {}
+            opcode::FUNCTION => {}
             LIBRARY_PRERELEASE => return Err(InvalidFunctionDump::Prerelease),
             _ => return Err(InvalidFunctionDump::UnexpectedType),
         }

@@ -1,12 +1,12 @@
 //! Payload of DUMP and RESTORE: a value in RDB format, the RDB version (2 bytes) and a CRC-64 of both (8
 //! bytes), all little-endian.
 
-use super::crc64::crc64;
+use crate::base::crc64::crc64;
 use crate::store::value::rdb::{self, Dialect, MalformedValue, VERSION_MAX};
 use crate::store::value::{Thresholds, Value, ValueRef};
 
 /// RDB version and checksum.
-const FOOTER_BYTES: usize = 10;
+pub const FOOTER_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 8;
 
 /// Reason why a RESTORE payload is rejected.

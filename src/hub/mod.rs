@@ -10,6 +10,7 @@
 //! process          identity of this process, and its memory headroom
 //! memory_headroom  reserve of maxmemory against fragmentation
 //! replication      progress of the replicas, for replies that wait for them
+//! persistence      requests and progress of snapshots, and of replication with Redis
 //! import_monitor   warns of imports that do not fit into memory
 //! shutdown_signal  requests to shut down
 //! ```
@@ -18,6 +19,7 @@ pub mod clients;
 pub mod cluster;
 pub mod import_monitor;
 pub mod memory_headroom;
+pub mod persistence;
 pub mod process;
 pub mod pubsub;
 pub mod replication;
@@ -31,6 +33,7 @@ use std::sync::Arc;
 use crate::base::clock::Clock;
 use crate::base::slot::Slot;
 use crate::config::store::ConfigStore;
+use crate::hub::persistence::Ending;
 use crate::store::keyspace::Keyspace;
 
 /// Handles to all shared services.
@@ -46,12 +49,26 @@ pub struct Hub {
     /// Empty without cluster support.
     pub cluster: cluster::ClusterHandle,
     pub replication: replication::Replication,
+    pub persistence: persistence::Persistence,
     pub stats: stats::Stats,
     pub process: process::ProcessState,
     pub shutdown_signal: shutdown_signal::ShutdownSignal,
 }
 
 impl Hub {
+    /// Whether the requested shutdown ends with a snapshot for the next process.
+    pub fn keeps_keys_at_shutdown(&self) -> bool {
+        let config = self.config.load();
+        let is_wanted = match self.persistence.status().ending {
+            // A node without `dir` restarts as a new one, which cannot use the keys.
+            Ending::Upgrade { through_memory: true } if !self.cluster.is_enabled() => return true,
+            Ending::Upgrade { .. } | Ending::Save => true,
+            Ending::Configured => config.save_on_shutdown,
+            Ending::NoSave => false,
+        };
+        is_wanted && !config.dir.is_empty()
+    }
+
     /// Adjusts the memory headroom, and warns if an import causes evictions. Call it from one thread, a few times
     /// per second.
     pub fn check_memory(&self) {

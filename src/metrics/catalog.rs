@@ -96,6 +96,17 @@ catalog! {
     TRACKING_BYTES = Gauge "larder_tracking_bytes" []
         "Memory of the invalidation table, not counted towards maxmemory.";
     SLOWLOG_LENGTH = Gauge "larder_slowlog_length" [] "Entries in the slow log.";
+    SNAPSHOTS = Counter "larder_snapshots_total" ["result"] "Attempts to save a snapshot in dir: saved or failed.";
+    SNAPSHOT_RUNNING = Gauge "larder_snapshot_running" [] "Whether a snapshot is being saved in dir: 1 or 0.";
+    SNAPSHOT_TIME = Gauge "larder_snapshot_last_success_timestamp_seconds" []
+        "End of the last successful snapshot since the Unix epoch; 0 before the first.";
+    SNAPSHOT_DURATION = Gauge "larder_snapshot_last_duration_seconds" [] "Duration of the last attempt to save a snapshot.";
+    SNAPSHOT_SIZE = Gauge "larder_snapshot_size_bytes" [] "Size of the last snapshot that this process has saved.";
+    UNSAVED_CHANGES = Gauge "larder_snapshot_unsaved_changes" [] "Changes since the start of the last successful snapshot.";
+    LOADED_KEYS = Counter "larder_snapshot_load_keys_total" ["result"]
+        "Keys of the snapshot at the start: loaded, expired or skipped.";
+    DAMAGED_SECTIONS = Counter "larder_snapshot_damaged_sections_total" []
+        "Sections of the snapshot at the start whose keys were lost to a wrong checksum.";
     SCRIPTS = Counter "larder_scripts_total" ["kind"]
         "Scripts (EVAL, EVALSHA and their variants: script) and functions (FCALL: function) executed.";
     SCRIPTS_ABORTED = Counter "larder_scripts_aborted_total" ["reason"]

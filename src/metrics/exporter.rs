@@ -62,6 +62,22 @@ pub struct TrackingSample {
     pub bytes: u64,
 }
 
+/// Snapshots at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SnapshotSample {
+    pub successes: u64,
+    pub failures: u64,
+    pub is_running: bool,
+    /// Seconds since the Unix epoch; 0 before the first snapshot.
+    pub succeeded_seconds: f64,
+    pub duration_seconds: f64,
+    pub bytes: u64,
+    pub unsaved_changes: u64,
+    /// Keys of the snapshot at the start: loaded, expired and skipped.
+    pub loaded_keys: [u64; 3],
+    pub damaged_sections: u64,
+}
+
 /// All numbers of the page at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSample {
@@ -95,6 +111,7 @@ pub struct MetricsSample {
     pub clients_blocked: u64,
     pub slowlog_len: u64,
     pub scripts: ScriptSample,
+    pub snapshots: SnapshotSample,
     pub pubsub: PubSubSample,
     pub tracking: TrackingSample,
     /// `None` without cluster support.
@@ -232,6 +249,7 @@ impl Exporter {
         self.gauge(&catalog::OPEN_FDS, &[], sample.open_fds as f64);
         self.gauge(&catalog::MAX_FDS, &[], sample.max_fds as f64);
         self.gauge(&catalog::READY, &[], f64::from(u8::from(sample.ready)));
+        self.snapshots(&sample.snapshots);
         for database in &sample.databases {
             let number = database.number.to_string();
             self.gauge(&catalog::KEYS, &[&number], database.keys as f64);
@@ -344,6 +362,20 @@ impl Exporter {
         for sample in &cluster.counters {
             self.counter(sample.metric, sample.labels, sample.count);
         }
+    }
+
+    fn snapshots(&self, sample: &SnapshotSample) {
+        self.counter(&catalog::SNAPSHOTS, &["saved"], sample.successes);
+        self.counter(&catalog::SNAPSHOTS, &["failed"], sample.failures);
+        self.gauge(&catalog::SNAPSHOT_RUNNING, &[], f64::from(u8::from(sample.is_running)));
+        self.gauge(&catalog::SNAPSHOT_TIME, &[], sample.succeeded_seconds);
+        self.gauge(&catalog::SNAPSHOT_DURATION, &[], sample.duration_seconds);
+        self.gauge(&catalog::SNAPSHOT_SIZE, &[], sample.bytes as f64);
+        self.gauge(&catalog::UNSAVED_CHANGES, &[], sample.unsaved_changes as f64);
+        for (result, keys) in ["loaded", "expired", "skipped"].into_iter().zip(sample.loaded_keys) {
+            self.counter(&catalog::LOADED_KEYS, &[result], keys);
+        }
+        self.counter(&catalog::DAMAGED_SECTIONS, &[], sample.damaged_sections);
     }
 
     fn counter(&self, metric: &Metric, values: &[&str], count: u64) {

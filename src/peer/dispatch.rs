@@ -101,6 +101,10 @@ async fn handle_request(
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
+        RpcRequest::InstallTable => decode_table(payload).map_or(RpcResponse::Malformed, |table| {
+            node.tables().install(Arc::new(table));
+            RpcResponse::Done
+        }),
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })

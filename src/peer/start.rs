@@ -16,6 +16,7 @@ use super::raft::{
 use crate::base::limits::BOOTSTRAP_MESSAGES_MAX;
 use crate::base::rng::Rng;
 use crate::cluster::id::{ClusterId, NodeId};
+use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_table::{ClientAddress, Member, MembershipState};
 use crate::hub::Hub;
 use crate::hub::cluster::PendingAdminRequest;
@@ -70,6 +71,8 @@ pub struct NodeConfig {
     /// Data directory for the node's identity and Raft state.
     pub dir: Option<PathBuf>,
     pub write_mode: WriteMode,
+    /// The state that an earlier process has saved with the keys that are loaded now.
+    pub saved: Option<SavedNode>,
 }
 
 impl NodeConfig {
@@ -199,6 +202,9 @@ pub async fn start(
     let consensus = consensus.map_err(StartError::Consensus)?;
     let lease_grantor = LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns());
     let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), (id, incarnation), cluster));
+    if config.saved.as_ref().is_some_and(|saved| !ownership.restore(saved)) {
+        tracing::warn!("the snapshot belongs to another node or cluster; its keys are discarded");
+    }
     let requests = hub.cluster.take_requests().ok_or(StartError::AlreadyStarted)?;
     let node = Node::new(NodeParts {
         hub: Arc::clone(&hub),

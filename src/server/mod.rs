@@ -27,7 +27,7 @@ pub mod worker;
 pub mod yield_task;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
@@ -37,8 +37,10 @@ use tokio::task::JoinSet;
 use tracing::{error, info};
 
 use crate::base::limits::HANDOFF_MAX;
+use crate::base::lock::Mutex;
 use crate::config::Config;
 use crate::hub::Hub;
+use crate::hub::persistence::Ending;
 use crate::hub::shutdown_signal::ShutdownMode;
 use crate::server::net::listener::{Acceptor, BoundListener, WorkerHandle};
 use crate::server::replacement::InheritedState;
@@ -50,17 +52,18 @@ pub struct Server {
     hub: Arc<Hub>,
     local_addrs: Vec<SocketAddr>,
     threads: Arc<Threads>,
+    kept_listeners: Arc<Mutex<Vec<TcpListener>>>,
 }
 
 impl Server {
-    /// Binds all addresses and starts the threads. On error nothing is running, and the message is a single
-    /// line.
-    pub fn start(hub: Arc<Hub>, config: &Config) -> Result<Self, String> {
+    /// Binds all addresses for which it has no `inherited` socket, and starts the threads. On error nothing is running,
+    /// and the message is a single line.
+    pub fn start(hub: Arc<Hub>, config: &Config, inherited: Vec<TcpListener>) -> Result<Self, String> {
         net::fd_limit::ensure_limit(&hub)?;
-        let bound = net::listener::bind(config)?;
+        let bound = net::listener::bind(config, inherited)?;
         let local_addrs = bound.iter().filter_map(BoundListener::address).collect();
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
-        let server = Self { hub, local_addrs, threads };
+        let server = Self { hub, local_addrs, threads, kept_listeners: Arc::default() };
         // If a thread fails to start, dropping the server stops the others.
         server.start_threads(bound).map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(server)
@@ -90,8 +93,8 @@ impl Server {
             script_thread::run(hub, requests);
             Ok(())
         })?;
-        let hub = Arc::clone(&self.hub);
-        self.threads.spawn("larder-accept".to_owned(), move || accept(&hub, bound, workers, &stop))
+        let (hub, kept) = (Arc::clone(&self.hub), Arc::clone(&self.kept_listeners));
+        self.threads.spawn("larder-accept".to_owned(), move || accept(&hub, (bound, &kept), workers, &stop))
     }
 
     /// TCP addresses of the client port, in the order of `bind`.
@@ -99,9 +102,11 @@ impl Server {
         &self.local_addrs
     }
 
-    /// Waits until the server has stopped.
-    pub fn wait(self) {
+    /// Waits until the server has stopped. Before an upgrade, it returns the TCP listeners. They stay open, so that new
+    /// connections wait in their backlogs.
+    pub fn wait(self) -> Vec<TcpListener> {
         self.threads.join();
+        std::mem::take(&mut self.kept_listeners.lock())
     }
 }
 
@@ -119,7 +124,7 @@ impl Drop for Server {
 /// the shutdown is aborted in time, it binds the listeners again and continues.
 fn accept(
     hub: &Arc<Hub>,
-    mut bound: Vec<BoundListener>,
+    (mut bound, kept): (Vec<BoundListener>, &Mutex<Vec<TcpListener>>),
     workers: Vec<WorkerHandle>,
     stop: &watch::Sender<bool>,
 ) -> io::Result<()> {
@@ -128,6 +133,8 @@ fn accept(
         let addresses: Vec<SocketAddr> = bound.iter().filter_map(BoundListener::address).collect();
         loop {
             let mut acceptors = JoinSet::new();
+            let mut duplicates: Vec<TcpListener> =
+                bound.iter().filter_map(BoundListener::duplicate).collect();
             for listener in bound {
                 acceptors.spawn(Acceptor::new(Arc::clone(hub), workers.clone()).run(listener));
             }
@@ -140,15 +147,18 @@ fn accept(
                 shutdown::leave_cluster(hub).await;
             }
             acceptors.shutdown().await;
+            duplicates.retain(|_| matches!(hub.persistence.status().ending, Ending::Upgrade { .. }));
             if outcome.is_err() {
                 hub.shutdown_signal.request(ShutdownMode::Immediate, "failed listener");
             }
             if shutdown::drain(hub).await {
+                *kept.lock() = duplicates;
                 drop(workers);
                 stop.send_replace(true);
                 hub.scripting.running.close_offload_queue();
                 return outcome;
             }
+            drop(duplicates);
             info!("shutdown aborted; accepting connections again");
             bound = net::listener::rebind(&addresses, &hub.config.load()).unwrap_or_else(|reason| {
                 error!("{reason}; shutting down");

@@ -13,28 +13,31 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use rustix::fs::statvfs;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cluster::forecast::{Shortfall, SlotCounts};
+use crate::cluster::slot_table::MembershipState;
 use crate::hub::Hub;
 use crate::hub::clients;
 use crate::hub::cluster::{AdminError, AdminRequest, node_memory};
+use crate::hub::persistence::{Ending, Restriction};
 use crate::hub::shutdown_signal::ShutdownMode;
 
 /// Signals within this time after the first one count as the same.
 const SAME_SIGNAL_NS: u64 = 1_000_000_000;
 
 /// Starts a thread that handles signals for the rest of the process. SIGTERM and SIGINT start a shutdown, and a
-/// second one exits with code 1. SIGHUP calls `reopen_log`. Fails if the handlers cannot be installed.
+/// second one exits with code 1. SIGHUP calls `reopen_log`, and SIGUSR2 requests an upgrade. Fails if the handlers cannot be installed.
 pub fn handle_signals(hub: &Arc<Hub>, reopen_log: impl Fn() + Send + 'static) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
-    let (mut terminate, mut interrupt, mut hangup) = {
-        let _inside = runtime.enter();
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?)
-    };
+    let inside = runtime.enter();
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let (mut hangup, mut upgrade) = (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
+    drop(inside);
     let hub = Arc::clone(hub);
     thread::Builder::new().name("larder-signals".to_owned()).spawn(move || {
         runtime.block_on(async {
@@ -47,7 +50,17 @@ pub fn handle_signals(hub: &Arc<Hub>, reopen_log: impl Fn() + Send + 'static) ->
                         reopen_log();
                         continue;
                     }
+                    _ = upgrade.recv() => {
+                        hub.persistence.request_upgrade();
+                        continue;
+                    }
                 };
+                // The operator wants the server to end, so no upgrade may follow.
+                let mut status = hub.persistence.status();
+                if matches!(status.ending, Ending::Upgrade { .. }) {
+                    status.ending = Ending::Save;
+                }
+                drop(status);
                 let now_ns = hub.clock.mono_ns();
                 match first_ns.filter(|_| hub.shutdown_signal.requested().is_some()) {
                     None => {
@@ -66,17 +79,19 @@ pub fn handle_signals(hub: &Arc<Hub>, reopen_log: impl Fn() + Send + 'static) ->
     Ok(())
 }
 
-/// Migrates the slots of a cluster node to the others, for at most `cluster-drain-timeout`. Clients are served
+/// Migrates the slots of a cluster node to the others, or leaves them for a restart, for at most `cluster-drain-timeout`. Clients are served
 /// and redirected in that time. An immediate shutdown ends it early.
 pub async fn leave_cluster(hub: &Hub) {
     let time_limit = Duration::from_secs(hub.config.load().cluster_drain_timeout);
-    if !hub.cluster.is_enabled() || time_limit.is_zero() {
+    if !hub.cluster.is_enabled() || time_limit.is_zero() || hub.persistence.has(Restriction::Loading) {
         return;
     }
-    if let Some(shortfall) = drain_shortfall(hub) {
+    let restarts = will_restart(hub);
+    if let Some(shortfall) = drain_shortfall(hub).filter(|_| !restarts) {
         warn!("draining: {shortfall}");
     }
-    let outcome = match hub.cluster.request(AdminRequest::Drain(None)) {
+    let request = if restarts { AdminRequest::Restart } else { AdminRequest::Drain(None) };
+    let outcome = match hub.cluster.request(request) {
         Ok(outcome) => outcome,
         Err(reason) => return warn!("shutting down without migrating the slots: {reason}"),
     };
@@ -88,6 +103,7 @@ pub async fn leave_cluster(hub: &Hub) {
             Ok(Ok(Err(error @ (AdminError::NotAMember | AdminError::NoDrainTarget)))) => {
                 info!("no slots are handed over: {error}");
             }
+            Ok(Ok(Err(error))) if restarts => info!("this node stops as a member, with its slots: {error}"),
             Ok(Ok(Err(error))) => warn!("shutting down without migrating the slots: {error}"),
             Ok(Err(_)) | Err(_) => warn!("cluster-drain-timeout expired; keys of the remaining slots are lost"),
         },
@@ -98,6 +114,23 @@ pub async fn leave_cluster(hub: &Hub) {
             Err(reason) => warn!("cannot cancel the drain: {reason}"),
         }
     }
+}
+
+/// Whether the node will return with a snapshot, so that it need not drain. A node that drains already goes on.
+fn will_restart(hub: &Hub) -> bool {
+    let (config, view) = (hub.config.load(), hub.cluster.router.view());
+    let is_active = view.table.member(view.node_id).is_some_and(|own| own.state == MembershipState::Active);
+    if !is_active || config.cluster_restart_grace == 0 || !hub.keeps_keys_at_shutdown() {
+        return false;
+    }
+    let free_bytes =
+        statvfs(config.dir.as_str()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    let is_in_memory = hub.persistence.status().ending == Ending::Upgrade { through_memory: true };
+    let has_room = is_in_memory || free_bytes >= hub.keyspace.used_bytes();
+    if !has_room {
+        warn!("{} has no room for a snapshot; draining instead", config.dir);
+    }
+    has_room
 }
 
 /// The keys of this node that will not fit into the other nodes. Replicas have the keys already.

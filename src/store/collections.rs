@@ -96,7 +96,12 @@ impl Db {
     /// Borrows the value without counting an access.
     #[inline]
     pub fn value(&self, found: Found) -> ValueRef<'_> {
-        let slot = self.arena.slot(self.handle(found));
+        self.value_at(self.handle(found))
+    }
+
+    #[inline]
+    pub(super) fn value_at(&self, handle: Handle) -> ValueRef<'_> {
+        let slot = self.arena.slot(handle);
         match entry::kind(slot) {
             EntryKind::Inline => ValueRef::Str(entry::payload(slot)),
             EntryKind::Packed => {
@@ -134,6 +139,9 @@ impl Db {
     /// Moves the value out of an entry's object; `None` if the entry has no object. The caller must remove the
     /// entry next.
     pub(super) fn take_value(&mut self, found: Found) -> Option<Value> {
+        if self.has_open_slot() {
+            self.before_change(self.key_hash(found.handle), Some(found.handle));
+        }
         let slot = self.arena.slot(self.handle(found));
         if entry::kind(slot) != EntryKind::Object {
             return None;
@@ -222,6 +230,7 @@ impl Db {
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
         if self.observers.is_some() {
+            self.before_change(key.hashed, Some(found.handle));
             self.track_logged_edit(key, found);
         }
         let slot = self.arena.slot(self.handle(found));

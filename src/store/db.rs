@@ -254,7 +254,11 @@ impl Db {
 
     /// Seconds since the last access. The 16-bit access clock wraps after 18 hours.
     pub fn idle_seconds(&self, found: Found, now_ms: u64) -> u64 {
-        u64::from(access_clock(now_ms).wrapping_sub(entry::access_clock(self.arena.slot(self.handle(found)))))
+        self.idle_seconds_at(self.handle(found), now_ms)
+    }
+
+    pub(super) fn idle_seconds_at(&self, handle: Handle, now_ms: u64) -> u64 {
+        u64::from(access_clock(now_ms).wrapping_sub(entry::access_clock(self.arena.slot(handle))))
     }
 
     /// Accesses since eviction last examined the entry, 0 to 3.
@@ -341,6 +345,7 @@ impl Db {
     pub(super) fn remove_unscheduled(&mut self, hashed: KeyHash, found: Found, mode: ShrinkMode) {
         self.has_changed = true;
         let handle = self.handle(found);
+        self.before_change(hashed, Some(handle));
         self.unindex_fields(handle, self.next_field_expiry_ms(handle));
         if self.observers.is_some() {
             let before = KeyState::of(self.expires_at_ms(found));
@@ -493,6 +498,7 @@ impl Db {
         content: EntryContent<'_>,
         access_clock: Option<u16>,
     ) -> Result<(), ArenaFull> {
+        self.before_change(key.hashed, found.map(|found| found.handle));
         let origin_ms = self.expiry_origin_ms;
         let length =
             entry::entry_bytes(content.key.len(), content.expires_at_ms, content.payload.len(), origin_ms);

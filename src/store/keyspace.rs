@@ -11,7 +11,7 @@
 //! therefore entirely available to entries.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::panicking;
 use std::time::Duration;
@@ -23,6 +23,7 @@ use super::key::ShardMap;
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use crate::base::limits::SHARDS_MAX;
 use crate::base::lock::{Mutex, MutexGuard};
+use crate::base::slot::Slot;
 use crate::store::eviction::policy::Policy;
 use crate::store::expiry::active::EXPIRED_PER_SLICE;
 use crate::store::memory::object::{BACKGROUND_DROP_BYTES, Object};
@@ -104,6 +105,8 @@ pub struct Keyspace {
     /// Bits of shards whose replication log may have new changes.
     logged_shards: AtomicU64,
     copy_losses: Arc<AtomicU64>,
+    /// Number of the slot that a snapshot has saved in part; `u16::MAX` for none.
+    open_slot: AtomicU16,
     pub(super) pending_modified_keys: PendingModifiedKeys,
 }
 
@@ -151,6 +154,7 @@ impl Keyspace {
             shards_with_events: AtomicU64::new(0),
             logged_shards: AtomicU64::new(0),
             copy_losses,
+            open_slot: AtomicU16::new(u16::MAX),
             pending_modified_keys: PendingModifiedKeys::default(),
         };
         for number in 0..keyspace.shards() {
@@ -222,6 +226,15 @@ impl Keyspace {
     /// Grows whenever a large FLUSHALL or a panic removes copies of other nodes' slots, under the shard's lock.
     pub fn copy_losses(&self) -> u64 {
         self.copy_losses.load(Ordering::Acquire)
+    }
+
+    /// The slot that a snapshot has saved in part. Only writes to it may have to [wait](Db::delays_write).
+    pub fn open_slot(&self) -> Option<Slot> {
+        Slot::new(self.open_slot.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_open_slot(&self, slot: Option<Slot>) {
+        self.open_slot.store(slot.map_or(u16::MAX, Slot::number), Ordering::Relaxed);
     }
 
     /// A mask of all shards.

@@ -24,6 +24,7 @@
 //! observe/     WATCH, blocked clients, keyspace events and client-side caching
 //! migration/   moving slots to and from other nodes
 //! replication/ the log of changes for replicas
+//! snapshot/    the keys as RDB records, while clients write
 //! ```
 
 pub mod collections;
@@ -43,6 +44,7 @@ mod recovery;
 pub mod rename;
 pub mod replication;
 pub mod shard;
+pub mod snapshot;
 pub mod string_edit;
 #[cfg(test)]
 mod tests;

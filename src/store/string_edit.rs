@@ -144,6 +144,7 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut dyn StringBuffer),
     ) -> Result<usize, ArenaFull> {
+        self.before_change(key.hashed, Some(found.handle));
         self.has_changed = true;
         let number = entry::object_number(self.arena.slot(self.handle(found)));
         let before = self.footprint(self.handle(found));
@@ -180,6 +181,7 @@ impl Db {
     /// Overwrites the whole string with one of the same length. Returns false if the length differs or the string
     /// is an object.
     pub fn overwrite(&mut self, key: &Key<'_>, found: Found, value: &[u8], now_ms: u64) -> bool {
+        self.before_change(key.hashed, Some(found.handle));
         let slot = self.arena.slot_mut(self.handle(found));
         if entry::kind(slot) != EntryKind::Inline || entry::payload(slot).len() != value.len() {
             return false;
@@ -232,6 +234,7 @@ impl Db {
         part: Edit,
         edit: impl FnOnce(&mut [u8]) -> u64,
     ) -> Option<u64> {
+        self.before_change(key.hashed, Some(found.handle));
         let slot = self.arena.slot_mut(self.handle(found));
         let changes = match entry::kind(slot) {
             EntryKind::Inline => edit(entry::payload_mut(slot)),

@@ -77,7 +77,7 @@ fn damaged_payloads_are_rejected() {
         let mut seal = |body: &[u8], version: u16| {
             let mut whole = body.to_vec();
             whole.extend_from_slice(&version.to_le_bytes());
-            let sum = larder::dump::crc64::crc64(&whole);
+            let sum = larder::base::crc64::crc64(&whole);
             whole.extend_from_slice(&sum.to_le_bytes());
             restore(client, "x", "0", &whole, "REPLACE").to_string()
         };

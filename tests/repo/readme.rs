@@ -36,6 +36,8 @@ const FRONT_PAGE_MAX_BYTES: usize = 7_000;
 const ON_A_SERVER: [&str; 3] = ["config/README.md", "src/command/README.md", "tests/bench/README.md"];
 /// Pages whose commands run in this order, because the later ones use the cluster of the first.
 const ON_A_CLUSTER: [&str; 3] = [FRONT_PAGE, "src/cluster/README.md", "src/server/gateway/README.md"];
+/// The page whose commands start their own servers, a Redis among them.
+const WITH_REDIS: [&str; 1] = ["src/persistence/README.md"];
 /// Pages whose commands do not run here. tests/ops/containers runs those of the first, and the second has only builds.
 const ELSEWHERE: [&str; 2] = ["docker/README.md", "tests/README.md"];
 
@@ -292,7 +294,7 @@ fn every_page_has_its_commands_run() {
     let mut found: Vec<String> = all_pages();
     found.retain(|page| page.ends_with("README.md"));
     found.sort();
-    let mut run = [&ON_A_SERVER[..], &ON_A_CLUSTER[..], &ELSEWHERE[..]].concat();
+    let mut run = [&ON_A_SERVER[..], &ON_A_CLUSTER[..], &WITH_REDIS[..], &ELSEWHERE[..]].concat();
     run.sort_unstable();
     assert_eq!(found, run, "add a new page to one of the lists");
     let only_builds = read(ELSEWHERE[1]);
@@ -413,5 +415,16 @@ fn commands_on_a_cluster_work() {
     assert!(read(FRONT_PAGE).contains(&format!("`{STOP}`")) && AFTER_THE_CLUSTER.contains(STOP));
     let printed = run_pages(&ON_A_CLUSTER, AFTER_THE_CLUSTER);
     let parts = ["3 nodes serve all slots\n", "hello\n", "[OK] All 16384 slots covered.", "1\n2\n3\n"];
+    assert_printed(&printed, &parts);
+}
+
+#[test]
+fn commands_for_snapshots_and_for_the_way_from_redis_work() {
+    if !tool::is_installed("redis-server", &["--version"]) {
+        return;
+    }
+    let printed = run_pages(&WITH_REDIS, "");
+    let parts =
+        ["with 1 keys\nhello\n", "random keys are equal", "ada\n", "imported 1 keys\n", "RDB looks OK"];
     assert_printed(&printed, &parts);
 }

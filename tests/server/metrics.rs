@@ -33,6 +33,7 @@ fn sample() -> MetricsSample {
     }
     worker.command(2).expect("a row").reject();
     MetricsSample {
+        snapshots: Default::default(),
         start_time_seconds: 12.5,
         ready: true,
         command_names: Arc::from(["ping", "get", "client|list"].map(String::from)),

@@ -1,18 +1,14 @@
 //! Collects the state of a cluster from all nodes: CLUSTER INFO, NODES and GETSLOTMIGRATIONS, and INFO.
 
 use crate::base::slot::SLOT_COUNT;
-use crate::cli::connection::{ServerConnection, ServerTarget, text_of};
-use crate::cli::probe::Endpoint;
 use crate::cluster::forecast::{NodeMemory, Shortfall, SlotCounts};
+use crate::remote::connection::{Fields, ServerConnection, text_of};
+use crate::remote::endpoint::ServerTarget;
 use redis_protocol::resp2::types::OwnedFrame;
-use std::collections::HashMap;
 use std::thread;
 
 /// Maximum number of nodes queried concurrently.
 const CONCURRENT_NODES_MAX: usize = 16;
-
-/// Values of `field:value` lines, by field.
-pub type Fields = HashMap<String, String>;
 
 /// A node in CLUSTER NODES.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -198,15 +194,14 @@ impl ClusterReport {
 fn query_node(target: &ServerTarget, node: &NodeEntry) -> Result<NodeReport, String> {
     let (host, port) = node.address.rsplit_once(':').unwrap_or((&node.address, ""));
     let port = port.parse().map_err(|_| format!("'{}' is not an address", node.address))?;
-    let endpoint = Endpoint::Tcp(host.to_owned(), port);
-    query(&mut ServerConnection::open(&ServerTarget { endpoint, ..target.clone() })?)
+    query(&mut ServerConnection::open(&target.at(host, port))?)
 }
 
 /// Fields of CLUSTER INFO and INFO cluster. Only INFO has values with colons, since clients split CLUSTER INFO at
 /// each colon.
 fn cluster_info(connection: &mut ServerConnection) -> Result<Fields, String> {
-    let mut info = parse_fields(&connection.call_text(&["CLUSTER", "INFO"])?);
-    info.extend(parse_fields(&connection.call_text(&["INFO", "cluster"])?));
+    let mut info = connection.call_fields(&["CLUSTER", "INFO"])?;
+    info.extend(connection.call_fields(&["INFO", "cluster"])?);
     Ok(info)
 }
 
@@ -215,7 +210,7 @@ fn query(connection: &mut ServerConnection) -> Result<NodeReport, String> {
     let migrations = parse_migrations(&connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?);
     // A node without a lease rejects DBSIZE.
     let keys = connection.call_text(&["DBSIZE"]).ok().and_then(|keys| keys.parse().ok());
-    let memory = parse_fields(&connection.call_text(&["INFO", "memory"])?);
+    let memory = connection.call_fields(&["INFO", "memory"])?;
     let memory_bytes = memory.get("used_memory").and_then(|bytes| bytes.parse().ok());
     let number = |name: &str| memory.get(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(0u64);
     let memory = NodeMemory {
@@ -224,11 +219,6 @@ fn query(connection: &mut ServerConnection) -> Result<NodeReport, String> {
         limit_bytes: number("maxmemory").saturating_sub(number("mem_reserved_bytes")),
     };
     Ok(NodeReport { info, keys, memory_bytes, memory, migrations })
-}
-
-fn parse_fields(text: &str) -> Fields {
-    let pairs = text.lines().filter_map(|line| line.split_once(':'));
-    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Parses CLUSTER NODES; invalid lines are skipped.
@@ -279,7 +269,7 @@ fn parse_migration(reply: &OwnedFrame) -> Option<MigrationReport> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterReport, MigrationReport, NodeEntry, NodeReport, parse_fields, parse_nodes};
+    use super::{ClusterReport, MigrationReport, NodeEntry, NodeReport, parse_nodes};
 
     #[test]
     fn invalid_lines_of_cluster_nodes_are_skipped() {
@@ -302,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_cluster_is_complete_when_every_node_serves_one_table() {
-        let info = |text: &str| parse_fields(text);
+        let info = |text: &str| crate::remote::connection::fields_of(text);
         let good = "cluster_state:ok\r\ncluster_table_version:4\r\ncluster_migrations_active:0\r\ncluster_slots_misplaced:0\r\n";
         let node_report = |text: &str| Ok(NodeReport { info: info(text), ..NodeReport::default() });
         let mut report =

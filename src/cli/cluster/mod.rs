@@ -9,7 +9,8 @@ mod render;
 
 use crate::base::clock::Clock;
 use crate::cli::cluster::collect::{ClusterReport, NodeEntry};
-use crate::cli::connection::{ServerConnection, ServerTarget};
+use crate::remote::connection::ServerConnection;
+use crate::remote::endpoint::ServerTarget;
 use std::thread;
 use std::time::Duration;
 

@@ -15,7 +15,7 @@ use super::{ChangeError, Member, SlotTable};
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::Candidate;
 
-/// Removed processes whose copies the table remembers. The oldest are dropped first. Each takes up to 40 bytes
+/// Removed processes whose copies the table remembers. The oldest are dropped first. Each takes up to 45 bytes
 /// of the encoded table, and a copy adds up to 21 bytes to its range.
 pub const ABSENT_MAX: usize = 8;
 
@@ -26,6 +26,8 @@ pub struct AbsentMember {
     pub incarnation: u64,
     /// Table version that removed it. It identifies the removal, because a process may be removed repeatedly.
     pub removed_at: u64,
+    /// Time for which its replicas are not replaced, because it has announced a restart; 0 after a failure.
+    pub grace_ms: u32,
 }
 
 /// Copy of a range of slots at an absent member.
@@ -137,7 +139,7 @@ impl SlotTable {
         }
     }
 
-    fn holder(&self, copy: OldCopy) -> Option<&AbsentMember> {
+    pub(super) fn holder(&self, copy: OldCopy) -> Option<&AbsentMember> {
         self.absent.iter().find(|process| process.removed_at == copy.removed_at)
     }
 }
@@ -209,7 +211,12 @@ mod tests {
         }
         assert!(table.ranges.iter().all(|range| range.old_copy.is_none()));
 
-        let process = AbsentMember { id: member(0).id, incarnation: u64::MAX, removed_at: u64::MAX };
+        let process = AbsentMember {
+            id: member(0).id,
+            incarnation: u64::MAX,
+            grace_ms: u32::MAX,
+            removed_at: u64::MAX,
+        };
         let copy = Some(OldCopy { removed_at: u64::MAX, epoch: u64::MAX });
         assert_eq!(postcard::to_allocvec(&process).expect("encodes").len(), 40);
         assert_eq!(postcard::to_allocvec(&copy).expect("encodes").len(), 21);

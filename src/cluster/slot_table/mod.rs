@@ -20,6 +20,7 @@ mod entries;
 pub mod in_sync;
 mod migrations;
 pub mod replica_plan;
+mod restart;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -242,6 +243,12 @@ pub enum TableChange {
         /// Table of the surviving node.
         table: Box<SlotTable>,
     },
+    /// As `Leave`, for a process that has paused all its slots and will return with a snapshot. It is refused unless
+    /// the table still has the version `known`.
+    Restart { id: NodeId, incarnation: u64, grace_ms: u32, known: u64 },
+    /// As `Join`, for a process with the last snapshot of its `predecessor`. It inherits the slots and old copies of
+    /// that incarnation.
+    Resume { member: Member, predecessor: u64 },
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -259,6 +266,10 @@ pub enum ChangeError {
     UnknownMigration,
     /// The ranges of slots are not ascending.
     InvalidSlots,
+    /// The table has changed since the proposal was made.
+    Outdated,
+    /// No other member can take the slots, or the change would end the old copy of another member.
+    Indispensable,
 }
 
 impl fmt::Display for ChangeError {
@@ -272,6 +283,8 @@ impl fmt::Display for ChangeError {
             Self::NotMigratable => "the slots cannot be migrated between these nodes",
             Self::UnknownMigration => "the slot migration has ended",
             Self::InvalidSlots => "the slot ranges are not ascending",
+            Self::Outdated => "the slot table has changed",
+            Self::Indispensable => "no other node is active, or this one stands in for an absent node",
         })
     }
 }
@@ -342,6 +355,10 @@ impl SlotTable {
             TableChange::HandOver { id, incarnation, slots, known } => {
                 self.hand_over((*id, *incarnation), slots, *known)?
             }
+            TableChange::Restart { id, incarnation, grace_ms, known } => {
+                self.restart((*id, *incarnation), *grace_ms, *known)?
+            }
+            TableChange::Resume { member, predecessor } => self.resume(member, *predecessor)?,
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
         self.version += 1;
@@ -437,7 +454,12 @@ impl SlotTable {
     /// Owner of each slot after a complete rebalance, as [`placement::place`] computes it. The owners stay if no
     /// member accepts slots, because all are draining.
     pub fn target_owners(&self) -> Vec<u16> {
-        if self.can_migrate() { self.place(&self.slots()) } else { self.owners() }
+        if !self.can_migrate() {
+            return self.owners();
+        }
+        let mut targets = self.place(&self.slots());
+        self.reserve_for_restarts(&mut targets);
+        targets
     }
 
     fn place(&self, slots: &[SlotEntry]) -> Vec<u16> {
@@ -570,7 +592,7 @@ impl SlotTable {
         entries::renumber_members(&mut slots, |index| index - u16::from(usize::from(index) > at));
         self.cancel_migrations_of(id);
         self.members.remove(at);
-        self.absent.push(AbsentMember { id, incarnation, removed_at });
+        self.absent.push(AbsentMember { id, incarnation, removed_at, grace_ms: 0 });
         self.assign_unowned_slots(&mut slots);
         self.set_slots(&slots);
         Ok(())

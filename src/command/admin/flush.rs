@@ -66,7 +66,9 @@ fn flushdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let databases = cx.worker.config().databases as usize;
-    flush(cx, args, 0..databases)
+    flush(cx, args, 0..databases)?;
+    cx.hub.persistence.status().save.is_flushed = true;
+    Ok(())
 }
 
 fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Result<(), Error> {

@@ -6,6 +6,7 @@
 //! - [`info`], [`memory`], [`latency`], [`slowlog`], [`monitor`]: statistics and diagnosis
 //! - [`introspect`]: COMMAND, and HELP for all containers
 //! - [`server`], [`flush`], [`shutdown`]: the server as a whole
+//! - [`persistence`]: snapshots, upgrades, and replication with Redis
 //! - [`debug`]: commands for tests
 //! - [`unsupported`]: commands of Redis that only return an error
 
@@ -20,6 +21,7 @@ pub mod introspect;
 pub mod latency;
 pub mod memory;
 pub mod monitor;
+pub mod persistence;
 pub mod server;
 pub mod shutdown;
 pub mod slowlog;

@@ -1,11 +1,10 @@
-//! Server commands: TIME, LASTSAVE, ROLE, WAIT, WAITAOF, MODULE and LOLWUT.
+//! Server commands: TIME, WAIT, WAITAOF, MODULE and LOLWUT.
 //!
-//! There are no files or modules. The replies say so in the format that clients expect.
+//! There is no append-only file, and there are no modules. The replies say so in the format that clients expect.
 
 use crate::base::num::parse_i64;
 use crate::base::version::LARDER_VERSION;
 use crate::command::admin::introspect::help_row;
-use crate::command::cluster::own_replicas;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
@@ -27,29 +26,6 @@ pub const COMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Returns the server time: Unix time in seconds, and the microseconds.")
         .reply(Shape::Tuple(&[Shape::Bulk, Shape::Bulk]))
-        .finish(),
-    Spec::new("lastsave", lastsave)
-        .arity(1)
-        .flags(LOADING | STALE | FAST)
-        .categories(category::ADMIN | category::DANGEROUS)
-        .tips(&["nondeterministic_output"])
-        .group(CommandGroup::Server)
-        .since("1.0.0")
-        .complexity("O(1).")
-        .summary("Returns the start time of the server in Unix seconds, as data is never saved to disk.")
-        .reply(Shape::Integer)
-        .finish(),
-    Spec::new("role", role)
-        .arity(1)
-        .flags(NOSCRIPT | LOADING | STALE | FAST)
-        .categories(category::ADMIN | category::DANGEROUS)
-        .group(CommandGroup::Server)
-        .since("2.8.12")
-        .complexity("O(1).")
-        .summary(
-            "Returns the replication role: always a master, with the nodes that are replicas of some of its slots.",
-        )
-        .reply(Shape::Tuple(&[Shape::Bulk, Shape::Integer, Shape::Array(&Shape::Any)]))
         .finish(),
     Spec::new("wait", wait)
         .arity(3)
@@ -115,26 +91,6 @@ fn time(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.reply.array(2);
     cx.reply.bulk_integer((now_us / 1_000_000) as i64);
     cx.reply.bulk_integer((now_us % 1_000_000) as i64);
-    Ok(())
-}
-
-fn lastsave(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.reply.integer((cx.hub.process.started_ms / 1000) as i64);
-    Ok(())
-}
-
-fn role(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let replicas = own_replicas(cx);
-    cx.reply.array(3);
-    cx.reply.bulk_str("master");
-    cx.reply.integer(0);
-    cx.reply.array(replicas.len());
-    for (host, port) in replicas {
-        cx.reply.array(3);
-        cx.reply.bulk_str(&host);
-        cx.reply.bulk_display(port);
-        cx.reply.bulk_str("0");
-    }
     Ok(())
 }
 

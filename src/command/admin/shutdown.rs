@@ -1,10 +1,12 @@
 //! SHUTDOWN: requests the shutdown of the server, or aborts it.
 
+use crate::command::admin::persistence::save::NO_DIR;
 use crate::command::core::context::Cx;
 use crate::command::core::session::Closing;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::hub::persistence::Ending;
 use crate::hub::shutdown_signal::ShutdownMode;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -63,14 +65,18 @@ fn shutdown(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if !cx.hub.shutdown_signal.abort() {
             return Err(Error::err("No shutdown in progress."));
         }
+        cx.hub.persistence.status().ending = Ending::Configured;
         cx.reply.ok();
         return Ok(());
     }
-    if options.save && !options.force {
-        return Err(Error::err(
-            "saving is not supported, as all data is in memory only: use SHUTDOWN NOSAVE",
-        ));
+    if options.save && !options.force && cx.worker.config().dir.is_empty() {
+        return Err(NO_DIR);
     }
+    cx.hub.persistence.status().ending = match options {
+        ShutdownOptions { save: true, .. } => Ending::Save,
+        ShutdownOptions { no_save: true, .. } => Ending::NoSave,
+        _ => Ending::Configured,
+    };
     let how = if options.now { ShutdownMode::Immediate } else { ShutdownMode::Graceful };
     cx.hub.shutdown_signal.request(how, format!("SHUTDOWN from client {}", cx.session.client.peer));
     // As in Redis, a closed connection signals success instead of a reply.

@@ -1,15 +1,11 @@
-//! Redis commands that Larder does not support: replication, snapshots and MIGRATE.
-//!
-//! They return an error, which is better than a false success. `REPLICAOF NO ONE` describes what this server is
-//! already, so it succeeds.
+//! Redis commands that Larder does not support: BGREWRITEAOF and MIGRATE. They return an error, which is better than
+//! a false success.
 
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
-use crate::command::core::spec::flags::{
-    ADMIN, ALLOW_BUSY, Flags, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE, WRITE,
-};
+use crate::command::core::spec::flags::{ADMIN, NO_ASYNC_LOADING, NOSCRIPT, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INCOMPLETE, KeyFlags, KeySpec, RW};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
+use crate::command::core::spec::{CommandGroup, Spec, category};
 use crate::command::dispatch::redact;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -17,38 +13,15 @@ use crate::resp::shape::Shape;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
-    replica_of("replicaof", "5.0.0").finish(),
-    replica_of("slaveof", "1.0.0").deprecated("5.0.0", "`REPLICAOF`").finish(),
-    unsupported(
-        "psync",
-        no_replication,
-        -3,
-        ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI,
-        "2.8.0",
-        &[Arg::string("replicationid"), Arg::integer("offset"), Arg::string("option").optional().multiple()],
-    ),
-    unsupported("sync", no_replication, 1, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI, "1.0.0", &[]),
-    Spec::new("replconf", no_replication)
-        .arity(-1)
-        .flags(ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
+    Spec::new("bgrewriteaof", no_append_only_file)
+        .arity(1)
+        .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .group(CommandGroup::Server)
-        .since("3.0.0")
+        .since("1.0.0")
         .complexity(COMPLEXITY)
         .summary(SUMMARY)
-        .system()
-        .args(&[Arg::string("option").optional().multiple()])
         .reply(Shape::Nothing)
         .finish(),
-    unsupported("save", no_snapshots, 1, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI, "1.0.0", &[]),
-    unsupported(
-        "bgsave",
-        no_snapshots,
-        -1,
-        ADMIN | NOSCRIPT | NO_ASYNC_LOADING,
-        "1.0.0",
-        &[Arg::flag("schedule", "SCHEDULE").optional().since("3.2.2")],
-    ),
-    unsupported("bgrewriteaof", no_snapshots, 1, ADMIN | NOSCRIPT | NO_ASYNC_LOADING, "1.0.0", &[]),
     Spec::new("migrate", no_migration)
         .arity(-6)
         .flags(WRITE)
@@ -72,14 +45,6 @@ pub const COMMANDS: &[Spec] = &[
 const COMPLEXITY: &str = "O(1).";
 const SUMMARY: &str = "Not supported. Returns an error that gives the reason.";
 
-const REPLICA_ARGS: &[Arg] = &[Arg::one_of(
-    "args",
-    &[
-        Arg::block("host-port", &[Arg::string("host"), Arg::integer("port")]),
-        Arg::block("no-one", &[Arg::flag("no", "NO"), Arg::flag("one", "ONE")]),
-    ],
-)];
-
 const MIGRATE_ARGS: &[Arg] = &[
     Arg::string("host"),
     Arg::integer("port"),
@@ -100,38 +65,6 @@ const MIGRATE_ARGS: &[Arg] = &[
     .optional(),
     Arg::key("key", 1).token("KEYS").optional().multiple().since("3.0.6"),
 ];
-
-const fn replica_of(name: &'static str, since: &'static str) -> SpecBuilder {
-    Spec::new(name, replicaof)
-        .arity(3)
-        .flags(ADMIN | NOSCRIPT | STALE | NO_ASYNC_LOADING)
-        .group(CommandGroup::Server)
-        .since(since)
-        .complexity(COMPLEXITY)
-        .summary("Accepts `NO ONE` only, because this server is a master without replicas.")
-        .args(REPLICA_ARGS)
-        .reply(Shape::Ok)
-}
-
-const fn unsupported(
-    name: &'static str,
-    handler: Handler,
-    arity: i32,
-    flags: Flags,
-    since: &'static str,
-    args: &'static [Arg],
-) -> Spec {
-    Spec::new(name, handler)
-        .arity(arity)
-        .flags(flags)
-        .group(CommandGroup::Server)
-        .since(since)
-        .complexity(COMPLEXITY)
-        .summary(SUMMARY)
-        .args(args)
-        .reply(Shape::Nothing)
-        .finish()
-}
 
 /// Visits the key argument or, if that is empty, the keys after KEYS. As in Redis, a request with both has no
 /// keys.
@@ -155,23 +88,8 @@ fn migrated_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool
     true
 }
 
-fn replicaof(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if cx.shows_cluster() {
-        return Err(Error::Fixed("ERR REPLICAOF not allowed in cluster mode."));
-    }
-    if !(args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one")) {
-        return no_replication(cx, args);
-    }
-    cx.reply.ok();
-    Ok(())
-}
-
-fn no_replication(_: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    Err(Error::Fixed("ERR replication is not supported: this server is a master without replicas"))
-}
-
-fn no_snapshots(_: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    Err(Error::Fixed("ERR saving to disk is not supported: all data is in memory only"))
+fn no_append_only_file(_: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    Err(Error::Fixed("ERR there is no append-only file: use BGSAVE"))
 }
 
 fn no_migration(_: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

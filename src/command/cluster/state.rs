@@ -80,8 +80,9 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_name", name);
     lines.field("cluster_id", cluster);
     let (state, reason) = status.state(left_ns > 0);
+    let loading = cx.hub.persistence.load_progress(cx.now_ms);
     lines.field("cluster_node_state", state.name());
-    lines.field("cluster_node_state_reason", sanitize_value(reason));
+    lines.field("cluster_node_state_reason", sanitize_value(loading.as_deref().unwrap_or(reason)));
     lines.field("cluster_table_version", table.version);
     lines.field("cluster_generation", table.recoveries());
     lines.field("cluster_table_digest", format_args!("{:016x}", digest(view)));

@@ -61,6 +61,8 @@ pub struct WorkerState {
     /// Unix ms. All commands of a batch see the same time.
     pub now_ms: u64,
     pub is_cluster_member: bool,
+    /// Whether commands must check the restrictions of `hub::persistence`, as of the start of the batch.
+    pub is_restricted: bool,
     /// Whether the node held its lease when the batch began.
     pub has_lease: bool,
     /// Whether a command of the batch has touched data.
@@ -103,6 +105,12 @@ impl WorkerLocal {
         Self::build(hub, number, stats)
     }
 
+    /// Creates the state of the thread that loads functions, or applies the commands of a primary.
+    pub fn for_import_thread(hub: Arc<Hub>) -> Self {
+        let (number, stats) = (hub.stats.workers.len() + 1, Arc::clone(&hub.stats.import_thread));
+        Self::build(hub, number, stats)
+    }
+
     fn build(hub: Arc<Hub>, number: usize, stats: Arc<WorkerStats>) -> Self {
         let clock = hub.clock.clone();
         let state = WorkerState {
@@ -114,6 +122,7 @@ impl WorkerLocal {
             lookahead: Lookahead::default(),
             now_ms: clock.wall_ms(),
             is_cluster_member: hub.cluster.is_enabled(),
+            is_restricted: false,
             has_lease: false,
             touched_data: false,
             pending_wait: None,
@@ -138,6 +147,7 @@ impl WorkerLocal {
         self.state.now_ms = self.state.clock.wall_ms();
         self.state.last_end_ns = self.state.clock.mono_ns();
         self.state.config.refresh();
+        self.state.is_restricted = self.hub.persistence.is_restricted();
         if self.state.is_cluster_member {
             self.state.has_lease = self.is_leased();
             self.state.touched_data = false;

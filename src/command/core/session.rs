@@ -130,6 +130,19 @@ impl LinkRefusals {
     }
 }
 
+/// State of a client that saves or receives snapshots.
+#[derive(Debug, Default)]
+pub struct SnapshotSession {
+    /// SAVE waits until this number of attempts has ended.
+    pub awaited_save: Option<u64>,
+    /// The client can read a snapshot whose length is unknown at its start (REPLCONF CAPA EOF).
+    pub reads_end_mark: bool,
+    /// The client wants no changes after the snapshot (REPLCONF RDB-ONLY).
+    pub is_snapshot_only: bool,
+    /// From REPLCONF LISTENING-PORT.
+    pub port: u16,
+}
+
 /// State of one connection, owned by its task.
 pub struct Session {
     /// The part that other connections can access.
@@ -173,6 +186,10 @@ pub struct Session {
     pub caching: CachingState,
     /// Present after the first command on a replicated slot.
     pub replicated_writes: Option<Box<ReplicatedWrites>>,
+    /// Present after SAVE or REPLCONF.
+    pub snapshots: Option<Box<SnapshotSession>>,
+    /// The session applies a snapshot or the commands of a primary, so no restriction holds for it.
+    pub is_import: bool,
 }
 
 impl Session {
@@ -202,6 +219,8 @@ impl Session {
             watch_flag: Arc::new(AtomicBool::new(false)),
             caching: CachingState::default(),
             replicated_writes: None,
+            snapshots: None,
+            is_import: false,
         }
     }
 

@@ -170,7 +170,8 @@ impl Data<'_> {
     }
 }
 
-fn thresholds(config: &Config) -> Thresholds {
+/// The limits of compact encodings in a configuration.
+pub fn thresholds(config: &Config) -> Thresholds {
     let length = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     Thresholds {
         hash_max_listpack_entries: length(config.hash_max_listpack_entries),

@@ -8,6 +8,7 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_AUTH, NO_MULTI};
+use crate::command::dispatch::restrictions;
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -28,6 +29,9 @@ pub fn check(
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
     check_authenticated(session, command)?;
+    if worker.state.is_restricted {
+        restrictions::check(worker, session, command, args)?;
+    }
     let slot = if worker.state.is_cluster_member && session.via_gateway {
         gateway::admit(worker, session, command, args)?
     } else {

@@ -2,6 +2,7 @@
 //!
 //! - `execute`: the entry point.
 //! - `checks`: authentication, memory, busy scripts and other checks before execution.
+//! - `restrictions`: checks while a snapshot is loaded or saved, and on a replica of Redis.
 //! - `route`: slot ownership and leases.
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
@@ -22,6 +23,7 @@ pub mod locks;
 pub mod missed_deletes;
 pub mod prefetch;
 pub mod redact;
+pub mod restrictions;
 pub mod route;
 pub mod run;
 pub mod wait;

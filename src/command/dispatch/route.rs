@@ -62,6 +62,9 @@ pub fn admit(
         return Err(error.into());
     }
     if !worker.state.has_lease {
+        if let Some(slot) = slot.filter(|_| is_restarting(&worker.hub)) {
+            return Err(not_served_here(&worker.hub, session, slot, worker.state.now_ms));
+        }
         increment(&worker.hub.cluster.counters.clusterdown_errors);
         record_refusal(session, slot);
         return Err(Error::ClusterDown.into());
@@ -79,6 +82,13 @@ pub fn admit(
         }
         _ => Ok(slot),
     }
+}
+
+/// Returns whether this node has left the slot table for a restart. It has no lease then, but knows the new owners.
+#[cold]
+fn is_restarting(hub: &Hub) -> bool {
+    let view = hub.cluster.router.view();
+    view.table.restarting().any(|process| process.id == view.node_id)
 }
 
 /// Returns whether a command may read from this node's copy of a slot that another node serves: after READONLY,

@@ -16,6 +16,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
+use crate::command::dispatch::restrictions;
 use crate::command::dispatch::route;
 use crate::command::dispatch::{locks, run};
 use crate::command::scripting::run_control::{self, ScriptRun};
@@ -171,6 +172,9 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         }
         if (spec.has(WRITE) || spec.has(MAY_REPLICATE)) && self.permissions.read_only {
             return Err(READ_ONLY);
+        }
+        if self.cx.worker.is_restricted && !self.cx.session.is_import {
+            restrictions::check_writable(self.cx.hub, spec)?;
         }
         let is_full = self.permissions.out_of_memory && !self.permissions.allow_oom && !self.has_written;
         if is_full && spec.has(DENYOOM) {

@@ -149,6 +149,8 @@ pub enum AdminRequest {
     Drain(Option<NodeId>),
     /// Cancels a drain; a node that has left joins again. `None` for this node.
     Undrain(Option<NodeId>),
+    /// Gives this node's slots up until it returns with its snapshot.
+    Restart,
     /// Continues with this node's slot table after quorum loss.
     Recover,
     /// Sets the number of replicas of each slot.
@@ -160,6 +162,7 @@ impl fmt::Display for AdminRequest {
         f.write_str(match self {
             Self::Drain(_) => "CLUSTER DRAIN",
             Self::Undrain(_) => "CLUSTER UNDRAIN",
+            Self::Restart => "SHUTDOWN",
             Self::Recover => "CLUSTER RECOVER",
             Self::SetReplicas(_) => "CLUSTER SET-REPLICAS",
         })

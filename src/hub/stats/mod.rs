@@ -26,6 +26,8 @@ pub struct Stats {
     pub workers: Vec<Arc<WorkerStats>>,
     /// Counters of the thread that runs offloaded scripts.
     pub script_thread: Arc<WorkerStats>,
+    /// Counters of the thread that loads functions, or applies the commands of a primary.
+    pub import_thread: Arc<WorkerStats>,
     /// Counters of workers' threads that were replaced, because a script holds them.
     replaced: [OnceLock<Arc<WorkerStats>>; REPLACED_THREADS_MAX],
     /// Held to choose one of `replaced`.
@@ -48,6 +50,7 @@ impl Stats {
         Self {
             workers: repeat_with(new).take(workers).collect(),
             script_thread: new(),
+            import_thread: new(),
             replaced: [const { OnceLock::new() }; REPLACED_THREADS_MAX],
             choice: Mutex::new(()),
             commands,
@@ -62,7 +65,12 @@ impl Stats {
     /// The counters of all threads that execute commands.
     pub fn threads(&self) -> impl Iterator<Item = &WorkerStats> {
         let replaced = self.replaced.iter().filter_map(OnceLock::get);
-        self.workers.iter().chain([&self.script_thread]).chain(replaced).map(Arc::as_ref)
+        self.workers.iter().chain([&self.script_thread, &self.import_thread]).chain(replaced).map(Arc::as_ref)
+    }
+
+    /// Number of changes to keys since the start.
+    pub fn changes(&self) -> u64 {
+        self.threads().map(|stats| stats.keys_changed.get()).sum()
     }
 
     /// Counters for a thread that is being replaced, as its worker's counters have one writer only. They are free

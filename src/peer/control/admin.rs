@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use crate::cluster::slot_table::{ChangeError, TableChange};
 use crate::hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
-use crate::peer::control::{drain, recovery};
+use crate::peer::control::{drain, recovery, restart};
 use crate::peer::node::Node;
 use crate::peer::table_client::SubmitError;
 
@@ -18,6 +18,7 @@ pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingA
             let result = match request {
                 AdminRequest::Drain(id) => drain::drain(&node, id.unwrap_or(node.id())).await,
                 AdminRequest::Undrain(id) => drain::undrain(&node, id.unwrap_or(node.id())).await,
+                AdminRequest::Restart => restart::announce(&node).await,
                 AdminRequest::Recover => recovery::recover(&node).await,
                 AdminRequest::SetReplicas(replicas) => set_replicas(&node, replicas).await,
             };

@@ -108,12 +108,14 @@ pub async fn broadcast_table(node: Arc<Node>) {
         node.tables().install(Arc::clone(&table));
         departed.extend(draining.drain(..).map(|id| (id, now_ms(&node) + DEPARTED_INFORMED_MS)));
         departed.retain(|(id, until_ms)| table.member(*id).is_none() && now_ms(&node) < *until_ms);
+        let is_new = |id: &NodeId| departed.iter().all(|(known, _)| known != id);
+        let restarting: Vec<NodeId> = table.restarting().map(|process| process.id).filter(is_new).collect();
         let is_draining = |member: &&Member| member.state == MembershipState::Draining;
         draining.extend(table.members.iter().filter(is_draining).map(|member| member.id));
         if node.consensus().status().borrow().is_leader
             && let Ok(encoded) = postcard::to_allocvec(&*table)
         {
-            let members = table.members.iter().map(|member| member.id);
+            let members = table.members.iter().map(|member| member.id).chain(restarting);
             for id in members.chain(departed.iter().map(|(id, _)| *id)).filter(|id| *id != node.id()) {
                 node.rpc().notify(id, &RpcRequest::TableUpdate, &encoded);
             }

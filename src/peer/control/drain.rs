@@ -232,9 +232,7 @@ pub async fn leave_when_drained(node: Arc<Node>) {
             None => Some(now_ns),
             since => since,
         };
-        let has_lingered =
-            |since_ns: u64| now_ns >= since_ns + LINGER_MS * 1_000_000 || node.hub().clients.connected() == 0;
-        if empty_since_ns.is_some_and(has_lingered) {
+        if empty_since_ns.is_some_and(|since_ns| has_lingered(&node, since_ns)) {
             leave(&node).await;
             node.local().set_departed();
             if node.local().departed().wait_for(|departed| !*departed).await.is_err() {
@@ -251,6 +249,11 @@ pub async fn leave_when_drained(node: Arc<Node>) {
     }
 }
 
+/// Whether a node that has had no slots since this time on the boot clock need not redirect clients any longer.
+pub(super) fn has_lingered(node: &Node, since_ns: u64) -> bool {
+    node.clock().boot_ns() >= since_ns + LINGER_MS * 1_000_000 || node.hub().clients.connected() == 0
+}
+
 /// Removes this node from the slot table, and waits a little until another node votes in its place.
 async fn leave(node: &Arc<Node>) {
     node.local().set_left();
@@ -259,8 +262,12 @@ async fn leave(node: &Arc<Node>) {
         sleep(Duration::from_millis(RETRY_MS)).await;
     }
     tracing::info!("migrated all slots; this node has left the cluster");
-    // The leader replaces voters that are not members. Other nodes should not miss this node's vote or
-    // leadership.
+    pass_vote_on(node).await;
+}
+
+/// Waits a little until the leader has replaced this node as a voter. Other nodes should not miss this node's vote or
+/// leadership.
+pub(super) async fn pass_vote_on(node: &Arc<Node>) {
     if timeout(Duration::from_millis(DEMOTION_TIMEOUT_MS), until_demoted(node)).await.is_err() {
         tracing::warn!("no other node has taken over this node's vote in time");
     }

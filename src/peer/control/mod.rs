@@ -10,6 +10,7 @@
 //! - `reconnect`: contacts members that gossip has lost
 //! - `advertised_address`: detects this node's address and its changes
 //! - `drain`: migrates all slots to other nodes and leaves the cluster
+//! - `restart`: leaves the slots to other nodes until this one returns with its snapshot
 //! - `admin`: performs the requests of operators
 //! - `cleanup`: purges the keys of lost slots
 //! - `status`: publishes the status of this node
@@ -24,4 +25,5 @@ pub(super) mod drain;
 pub(super) mod reconnect;
 pub mod recovery;
 pub(super) mod registration;
+pub(super) mod restart;
 pub(super) mod status;

@@ -25,7 +25,11 @@ pub async fn register(node: Arc<Node>) {
         if !table.cluster.is_bootstrapped() || local.has_left() || table.member(node.id()) == Some(&member) {
             continue;
         }
-        match node.tables().submit(TableChange::Join(member)).await {
+        let change = match node.ownership().predecessor() {
+            Some(predecessor) => TableChange::Resume { member, predecessor },
+            None => TableChange::Join(member),
+        };
+        match node.tables().submit(change).await {
             Ok(version) => tracing::info!("registered this node at slot table version {version}"),
             Err(SubmitError::Rejected(ChangeError::NoChange)) => node.tables().refresh().await,
             Err(SubmitError::Rejected(error)) => {

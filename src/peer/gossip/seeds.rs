@@ -12,10 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::config::LookupIpStrategy;
 use hickory_resolver::proto::rr::RData;
-use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -26,6 +23,7 @@ use crate::base::limits::{
     SEEDS_RESOLVE_MS,
 };
 use crate::peer::transport::net::BoxFuture;
+use crate::remote::dns::new_resolver;
 
 /// An entry of `cluster-seeds`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,37 +134,14 @@ pub trait Resolver: Send + Sync + 'static {
 /// Resolver of the operating system: `/etc/hosts` and the servers in `/etc/resolv.conf`.
 pub struct SystemResolver;
 
-impl SystemResolver {
-    /// Created for each lookup, so that changes of those files apply and no answer comes from a cache.
-    fn new_resolver() -> Result<TokioResolver, ResolveError> {
-        let mut builder = TokioResolver::builder_tokio().map_err(ResolveError::failed)?;
-        let options = builder.options_mut();
-        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-        options.cache_size = 0;
-        builder.build().map_err(ResolveError::failed)
-    }
-}
-
-/// Returns the addresses of `host`, which may be an address itself. Blocks on a runtime of its own, for
-/// command-line tools.
-///
-/// # Errors
-/// The reason that there is no address.
-pub fn resolve_host_blocking(host: &str) -> Result<Vec<IpAddr>, ResolveError> {
-    if let Ok(ip) = host.trim_start_matches('[').trim_end_matches(']').parse() {
-        return Ok(vec![ip]);
-    }
-    let runtime = Builder::new_current_thread().enable_io().enable_time().build();
-    let runtime = runtime.map_err(ResolveError::failed)?;
-    let limit = Duration::from_millis(SEEDS_RESOLVE_MS);
-    let found = runtime.block_on(async { timeout(limit, SystemResolver.resolve_host(host)).await });
-    found.unwrap_or(Err(ResolveError::Timeout))
-}
-
 impl Resolver for SystemResolver {
     fn resolve_host<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<IpAddr>, ResolveError>> {
         Box::pin(async move {
-            let found = Self::new_resolver()?.lookup_ip(name).await.map_err(ResolveError::failed)?;
+            let found = new_resolver()
+                .map_err(ResolveError::failed)?
+                .lookup_ip(name)
+                .await
+                .map_err(ResolveError::failed)?;
             Ok(found.iter().take(SEED_ADDRESSES_MAX).collect())
         })
     }
@@ -176,7 +151,11 @@ impl Resolver for SystemResolver {
         name: &'a str,
     ) -> BoxFuture<'a, Result<Vec<(String, u16)>, ResolveError>> {
         Box::pin(async move {
-            let found = Self::new_resolver()?.srv_lookup(name).await.map_err(ResolveError::failed)?;
+            let found = new_resolver()
+                .map_err(ResolveError::failed)?
+                .srv_lookup(name)
+                .await
+                .map_err(ResolveError::failed)?;
             let target = |data: &RData| match data {
                 RData::SRV(service) => Some((service.target.to_utf8(), service.port)),
                 _ => None,

@@ -55,6 +55,8 @@ impl fmt::Display for Proposal {
             TableChange::SetInSync { .. } => "set in-sync members",
             TableChange::HandOver { .. } => "hand over slots",
             TableChange::Recover { .. } => "recover",
+            TableChange::Restart { .. } => "restart",
+            TableChange::Resume { .. } => "resume",
         })
     }
 }

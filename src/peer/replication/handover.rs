@@ -44,6 +44,11 @@ impl<'a> HandOver<'a> {
         Self { node, successors, slots }
     }
 
+    /// A hand-over in which the slot table will choose the new owners among the in-sync replicas, as in a failover.
+    pub fn to_any_replica(node: &'a Node, slots: SlotSet) -> Self {
+        Self { node, successors: BTreeMap::new(), slots }
+    }
+
     /// The slots of all successors.
     pub fn slots(&self) -> &SlotSet {
         &self.slots

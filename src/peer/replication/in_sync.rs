@@ -71,6 +71,8 @@ struct InSyncSets {
     proposed_on: u64,
     /// Time of the last proposal, on the monotonic clock.
     proposed_ns: u64,
+    /// The last removal for a restart, and the end of its `cluster-restart-grace` on the monotonic clock.
+    grace: (u64, u64),
 }
 
 /// A node that replicates own slots, or should.
@@ -115,6 +117,7 @@ impl InSyncSets {
             proposal: JoinSet::new(),
             proposed_on: 0,
             proposed_ns: 0,
+            grace: (0, 0),
         }
     }
 
@@ -321,9 +324,22 @@ impl InSyncSets {
         }
     }
 
+    /// Whether a node is expected back with its copies, so that new ones would be needless.
+    fn awaits_restart(&mut self) -> bool {
+        let (now_ns, Some(last)) = (self.node.clock().mono_ns(), self.table.restarting().last()) else {
+            return false;
+        };
+        if self.grace.0 != last.removed_at {
+            self.grace = (last.removed_at, now_ns + u64::from(last.grace_ms) * 1_000_000);
+        }
+        now_ns < self.grace.1
+    }
+
     /// Copies slots to replicas that should have them. A draining node copies its slots by migrations.
     fn start_copies(&mut self) {
-        if self.table.member(self.node.id()).is_none_or(|own| own.state == MembershipState::Draining) {
+        if self.awaits_restart()
+            || self.table.member(self.node.id()).is_none_or(|own| own.state == MembershipState::Draining)
+        {
             return;
         }
         let (hub, streams) = (self.node.hub(), self.node.streams());

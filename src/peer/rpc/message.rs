@@ -143,6 +143,8 @@ pub enum RpcRequest {
     },
     /// A change from a node that cannot reach the leader. The receiver proposes it there (R11).
     RelayProposal(TableChange),
+    /// The payload is a slot table. The receiver responds when it has installed this one or a later one.
+    InstallTable,
 }
 
 /// Response to a [`RpcRequest`].

@@ -62,7 +62,7 @@ impl SlotOwnership {
     }
 
     /// Ends copies. They become outdated, unless they are valid old copies.
-    fn retire(&self, state: &mut OwnershipState, slots: &SlotSet) {
+    pub(super) fn retire(&self, state: &mut OwnershipState, slots: &SlotSet) {
         for slot in slots.iter() {
             state.copies.take(slot);
             match state.kept[usize::from(slot.number())] {
@@ -92,7 +92,7 @@ impl SlotOwnership {
         let in_sync = state.view.table.in_sync_slots(self.process.0);
         router.set_copies(&copies.complete.intersection(&in_sync).without(&copies.in_unit));
         // FLUSHALL waits for these slots: their replicas would miss it.
-        let arriving = copies.arriving.union(&state.unlogged.all);
+        let arriving = copies.arriving.union(&state.unlogged.all).union(&state.announcing);
         router.set_importing(&arriving, true);
         router.set_importing(&SlotSet::all().without(&arriving), false);
     }
@@ -117,7 +117,9 @@ impl SlotOwnership {
     pub fn set_planned_copies(&self, planned: &SlotSet) {
         let mut state = self.state.lock();
         state.copies.planned = planned.clone();
-        if state.view.table.absent.iter().all(|absent| (absent.id, absent.incarnation) != self.process) {
+        let is_absent =
+            state.view.table.absent.iter().any(|absent| (absent.id, absent.incarnation) == self.process);
+        if !is_absent && state.predecessor.is_none() {
             self.purge_outdated(&mut state, &SlotSet::all().without(planned));
         }
     }

@@ -3,6 +3,7 @@
 //! - `ownership`: holds the current slot table and decides which slots this node serves
 //! - `copies`, `followed`: the copies that this node has as a replica, and their life cycle
 //! - `pause`: the pause of slots during a hand-over
+//! - `restore`: saves the state of the slots at a shutdown, and restores it
 //! - `client_notices`: notifies clients of slots that this node has lost
 
 pub mod client_notices;
@@ -10,3 +11,4 @@ mod copies;
 pub mod followed;
 pub mod ownership;
 pub mod pause;
+mod restore;

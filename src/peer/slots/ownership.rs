@@ -69,6 +69,10 @@ pub(super) struct OwnershipState {
     pub(super) unlogged: UnloggedSlots,
     /// Whether slots record their removals, for an old copy on another node.
     records_removals: bool,
+    /// The incarnation whose snapshot this process has restored, until a table lists this process.
+    pub(super) predecessor: Option<u64>,
+    /// Lost slots whose commands wait until the other nodes know the new owners.
+    pub(super) announcing: SlotSet,
 }
 
 /// Slots that arrived with in-sync replicas, and whose log has not begun.
@@ -94,6 +98,8 @@ impl SlotOwnership {
             replicated: SlotSet::default(),
             unlogged: UnloggedSlots::default(),
             records_removals: false,
+            predecessor: None,
+            announcing: SlotSet::default(),
         };
         Self {
             hub,
@@ -151,6 +157,7 @@ impl SlotOwnership {
         self.carry_copies_over(&mut state, &before.table, &lost, &stale);
         self.end_needless_records(&mut state);
         router.serve(&self.acquire(&mut state));
+        self.end_restore(&mut state);
         self.publish_copies(&mut state);
         if !state.dirty.is_empty() {
             self.has_dirty_slots.notify_one();
@@ -189,7 +196,10 @@ impl SlotOwnership {
                 continue;
             }
             let valid = match epoch {
-                0 => view.table.kept_epoch(slot.number(), id, incarnation),
+                0 => {
+                    let mut processes = state.predecessor.into_iter().chain([incarnation]);
+                    processes.find_map(|process| view.table.kept_epoch(slot.number(), id, process))
+                }
                 // No other process has served the slot since.
                 epoch => Some(epoch),
             };
@@ -364,7 +374,7 @@ fn is_successor(table: &SlotTable, current: &SlotTable, known_cluster: ClusterId
         && table.full_version() > current.full_version()
 }
 
-fn all_slots() -> impl Iterator<Item = Slot> {
+pub(super) fn all_slots() -> impl Iterator<Item = Slot> {
     (0..SLOT_COUNT as u16).filter_map(Slot::new)
 }
 

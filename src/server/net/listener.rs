@@ -48,6 +48,16 @@ impl BoundListener {
             Self::Gateway(..) | Self::External(..) | Self::Unix(..) => None,
         }
     }
+
+    /// A second descriptor of a TCP listener.
+    pub fn duplicate(&self) -> Option<std::net::TcpListener> {
+        match self {
+            Self::Tcp(listener, _) | Self::Gateway(listener, _) | Self::External(listener, _) => {
+                listener.try_clone().ok()
+            }
+            Self::Unix(..) => None,
+        }
+    }
 }
 
 /// File of a unix socket. Dropping it removes the file, unless another server has replaced it.
@@ -68,12 +78,16 @@ impl Drop for SocketFile {
 
 /// Binds all configured addresses. Port 0 means no TCP if there is a unix socket, and otherwise any free port.
 /// An error is a single line with address and reason.
-pub fn bind(config: &Config) -> Result<Vec<BoundListener>, String> {
+/// The `inherited` sockets of an earlier process stand in for new ones.
+pub fn bind(
+    config: &Config,
+    mut inherited: Vec<std::net::TcpListener>,
+) -> Result<Vec<BoundListener>, String> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
     if config.port != 0 || config.unixsocket.is_empty() {
         for &address in &config.bind {
-            bound.extend(bind_one(address, config.port, backlog)?);
+            bound.extend(inherit_or_bind(&mut inherited, address, config.port, backlog)?);
         }
     }
     if !config.unixsocket.is_empty() {
@@ -84,17 +98,38 @@ pub fn bind(config: &Config) -> Result<Vec<BoundListener>, String> {
             "nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`".to_owned()
         );
     }
-    bind_optional_ports(config, &mut bound)?;
+    bind_optional_ports(config, &mut inherited, &mut bound)?;
     Ok(bound)
 }
 
+fn inherit_or_bind(
+    inherited: &mut Vec<std::net::TcpListener>,
+    address: BindAddress,
+    port: u16,
+    backlog: i32,
+) -> Result<Option<BoundListener>, String> {
+    let fits = |local: &SocketAddr| local.ip() == address.ip && (port == 0 || local.port() == port);
+    let addresses = inherited.iter().map(|listener| listener.local_addr().ok().filter(fits));
+    match addresses.enumerate().find_map(|(at, local)| Some((at, local?))) {
+        Some((at, local)) => Ok(Some(BoundListener::Tcp(inherited.remove(at), local))),
+        None => bind_one(address, port, backlog),
+    }
+}
+
 /// Binds the gateway port and the port for external clients, if configured, at each address.
-fn bind_optional_ports(config: &Config, bound: &mut Vec<BoundListener>) -> Result<(), String> {
+fn bind_optional_ports(
+    config: &Config,
+    inherited: &mut Vec<std::net::TcpListener>,
+    bound: &mut Vec<BoundListener>,
+) -> Result<(), String> {
     for &address in &config.bind {
-        if let Some((listener, local)) = bind_optional_port(address, config.gateway_port, config)? {
+        if let Some((listener, local)) = bind_optional_port(inherited, address, config.gateway_port, config)?
+        {
             bound.push(BoundListener::Gateway(listener, local));
         }
-        if let Some((listener, local)) = bind_optional_port(address, config.cluster_external_port, config)? {
+        if let Some((listener, local)) =
+            bind_optional_port(inherited, address, config.cluster_external_port, config)?
+        {
             bound.push(BoundListener::External(listener, local));
         }
     }
@@ -103,6 +138,7 @@ fn bind_optional_ports(config: &Config, bound: &mut Vec<BoundListener>) -> Resul
 
 /// Binds an additional port; `None` for port 0.
 fn bind_optional_port(
+    inherited: &mut Vec<std::net::TcpListener>,
     address: BindAddress,
     port: u16,
     config: &Config,
@@ -110,7 +146,7 @@ fn bind_optional_port(
     if port == 0 {
         return Ok(None);
     }
-    match bind_one(address, port, config.tcp_backlog as i32)? {
+    match inherit_or_bind(inherited, address, port, config.tcp_backlog as i32)? {
         Some(BoundListener::Tcp(listener, local)) => Ok(Some((listener, local))),
         _ => Ok(None),
     }
@@ -129,7 +165,7 @@ pub(in crate::server) fn rebind(
     if !config.unixsocket.is_empty() {
         bound.push(bind_unix(Path::new(&config.unixsocket), config.unixsocketperm.0, backlog)?);
     }
-    bind_optional_ports(config, &mut bound)?;
+    bind_optional_ports(config, &mut Vec::new(), &mut bound)?;
     Ok(bound)
 }
 
@@ -457,22 +493,28 @@ mod tests {
         Config { bind, port: 0, ..Config::default() }
     }
 
+    fn bind_new(config: &Config) -> Result<Vec<BoundListener>, String> {
+        bind(config, Vec::new())
+    }
+
     #[test]
     fn the_error_names_a_port_that_is_in_use() {
-        let first = bind(&config(&["127.0.0.1"])).expect("any free port");
+        let first = bind_new(&config(&["127.0.0.1"])).expect("any free port");
         let [BoundListener::Tcp(_, local)] = &first[..] else { panic!("one TCP listener") };
         let error =
-            bind(&Config { port: local.port(), ..config(&["127.0.0.1"]) }).expect_err("a port in use");
+            bind_new(&Config { port: local.port(), ..config(&["127.0.0.1"]) }).expect_err("a port in use");
         assert!(error.contains(&local.to_string()) && !error.contains('\n'), "{error}");
     }
 
     #[test]
     fn only_an_optional_address_may_be_missing() {
         // 192.0.2.0/24 is reserved for documentation, so no machine has it.
-        let bound = bind(&config(&["127.0.0.1", "-192.0.2.1"])).expect("optional");
+        let bound = bind_new(&config(&["127.0.0.1", "-192.0.2.1"])).expect("optional");
         assert_eq!(bound.len(), 1);
-        assert!(bind(&config(&["127.0.0.1", "192.0.2.1"])).is_err());
-        assert!(bind(&config(&["-192.0.2.1"])).is_err_and(|error| error.contains("nothing to listen on")));
+        assert!(bind_new(&config(&["127.0.0.1", "192.0.2.1"])).is_err());
+        assert!(
+            bind_new(&config(&["-192.0.2.1"])).is_err_and(|error| error.contains("nothing to listen on"))
+        );
     }
 
     #[test]
@@ -484,16 +526,16 @@ mod tests {
 
         let unixsocket = path.to_str().expect("UTF-8").to_owned();
         let at_path = Config { unixsocket, unixsocketperm: FileMode(0o600), ..config(&["127.0.0.1"]) };
-        let active = bind(&at_path).expect("replaces the stale file");
+        let active = bind_new(&at_path).expect("replaces the stale file");
         assert_eq!(active.len(), 1, "port 0 beside a unix socket means no TCP");
         let mode = std::fs::metadata(&path).expect("exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert!(bind(&at_path).is_err_and(|error| error.contains("another server")));
+        assert!(bind_new(&at_path).is_err_and(|error| error.contains("another server")));
         drop(active);
         assert!(!path.exists(), "removed with its listener");
 
         std::fs::write(&path, b"precious").expect("writes");
-        assert!(bind(&at_path).is_err_and(|error| error.contains("not a socket")));
+        assert!(bind_new(&at_path).is_err_and(|error| error.contains("not a socket")));
         assert!(path.exists());
     }
 }

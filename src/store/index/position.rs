@@ -82,6 +82,19 @@ impl Index {
         };
         scan_directory(&self.arena, &self.directories[number], from, count, found)
     }
+
+    /// Appends all entries of the slot's bucket that covers `hash`. Returns the lowest hash behind this bucket, or
+    /// `None` at the slot's end. Unlike a [`ScanPosition`], a hash tells for each key whether a walk has passed it.
+    pub fn scan_whole_bucket(&self, slot: u32, hash: u64, found: &mut Vec<Handle>) -> Option<u64> {
+        let table = self.table(slot);
+        let (bucket, depth) = table.directory().map_or((table.bucket, 0), |number| {
+            let directory = &self.directories[number];
+            let branch = &directory.branches[directory.map[directory.at(hash)] as usize];
+            (branch.bucket, branch.depth)
+        });
+        found.extend(bucket.entries(&self.arena).map(|(_, handle)| handle));
+        (hash | u64::MAX >> depth).checked_add(1)
+    }
 }
 
 /// Collects about `count` entries with tags from `from` on. It never splits a group whose tags agree in the bits

@@ -44,9 +44,16 @@ pub(in crate::store) struct DirtyKeys {
     bytes: usize,
     flushed: bool,
     overflowed: bool,
+    /// Replaces both bounds of a migration.
+    max_bytes: Option<usize>,
 }
 
 impl DirtyKeys {
+    /// A set with another bound than that of a migration.
+    pub(in crate::store) fn with_limit(max_bytes: usize) -> Self {
+        Self { max_bytes: Some(max_bytes), ..Self::default() }
+    }
+
     /// Number of keys to take; at least 1 while a flush or an overflow is unreported.
     pub(in crate::store) fn len(&self) -> usize {
         (self.keys.len() + self.taken.len()).max(usize::from(self.flushed || self.overflowed))
@@ -68,7 +75,11 @@ impl DirtyKeys {
             return;
         }
         let bytes = self.bytes + key.len() + KEY_OVERHEAD_BYTES;
-        if bytes > DIRTY_KEYS_MAX_BYTES || self.keys.len() + self.taken.len() == DIRTY_KEYS_MAX {
+        let is_full = match self.max_bytes {
+            Some(max_bytes) => bytes > max_bytes,
+            None => bytes > DIRTY_KEYS_MAX_BYTES || self.keys.len() + self.taken.len() == DIRTY_KEYS_MAX,
+        };
+        if is_full {
             self.clear();
             self.overflowed = true;
             return;

@@ -492,7 +492,7 @@ impl Db {
             }
             ImportedValue::Decoded(value) => self.store_value(key, found, value, expires_at_ms, now_ms)?,
         }
-        self.restore_access_stats(key, meta);
+        self.restore_access_stats(key, (meta.queue, meta.frequency), meta.access_clock);
         Ok(())
     }
 
@@ -532,16 +532,21 @@ impl Db {
         Ok(true)
     }
 
-    /// Restores the entry's frequency, last access and queue from the source.
-    fn restore_access_stats(&mut self, key: &Key<'_>, meta: EntryMeta) {
+    /// Restores the queue, frequency and last access that an entry had elsewhere.
+    pub(in crate::store) fn restore_access_stats(
+        &mut self,
+        key: &Key<'_>,
+        (queue, frequency): (Queue, u8),
+        access_clock: u16,
+    ) {
         let Some(found) = self.peek(key) else { return };
         let handle = self.handle(found);
         let slot = self.arena.slot_mut(handle);
-        entry::set_access_clock(slot, meta.access_clock);
+        entry::set_access_clock(slot, access_clock);
         // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
-        let was_accessed = meta.queue == Queue::Main && entry::queue(slot) == Queue::None;
-        entry::set_frequency(slot, meta.frequency.max(u8::from(was_accessed)));
-        if meta.queue == Queue::Main && entry::queue(slot) == Queue::Small {
+        let was_accessed = queue == Queue::Main && entry::queue(slot) == Queue::None;
+        entry::set_frequency(slot, frequency.max(u8::from(was_accessed)));
+        if queue == Queue::Main && entry::queue(slot) == Queue::Small {
             self.has_changed = true;
             let bytes = self.footprint(handle);
             self.queues.remove(&mut self.arena, handle, bytes);

@@ -1,5 +1,5 @@
-//! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration and
-//! replication.
+//! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration,
+//! replication and snapshots.
 //!
 //! Migrations record dirty keys ([`crate::store::migration::dirty_keys`]), an interim owner records removals
 //! ([`crate::store::migration::removals`]), and slots that are being imported stay hidden until this node owns
@@ -23,6 +23,7 @@ use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::replication::log::ReplicationLog;
+use crate::store::snapshot::open_slot::OpenSlot;
 
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
@@ -78,6 +79,10 @@ pub(in crate::store) struct Observers {
     pub(super) followed_slots: usize,
     /// `None` if no other node is a replica of these slots.
     pub(in crate::store) log: Option<Box<ReplicationLog>>,
+    /// The slot that a snapshot has saved in part.
+    pub(in crate::store) open_slot: Option<Box<OpenSlot>>,
+    /// `None` unless a Redis replicates this server ([`crate::store::snapshot::changed_keys`]).
+    pub(in crate::store) changed_keys: Option<Box<DirtyKeys>>,
 }
 
 impl Observers {
@@ -89,6 +94,8 @@ impl Observers {
             && self.hidden.is_empty()
             && self.removals.is_none()
             && self.log.is_none()
+            && self.open_slot.is_none()
+            && self.changed_keys.is_none()
             && self.dirty_keys.iter().all(Option::is_none)
     }
 
@@ -104,7 +111,13 @@ impl Observers {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let sets = self.dirty_keys.iter().flatten().map(|set| set.bytes()).sum::<usize>();
+        let sets = self
+            .dirty_keys
+            .iter()
+            .chain([&self.changed_keys])
+            .flatten()
+            .map(|set| set.bytes())
+            .sum::<usize>();
         let removals = self.removals.as_ref().map_or(0, |removals| removals.bytes());
         let log = self.log.as_ref().map_or(0, |log| log.bytes());
         self.slot_flags.capacity() + sets + removals + log + self.observed_bytes
@@ -183,7 +196,9 @@ impl Observers {
             self.hidden_with_ttl = self.hidden_with_ttl + *with_ttl - with_ttl_before;
         }
         let has_removal = after == KeyState::Absent && self.record_removal(slot, key);
-        has_event | has_removal | self.record_dirty_key(slot, key)
+        let changed_keys = self.changed_keys.as_mut().filter(|_| flags & HIDDEN == 0);
+        let is_followed = changed_keys.map(|keys| keys.record(key)).is_some();
+        has_event | has_removal | is_followed | self.record_dirty_key(slot, key)
     }
 
     /// Records a key for the migration of its slot, if there is one. Returns whether it did.

@@ -213,8 +213,10 @@ impl Db {
         taken
             .dirty_keys
             .iter_mut()
+            .chain([&mut taken.changed_keys])
             .flatten()
             .for_each(|set| if empty { set.mark_flushed() } else { set.mark_replaced() });
+        taken.open_slot.iter_mut().for_each(|open| open.is_broken = true);
         if let Some(log) = &mut taken.log {
             if empty {
                 log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot));
@@ -526,6 +528,21 @@ impl Keyspace {
         let mut shard = self.lock(self.shard_map().shard_of(slot));
         shard.db(MIGRATION_DB).record_removals(self.shard_map().slot_in_shard(slot));
         shard.records_removals = true;
+    }
+
+    /// The slots that record their removals, and the recorded keys. A restart passes them on to the next process.
+    pub fn recorded_removals(&self) -> (Vec<Slot>, Vec<Vec<u8>>) {
+        let (mut slots, mut keys) = (Vec::new(), Vec::new());
+        for number in 0..self.shards() {
+            let mut shard = self.lock(number);
+            let db = shard.db(MIGRATION_DB);
+            let recording =
+                (0..self.shard_map().slots_per_shard() as u32).filter(|slot| db.has_all_removals(*slot));
+            slots.extend(recording.filter_map(|slot| self.shard_map().slot_at(number, slot)));
+            let removals = db.observers.as_ref().and_then(|observers| observers.removals.as_ref());
+            keys.extend(removals.iter().flat_map(|removals| removals.iter()).map(|(key, _)| key.to_vec()));
+        }
+        (slots, keys)
     }
 
     /// Ends the record of removals for slots without an old copy. Call it for each new slot table. A hidden slot

@@ -80,6 +80,7 @@ impl Pair {
         );
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let settings = NodeConfig {
+            saved: None,
             cluster_name: "pair".to_owned(),
             cluster_secret: "a secret".to_owned(),
             seeds,

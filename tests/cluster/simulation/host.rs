@@ -106,6 +106,7 @@ impl Host {
         let seeds =
             (0..plan.expect).map(|number| format!("{}:{PEER_PORT}", sim.lookup(format!("node-{number}"))));
         let settings = NodeConfig {
+            saved: None,
             cluster_name: "simulated".to_owned(),
             cluster_secret: "a secret".to_owned(),
             seeds: seeds.collect(),

@@ -5,6 +5,8 @@ mod configuration;
 mod dump;
 mod move_records;
 mod peer;
+mod rdb_file;
+mod replication_stream;
 mod reply;
 mod request;
 mod scripts;
@@ -24,5 +26,7 @@ pub const ALL: &[Target] = &[
     ("reply", reply::run),
     ("voters", voters::run),
     ("dump", dump::run),
+    ("rdb_file", rdb_file::run),
+    ("replication_stream", replication_stream::run),
     ("scripts", scripts::run),
 ];

@@ -4,6 +4,7 @@
 //! similar names, and no value may contain the name of another field.
 
 mod larder;
+mod persistence;
 mod sections;
 
 use crate::command::core::context::Cx;
@@ -69,7 +70,7 @@ const SECTIONS: &[InfoSection] = &[
         name: "persistence",
         title: "Persistence",
         visibility: SectionVisibility::Always,
-        write: sections::persistence,
+        write: persistence::persistence,
     },
     InfoSection {
         name: "stats",
@@ -81,7 +82,7 @@ const SECTIONS: &[InfoSection] = &[
         name: "replication",
         title: "Replication",
         visibility: SectionVisibility::Always,
-        write: sections::replication,
+        write: persistence::replication,
     },
     InfoSection { name: "cpu", title: "CPU", visibility: SectionVisibility::Always, write: sections::cpu },
     InfoSection {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::base::version::{LARDER_COMMIT, LARDER_VERSION, REDIS_VERSION};
 use crate::command::admin::info::{InfoContext, InfoText};
-use crate::command::cluster::{own_replicas, owned_slot_count, reachable_member_count};
+use crate::command::cluster::{owned_slot_count, reachable_member_count};
 use crate::command::core::context::Cx;
 use crate::command::core::registry;
 use crate::config::container;
@@ -80,7 +80,7 @@ fn percent(part: u64, whole: u64) -> String {
 }
 
 /// Writes 0 for counters of features that do not exist here, because templates of monitoring tools expect them.
-fn zeros(text: &mut InfoText, names: &[&str]) {
+pub(super) fn zeros(text: &mut InfoText, names: &[&str]) {
     names.iter().for_each(|name| text.field(name, 0));
 }
 
@@ -176,32 +176,6 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     allocator_fields(text, resident);
 }
 
-pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    text.field("loading", 0);
-    text.field("async_loading", 0);
-    zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "current_fork_perc"]);
-    zeros(text, &["current_save_keys_processed", "current_save_keys_total"]);
-    text.field("rdb_changes_since_last_save", context.totals.keys_changed);
-    text.field("rdb_bgsave_in_progress", 0);
-    text.field("rdb_last_save_time", context.cx.hub.process.started_ms / 1000);
-    text.field("rdb_last_bgsave_status", "ok");
-    text.field("rdb_last_bgsave_time_sec", -1);
-    text.field("rdb_current_bgsave_time_sec", -1);
-    zeros(
-        text,
-        &["rdb_saves", "rdb_last_cow_size", "rdb_last_load_keys_expired", "rdb_last_load_keys_loaded"],
-    );
-    text.field("aof_enabled", 0);
-    text.field("aof_rewrite_in_progress", 0);
-    text.field("aof_rewrite_scheduled", 0);
-    text.field("aof_last_rewrite_time_sec", -1);
-    text.field("aof_current_rewrite_time_sec", -1);
-    zeros(text, &["aof_rewrites", "aof_rewrites_consecutive_failures", "aof_last_cow_size"]);
-    text.field("aof_last_bgrewrite_status", "ok");
-    text.field("aof_last_write_status", "ok");
-    zeros(text, &["module_fork_in_progress", "module_fork_last_cow_size"]);
-}
-
 pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let recent = &context.since_reset;
@@ -251,25 +225,6 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     zeros(text, &["io_threaded_reads_processed", "io_threaded_writes_processed"]);
     text.field("client_query_buffer_limit_disconnections", recent.query_limit_closed);
     text.field("client_output_buffer_limit_disconnections", recent.output_limit_closed);
-}
-
-pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    let replicas = own_replicas(context.cx);
-    text.field("role", "master");
-    text.field("connected_slaves", replicas.len());
-    for (number, (host, port)) in replicas.iter().enumerate() {
-        let replica = format!("ip={host},port={port},state=online,offset=0,lag=0");
-        text.field(&format!("slave{number}"), replica);
-    }
-    text.field("master_failover_state", "no-failover");
-    text.field("master_replid", &context.cx.hub.process.run_id);
-    text.field("master_replid2", "0".repeat(40));
-    text.field("master_repl_offset", 0);
-    text.field("second_repl_offset", -1);
-    text.field("repl_backlog_active", 0);
-    text.field("repl_backlog_size", 0);
-    text.field("repl_backlog_first_byte_offset", 0);
-    text.field("repl_backlog_histlen", 0);
 }
 
 pub(super) fn cpu(text: &mut InfoText, _: &mut InfoContext<'_, '_>) {

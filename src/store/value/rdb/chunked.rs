@@ -75,7 +75,7 @@ pub fn encode_part(value: &mut Value, from: Option<PartStart>, out: &mut Vec<u8>
     encode_elements(value, from, out).map(PartStart::Element)
 }
 
-fn encode_elements(value: &Value, from: u64, out: &mut Vec<u8>) -> Option<u64> {
+pub(super) fn encode_elements(value: &Value, from: u64, out: &mut Vec<u8>) -> Option<u64> {
     let mut body = Vec::new();
     let (kind, count, next) = match value.as_ref() {
         ValueRef::Set(set) => {
@@ -107,7 +107,11 @@ fn encode_elements(value: &Value, from: u64, out: &mut Vec<u8>) -> Option<u64> {
 }
 
 /// Encodes members in ascending order, which is the fastest order for the target to insert.
-fn encode_members(set: SortedSetRef<'_>, from: Option<PartStart>, out: &mut Vec<u8>) -> Option<PartStart> {
+pub(super) fn encode_members(
+    set: SortedSetRef<'_>,
+    from: Option<PartStart>,
+    out: &mut Vec<u8>,
+) -> Option<PartStart> {
     let rank =
         if let Some(PartStart::After(score, member)) = &from { set.count_until(*score, member) } else { 0 };
     let mut members = set.range(rank, PART_ELEMENTS, false);

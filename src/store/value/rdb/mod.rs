@@ -1,4 +1,4 @@
-//! Values in Redis's RDB format: a type byte and a body. Used by DUMP, RESTORE and slot migration.
+//! Values in Redis's RDB format: a type byte and a body. Used by DUMP, RESTORE, snapshots and slot migration.
 //!
 //! ```text
 //! write         encodes values for Redis 7.0 and later, or for other nodes
@@ -7,6 +7,7 @@
 //! ziplist       packed encodings older than listpacks
 //! lzf           compressed strings
 //! chunked       large collections in parts
+//! stepwise      large collections as one value, encoded in several steps
 //! delta         changes of collections that other nodes have
 //! list_delta    parts and changes of lists
 //! stream_delta  parts and changes of streams
@@ -20,6 +21,7 @@ mod delta;
 mod list_delta;
 mod lzf;
 mod read;
+mod stepwise;
 mod stream_delta;
 mod streams;
 mod write;
@@ -27,8 +29,9 @@ mod ziplist;
 
 pub use crate::store::value::rdb::chunked::{PartStart, append_part, encode_part, needs_parts};
 pub use crate::store::value::rdb::delta::{CollectionDelta, PartSize, encode_delta};
-pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, decode, take_text};
-pub use write::{encode, put_string as put_text};
+pub use read::{DECOMPRESSED_MAX_BYTES, MalformedValue, RdbReader, decode, decode_body, take_text};
+pub use stepwise::{StepStart, encode_step};
+pub use write::{encode, put_length, put_string as put_text};
 
 /// The readers that must understand the encoded value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +43,7 @@ pub enum Dialect {
 }
 
 /// Type byte of a body (`RDB_TYPE_…` in Redis).
-mod kind {
+pub mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
@@ -49,6 +52,8 @@ mod kind {
     pub const HASH: u8 = 4;
     /// Scores as binary doubles.
     pub const ZSET_2: u8 = 5;
+    /// A value of a module, which only the module can decode.
+    pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
@@ -67,10 +72,18 @@ mod kind {
     pub const SET_LISTPACK: u8 = 20;
     /// Streams of Redis 7.2: consumers have both a seen and an active time.
     pub const STREAM_LISTPACKS_3: u8 = 21;
+    /// Fields and values with TTLs, as Valkey 9 writes them. Release candidates of Redis 7.4 used this number, too.
+    pub const VALKEY_HASH: u8 = 22;
     /// Fields and values with TTLs.
     pub const HASH_METADATA: u8 = 24;
     /// Listpack of field, value, expiration time.
     pub const HASH_LISTPACK_EX: u8 = 25;
+    /// Streams of Redis 8.6: with the IDs of idempotent producers.
+    pub const STREAM_LISTPACKS_4: u8 = 26;
+    /// Streams of Redis 8.8: with pending entries that have no consumer.
+    pub const STREAM_LISTPACKS_5: u8 = 27;
+    /// Arrays of Redis 8.8, which Larder lacks.
+    pub const ARRAY: u8 = 28;
     /// Part of a stream, not a complete value; sent between nodes only. Larder's own types lie above the types
     /// and below the opcodes of Redis.
     pub const STREAM_PART: u8 = 200;
@@ -78,6 +91,32 @@ mod kind {
     pub const LIST_DELTA: u8 = 201;
     /// Changes of a list, sent between nodes only.
     pub const LIST_EDIT: u8 = 202;
+}
+
+/// Bytes of an RDB file that begin other items than keys (`RDB_OPCODE_…` in Redis).
+pub mod opcode {
+    /// Sizes of a slot, as a hint for the reader.
+    pub const SLOT_INFO: u8 = 244;
+    /// Source of a function library.
+    pub const FUNCTION: u8 = 245;
+    /// Data of a module that belongs to no key.
+    pub const MODULE_AUX: u8 = 247;
+    /// Seconds since the last access of the next key.
+    pub const IDLE: u8 = 248;
+    /// LFU counter of the next key.
+    pub const FREQUENCY: u8 = 249;
+    /// A name and a value. Readers ignore unknown names.
+    pub const AUX: u8 = 250;
+    /// Sizes of a database, as a hint for the reader.
+    pub const RESIZE_DB: u8 = 251;
+    /// Expiration of the next key in Unix ms.
+    pub const EXPIRY_MS: u8 = 252;
+    /// Expiration of the next key in Unix seconds, up to Redis 2.4.
+    pub const EXPIRY_SECONDS: u8 = 253;
+    /// Database of the following keys.
+    pub const SELECT_DB: u8 = 254;
+    /// End of the file, before its checksum.
+    pub const END: u8 = 255;
 }
 
 /// First byte of a length.

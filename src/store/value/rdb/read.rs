@@ -31,8 +31,16 @@ pub struct MalformedValue;
 /// # Errors
 /// [`MalformedValue`] if the bytes are invalid or an empty collection.
 pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedValue> {
-    let mut reader = RdbReader::new(bytes);
-    let kind = reader.byte()?;
+    let (kind, body) = bytes.split_first().ok_or(MalformedValue)?;
+    decode_body(*kind, body, thresholds)
+}
+
+/// As [`decode`], for a body that is apart from its type byte, as in an RDB file.
+///
+/// # Errors
+/// As for [`decode`].
+pub fn decode_body(kind: u8, body: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedValue> {
+    let mut reader = RdbReader::new(body);
     let value = match kind {
         kind::STRING => Value::Str(reader.string()?.into_owned().into()),
         kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
@@ -46,11 +54,14 @@ pub fn decode(bytes: &[u8], thresholds: &Thresholds) -> Result<Value, MalformedV
         | kind::HASH_ZIPMAP
         | kind::HASH_ZIPLIST
         | kind::HASH_LISTPACK
+        | kind::VALKEY_HASH
         | kind::HASH_METADATA
         | kind::HASH_LISTPACK_EX => hash(&mut reader, kind, thresholds)?.into_value(),
-        kind::STREAM_LISTPACKS | kind::STREAM_LISTPACKS_2 | kind::STREAM_LISTPACKS_3 => {
-            Box::new(streams::decode(&mut reader, kind)?).into_value()
-        }
+        kind::STREAM_LISTPACKS
+        | kind::STREAM_LISTPACKS_2
+        | kind::STREAM_LISTPACKS_3
+        | kind::STREAM_LISTPACKS_4
+        | kind::STREAM_LISTPACKS_5 => Box::new(streams::decode(&mut reader, kind)?).into_value(),
         _ => return Err(MalformedValue),
     };
     if reader.is_empty() { Ok(value) } else { Err(MalformedValue) }
@@ -74,27 +85,36 @@ enum Length {
     Encoded(u8),
 }
 
-/// Reads from the front of a byte slice.
-pub(super) struct RdbReader<'a> {
+/// Reads from the front of a byte slice. Each method fails if the bytes are invalid or end too early.
+pub struct RdbReader<'a> {
     rest: &'a [u8],
     decompressed_left: usize,
+    is_truncated: bool,
 }
 
 impl<'a> RdbReader<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, decompressed_left: DECOMPRESSED_MAX_BYTES }
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes, decompressed_left: DECOMPRESSED_MAX_BYTES, is_truncated: false }
+    }
+
+    /// Whether a method has failed because the bytes ended.
+    pub fn is_truncated(&self) -> bool {
+        self.is_truncated
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    pub(super) fn rest(&self) -> &'a [u8] {
+    pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    pub(super) fn take(&mut self, length: usize) -> Result<&'a [u8], MalformedValue> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(MalformedValue)?;
+    pub fn take(&mut self, length: usize) -> Result<&'a [u8], MalformedValue> {
+        let Some((taken, rest)) = self.rest.split_at_checked(length) else {
+            self.is_truncated = true;
+            return Err(MalformedValue);
+        };
         self.rest = rest;
         Ok(taken)
     }
@@ -103,7 +123,7 @@ impl<'a> RdbReader<'a> {
         self.take(N)?.try_into().map_err(|_| MalformedValue)
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8, MalformedValue> {
+    pub fn byte(&mut self) -> Result<u8, MalformedValue> {
         let [byte] = self.array()?;
         Ok(byte)
     }
@@ -122,14 +142,14 @@ impl<'a> RdbReader<'a> {
     }
 
     /// Reads a number in the format of a length.
-    pub(super) fn number(&mut self) -> Result<u64, MalformedValue> {
+    pub fn number(&mut self) -> Result<u64, MalformedValue> {
         match self.any_length()? {
             Length::Plain(number) => Ok(number),
             Length::Encoded(_) => Err(MalformedValue),
         }
     }
 
-    pub(super) fn length(&mut self) -> Result<usize, MalformedValue> {
+    pub fn length(&mut self) -> Result<usize, MalformedValue> {
         usize::try_from(self.number()?).map_err(|_| MalformedValue)
     }
 
@@ -140,11 +160,11 @@ impl<'a> RdbReader<'a> {
     }
 
     /// Reads eight little-endian bytes: a time in Unix ms.
-    pub(super) fn ms(&mut self) -> Result<u64, MalformedValue> {
+    pub fn ms(&mut self) -> Result<u64, MalformedValue> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>, MalformedValue> {
+    pub fn string(&mut self) -> Result<Cow<'a, [u8]>, MalformedValue> {
         let integer = |value: i64| Cow::Owned(IntegerText::new().format(value).to_vec());
         Ok(match self.any_length()? {
             Length::Plain(length) => {
@@ -162,7 +182,21 @@ impl<'a> RdbReader<'a> {
         })
     }
 
-    fn score(&mut self, kind: u8) -> Result<f64, MalformedValue> {
+    /// Skips a string without decompressing it.
+    pub fn skip_string(&mut self) -> Result<(), MalformedValue> {
+        let length = match self.any_length()? {
+            Length::Plain(length) => usize::try_from(length).map_err(|_| MalformedValue)?,
+            Length::Encoded(string::INT8) => size_of::<i8>(),
+            Length::Encoded(string::INT16) => size_of::<i16>(),
+            Length::Encoded(string::INT32) => size_of::<i32>(),
+            Length::Encoded(string::LZF) => (self.length()?, self.length()?).0,
+            Length::Encoded(_) => return Err(MalformedValue),
+        };
+        self.take(length).map(drop)
+    }
+
+    /// Reads the score of a member in a sorted set of type `kind`.
+    pub fn score(&mut self, kind: u8) -> Result<f64, MalformedValue> {
         let score = if kind == kind::ZSET_2 {
             f64::from_le_bytes(self.array()?)
         } else {
@@ -310,7 +344,7 @@ fn add_field(
 
 fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result<Hash, MalformedValue> {
     let mut hash = Hash::new();
-    if matches!(kind, kind::HASH | kind::HASH_METADATA) {
+    if matches!(kind, kind::HASH | kind::HASH_METADATA | kind::VALKEY_HASH) {
         let first_ms = if kind == kind::HASH_METADATA { reader.ms()? } else { 0 };
         let count = reader.count()?;
         for _ in 0..count {
@@ -318,6 +352,11 @@ fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
             let expires_at_ms =
                 if ttl == 0 { 0 } else { first_ms.checked_add(ttl - 1).ok_or(MalformedValue)? };
             let (name, value) = (reader.string()?, reader.string()?);
+            let expires_at_ms = match kind {
+                // Valkey writes -1 for a field without a TTL.
+                kind::VALKEY_HASH => Some(reader.ms()?).filter(|ms| *ms != u64::MAX).unwrap_or(0),
+                _ => expires_at_ms,
+            };
             add_field(&mut hash, (&name, &value), expires_at_ms, thresholds)?;
         }
         return non_empty(hash);

@@ -1,6 +1,8 @@
 //! Streams in RDB format: nodes as stored in memory, metadata, and consumer groups with their pending entries.
 //!
-//! There are three versions. The first lacks the metadata of Redis 7.0, the second the consumers' active time.
+//! There are five versions. The first lacks the metadata of Redis 7.0, the second the consumers' active time. The
+//! fourth adds the IDs of idempotent producers, which are dropped. The fifth adds pending entries without a
+//! consumer, which go to a consumer with an empty name.
 
 use super::read::{MalformedValue, RdbReader};
 use super::write::{put_length, put_string};
@@ -15,11 +17,28 @@ pub(super) const NONE: u64 = u64::MAX;
 
 /// Encodes a stream as type byte and body.
 pub(super) fn encode(stream: &Stream, dialect: Dialect, out: &mut Vec<u8>) {
+    encode_from(stream, dialect, 0, usize::MAX, out);
+}
+
+/// Encodes about `max_bytes` of a stream, from the node with the number `from` on. Returns the number of the next
+/// node, or `None` at the end. The consumer groups are encoded with the last node.
+pub(super) fn encode_from(
+    stream: &Stream,
+    dialect: Dialect,
+    from: usize,
+    max_bytes: usize,
+    out: &mut Vec<u8>,
+) -> Option<usize> {
     let has_active_time = dialect == Dialect::Internal;
-    out.push(if has_active_time { kind::STREAM_LISTPACKS_3 } else { kind::STREAM_LISTPACKS_2 });
-    let (entries, meta) = (stream.entries(), stream.entries().meta());
-    put_length(out, entries.nodes_len() as u64);
-    for (master, node) in entries.nodes() {
+    let (entries, meta, start) = (stream.entries(), stream.entries().meta(), out.len());
+    if from == 0 {
+        out.push(if has_active_time { kind::STREAM_LISTPACKS_3 } else { kind::STREAM_LISTPACKS_2 });
+        put_length(out, entries.nodes_len() as u64);
+    }
+    for (number, (master, node)) in entries.nodes().enumerate().skip(from) {
+        if out.len() - start >= max_bytes {
+            return Some(number);
+        }
         put_string(out, &master.to_bytes());
         put_string(out, node.as_pack().bytes());
     }
@@ -29,6 +48,7 @@ pub(super) fn encode(stream: &Stream, dialect: Dialect, out: &mut Vec<u8>) {
         put_string(out, name);
         encode_group(group, has_active_time, out);
     }
+    None
 }
 
 /// Encodes the number of entries and the metadata.
@@ -119,7 +139,30 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
             return Err(MalformedValue);
         }
     }
+    if kind >= kind::STREAM_LISTPACKS_4 {
+        reader.skip_producers()?;
+    }
     Ok(stream)
+}
+
+impl RdbReader<'_> {
+    /// Skips the idempotent producers at the end of a stream: two limits, their IDs, and two counters.
+    pub fn skip_producers(&mut self) -> Result<(), MalformedValue> {
+        (0..2).try_for_each(|_| self.number().map(drop))?;
+        for _ in 0..self.number()? {
+            self.skip_string()?;
+            for _ in 0..self.number()? {
+                self.skip_string()?;
+                read_id(self)?;
+            }
+        }
+        (0..2).try_for_each(|_| self.number().map(drop))
+    }
+}
+
+/// Decodes a number of IDs, and the IDs of 16 bytes.
+fn read_raw_ids(reader: &mut RdbReader<'_>) -> Result<Vec<StreamId>, MalformedValue> {
+    (0..reader.count()?).map(|_| read_raw_id(reader)).collect()
 }
 
 fn decode_group(
@@ -139,14 +182,16 @@ fn decode_group(
     for _ in 0..count {
         let name = reader.string()?.into_owned();
         let seen_ms = reader.ms()?;
-        let active_ms = if kind == kind::STREAM_LISTPACKS_3 { reader.ms()? } else { seen_ms };
-        let owned = reader.count()?;
-        let mut pending = Vec::new();
-        for _ in 0..owned {
-            pending.push(read_raw_id(reader)?);
-        }
+        let active_ms = if kind >= kind::STREAM_LISTPACKS_3 { reader.ms()? } else { seen_ms };
+        let pending = read_raw_ids(reader)?;
         let active_ms = Some(active_ms).filter(|&active_ms| active_ms != NONE);
         consumers.push(LoadedConsumer { name, seen_ms, active_ms, pending });
+    }
+    let mut released = if kind >= kind::STREAM_LISTPACKS_5 { read_raw_ids(reader)? } else { Vec::new() };
+    if let Some(unnamed) = consumers.iter_mut().find(|consumer| consumer.name.is_empty()) {
+        unnamed.pending.append(&mut released);
+    } else if !released.is_empty() {
+        consumers.push(LoadedConsumer { name: Vec::new(), seen_ms: 0, active_ms: None, pending: released });
     }
     ConsumerGroup::load(last_id, entries_read, pending, consumers).ok_or(MalformedValue)
 }

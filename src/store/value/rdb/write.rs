@@ -99,7 +99,7 @@ fn encode_hash(hash: HashRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Encodes a length or another unsigned number.
-pub(super) fn put_length(out: &mut Vec<u8>, length: u64) {
+pub fn put_length(out: &mut Vec<u8>, length: u64) {
     if length < 1 << 6 {
         out.push(mark::SIX_BITS | length as u8);
     } else if length < 1 << 14 {

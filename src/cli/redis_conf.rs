@@ -25,12 +25,27 @@ pub fn read(path: &Path) -> Result<Imported, String> {
     Ok(convert(&path.display().to_string(), &file::contents(path)?))
 }
 
+/// Says line by line which directives of the file at `path` have no meaning here.
+pub fn check(path: &Path) -> Result<String, String> {
+    let (Imported { toml, mut notes }, name) = (read(path)?, path.display());
+    let kept = toml.lines().count();
+    notes.push(format!(
+        "{name}: {kept} parameters apply here; `larder --import-config {name}` converts the file\n"
+    ));
+    Ok(notes.join("\n"))
+}
+
 /// Converts `text`. Notes call the file `name`.
 fn convert(name: &str, text: &str) -> Imported {
     let (mut config, mut kept, mut notes) = (Config::default(), Vec::<&Param>::new(), Vec::new());
     for (index, line) in text.lines().enumerate() {
         let origin = format!("{name}:{}", index + 1);
         match setting(line, origin).and_then(|found| match found {
+            // Each `save` line of a file adds a condition.
+            Some(mut setting) if setting.param.name == "save" && !setting.text.is_empty() => {
+                setting.text = format!("{} {}", setting.param.print(&config), setting.text);
+                setting.store(&mut config).map(|()| Some(setting.param))
+            }
             Some(setting) => setting.store(&mut config).map(|()| Some(setting.param)),
             None => Ok(None),
         }) {

@@ -9,6 +9,14 @@ pub fn crc64(bytes: &[u8]) -> u64 {
     REDIS.checksum(bytes)
 }
 
+/// Continues the checksum `sum` of earlier bytes. The checksum of no bytes is 0.
+pub fn continue_crc64(sum: u64, bytes: &[u8]) -> u64 {
+    // The algorithm is reflected, and the crate reflects the initial value once more.
+    let mut digest = REDIS.digest_with_initial(sum.reverse_bits());
+    digest.update(bytes);
+    digest.finalize()
+}
+
 #[cfg(test)]
 mod tests {
     use super::crc64;

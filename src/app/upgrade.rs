@@ -1,0 +1,176 @@
+//! Upgrade in place: the server replaces itself by the program that is installed now.
+//!
+//! The process keeps its id, so a supervisor or a container does not notice. The new program receives the TCP listeners
+//! and a snapshot in memory (memfd) through a socket that is its standard input. Connections close, and new ones wait
+//! in the backlog for the time of the snapshot.
+
+use std::env;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::TcpListener;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags, recvmsg, sendmsg,
+};
+
+use crate::base::version::LARDER_VERSION;
+use crate::config::container;
+use crate::config::sources::UPGRADE_VARIABLE;
+use crate::config::types::human_memory;
+use crate::hub::Hub;
+use crate::hub::persistence::{Ending, Restriction};
+use crate::metrics::process;
+use crate::persistence::save::{SaveOptions, write_snapshot};
+
+/// Descriptors that one message can pass on Linux.
+const DESCRIPTORS_MAX: usize = 253;
+/// The byte of the message if its last descriptor is the snapshot.
+const WITH_SNAPSHOT: u8 = b'S';
+const WITHOUT_SNAPSHOT: u8 = b'-';
+
+/// The command line that has started this process.
+#[derive(Clone, Debug)]
+pub struct Program {
+    path: PathBuf,
+    arguments: Vec<OsString>,
+}
+
+/// The sockets and keys of the program that this one has replaced.
+#[derive(Debug, Default)]
+pub struct Inherited {
+    pub listeners: Vec<TcpListener>,
+    pub snapshot: Option<File>,
+}
+
+impl Program {
+    /// Call it at the start, before the file can be replaced. A path as typed is kept, because it may be a link that an
+    /// installation changes.
+    pub fn of_this_process() -> Self {
+        let mut arguments = env::args_os();
+        let typed = arguments.next().map(PathBuf::from).filter(|path| path.components().count() > 1);
+        Self {
+            path: typed.or_else(|| env::current_exe().ok()).unwrap_or_default(),
+            arguments: arguments.collect(),
+        }
+    }
+
+    /// Checks that the installed program runs and accepts the configuration. Returns the ending of this process, and the
+    /// plan in words.
+    ///
+    /// # Errors
+    /// The reason why the server goes on as it is.
+    pub fn plan_upgrade(&self, hub: &Hub) -> Result<(Ending, String), String> {
+        if hub.persistence.has(Restriction::Loading) || hub.shutdown_signal.requested().is_some() {
+            return Err("the server is loading or shutting down".to_owned());
+        }
+        let version = self.output(&["--version".into()])?;
+        self.output(&[&["--print-config".into()], self.flags()].concat())?;
+        let (needed, has_dir) = (hub.keyspace.used_bytes(), !hub.config.load().dir.is_empty());
+        let free = container::free_memory_bytes(process::resident_bytes()).unwrap_or(u64::MAX);
+        let memory = format!(
+            "the snapshot needs up to {} of memory, and {} is free",
+            human_memory(needed),
+            human_memory(free)
+        );
+        let way = match (needed <= free, has_dir) {
+            (_, false) if hub.cluster.is_enabled() => {
+                "without --dir the node drains, and joins as a new one".to_owned()
+            }
+            (true, _) => memory,
+            (false, true) => format!("{memory}, so it goes through the disk"),
+            (false, false) => {
+                return Err(format!("{memory}; free some memory, or restart the server with --dir"));
+            }
+        };
+        let changed =
+            if hub.config.version() > 1 { "; CONFIG SET is undone, except after CONFIG REWRITE" } else { "" };
+        Ok((
+            Ending::Upgrade { through_memory: needed <= free },
+            format!("upgrading to {}: {way}{changed}", version.trim()),
+        ))
+    }
+
+    /// The arguments without the name of Redis's program, which is valid only as the first word.
+    fn flags(&self) -> &[OsString] {
+        let is_program =
+            self.arguments.first().is_some_and(|word| word == "redis-server" || word == "valkey-server");
+        &self.arguments[usize::from(is_program)..]
+    }
+
+    fn output(&self, arguments: &[OsString]) -> Result<String, String> {
+        let (path, output) =
+            (self.path.display(), Command::new(&self.path).args(arguments).stdin(Stdio::null()).output());
+        let output = output.map_err(|error| format!("cannot run {path}: {error}"))?;
+        if !output.status.success() {
+            return Err(format!(
+                "{path} fails ({}): {}",
+                output.status,
+                String::from_utf8_lossy(&output.stderr).trim()
+            ));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    /// Replaces this process by the installed program. Returns only if that fails.
+    pub fn replace_this_process(&self, snapshot: Option<File>, listeners: Vec<TcpListener>) -> io::Error {
+        let kind = if snapshot.is_some() { WITH_SNAPSHOT } else { WITHOUT_SNAPSHOT };
+        let listeners = listeners.iter().map(AsFd::as_fd).take(DESCRIPTORS_MAX - 1);
+        let descriptors: Vec<BorrowedFd<'_>> = listeners.chain(snapshot.iter().map(AsFd::as_fd)).collect();
+        match send_descriptors(kind, &descriptors) {
+            Ok(input) => Command::new(&self.path)
+                .args(&self.arguments)
+                .env(UPGRADE_VARIABLE, LARDER_VERSION)
+                .stdin(input)
+                .exec(),
+            Err(error) => error,
+        }
+    }
+}
+
+/// Returns a socket from which the descriptors can be received.
+fn send_descriptors(kind: u8, descriptors: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
+    let (sender, receiver) = UnixStream::pair()?;
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(descriptors));
+    sendmsg(sender, &[IoSlice::new(&[kind])], &mut control, SendFlags::empty())?;
+    Ok(receiver.into())
+}
+
+/// Receives the descriptors of an upgrade. There are none after an ordinary start.
+pub fn inherit() -> Inherited {
+    let (mut space, mut kind) =
+        ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))], [0]);
+    let (mut control, flags) =
+        (RecvAncillaryBuffer::new(&mut space), RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC);
+    if env::var_os(UPGRADE_VARIABLE).is_none()
+        || recvmsg(io::stdin(), &mut [IoSliceMut::new(&mut kind)], &mut control, flags).is_err()
+    {
+        return Inherited::default();
+    }
+    let mut descriptors: Vec<OwnedFd> = Vec::new();
+    for message in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(received) = message {
+            descriptors.extend(received);
+        }
+    }
+    let snapshot = descriptors.pop_if(|_| kind == [WITH_SNAPSHOT]).map(File::from);
+    Inherited { listeners: descriptors.into_iter().map(TcpListener::from).collect(), snapshot }
+}
+
+/// Writes a snapshot to a file without a name, in memory.
+pub fn save_in_memory(hub: &Hub, options: SaveOptions<'_>) -> io::Result<File> {
+    let file = File::from(memfd_create("larder-snapshot", MemfdFlags::CLOEXEC)?);
+    let saved = write_snapshot(hub, &file, options)?;
+    tracing::info!("passing {} keys ({}) on to the new program", saved.keys, human_memory(saved.bytes));
+    Ok(file)
+}

@@ -1,0 +1,114 @@
+//! `larder export`: merges the snapshots of all primaries into one RDB file.
+//!
+//! Slots may migrate during the export. Each snapshot says which slots it has, so a slot is taken from the first node
+//! that has it. Further rounds fetch the slots that no node had.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::thread;
+use std::time::Duration;
+
+use super::{ProgressTimer, Report};
+use crate::base::clock::Clock;
+use crate::base::rng::Rng;
+use crate::base::slot::{SLOT_COUNT, slot_of};
+use crate::cluster::slot_set::SlotSet;
+use crate::config::types::human_memory;
+use crate::hub::persistence::SavePace;
+use crate::import::source::ReplicationLink;
+use crate::persistence::file::ReplacingFile;
+use crate::persistence::save::SLOTS_FIELD;
+use crate::remote::endpoint::ServerTarget;
+use crate::remote::topology::Topology;
+use crate::snapshot::item::Item;
+use crate::snapshot::writer::SnapshotWriter;
+use crate::store::snapshot::records::RecordBuffer;
+
+/// Rounds over the nodes, and the pause between two.
+const ROUNDS_MAX: usize = 10;
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
+
+struct Export<'a> {
+    writer: SnapshotWriter<ReplacingFile>,
+    records: RecordBuffer,
+    /// Slots that the file has.
+    slots: SlotSet,
+    /// Whether the file has the function libraries, which are taken from the first node.
+    has_functions: bool,
+    report: Report<'a>,
+}
+
+pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> Result<String, String> {
+    let unwritable = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
+    let file = ReplacingFile::create(path, SavePace::Full).map_err(unwritable)?;
+    let writer = SnapshotWriter::begin(file, Rng::from_entropy().next_u64()).map_err(unwritable)?;
+    let mut export = Export {
+        writer,
+        records: RecordBuffer::default(),
+        slots: SlotSet::default(),
+        has_functions: false,
+        report,
+    };
+    for round in 0.. {
+        let (missing, topology) =
+            (SlotSet::all().without(&export.slots), Topology::discover(std::slice::from_ref(server))?);
+        let owners: HashSet<usize> =
+            missing.iter().map(|slot| topology.owners[usize::from(slot.number())]).collect();
+        owners.into_iter().try_for_each(|owner| export.add_node(&topology.primaries[owner]))?;
+        match SLOT_COUNT - export.slots.len() {
+            0 => break,
+            count if round == ROUNDS_MAX => {
+                return Err(format!("no node serves {count} slots; see `larder cluster status`"));
+            }
+            _ => thread::sleep(ROUND_PAUSE),
+        }
+    }
+    let (file, bytes) = export.writer.finish(&mut export.records).map_err(unwritable)?;
+    file.commit().map_err(unwritable)?;
+    Ok(format!("exported {} keys ({}) to {}\n", export.records.keys, human_memory(bytes), path.display()))
+}
+
+impl Export<'_> {
+    fn add_node(&mut self, node: &ServerTarget) -> Result<(), String> {
+        let (never, clock, mut added) = (AtomicBool::new(false), Clock::system(), SlotSet::default());
+        let (mut timer, is_first) =
+            (ProgressTimer::new(clock.wall_ms()), !std::mem::replace(&mut self.has_functions, true));
+        let mut link = ReplicationLink::open(node, None, &never)?;
+        link.request_snapshot()?;
+        let copied = link.read_snapshot(|batch| {
+            for (db, item) in batch.items().flatten() {
+                let written = match item {
+                    Item::Key(key) if !self.slots.contains(slot_of(&key.name)) => {
+                        self.records.select(db as usize);
+                        self.records
+                            .push(key.meta, &key.name, |out| out.extend([key.kind].iter().chain(key.body)));
+                        self.writer.complete_records(&mut self.records, 0)
+                    }
+                    Item::Function(source) if is_first => self.writer.function(&source),
+                    Item::Aux(name, ranges) if *name == *SLOTS_FIELD.as_bytes() => {
+                        added = parse_ranges(&String::from_utf8_lossy(&ranges));
+                        Ok(())
+                    }
+                    _ => Ok(()),
+                };
+                written.map_err(|error| format!("cannot write the file: {error}"))?;
+            }
+            if timer.has_elapsed(clock.wall_ms()) {
+                (self.report)(&format!("{}: {} keys so far", node.endpoint, self.records.keys));
+            }
+            Ok(())
+        });
+        copied.and_then(|copied| copied).map_err(|why| format!("{}: {why}", node.endpoint))?;
+        self.slots = self.slots.union(&added);
+        Ok(())
+    }
+}
+
+/// Parses `0-99 200-299`.
+fn parse_ranges(text: &str) -> SlotSet {
+    let range = |text: &str| {
+        text.split_once('-').and_then(|(start, end)| Some((start.parse().ok()?, end.parse().ok()?)))
+    };
+    SlotSet::from_ranges(&text.split(' ').filter_map(range).collect::<Vec<_>>())
+}

@@ -1,0 +1,51 @@
+//! `larder upgrade`: asks a server to replace its program, and waits until the new one has loaded the keys.
+
+use std::thread;
+use std::time::Duration;
+
+use super::{ProgressTimer, Report};
+use crate::base::clock::Clock;
+use crate::remote::connection::{Fields, ServerConnection};
+use crate::remote::endpoint::ServerTarget;
+
+const POLL: Duration = Duration::from_millis(20);
+/// Longest time without an answer of the server. It covers a snapshot on a slow disk.
+const SILENCE_MAX_MS: u64 = 600_000;
+/// Longest time in which its port may be closed.
+const CLOSED_MAX_MS: u64 = 60_000;
+
+pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> Result<String, String> {
+    let info = |link: &mut ServerConnection| link.call_fields(&["INFO", "server", "persistence"]);
+    let field = |fields: &Fields, name: &str| fields.get(name).cloned().unwrap_or_default();
+    let (mut link, clock) = (ServerConnection::open(server)?, Clock::system());
+    let old_id = field(&info(&mut link)?, "run_id");
+    link.call(&["UPGRADE"])?;
+    let patient = ServerTarget { timeout: Duration::from_millis(SILENCE_MAX_MS), ..server.clone() };
+    let (mut timer, mut answered_ms, mut has_plan) =
+        (ProgressTimer::new(clock.wall_ms()), clock.wall_ms(), false);
+    loop {
+        thread::sleep(POLL);
+        let fields = match ServerConnection::open(&patient).and_then(|mut link| info(&mut link)) {
+            Ok(fields) => fields,
+            Err(_) if clock.wall_ms() < answered_ms + CLOSED_MAX_MS => continue,
+            Err(why) => return Err(format!("the server has not come back: {why}; see its log")),
+        };
+        answered_ms = clock.wall_ms();
+        if let Some(reason) = fields.get("upgrade_error") {
+            return Err(format!("no upgrade: {reason}"));
+        }
+        if let Some(plan) = fields.get("upgrade_plan").filter(|_| !has_plan) {
+            has_plan = true;
+            report(plan);
+        }
+        if field(&fields, "loading") == "1" {
+            if timer.has_elapsed(answered_ms) {
+                report(&format!("loading: {} %", field(&fields, "loading_loaded_perc")));
+            }
+        } else if field(&fields, "run_id") != old_id {
+            let (version, keys) =
+                (field(&fields, "larder_version"), field(&fields, "rdb_last_load_keys_loaded"));
+            return Ok(format!("upgraded to larder {version} with {keys} keys\n"));
+        }
+    }
+}

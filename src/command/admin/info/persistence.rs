@@ -1,0 +1,111 @@
+//! The sections Persistence and Replication of INFO. Fields that only Larder has follow those of Redis.
+
+use std::sync::atomic::Ordering;
+
+use super::sections::zeros;
+use super::{InfoContext, InfoText};
+use crate::command::admin::persistence::replication::replicas;
+use crate::command::admin::persistence::save::last_save_seconds;
+use crate::hub::persistence::{ImportPhase, PrimaryLink, Restriction};
+
+pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let (hub, now_ms) = (context.cx.hub, context.cx.now_ms);
+    let (load, save, upgrade) = {
+        let status = hub.persistence.status();
+        (status.load, status.save.clone(), status.upgrade.clone())
+    };
+    let is_loading = hub.persistence.has(Restriction::Loading);
+    let seconds = |(from_ms, to_ms): (u64, u64)| (to_ms.saturating_sub(from_ms) / 1000) as i64;
+    text.field("loading", u8::from(is_loading));
+    text.field("async_loading", 0);
+    zeros(text, &["current_cow_peak", "current_cow_size", "current_cow_size_age", "current_fork_perc"]);
+    text.field("current_save_keys_processed", save.running.map_or(0, |_| save.saved_keys));
+    text.field("current_save_keys_total", save.running.map_or(0, |_| save.total_keys));
+    text.field("rdb_changes_since_last_save", context.totals.keys_changed.saturating_sub(save.saved_changes));
+    text.field("rdb_bgsave_in_progress", u8::from(save.running.is_some()));
+    text.field("rdb_last_save_time", last_save_seconds(hub));
+    text.field("rdb_last_bgsave_status", if save.error.is_some() { "err" } else { "ok" });
+    text.field("rdb_last_bgsave_time_sec", save.last_attempt.map_or(-1, seconds));
+    text.field(
+        "rdb_current_bgsave_time_sec",
+        save.running.map_or(-1, |(since_ms, _)| seconds((since_ms, now_ms))),
+    );
+    text.field("rdb_saves", save.successes);
+    text.field("rdb_last_cow_size", 0);
+    text.field("rdb_last_load_keys_expired", load.expired_keys);
+    text.field("rdb_last_load_keys_loaded", load.keys);
+    zeros(text, &["aof_enabled", "aof_rewrite_in_progress", "aof_rewrite_scheduled"]);
+    text.field("aof_last_rewrite_time_sec", -1);
+    text.field("aof_current_rewrite_time_sec", -1);
+    zeros(text, &["aof_rewrites", "aof_rewrites_consecutive_failures", "aof_last_cow_size"]);
+    text.field("aof_last_bgrewrite_status", "ok");
+    text.field("aof_last_write_status", "ok");
+    zeros(text, &["module_fork_in_progress", "module_fork_last_cow_size"]);
+    if is_loading {
+        text.field("loading_start_time", load.started_ms / 1000);
+        text.field("loading_total_bytes", load.total_bytes);
+        text.field("loading_loaded_bytes", load.loaded_bytes);
+        text.field("loading_loaded_perc", format_args!("{:.2}", load.percent()));
+        text.field("loading_eta_seconds", load.eta_seconds(now_ms));
+    }
+    text.field("rdb_last_load_keys_skipped", load.skipped_keys);
+    text.field("rdb_last_load_sections_damaged", load.damaged_sections);
+    if let Some(reason) = save.error {
+        text.field("rdb_last_bgsave_error", one_line(&reason));
+    }
+    match upgrade {
+        Some(Ok(plan)) => text.field("upgrade_plan", one_line(&plan)),
+        Some(Err(reason)) => text.field("upgrade_error", one_line(&reason)),
+        None => {}
+    }
+}
+
+fn one_line(text: &str) -> String {
+    text.replace(['\r', '\n'], " ")
+}
+
+pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let (replicas, offset) = replicas(context.cx);
+    let primary = context.cx.hub.persistence.status().primary.clone();
+    text.field("role", if primary.is_some() { "slave" } else { "master" });
+    primary.iter().for_each(|link| primary_link(text, link));
+    text.field("connected_slaves", replicas.len());
+    for (number, replica) in replicas.iter().enumerate() {
+        let (host, port, state) =
+            (&replica.host, replica.port, if replica.is_online { "online" } else { "send_bulk" });
+        let line = format!("ip={host},port={port},state={state},offset={},lag=0", replica.offset);
+        text.field(&format!("slave{number}"), line);
+    }
+    text.field("master_failover_state", "no-failover");
+    text.field("master_replid", &context.cx.hub.process.run_id);
+    text.field("master_replid2", "0".repeat(40));
+    text.field(
+        "master_repl_offset",
+        primary.map_or(offset, |link| link.progress.offset.load(Ordering::Relaxed)),
+    );
+    text.field("second_repl_offset", -1);
+    zeros(
+        text,
+        &[
+            "repl_backlog_active",
+            "repl_backlog_size",
+            "repl_backlog_first_byte_offset",
+            "repl_backlog_histlen",
+        ],
+    );
+}
+
+fn primary_link(text: &mut InfoText, link: &PrimaryLink) {
+    let phase = link.progress.phase.lock().clone();
+    text.field("master_host", &link.host);
+    text.field("master_port", link.port);
+    text.field("master_link_status", if phase == ImportPhase::Streaming { "up" } else { "down" });
+    text.field("master_sync_in_progress", u8::from(phase == ImportPhase::Snapshot));
+    text.field("slave_repl_offset", link.progress.offset.load(Ordering::Relaxed));
+    // Sentinel must not promote this server.
+    text.field("slave_priority", 0);
+    text.field("slave_read_only", 1);
+    if let ImportPhase::Failed(reason) = phase {
+        text.field("master_link_error", one_line(&reason));
+    }
+}

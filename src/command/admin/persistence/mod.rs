@@ -1,0 +1,7 @@
+//! Commands for snapshots and for replication with Redis. They leave requests in `hub::persistence`.
+//!
+//! - [`save`]: SAVE, BGSAVE, LASTSAVE and UPGRADE
+//! - [`replication`]: REPLICAOF, ROLE, and SYNC, PSYNC and REPLCONF for a Redis that replicates this server
+
+pub mod replication;
+pub mod save;

@@ -1,0 +1,116 @@
+//! SAVE, BGSAVE, LASTSAVE and UPGRADE. Another thread does the work, so SAVE delays only its own client.
+
+use crate::command::core::context::Cx;
+use crate::command::core::spec::arg::Arg;
+use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::command::core::spec::{CommandGroup, Spec, category};
+use crate::hub::Hub;
+use crate::hub::persistence::{Restriction, SavePace};
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::shape::Shape;
+
+/// Rows of the command table.
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("save", save)
+        .arity(1)
+        .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
+        .group(CommandGroup::Server)
+        .since("1.0.0")
+        .complexity("O(N) where N is the total number of keys in all databases.")
+        .summary("Saves a snapshot in `dir` and replies when it is complete. Other clients are served during that time.")
+        .reply(Shape::Ok)
+        .finish(),
+    Spec::new("bgsave", bgsave)
+        .arity(-1)
+        .flags(ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
+        .group(CommandGroup::Server)
+        .since("1.0.0")
+        .complexity("O(1).")
+        .summary("Saves a snapshot in `dir` in the background.")
+        .args(&[Arg::flag("schedule", "SCHEDULE").optional().since("3.2.2")])
+        .reply(Shape::Simple)
+        .finish(),
+    Spec::new("lastsave", lastsave)
+        .arity(1)
+        .flags(LOADING | STALE | FAST)
+        .categories(category::ADMIN | category::DANGEROUS)
+        .tips(&["nondeterministic_output"])
+        .group(CommandGroup::Server)
+        .since("1.0.0")
+        .complexity("O(1).")
+        .summary("Returns the Unix time of the last successful snapshot, or of the server's start.")
+        .reply(Shape::Integer)
+        .finish(),
+    Spec::new("upgrade", upgrade)
+        .arity(1)
+        .flags(ADMIN | NOSCRIPT | NO_MULTI)
+        .group(CommandGroup::Server)
+        .since("7.4.0")
+        .complexity("O(1).")
+        .summary("Replaces the running program by the one that is installed now, and keeps the keys. Only in Larder.")
+        .reply(Shape::Simple)
+        .finish(),
+];
+
+/// The error of a command that needs `dir`.
+pub const NO_DIR: Error =
+    Error::Fixed("ERR there is no directory for snapshots: start the server with --dir");
+
+/// Unix time of the last successful snapshot, or of the start.
+pub fn last_save_seconds(hub: &Hub) -> u64 {
+    hub.persistence.status().save.succeeded_ms.max(hub.process.started_ms) / 1000
+}
+
+/// Returns the number of attempts at the end of the new snapshot.
+fn request(cx: &mut Cx<'_>, pace: SavePace) -> Result<u64, Error> {
+    if cx.worker.config().dir.is_empty() {
+        return Err(NO_DIR);
+    }
+    if cx.hub.persistence.has(Restriction::Loading) {
+        return Err(Error::Loading);
+    }
+    cx.hub
+        .persistence
+        .request_save(pace, cx.now_ms)
+        .ok_or(Error::Fixed("ERR Background save already in progress"))
+}
+
+fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    let awaited = cx.session.snapshots.as_mut().and_then(|snapshots| snapshots.awaited_save.take());
+    let awaited = awaited.map_or_else(|| request(cx, SavePace::Full), Ok)?;
+    let status = cx.hub.persistence.status().save.clone();
+    if status.successes + status.failures < awaited {
+        cx.session.snapshots.get_or_insert_default().awaited_save = Some(awaited);
+        cx.must_retry = true;
+    } else if let Some(reason) = status.error {
+        return Err(Error::err(reason));
+    } else {
+        cx.reply.ok();
+    }
+    Ok(())
+}
+
+fn bgsave(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if args.len() > 2 || args.get(1).is_some_and(|word| !word.eq_ignore_ascii_case(b"schedule")) {
+        return Err(Error::Syntax);
+    }
+    request(cx, SavePace::Background)?;
+    cx.reply.simple("Background saving started");
+    Ok(())
+}
+
+fn lastsave(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    cx.reply.integer(last_save_seconds(cx.hub) as i64);
+    Ok(())
+}
+
+/// `upgrade_status` in INFO gets the result of the checks.
+fn upgrade(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    if cx.hub.persistence.has(Restriction::Loading) {
+        return Err(Error::Loading);
+    }
+    cx.hub.persistence.request_upgrade();
+    cx.reply.simple("Upgrade requested");
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Checks while a snapshot is loaded or saved, and while the server replicates a Redis. They run before any lock is
+//! taken.
+
+use crate::command::core::context::WorkerLocal;
+use crate::command::core::keys;
+use crate::command::core::registry::Command;
+use crate::command::core::session::Session;
+use crate::command::core::spec::Spec;
+use crate::command::core::spec::flags::{READONLY, WRITE};
+use crate::command::core::spec::rules::MultiRule;
+use crate::command::dispatch::route::AdmitError;
+use crate::hub::Hub;
+use crate::hub::persistence::Restriction;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::store::key::Key;
+
+/// Longest wait of a write for a snapshot. Then the write saves the old value itself.
+const WRITE_DELAY_MAX_MS: u64 = 1_000;
+
+/// Checks a command, or for EXEC all commands of its transaction.
+///
+/// # Errors
+/// LOADING or READONLY, or the command must wait for the snapshot.
+#[cold]
+pub fn check(
+    worker: &WorkerLocal,
+    session: &mut Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), AdmitError> {
+    let (hub, db, is_exec) = (&*worker.hub, session.db, command.spec.multi == MultiRule::Exec);
+    let queue =
+        session.transaction.as_ref().filter(|_| is_exec).map_or(&[][..], |transaction| &transaction.queue);
+    let queued = queue.iter().map(|(command, args)| (command.spec, args.as_args()));
+    let mut must_wait = false;
+    for (spec, args) in queued.chain([(command.spec, args)]) {
+        if !session.is_import {
+            check_loaded(hub, db, spec, args)?;
+            check_writable(hub, spec)?;
+        }
+        must_wait |= waits_for_snapshot(hub, db, spec, args);
+    }
+    if !must_wait || session.transaction.is_some() && !is_exec {
+        return Ok(());
+    }
+    if session.retrying_since_ms == 0 {
+        session.retrying_since_ms = worker.state.now_ms.max(1);
+    }
+    if worker.state.now_ms < session.retrying_since_ms + WRITE_DELAY_MAX_MS {
+        Err(AdmitError::Retry)
+    } else {
+        Ok(())
+    }
+}
+
+/// Rejects writes while the server replicates another one.
+///
+/// # Errors
+/// READONLY.
+pub fn check_writable(hub: &Hub, spec: &Spec) -> Result<(), Error> {
+    if spec.has(WRITE) && hub.persistence.has(Restriction::ReadOnly) { Err(Error::ReadOnly) } else { Ok(()) }
+}
+
+/// While loading, admits only commands whose keys are all known and loaded. A missing key of a slot that is not
+/// complete may still come.
+fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(), Error> {
+    let uses_data = spec.has(READONLY) || spec.has(WRITE) || spec.has_keys();
+    if !uses_data || !hub.persistence.has(Restriction::Loading) {
+        return Ok(());
+    }
+    let has_hidden_keys =
+        spec.script.is_some() || spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
+    // MOVE and COPY also look at other databases, so only a read may rely on the key alone.
+    let exists =
+        |key: &Key<'_>| hub.keyspace.lock(key.shard).existing_db(db).is_some_and(|db| db.peek(key).is_some());
+    let is_missing =
+        |key: &Key<'_>| !(hub.persistence.is_loaded(key.slot) || spec.has(READONLY) && exists(key));
+    if !spec.has_keys() || has_hidden_keys || hub.cluster.is_enabled() || any_key(hub, spec, args, is_missing)
+    {
+        return Err(Error::Loading);
+    }
+    Ok(())
+}
+
+/// Whether the command writes a key that the running snapshot should save first.
+fn waits_for_snapshot(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> bool {
+    let Some(open) = hub.keyspace.open_slot().filter(|_| spec.has(WRITE) || spec.script.is_some()) else {
+        return false;
+    };
+    any_key(hub, spec, args, |key| {
+        key.slot == open
+            && hub.keyspace.lock(key.shard).existing_db_mut(db).is_some_and(|db| db.delays_write(key))
+    })
+}
+
+fn any_key(hub: &Hub, spec: &Spec, args: Args<'_>, is_meant: impl Fn(&Key<'_>) -> bool) -> bool {
+    let mut is_found = false;
+    // A command whose keys are unknown will fail.
+    let _ = keys::for_each_key(spec, args, |at, _| {
+        is_found = is_found || is_meant(&hub.keyspace.shard_map().key(&args[at]));
+    });
+    is_found
+}

@@ -1,0 +1,63 @@
+//! A client within the server, without a socket. It loads the functions of a snapshot, and applies the commands of a
+//! primary. One such client exists at a time.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crate::command::core::context::WorkerLocal;
+use crate::command::core::session::Session;
+use crate::command::dispatch::execute::{CommandOutcome, close_session, execute};
+use crate::hub::Hub;
+use crate::hub::clients::Client;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::reply::{Proto, Reply};
+
+/// Pause before a command that had to wait runs again.
+const RETRY: Duration = Duration::from_millis(1);
+
+/// Runs commands on the calling thread; see the module.
+pub struct ImportClient {
+    worker: WorkerLocal,
+    session: Session,
+    reply: Reply,
+}
+
+impl ImportClient {
+    pub fn new(hub: Arc<Hub>) -> Self {
+        let mut session = Session::new(Client::detached(hub.clock.wall_ms()), true);
+        // A long script stays on this thread.
+        (session.is_import, session.is_offloaded) = (true, true);
+        Self { worker: WorkerLocal::for_import_thread(hub), session, reply: Reply::new(Proto::Resp2) }
+    }
+
+    /// Runs a command in a database that exists. Returns its reply in RESP2.
+    pub fn run(&mut self, db: usize, args: Args<'_>) -> Vec<u8> {
+        self.session.db = db;
+        // A primary sends no command that blocks. If one does all the same, it joins no queue.
+        self.session.is_rerun = true;
+        loop {
+            self.worker.refresh_now();
+            match execute(&mut self.worker, &mut self.session, &mut self.reply, args) {
+                CommandOutcome::Done => break,
+                CommandOutcome::Retry if self.worker.hub.shutdown_signal.requested().is_none() => {
+                    thread::sleep(RETRY)
+                }
+                _ => {
+                    self.worker.state.pending_wait = None;
+                    break self.reply.error(&Error::err("the command cannot run without waiting"));
+                }
+            }
+        }
+        let mut reply = Vec::new();
+        self.reply.take_into(&mut reply);
+        reply
+    }
+}
+
+impl Drop for ImportClient {
+    fn drop(&mut self) {
+        close_session(&self.worker.hub, &mut self.session);
+    }
+}

@@ -1,0 +1,84 @@
+//! Value types of the parameters for snapshots and for replication from Redis.
+
+use crate::config::param::ValueKind;
+use crate::config::types::Value;
+
+/// A name without a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FileName(pub String);
+
+impl Value for FileName {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+        if text.contains('/') || matches!(text, "" | "." | "..") {
+            return Err(String::from("argument must be a file name, not a path"));
+        }
+        self.0 = text.to_owned();
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        self.0.clone()
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        String::from("a file name without a directory")
+    }
+}
+
+/// The conditions of `save`: pairs of seconds and changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavePoints(pub Vec<(u64, u64)>);
+
+impl SavePoints {
+    /// Whether one of the conditions is met, by the seconds and changes since the last snapshot.
+    pub fn is_reached(&self, seconds: u64, changes: u64) -> bool {
+        self.0.iter().any(|point| seconds >= point.0 && changes >= point.1)
+    }
+}
+
+impl Value for SavePoints {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+        let numbers: Vec<Option<u64>> = text.split_whitespace().map(|word| word.parse().ok()).collect();
+        let point = |pair: &[Option<u64>]| match *pair {
+            [Some(seconds @ 1..), Some(changes)] => Some((seconds, changes)),
+            _ => None,
+        };
+        self.0 = numbers.chunks(2).map(point).collect::<Option<_>>().ok_or("Invalid save parameters")?;
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        let pairs: Vec<String> =
+            self.0.iter().map(|(seconds, changes)| format!("{seconds} {changes}")).collect();
+        pairs.join(" ")
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        String::from("pairs of seconds and changes, such as `3600 1 300 100`")
+    }
+}
+
+/// The address of another server, or none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostAndPort(pub Option<(String, u16)>);
+
+impl Value for HostAndPort {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+        const INVALID: &str = "argument must be a host and a port";
+        self.0 = match text.split_whitespace().collect::<Vec<_>>()[..] {
+            [] => None,
+            [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => None,
+            [host, port] => Some((host.to_owned(), port.parse().map_err(|_| INVALID)?)),
+            _ => return Err(String::from(INVALID)),
+        };
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        self.0.as_ref().map_or_else(String::new, |(host, port)| format!("{host} {port}"))
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        String::from("a host and a port, such as `redis.example.com 6379`")
+    }
+}

@@ -1,0 +1,37 @@
+//! The interface of the server or cluster that receives an import.
+
+use redis_protocol::resp2::types::OwnedFrame;
+
+use crate::base::slot::Slot;
+use crate::resp::args::OwnedArgs;
+
+/// Commands that run one after the other on one node.
+#[derive(Debug)]
+pub struct Request {
+    pub db: u64,
+    /// The slot of the first key; `None` for commands that all nodes need.
+    pub slot: Option<Slot>,
+    /// One command, or a transaction from MULTI to EXEC.
+    pub commands: Vec<OwnedArgs>,
+    /// Whether a second run does no harm, so that it may be retried after a redirect or a lost connection.
+    pub is_repeatable: bool,
+}
+
+/// A server or cluster. Errors are one line for the operator, and end the import.
+pub trait ImportTarget {
+    /// Whether the keys of a request must share a slot.
+    fn is_cluster(&self) -> bool;
+
+    fn databases(&self) -> u64;
+
+    /// Runs requests in order. Returns the last reply of each; a request that failed on its way gets an error reply.
+    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String>;
+
+    /// Number of keys that the target has evicted since its start.
+    fn evicted_keys(&mut self) -> u64;
+
+    /// Prepares for the keys of a snapshot. If it is not the first, the target has outdated keys.
+    fn begin_snapshot(&mut self, is_first: bool) -> Result<(), String>;
+
+    fn end_snapshot(&mut self) {}
+}

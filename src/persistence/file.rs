@@ -1,0 +1,133 @@
+//! Replaces a snapshot file. The new one is written beside it, synced and renamed, so a crash or a full disk never
+//! harms the last one.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Advice, fadvise};
+
+use crate::config::types::human_memory;
+use crate::hub::Hub;
+use crate::hub::persistence::SavePace;
+use crate::persistence::save::{SaveOptions, write_snapshot};
+
+/// Bytes after which a background snapshot syncs its file and drops it from the page cache. Dirty pages count
+/// towards a container's memory.
+const SYNC_BYTES: usize = 16 << 20;
+/// Attempts of a snapshot that FLUSHDB or SWAPDB interrupts.
+const ATTEMPTS: usize = 3;
+
+/// A file that replaces another when it is complete. Dropping it before removes it.
+#[derive(Debug)]
+pub struct ReplacingFile {
+    file: File,
+    path: PathBuf,
+    /// `None` after the rename.
+    temporary: Option<PathBuf>,
+    pace: SavePace,
+    unsynced_bytes: usize,
+}
+
+/// A path with a further extension.
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+impl ReplacingFile {
+    /// Creates `path` with the suffix `.tmp`, for its owner only. It replaces the remains of a crash.
+    ///
+    /// # Errors
+    /// The file cannot be created, or another process writes it.
+    pub fn create(path: &Path, pace: SavePace) -> io::Result<Self> {
+        let temporary = with_suffix(path, ".tmp");
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&temporary)?;
+        if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            return Err(io::Error::other("another process saves the same file"));
+        }
+        file.set_len(0)?;
+        Ok(Self { file, path: path.to_owned(), temporary: Some(temporary), pace, unsynced_bytes: 0 })
+    }
+
+    /// Syncs the file, and gives it its name.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn commit(mut self) -> io::Result<()> {
+        self.file.sync_all()?;
+        self.temporary.iter().try_for_each(|temporary| fs::rename(temporary, &self.path))?;
+        self.temporary = None;
+        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+impl Write for ReplacingFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.file.write(&bytes[..bytes.len().min(SYNC_BYTES)])?;
+        self.unsynced_bytes += written;
+        if self.pace == SavePace::Background && self.unsynced_bytes >= SYNC_BYTES {
+            self.unsynced_bytes = 0;
+            self.file.sync_data()?;
+            // This is only a hint.
+            let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
+        }
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for ReplacingFile {
+    fn drop(&mut self) {
+        // The next attempt replaces a file that cannot be removed.
+        let _ = self.temporary.as_ref().map(fs::remove_file);
+    }
+}
+
+/// Saves a snapshot at `path`, and reports it in the status and the log.
+///
+/// # Errors
+/// One line for the operator. The last snapshot is unchanged.
+pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> Result<(), String> {
+    let (started_ms, changes) = (hub.clock.wall_ms(), hub.stats.changes());
+    let total_keys =
+        (0..hub.config.load().databases as usize).map(|db| hub.keyspace.entries(db) as u64).sum();
+    {
+        let save = &mut hub.persistence.status().save;
+        (save.total_keys, save.is_flushed) = (total_keys, false);
+    }
+    let attempt = || {
+        let mut file = ReplacingFile::create(path, options.pace)?;
+        let saved = write_snapshot(hub, &mut file, options)?;
+        file.commit().map(|()| saved)
+    };
+    let is_interrupted = |error: &io::Error| error.kind() == io::ErrorKind::Interrupted;
+    let result = (1..ATTEMPTS).fold(attempt(), |result, _| {
+        if result.as_ref().is_err_and(is_interrupted) { attempt() } else { result }
+    });
+    let (ended_ms, shown) = (hub.clock.wall_ms(), path.display());
+    let result = result.map_err(|error| format!("cannot save the snapshot {shown}: {error}"));
+    if let Ok(saved) = result {
+        let seconds = ended_ms.saturating_sub(started_ms) as f64 / 1e3;
+        tracing::info!(
+            "saved {} keys ({}) in {shown} in {seconds:.2} s",
+            saved.keys,
+            human_memory(saved.bytes)
+        );
+    }
+    let save = &mut hub.persistence.status().save;
+    (save.running, save.last_attempt, save.error) =
+        (None, Some((started_ms, ended_ms)), result.clone().err());
+    save.failures += u64::from(result.is_err());
+    let saved = result?;
+    (save.succeeded_ms, save.saved_changes, save.file_bytes) = (ended_ms, changes, saved.bytes);
+    save.successes += 1;
+    Ok(())
+}

@@ -1,0 +1,292 @@
+//! Loads a snapshot on as many threads as there are workers. Clients are served during that time.
+//!
+//! Larder's own files are verified section by section. Those of other programs have one checksum, so they are read
+//! twice: no key of a damaged one can be trusted. A load never fails. Its summary names all keys that it left out.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::thread;
+
+use crate::base::crc64::continue_crc64;
+use crate::base::lock::Mutex;
+use crate::base::slot::{SLOT_COUNT, slot_of};
+use crate::cluster::saved_node::SavedNode;
+use crate::command::data::access::thresholds;
+use crate::command::import_client::ImportClient;
+use crate::hub::Hub;
+use crate::hub::persistence::LoadStatus;
+use crate::persistence::save::NODE_FIELD;
+use crate::resp::args::OwnedArgs;
+use crate::snapshot::item::{Format, FormatError, HEADER_BYTES, Item, KeyRecord};
+use crate::snapshot::reader::{Batch, BatchReader, ReadError};
+use crate::snapshot::section::{self, Section, SectionReader, Trailer};
+use crate::snapshot::skipped::SkippedKeys;
+use crate::store::snapshot::load::{LOADED_PER_STEP, LoadedKey, LoadedValue};
+use crate::store::value::Thresholds;
+use crate::store::value::rdb::{self, RdbReader, kind};
+
+/// Longest item with a small `maxmemory`. Otherwise the limit is `maxmemory`.
+const ITEM_MAX_BYTES_MIN: usize = 64 << 20;
+/// Bytes of keys after which they are stored, so that eviction keeps up.
+const STEP_BYTES: usize = 128 * 1024;
+/// Time between two lines of progress in the log.
+const LOG_MS: u64 = 5_000;
+
+/// The result of a load. `hub.persistence` has the numbers.
+#[derive(Debug, Default)]
+pub struct Loaded {
+    /// The state of the cluster node that wrote the file at its shutdown.
+    pub node: Option<SavedNode>,
+    pub skipped: SkippedKeys,
+    /// The reason why the file was not read to its end.
+    pub error: Option<String>,
+    /// The file is older than the last writes of its cluster, as far as this node can tell. No key was loaded.
+    pub is_outdated: bool,
+    functions: Vec<Vec<u8>>,
+}
+
+/// The parts of a file, in order.
+enum Parts<'a> {
+    Own(SectionReader<FileReader<'a>>),
+    Other(BatchReader<FileReader<'a>>),
+}
+
+enum Part {
+    Section(Section),
+    Batch(Batch),
+}
+
+/// Reads a file from its start, whatever its own position is.
+struct FileReader<'a>(&'a File, u64);
+
+impl Read for FileReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read_at(buffer, self.1).inspect(|read| self.1 += *read as u64)
+    }
+}
+
+/// State that the threads share.
+struct Loader<'a> {
+    hub: &'a Hub,
+    thresholds: Thresholds,
+    databases: u64,
+    /// The parts, and the number that were taken. `None` after the last.
+    parts: Mutex<Option<(Parts<'a>, u64)>>,
+    order: Mutex<LoadOrder>,
+    loaded: Mutex<Loaded>,
+}
+
+/// Parts end in any order. A slot counts as loaded when all parts up to its last one have ended.
+#[derive(Default)]
+struct LoadOrder {
+    next_part: u64,
+    ended: BTreeMap<u64, Option<Trailer>>,
+    next_section: u32,
+    is_complete: bool,
+    logged_ms: u64,
+}
+
+/// Loads a file of `bytes` into the keyspace. A shutdown waits for it, because clients may have written. A cluster node loads only a file that a
+/// node wrote at its shutdown.
+pub fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
+    let config = hub.config.load();
+    let item_max_bytes = match hub.keyspace.limit_bytes() as usize {
+        0 => usize::MAX,
+        limit => limit.max(ITEM_MAX_BYTES_MIN),
+    };
+    let parts = match open(file, bytes, item_max_bytes) {
+        Ok(parts) => parts,
+        Err(error) => return Loaded { error: Some(error.to_string()), ..Loaded::default() },
+    };
+    let is_own = matches!(parts, Parts::Own(_));
+    let loader = Loader {
+        hub,
+        thresholds: thresholds(&config),
+        databases: config.databases,
+        parts: Mutex::new(Some((parts, 0))),
+        order: Mutex::new(LoadOrder { logged_ms: hub.clock.wall_ms(), ..LoadOrder::default() }),
+        loaded: Mutex::default(),
+    };
+    loader.load_next();
+    if hub.cluster.is_enabled() && loader.loaded.lock().node.is_none() {
+        let loaded = Loaded { is_outdated: true, ..loader.loaded.into_inner() };
+        return load_functions(hub, loaded);
+    }
+    thread::scope(|scope| {
+        for number in 1..config.worker_count() {
+            let builder = thread::Builder::new().name(format!("larder-load-{number}"));
+            // The other threads do the work of one that cannot start.
+            drop(builder.spawn_scoped(scope, || while loader.load_next() {}));
+        }
+        while loader.load_next() {}
+    });
+    if is_own && !loader.order.lock().is_complete {
+        hub.persistence.status().load.damaged_sections += 1;
+    }
+    load_functions(hub, loader.loaded.into_inner())
+}
+
+fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
+    let read = |from: u64, length: usize| {
+        let mut part = Vec::new();
+        FileReader(file, from).take(length as u64).read_to_end(&mut part).map(|_| part)
+    };
+    let start = read(0, section::START_BYTES)?;
+    let end = read(bytes.saturating_sub(section::END_BYTES as u64), section::END_BYTES)?;
+    let ids = [section::id_at_start(&start), section::id_at_end(&end)];
+    if ids[0].is_none() {
+        // The last value of another program's file may look like a trailer, so this check comes first.
+        match verify_whole(file, bytes, &start, &end) {
+            Ok(()) => return BatchReader::open(FileReader(file, 0), item_max_bytes).map(Parts::Other),
+            Err(error) if ids[1].is_none() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(Parts::Own(SectionReader::new(FileReader(file, 0), ids, item_max_bytes)))
+}
+
+/// Verifies the checksum of a file with this start and end.
+fn verify_whole(file: &File, bytes: u64, start: &[u8], end: &[u8]) -> Result<(), ReadError> {
+    let format = Format::parse(start.get(..HEADER_BYTES).unwrap_or_default())?;
+    let stored = end.last_chunk().map(|stored| u64::from_le_bytes(*stored));
+    let Some(stored) = stored.filter(|stored| format.has_checksum && *stored != 0) else { return Ok(()) };
+    let mut reader = FileReader(file, 0).take(bytes - size_of::<u64>() as u64);
+    let (mut buffer, mut sum) = (vec![0; STEP_BYTES], 0);
+    while let read @ 1.. = reader.read(&mut buffer)? {
+        sum = continue_crc64(sum, &buffer[..read]);
+    }
+    if sum == stored { Ok(()) } else { Err(FormatError::Checksum.into()) }
+}
+
+fn load_functions(hub: &Arc<Hub>, mut loaded: Loaded) -> Loaded {
+    let mut client = ImportClient::new(Arc::clone(hub));
+    for source in std::mem::take(&mut loaded.functions) {
+        let command = OwnedArgs::from_slices(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source]);
+        if client.run(0, command.as_args()).starts_with(b"-") {
+            loaded.skipped.add("invalid function library", 1);
+        }
+    }
+    hub.persistence.status().load.skipped_keys = loaded.skipped.total();
+    loaded
+}
+
+impl Loader<'_> {
+    /// Loads the next part. Returns false at the end.
+    fn load_next(&self) -> bool {
+        let Some((number, part)) = self.next_part() else { return false };
+        let (trailer, batch) = match part {
+            Part::Section(section) => section.verify().unzip(),
+            Part::Batch(batch) => (None, Some(batch)),
+        };
+        let counts = batch.map(|batch| self.load_batch(&batch)).unwrap_or_default();
+        self.record(number, trailer, counts);
+        true
+    }
+
+    fn next_part(&self) -> Option<(u64, Part)> {
+        let mut guard = self.parts.lock();
+        let (parts, taken) = guard.as_mut()?;
+        let (next, position) = match parts {
+            Parts::Own(own) => (
+                own.next_section().map(|next| next.map(Part::Section)).map_err(ReadError::Io),
+                own.position(),
+            ),
+            Parts::Other(other) => (other.next_batch().map(|next| next.map(Part::Batch)), other.position()),
+        };
+        self.hub.persistence.status().load.loaded_bytes = position;
+        *taken += 1;
+        match next {
+            Ok(Some(part)) => return Some((*taken - 1, part)),
+            Ok(None) => {}
+            Err(error) => self.loaded.lock().error = Some(error.to_string()),
+        }
+        *guard = None;
+        None
+    }
+
+    /// Returns the numbers of loaded and expired keys.
+    fn load_batch(&self, batch: &Batch) -> LoadStatus {
+        let (keyspace, now_ms, mut counts) =
+            (&self.hub.keyspace, self.hub.clock.wall_ms(), LoadStatus::default());
+        let skip = |reason: &str, keys: u64| self.loaded.lock().skipped.add(reason, keys);
+        let mut shards: Vec<(Vec<LoadedKey<'_>>, usize)> =
+            (0..keyspace.shards()).map(|_| Default::default()).collect();
+        let mut store = |shard: usize, keys: &mut Vec<LoadedKey<'_>>| {
+            let (count, refused) = (keys.len() as u64, keyspace.load_keys(shard, keys, now_ms) as u64);
+            counts.keys += count - refused;
+            skip("no room within maxmemory", refused);
+        };
+        for item in batch.items() {
+            match item {
+                Ok((db, Item::Key(_))) if db >= self.databases => skip(&format!("database {db}"), 1),
+                // A cluster node removes expired keys later, when it records that for other nodes.
+                Ok((_, Item::Key(key)))
+                    if key.meta.expires_at_ms.is_some_and(|ms| ms <= now_ms)
+                        && !self.hub.cluster.is_enabled() =>
+                {
+                    counts.expired_keys += 1;
+                }
+                Ok((db, Item::Key(key))) => {
+                    let Some(key) = self.decode(db as usize, key) else {
+                        skip("invalid value", 1);
+                        continue;
+                    };
+                    let shard = keyspace.shard_map().shard_of(slot_of(&key.name));
+                    let (keys, bytes) = &mut shards[shard];
+                    *bytes += key.bytes();
+                    keys.push(key);
+                    if keys.len() >= LOADED_PER_STEP || *bytes >= STEP_BYTES {
+                        store(shard, keys);
+                        *bytes = 0;
+                    }
+                }
+                Ok((_, Item::Unsupported(name))) => skip(&format!("type {name}"), 1),
+                Ok((_, Item::Function(source))) => self.loaded.lock().functions.push(source.into_owned()),
+                Ok((_, Item::Aux(name, value))) if *name == *NODE_FIELD.as_bytes() => {
+                    self.loaded.lock().node = SavedNode::decode(&value);
+                }
+                Ok(_) => {}
+                Err(error) => self.loaded.lock().error = Some(error.to_string()),
+            }
+        }
+        let remaining = shards.iter_mut().enumerate().filter(|(_, (keys, _))| !keys.is_empty());
+        remaining.for_each(|(shard, (keys, _))| store(shard, keys));
+        counts
+    }
+
+    fn decode<'k>(&self, db: usize, key: KeyRecord<'k>) -> Option<LoadedKey<'k>> {
+        let value = match key.kind {
+            kind::STRING => LoadedValue::String(RdbReader::new(key.body).string().ok()?),
+            kind => LoadedValue::Collection(rdb::decode_body(kind, key.body, &self.thresholds).ok()?),
+        };
+        Some(LoadedKey { db, name: key.name, meta: key.meta, value })
+    }
+
+    /// Records the end of a part, with its trailer if it is an intact section.
+    fn record(&self, number: u64, trailer: Option<Trailer>, counts: LoadStatus) {
+        let (persistence, order, mut damaged) = (&self.hub.persistence, &mut *self.order.lock(), 0);
+        order.ended.insert(number, trailer);
+        while let Some(trailer) = order.ended.remove(&order.next_part) {
+            order.next_part += 1;
+            let Some(Trailer { number, finished_slots, .. }) = trailer else { continue };
+            damaged += u64::from(number.saturating_sub(order.next_section));
+            (order.next_section, order.is_complete) =
+                (number.saturating_add(1), usize::from(finished_slots) == SLOT_COUNT);
+            persistence.set_loaded_slots(finished_slots);
+        }
+        {
+            let load = &mut persistence.status().load;
+            load.keys += counts.keys;
+            load.expired_keys += counts.expired_keys;
+            load.damaged_sections += damaged;
+        }
+        let now_ms = self.hub.clock.wall_ms();
+        if now_ms >= order.logged_ms + LOG_MS {
+            order.logged_ms = now_ms;
+            persistence.load_progress(now_ms).iter().for_each(|progress| tracing::info!("{progress}"));
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Walks the keys into an RDB file or stream. The calling thread holds a shard's lock for one step at a time, and never
+//! while it writes or sleeps.
+
+use std::io::{self, Write};
+use std::thread;
+use std::time::Duration;
+
+use crate::base::rng::Rng;
+use crate::base::version;
+use crate::cluster::saved_node::SavedNode;
+use crate::cluster::slot_set::SlotSet;
+use crate::hub::Hub;
+use crate::hub::persistence::{Restriction, SavePace};
+use crate::snapshot::writer::SnapshotWriter;
+use crate::store::snapshot::records::RecordBuffer;
+use crate::store::snapshot::walk::{SnapshotWalk, WalkStep, WalkTime};
+
+/// The auxiliary field with the state of a cluster node that has shut down.
+pub const NODE_FIELD: &str = "larder-node";
+/// The auxiliary field at the end of a file with its slots, as in `0-99 200-299`.
+pub const SLOTS_FIELD: &str = "larder-slots";
+/// Pause while a script has reserved a shard, or another snapshot runs.
+const WAIT: Duration = Duration::from_millis(5);
+/// Most time that a paced snapshot makes up for after a delay.
+const CATCH_UP_MAX_NS: u64 = 1_000_000;
+
+/// The settings of one snapshot.
+#[derive(Clone, Copy)]
+pub struct SaveOptions<'a> {
+    pub pace: SavePace,
+    /// The state of a cluster node that has stopped, and its slots with keys. Without it, the snapshot has the slots
+    /// that the server serves.
+    pub node: Option<&'a (SavedNode, SlotSet)>,
+    /// Gets the number of keys so far, also during waits. An error ends the snapshot.
+    pub progress: &'a dyn Fn(u64) -> io::Result<()>,
+}
+
+/// The result of a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct Saved {
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+/// Writes a snapshot to `sink`, after any other one has ended.
+///
+/// # Errors
+/// Those of the sink and of `progress`. The kind is [`io::ErrorKind::Interrupted`] if another attempt may succeed.
+pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> io::Result<Saved> {
+    let _turn = loop {
+        (options.progress)(0)?;
+        if let Some(turn) = hub.persistence.walk_turn.try_lock_for(WAIT) {
+            break turn;
+        }
+    };
+    let (mut writer, mut records) =
+        (SnapshotWriter::begin(sink, Rng::from_entropy().next_u64())?, RecordBuffer::default());
+    writer.field("redis-ver", version::REDIS_VERSION.as_bytes())?;
+    writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
+    writer.field("ctime", (hub.clock.wall_ms() / 1000).to_string().as_bytes())?;
+    writer.field("used-mem", hub.keyspace.used_bytes().to_string().as_bytes())?;
+    options.node.into_iter().try_for_each(|(node, _)| writer.field(NODE_FIELD, node.encode().as_bytes()))?;
+    hub.scripting.functions.current().iter().try_for_each(|library| writer.function(&library.source))?;
+    // The loader reads this section before it decides on the others.
+    writer.end_section(&mut records, 0)?;
+    hub.persistence.set(Restriction::Saving, true);
+    let slots = write_keys(hub, &mut writer, &mut records, options);
+    hub.persistence.set(Restriction::Saving, false);
+    let ranges: Vec<String> =
+        slots?.to_ranges().iter().map(|(start, end)| format!("{start}-{end}")).collect();
+    writer.flush_records(&mut records)?;
+    writer.field(SLOTS_FIELD, ranges.join(" ").as_bytes())?;
+    let bytes = writer.finish(&mut records)?.1;
+    Ok(Saved { keys: records.keys, bytes })
+}
+
+/// Returns the slots that were saved.
+fn write_keys(
+    hub: &Hub,
+    writer: &mut SnapshotWriter<impl Write>,
+    records: &mut RecordBuffer,
+    options: SaveOptions<'_>,
+) -> io::Result<SlotSet> {
+    let (mut walk, mut slots, router) =
+        (SnapshotWalk::new(&hub.keyspace), SlotSet::default(), &hub.cluster.router);
+    let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
+    loop {
+        let now_ms = hub.clock.wall_ms();
+        // The removal of an expired key may have to be recorded for another node's old copy, so a node keeps them.
+        let time = WalkTime { now_ms, expired_ms: if options.node.is_some() { 0 } else { now_ms } };
+        let is_wanted = |slot| {
+            let is_served = || router.serves(slot) && router.is_leased(hub.clock.boot_ns());
+            let is_wanted = options.node.map_or_else(is_served, |(_, wanted)| wanted.contains(slot));
+            is_wanted.then(|| slots.insert(slot)).is_some()
+        };
+        let step = walk.step(time, is_wanted, records).map_err(|_| {
+            let reason = "clients flushed or rewrote the keys of a slot while it was saved";
+            io::Error::new(io::ErrorKind::Interrupted, reason)
+        })?;
+        match step {
+            WalkStep::Done => return Ok(slots),
+            WalkStep::Reserved => thread::sleep(WAIT),
+            WalkStep::InRecord => writer.records(records)?,
+            WalkStep::InSlot | WalkStep::AfterSlot => {
+                writer.complete_records(records, walk.finished_slots())?
+            }
+        }
+        (options.progress)(records.keys)?;
+        // Writers may wait for an incomplete record. Its bytes count at the next pause.
+        if options.pace == SavePace::Background && step != WalkStep::InRecord {
+            pacer.pause(hub, writer.written_bytes() + records.bytes() as u64);
+        }
+    }
+}
+
+/// Keeps a snapshot below `save-max-rate`.
+struct Pacer {
+    /// The time at which `bytes` are allowed, on the monotonic clock.
+    due_ns: u64,
+    bytes: u64,
+}
+
+impl Pacer {
+    /// Longest pause after one step, so that a cancelled snapshot ends soon and an open slot closes soon.
+    const PAUSE_MAX_NS: u64 = 100_000_000;
+
+    fn pause(&mut self, hub: &Hub, bytes: u64) {
+        let (new_bytes, now_ns) = (bytes - std::mem::replace(&mut self.bytes, bytes), hub.clock.mono_ns());
+        let cost_ns = new_bytes.saturating_mul(1_000_000_000).checked_div(hub.config.load().save_max_rate);
+        self.due_ns = cost_ns
+            .map_or(now_ns, |cost_ns| self.due_ns.max(now_ns.saturating_sub(CATCH_UP_MAX_NS)) + cost_ns);
+        if new_bytes > 0 && self.due_ns > now_ns {
+            thread::sleep(Duration::from_nanos(Self::PAUSE_MAX_NS.min(self.due_ns - now_ns)));
+        }
+    }
+}

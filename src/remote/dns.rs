@@ -1,0 +1,41 @@
+//! Host names, by `/etc/hosts` and `/etc/resolv.conf`. A static binary cannot use the resolver of the C library.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use hickory_resolver::TokioResolver;
+use hickory_resolver::config::LookupIpStrategy;
+use tokio::runtime::Builder;
+use tokio::time::timeout;
+
+use crate::base::limits::SEEDS_RESOLVE_MS;
+
+/// Creates a resolver for one lookup, so that changes of those files apply and no answer comes from a cache.
+///
+/// # Errors
+/// The configuration cannot be read.
+pub fn new_resolver() -> Result<TokioResolver, String> {
+    let mut builder = TokioResolver::builder_tokio().map_err(|error| error.to_string())?;
+    let options = builder.options_mut();
+    options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
+    options.cache_size = 0;
+    builder.build().map_err(|error| error.to_string())
+}
+
+/// The addresses of a name or of a literal address. Call it outside any runtime.
+///
+/// # Errors
+/// The reason that there is no address.
+pub fn resolve_blocking(host: &str) -> Result<Vec<IpAddr>, String> {
+    if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
+        return Ok(vec![ip]);
+    }
+    let runtime =
+        Builder::new_current_thread().enable_io().enable_time().build().map_err(|error| error.to_string())?;
+    runtime.block_on(async {
+        let found = timeout(Duration::from_millis(SEEDS_RESOLVE_MS), new_resolver()?.lookup_ip(host)).await;
+        let found =
+            found.map_err(|_| "no answer from the name servers")?.map_err(|error| error.to_string())?;
+        Ok(found.iter().collect())
+    })
+}

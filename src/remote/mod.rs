@@ -1,0 +1,13 @@
+//! Layer 2: a blocking client for other servers, used by the command-line tool and by imports.
+//!
+//! ```text
+//! endpoint    addresses and URLs, and sockets with or without TLS
+//! connection  requests and replies
+//! topology    the primaries of a cluster with their slots
+//! dns         host names
+//! ```
+
+pub mod connection;
+pub mod dns;
+pub mod endpoint;
+pub mod topology;

@@ -1,0 +1,132 @@
+//! Entries as RDB records, and the buffer that holds them until they are written.
+//!
+//! The eviction state of a key travels in Redis's own optional fields, the idle time and the LFU counter. So it
+//! also survives the way from Redis and back.
+
+use bytes::Bytes;
+
+use crate::store::entry::{FREQUENCY_MAX, Queue};
+use crate::store::value::rdb::{self, kind, opcode};
+
+/// The LFU counter of a new key in Redis. It stands for a key in the small queue without accesses, and is left out.
+const COUNTER_NEW: u8 = 5;
+/// The lowest counter of a key in the main queue.
+const COUNTER_MAIN: u8 = COUNTER_NEW + FREQUENCY_MAX + 1;
+
+/// The optional fields before a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyMeta {
+    /// Unix ms.
+    pub expires_at_ms: Option<u64>,
+    pub idle_seconds: u64,
+    /// Redis's logarithmic access counter.
+    pub counter: Option<u8>,
+}
+
+impl KeyMeta {
+    /// The counter for an entry in this queue, with this frequency.
+    pub(in crate::store) fn counter_of(queue: Queue, frequency: u8) -> Option<u8> {
+        let counter = frequency + if queue == Queue::Main { COUNTER_MAIN } else { COUNTER_NEW };
+        Some(counter).filter(|counter| *counter != COUNTER_NEW)
+    }
+
+    /// The reverse of [`Self::counter_of`], for any counter.
+    pub(in crate::store) fn queue_and_frequency(&self) -> (Queue, u8) {
+        match self.counter.unwrap_or(COUNTER_NEW) {
+            counter @ COUNTER_MAIN.. => (Queue::Main, FREQUENCY_MAX.min(counter - COUNTER_MAIN)),
+            counter => (Queue::Small, counter.saturating_sub(COUNTER_NEW)),
+        }
+    }
+}
+
+/// RDB items in order. Long strings are shared with the store, not copied.
+#[derive(Debug, Default)]
+pub struct RecordBuffer {
+    chunks: Vec<Bytes>,
+    chunk_bytes: usize,
+    /// The bytes after the chunks.
+    pub(in crate::store) tail: Vec<u8>,
+    /// Number of keys since the buffer was created.
+    pub keys: u64,
+    /// The database that the last SELECTDB names.
+    selected: Option<usize>,
+}
+
+impl RecordBuffer {
+    /// Size of the items.
+    pub fn bytes(&self) -> usize {
+        self.chunk_bytes + self.tail.len()
+    }
+
+    /// Passes all bytes to `write` in order, and empties the buffer.
+    ///
+    /// # Errors
+    /// The first error of `write`.
+    pub fn drain<E>(&mut self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        self.chunk_bytes = 0;
+        self.chunks.drain(..).try_for_each(|chunk| write(&chunk))?;
+        write(&self.tail)?;
+        self.tail.clear();
+        Ok(())
+    }
+
+    /// Makes the next key name its database again, so that a reader can begin there.
+    pub fn forget_db(&mut self) {
+        self.selected = None;
+    }
+
+    /// Selects the database of the following keys.
+    pub fn select(&mut self, db: usize) {
+        if self.selected.replace(db) != Some(db) {
+            self.tail.push(opcode::SELECT_DB);
+            rdb::put_length(&mut self.tail, db as u64);
+        }
+    }
+
+    /// Appends a key. `encode` must append the type byte and the value, or its beginning.
+    pub fn push<R>(&mut self, meta: KeyMeta, key: &[u8], encode: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+        let out = &mut self.tail;
+        self.keys += 1;
+        if let Some(expires_at_ms) = meta.expires_at_ms {
+            out.push(opcode::EXPIRY_MS);
+            out.extend_from_slice(&expires_at_ms.to_le_bytes());
+        }
+        if meta.idle_seconds > 0 {
+            out.push(opcode::IDLE);
+            rdb::put_length(out, meta.idle_seconds);
+        }
+        if let Some(counter) = meta.counter {
+            out.extend_from_slice(&[opcode::FREQUENCY, counter]);
+        }
+        let start = out.len();
+        rdb::put_text(out, key);
+        let type_at = out.len();
+        let result = encode(out);
+        // A file has the type before the key.
+        out[start..=type_at].rotate_right(1);
+        result
+    }
+
+    /// Appends a key with a long string.
+    pub(in crate::store) fn push_shared(&mut self, meta: KeyMeta, key: &[u8], string: Bytes) {
+        self.push(meta, key, |out| {
+            out.push(kind::STRING);
+            rdb::put_length(out, string.len() as u64);
+        });
+        self.push_chunk(string);
+    }
+
+    /// Moves the items of `other`, which selects no database, behind these.
+    pub(in crate::store) fn append(&mut self, other: Self) {
+        self.keys += other.keys;
+        other.chunks.into_iter().chain([other.tail.into()]).for_each(|chunk| self.push_chunk(chunk));
+    }
+
+    fn push_chunk(&mut self, chunk: Bytes) {
+        if !chunk.is_empty() {
+            self.chunk_bytes += self.tail.len() + chunk.len();
+            self.chunks.extend([Bytes::copy_from_slice(&self.tail), chunk]);
+            self.tail.clear();
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Large collections as one RDB value, encoded in several steps. Short steps keep the time under the shard's lock
+//! short. The collection must not change between the first step and the last.
+
+use super::chunked::{PART_BYTES, PartStart, encode_elements, encode_members};
+use super::read::RdbReader;
+use super::write::{put_length, put_string};
+use super::{Dialect, container, encode, kind, streams};
+use crate::store::value::{Value, ValueRef};
+
+/// Approximate bytes of one step over a list or stream. Their nodes are only copied.
+const NODES_BYTES: usize = 4 * PART_BYTES;
+
+/// Start of a step after the first.
+#[derive(Clone, Debug, PartialEq)]
+pub enum StepStart {
+    /// Number of a node of a list or stream.
+    Node(usize),
+    /// Position in a set, hash or sorted set.
+    Part(PartStart),
+}
+
+/// Appends the next bytes of a value for Redis 7.0; the first step, `None`, begins with the type byte. Returns the
+/// start of the next step, or `None` after the last. Call it only for values that [need parts](super::needs_parts).
+pub fn encode_step(value: &Value, from: Option<StepStart>, out: &mut Vec<u8>) -> Option<StepStart> {
+    let (node, start) = match from {
+        None => (0, None),
+        Some(StepStart::Node(node)) => (node, None),
+        Some(StepStart::Part(start)) => (0, Some(start)),
+    };
+    let (is_first, mut part) = (start.is_none(), Vec::new());
+    let cursor = if let Some(PartStart::Element(cursor)) = start { cursor } else { 0 };
+    let (elements, next) = match value.as_ref() {
+        ValueRef::Set(set) => (set.len(), encode_elements(value, cursor, &mut part).map(PartStart::Element)),
+        // At time 0 no field has expired.
+        ValueRef::Hash(hash) => {
+            (hash.len(0), encode_elements(value, cursor, &mut part).map(PartStart::Element))
+        }
+        ValueRef::SortedSet(set) => (set.len(), encode_members(set, start, &mut part)),
+        ValueRef::Stream(stream) => {
+            return streams::encode_from(stream, Dialect::Redis, node, NODES_BYTES, out).map(StepStart::Node);
+        }
+        ValueRef::List(_) => return encode_nodes(value, node, out).map(StepStart::Node),
+        string @ ValueRef::Str(_) => {
+            encode(string, Dialect::Redis, out);
+            return None;
+        }
+    };
+    // A part is a small value: the same head as the whole one, its own number of elements, and the elements.
+    let head_bytes = if part.first() == Some(&kind::HASH_METADATA) { 1 + size_of::<u64>() } else { 1 };
+    let mut reader = RdbReader::new(&part);
+    if let (Ok(head), Ok(_)) = (reader.take(head_bytes), reader.number()) {
+        if is_first {
+            out.extend_from_slice(head);
+            put_length(out, elements as u64);
+        }
+        out.extend_from_slice(reader.rest());
+    }
+    next.map(StepStart::Part)
+}
+
+/// Encodes nodes of a list from the number `from` on. Returns the number of the next one.
+fn encode_nodes(value: &Value, from: usize, out: &mut Vec<u8>) -> Option<usize> {
+    let (ValueRef::List(list), start) = (value.as_ref(), out.len()) else { return None };
+    if from == 0 {
+        out.push(kind::LIST_QUICKLIST_2);
+        put_length(out, list.packs().count() as u64);
+    }
+    for (number, pack) in list.packs().enumerate().skip(from) {
+        if out.len() - start >= NODES_BYTES {
+            return Some(number);
+        }
+        put_length(out, container::PACKED);
+        put_string(out, pack.bytes());
+    }
+    None
+}

@@ -1,0 +1,71 @@
+//! Fuzz target: the commands that a Redis sends after its snapshot, and the requests that an import makes of them.
+//!
+//! No input may cause a panic. The commands and the offset do not depend on the pieces in which the bytes arrive.
+
+use std::time::Duration;
+
+use larder::import::copier::Copier;
+use larder::import::source::{KeyReader, StreamPosition};
+use larder::import::stream::{CommandStream, StreamUnit};
+use larder::import::target::{ImportTarget, Request};
+use larder::remote::endpoint::{Endpoint, ServerTarget};
+use redis_protocol::resp2::types::OwnedFrame;
+
+/// A cluster that checks the form of each request, and replies 0.
+struct CheckingTarget;
+
+impl ImportTarget for CheckingTarget {
+    fn is_cluster(&self) -> bool {
+        true
+    }
+
+    fn databases(&self) -> u64 {
+        2
+    }
+
+    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
+        assert!(requests.iter().all(|request| request.db < 2 && !request.commands.is_empty()));
+        Ok(vec![OwnedFrame::Integer(0); requests.len()])
+    }
+
+    fn evicted_keys(&mut self) -> u64 {
+        0
+    }
+
+    fn begin_snapshot(&mut self, _: bool) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// The units up to the first error, and the position after them.
+fn units(input: &[u8], piece_bytes: usize) -> (Vec<StreamUnit>, StreamPosition) {
+    let (mut stream, mut units) = (CommandStream::new(StreamPosition::default()), Vec::new());
+    let _ = input.chunks(piece_bytes).try_for_each(|piece| {
+        stream.extend(piece);
+        while let Some(unit) = stream.next_unit()? {
+            units.push(unit);
+        }
+        Ok::<(), String>(())
+    });
+    (units, stream.position().clone())
+}
+
+pub fn run(input: &[u8]) {
+    let (whole, pieces) = (units(input, input.len().max(1)), units(input, 3));
+    assert_eq!((whole.0.len(), &whole.1), (pieces.0.len(), &pieces.1));
+    assert!(whole.1.offset <= input.len() as u64);
+    let endpoint = Endpoint::Unix("/nonexistent".into());
+    let source = || ServerTarget {
+        endpoint: endpoint.clone(),
+        user: String::new(),
+        password: String::new(),
+        timeout: Duration::ZERO,
+    };
+    let (mut copier, mut keys) = (Copier::new(CheckingTarget, None, true), KeyReader::new(&source));
+    for unit in whole.0 {
+        if let StreamUnit::Commands(commands) = unit {
+            drop(copier.add_commands(commands, &mut keys));
+        }
+    }
+    drop(copier.flush(&mut keys));
+}

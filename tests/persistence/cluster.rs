@@ -1,0 +1,193 @@
+//! Nodes restart with their snapshots: one at a time or all together. No key is lost, and no outdated value returns.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use larder::base::rng::Rng;
+
+use crate::data::{assert_equal, rounds};
+use crate::from_redis::cluster_contents;
+use crate::support::cluster::{Cluster, ClusterClient};
+use crate::support::frame::Frame;
+use crate::support::server::SetOnDrop;
+
+const KEYS: usize = 3_000;
+
+fn name(number: usize) -> String {
+    format!("key:{number}")
+}
+
+fn filled(replicas: &str) -> Cluster {
+    let cluster = Cluster::start(3, &["--dir", "{dir}", "--cluster-replicas", replicas]);
+    cluster.wait_ok();
+    cluster.fill((0..KEYS).map(|number| (name(number), "0".to_owned())));
+    cluster
+}
+
+fn read(client: &mut ClusterClient, number: usize) -> Option<String> {
+    Some(client.cmd(&["GET", &name(number)])).filter(|value| *value != Frame::Null).map(|value| value.text())
+}
+
+fn stop(cluster: &mut Cluster, node: usize) {
+    assert_eq!(cluster.stop(node), Some(0), "{}", cluster.output());
+}
+
+/// The only writer: it overwrites and deletes a third of the keys, and reads all. A key may be missing while its node is
+/// away, if `may_miss`. Any other value than the last one is a violation. Returns the last values.
+fn write_and_check(
+    mut client: ClusterClient,
+    may_miss: bool,
+    operations: &AtomicU64,
+    is_over: &AtomicBool,
+) -> Vec<Option<String>> {
+    let (mut values, mut rng) = (vec![Some("0".to_owned()); KEYS], Rng::seeded(1));
+    while !is_over.load(Ordering::Relaxed) {
+        let (number, operation) =
+            (rng.below(KEYS as u64) as usize, operations.fetch_add(1, Ordering::Relaxed).to_string());
+        let found = read(&mut client, number);
+        assert!(
+            found == values[number] || may_miss && found.is_none(),
+            "key {number}: {found:?}, not {:?}",
+            values[number]
+        );
+        if number % 3 == 0 {
+            values[number] = (rng.below(2) == 0).then_some(operation);
+            match &values[number] {
+                Some(value) => assert_eq!(client.cmd(&["SET", &name(number), value]).text(), "OK"),
+                None => assert!(!client.cmd(&["DEL", &name(number)]).is_error()),
+            }
+        }
+    }
+    values
+}
+
+fn restart_under_load(replicas: &str) -> Cluster {
+    let (mut cluster, operations, is_over) = (filled(replicas), AtomicU64::new(0), AtomicBool::new(false));
+    let client = cluster.client();
+    let values = thread::scope(|scope| {
+        let writer = scope.spawn(|| write_and_check(client, replicas == "0", &operations, &is_over));
+        let end = SetOnDrop(&is_over);
+        for node in (0..3).cycle().take(rounds(3)).take_while(|_| !writer.is_finished()) {
+            stop(&mut cluster, node);
+            let before = operations.load(Ordering::Relaxed);
+            cluster.wait("the client writes", || {
+                operations.load(Ordering::Relaxed) > before + 1_000 || writer.is_finished()
+            });
+            cluster.run(node, 3);
+            cluster.wait_ok();
+        }
+        drop(end);
+        writer.join().unwrap_or_else(|_| panic!("{}", cluster.output()))
+    });
+    let mut client = cluster.client();
+    let wrong: Vec<usize> =
+        (0..KEYS).filter(|number| read(&mut client, *number) != values[*number]).collect();
+    assert!(wrong.is_empty(), "{} keys, such as {}\n{}", wrong.len(), wrong[0], cluster.output());
+    cluster
+}
+
+#[test]
+fn without_replicas_a_node_fills_in_only_untouched_keys() {
+    let output = restart_under_load("0").output();
+    assert!(
+        output.contains("until this node has restarted") && !output.contains("migrated all slots"),
+        "{output}"
+    );
+}
+
+#[test]
+fn with_replicas_no_key_is_ever_missing() {
+    restart_under_load("1");
+}
+
+#[test]
+fn with_replicas_only_the_difference_is_sent() {
+    let mut cluster = filled("1");
+    let sent = |cluster: &Cluster| {
+        [0, 1]
+            .map(|node| cluster.info(node, "cluster_stats_migrated_keys").parse::<usize>().expect("a number"))
+    };
+    let (before, expected) = (sent(&cluster), cluster_contents(&cluster));
+    stop(&mut cluster, 2);
+    cluster.run(2, 3);
+    cluster.wait_ok();
+    assert_equal(&cluster_contents(&cluster), &expected);
+    let sent = sent(&cluster).iter().sum::<usize>() - before.iter().sum::<usize>();
+    assert!(sent < KEYS / 10, "{sent} keys were sent\n{}", cluster.output());
+}
+
+#[test]
+fn all_nodes_stop_and_are_one_cluster_with_all_keys_again() {
+    for (replicas, at_once) in [("0", true), ("0", false), ("1", true), ("1", false)] {
+        let mut cluster = filled(replicas);
+        let (id, expected) = (cluster.info(0, "cluster_id"), cluster_contents(&cluster));
+        (0..3).filter(|_| at_once).for_each(|node| cluster.signal(node, "TERM"));
+        for node in 0..3 {
+            if !at_once {
+                cluster.signal(node, "TERM");
+            }
+            assert_eq!(cluster.wait_exit(node), Some(0), "{}", cluster.output());
+        }
+        (0..3).for_each(|node| cluster.run(node, 3));
+        cluster.wait_ok();
+        assert_eq!(cluster.info(0, "cluster_id"), id);
+        let found = cluster_contents(&cluster);
+        assert!(
+            found == expected,
+            "{replicas} replicas, at once: {at_once}; {} keys\n{}",
+            found.len(),
+            cluster.output()
+        );
+    }
+}
+
+/// The snapshot of the first shutdown is still there after the crash of the next process.
+#[test]
+fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
+    for is_from_shutdown in [true, false] {
+        let mut cluster = filled("0");
+        if is_from_shutdown {
+            stop(&mut cluster, 2);
+            cluster.run(2, 3);
+            cluster.wait_ok();
+        } else {
+            cluster.connect(2).check("SAVE", "OK");
+        }
+        cluster.fill((0..KEYS).map(|number| (name(number), "new".to_owned())));
+        cluster.kill(2);
+        assert!(fs::metadata(cluster.dir(2).join("dump.rdb")).is_ok_and(|file| file.len() > KEYS as u64));
+        cluster.run(2, 3);
+        cluster.wait_ok();
+        let mut client = cluster.client();
+        assert!(
+            (0..KEYS).all(|number| read(&mut client, number).is_none_or(|value| value == "new")),
+            "{}",
+            cluster.output()
+        );
+    }
+}
+
+/// The interim owners restart, too. Their records of deleted and expired keys must survive that.
+#[test]
+fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
+    let mut cluster = filled("0");
+    stop(&mut cluster, 2);
+    let mut client = cluster.client();
+    for number in 0..KEYS / 2 {
+        let key = name(number);
+        let command: &[&str] =
+            if number % 2 == 0 { &["DEL", &key] } else { &["SET", &key, "brief", "PX", "2000"] };
+        assert!(!client.cmd(command).is_error());
+    }
+    let expired = std::time::Instant::now() + std::time::Duration::from_millis(2_100);
+    drop(client);
+    (0..2).for_each(|node| cluster.signal(node, "TERM"));
+    (0..2).for_each(|node| assert_eq!(cluster.wait_exit(node), Some(0)));
+    cluster.wait("the keys expire", || std::time::Instant::now() > expired);
+    (0..3).for_each(|node| cluster.run(node, 3));
+    cluster.wait_ok();
+    let mut client = cluster.client();
+    let wrong = (0..KEYS).find(|number| read(&mut client, *number).is_some() != (*number >= KEYS / 2));
+    assert_eq!(wrong, None, "{}", cluster.output());
+}

@@ -1,0 +1,151 @@
+//! Files of Redis load in Larder, and Larder's in Redis. A damaged file never prevents the start.
+//!
+//! `LARDER_TEST_RDB_FILES` names a folder with further files, such as the test files of an RDB parser.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use larder::app;
+use larder::base::slot::slot_of;
+use larder::config::Config;
+use larder::config::store::ConfigStore;
+use larder::hub::persistence::Restriction;
+use larder::resp::args::OwnedArgs;
+
+use crate::data::{
+    assert_equal, contents, fill_all_types, fill_strings, info, larder, start_loaded, wait_for_info,
+};
+use crate::snapshots::directory;
+use crate::support::embedded::EmbeddedServer;
+use crate::support::server::Server;
+use crate::support::tool;
+
+#[test]
+fn redis_loads_and_accepts_our_file() {
+    let (_dir, dir) = directory();
+    let server = start_loaded(&["--dir", &dir]);
+    let mut client = server.connect();
+    fill_all_types(&mut client);
+    client.check_all("SELECT 1 => OK\nSET other database => OK");
+    let expected = contents(&mut client, 2);
+    client.check("SAVE", "OK");
+    let Some(redis) = Server::start_redis(&["--dir", &dir]) else { return };
+    let mut client = redis.connect();
+    wait_for_info(&mut client, "loading", "0");
+    assert_equal(&contents(&mut client, 2), &expected);
+    client.check("FCALL answer 0", "42");
+    let checked = tool::run(Command::new("redis-check-rdb").arg(format!("{dir}/dump.rdb")), b"");
+    assert!(checked.status.success() && checked.all().contains("Checksum OK"), "{}", checked.all());
+}
+
+#[test]
+fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
+    let (_dir, dir) = directory();
+    let Some(redis) = Server::start_redis(&["--dir", &dir]) else { return };
+    let mut client = redis.connect();
+    fill_all_types(&mut client);
+    // Only later versions know these commands.
+    let has_field_ttls = !client.line("HEXPIRE hash:medium 100000 FIELDS 1 field:1").is_error();
+    let has_arrays = !client.line("ARINSERT array a 1 1.5 a-longer-element").is_error();
+    client.line("XADD events IDMP producer first * field value");
+    client.check("SAVE", "OK");
+    client.line("DEL array");
+    let expected = contents(&mut client, 1);
+    let (loaded, imported) = (start_loaded(&["--dir", &dir]), Server::start(&[]));
+    let output = larder(imported.address(), &["import", &format!("{dir}/dump.rdb")]).stdout;
+    assert!(output.starts_with(&format!("imported {} keys\n", expected.len())), "{output}");
+    for (server, log) in [(&loaded, loaded.output()), (&imported, output)] {
+        let mut client = server.connect();
+        assert_equal(&contents(&mut client, 1), &expected);
+        client.check("FCALL answer 0", "42");
+        assert_eq!(client.line("HTTL hash:medium FIELDS 1 field:1").items()[0].integer() > 0, has_field_ttls);
+        assert_eq!(log.contains("skipped keys: 1 (type array)"), has_arrays, "{log}");
+    }
+}
+
+/// Flips a bit in the middle of a snapshot, and returns the damaged bytes.
+fn damage(dir: &str) -> Vec<u8> {
+    let path = Path::new(dir).join("dump.rdb");
+    let mut bytes = fs::read(&path).expect("a snapshot");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(path, &bytes).expect("a file");
+    bytes
+}
+
+#[test]
+fn a_damaged_section_costs_only_its_keys() {
+    let (_dir, dir) = directory();
+    let mut server = start_loaded(&["--dir", &dir]);
+    fill_strings(&mut server.connect(), 50_000, 'a');
+    assert!(server.terminate().success());
+    let damaged = damage(&dir);
+    let mut server = start_loaded(&["--dir", &dir]);
+    let mut client = server.connect();
+    assert!((39_000..50_000).contains(&client.line("DBSIZE").integer()), "{}", server.output());
+    assert_eq!(info(&mut client, "rdb_last_load_sections_damaged"), "1");
+    assert!(server.terminate().success());
+    assert!(fs::read(format!("{dir}/dump.rdb.original")).is_ok_and(|original| original == damaged));
+}
+
+#[test]
+fn no_key_of_a_damaged_file_of_redis_is_loaded() {
+    let (_dir, dir) = directory();
+    let Some(redis) = Server::start_redis(&["--dir", &dir, "--rdbcompression", "no"]) else { return };
+    fill_strings(&mut redis.connect(), 10_000, 'a');
+    redis.connect().check("SAVE", "OK");
+    damage(&dir);
+    let server = start_loaded(&["--dir", &dir]);
+    assert!(server.output().contains("cannot read all of it: its checksum is wrong"), "{}", server.output());
+    assert!(!larder(server.address(), &["import", &format!("{dir}/dump.rdb")]).status.success());
+    server.connect().check("DBSIZE", "0");
+}
+
+/// The load itself is too short to be observed, so the test sets its progress.
+#[test]
+fn only_loaded_keys_are_served_during_a_load() {
+    let hub = app::build(Arc::new(ConfigStore::new(Config::default(), None)));
+    let mut server = EmbeddedServer::on(Arc::clone(&hub));
+    let mut fails = |line: &str| server.run(&OwnedArgs::from_slices(&Vec::from_iter(line.split(' '))));
+    assert!(slot_of(b"b") < slot_of(b"c") && slot_of(b"c") < slot_of(b"a") && !fails("SET a 1"));
+    hub.persistence.begin_load(1_000, 0);
+    hub.persistence.set_loaded_slots(slot_of(b"c").number());
+    for line in ["PING", "INFO", "GET b", "SET b 1", "GET a", "MGET a b"] {
+        assert!(!fails(line), "{line}");
+    }
+    let refused =
+        ["GET c", "SET c 1", "DEL a", "MGET b c", "DBSIZE", "FLUSHALL", "SORT b BY *", "EVAL return 1 b"];
+    refused.iter().for_each(|line| assert!(fails(line), "{line}"));
+    assert!(
+        app::metrics_endpoint::readiness(&hub)
+            .is_err_and(|reason| reason.starts_with("loading the snapshot: 0 %"))
+    );
+    hub.persistence.set(Restriction::Loading, false);
+    assert!(!fails("GET c") && !fails("DBSIZE"));
+}
+
+/// The seeds of the fuzz target have the encodings of old and new versions.
+#[test]
+fn each_file_loads_or_is_refused_with_a_reason() {
+    let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/seeds/rdb_file");
+    let folders =
+        [seeds.clone()].into_iter().chain(std::env::var_os("LARDER_TEST_RDB_FILES").map(Into::into));
+    for path in folders
+        .flat_map(|folder| fs::read_dir(folder).expect("a folder"))
+        .map(|file| file.expect("a file").path())
+    {
+        let (_dir, dir) = directory();
+        fs::copy(&path, format!("{dir}/dump.rdb")).expect("a copy");
+        let server = start_loaded(&["--dir", &dir]);
+        let (log, keys) = (server.output(), info(&mut server.connect(), "rdb_last_load_keys_loaded"));
+        let problem = log.lines().find_map(|line| Some(line.split_once("dump.rdb: ")?.1));
+        println!("{}: {keys} keys; {}", path.display(), problem.unwrap_or("no problem"));
+        assert!(
+            !path.starts_with(&seeds)
+                || keys != "0" && problem.is_none_or(|problem| problem.starts_with("skipped keys: 1 (type")),
+            "{log}"
+        );
+    }
+}

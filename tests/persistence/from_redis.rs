@@ -1,0 +1,226 @@
+//! The ways in from a running Redis: `larder import` into a server or a cluster, and REPLICAOF.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+
+use crate::data::{
+    Contents, LARDER, assert_equal, contents, fill_all_types, fill_strings, info, larder, larder_command,
+    pipeline, wait_for_info, wait_for_writes, while_writing,
+};
+use crate::snapshots::directory;
+use crate::support::cluster::Cluster;
+use crate::support::server::{Server, free_port, wait_until};
+use crate::support::tool;
+
+const NO_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
+
+fn url(server: SocketAddr) -> String {
+    format!("redis://{server}")
+}
+
+/// The keys of all nodes.
+pub fn cluster_contents(cluster: &Cluster) -> Contents {
+    cluster.running().into_iter().flat_map(|node| contents(&mut cluster.connect(node), 1)).collect()
+}
+
+/// Imports while a client writes, and cuts over by Enter. Returns the keys of the source, whose writes are paused then.
+fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce()) -> Contents {
+    fill_all_types(&mut redis.connect());
+    while_writing(redis.address(), |writes| {
+        let mut command = larder_command(target, &["import", &url(redis.address()), "--pause", "600"]);
+        let mut import = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("a process");
+        let mut progress =
+            BufReader::new(import.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+        let early: Vec<String> = progress.by_ref().take_while(|line| !line.contains("press Enter")).collect();
+        assert!(early.iter().any(|line| line.contains("lag")), "{early:?}");
+        midway();
+        wait_for_writes(writes);
+        import.stdin.take().expect("a pipe").write_all(b"\n").expect("a line");
+        let (late, output): (Vec<String>, _) =
+            (progress.collect(), import.wait_with_output().expect("an end"));
+        assert!(
+            output.status.success()
+                && String::from_utf8_lossy(&output.stdout).contains("random keys are equal"),
+            "{late:?}"
+        );
+        let expected = contents(&mut redis.connect(), 1);
+        redis.connect().check("CLIENT UNPAUSE", "OK");
+        expected
+    })
+}
+
+#[test]
+fn an_import_has_every_acknowledged_write_despite_a_lost_connection() {
+    let Some(redis) = Server::start_redis(&[&NO_DELAY[..], &["--repl-backlog-size", "64mb"]].concat()) else {
+        return;
+    };
+    let server = Server::start(&[]);
+    let expected = import_under_load(&redis, server.address(), || {
+        redis.connect().check("CLIENT KILL TYPE replica", "1")
+    });
+    assert_equal(&contents(&mut server.connect(), 1), &expected);
+    server.connect().check("FCALL answer 0", "42");
+    assert_eq!(info(&mut redis.connect(), "sync_full"), "1");
+}
+
+#[test]
+fn a_cluster_gets_commands_on_several_slots_while_a_node_joins() {
+    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let mut cluster = Cluster::start(2, &[]);
+    cluster.wait_ok();
+    let expected = import_under_load(&redis, cluster.address(0), || _ = cluster.join());
+    cluster.wait_ok();
+    assert_equal(&cluster_contents(&cluster), &expected);
+}
+
+#[test]
+fn all_primaries_of_a_redis_cluster_are_imported() {
+    if !tool::is_installed("redis-server", &["--version"]) {
+        return;
+    }
+    let (redis, server) = (Cluster::start_redis(None), Server::start(&[]));
+    redis.fill((0..3_000).map(|number| (format!("key:{number}"), number.to_string())));
+    let unreachable = format!("redis://127.0.0.1:{}", free_port());
+    let output = larder(server.address(), &["import", &unreachable, &url(redis.address(4)), "--cut-over"]);
+    assert!(output.all().contains("imported 3000 keys"), "{}", output.all());
+    server.connect().check("DBSIZE", "3000");
+}
+
+#[test]
+fn a_url_selects_user_database_and_tls() {
+    if !tool::is_installed("openssl", &["version"]) {
+        return;
+    }
+    let ((_dir, dir), port) = (directory(), free_port().to_string());
+    let (certificate, key) = (format!("{dir}/certificate"), format!("{dir}/key"));
+    let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    assert!(
+        tool::run(
+            Command::new("openssl").args(request.split(' ')).args(["-out", &certificate, "-keyout", &key]),
+            b""
+        )
+        .status
+        .success()
+    );
+    let tls = [
+        "--tls-port",
+        &port,
+        "--tls-cert-file",
+        &certificate,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ];
+    let Some(redis) = Server::start_redis(&[&NO_DELAY[..], &tls, &["--repl-diskless-sync", "no"]].concat())
+    else {
+        return;
+    };
+    let setup = [
+        "SET zero 0",
+        "SELECT 5",
+        "SET five 5",
+        "ACL SETUSER ann on >p@ss ~* +@all",
+        "ACL SETUSER default off",
+    ];
+    pipeline(&mut redis.connect(), setup.map(String::from));
+    let server = Server::start(&[]);
+    let mut import = larder_command(
+        server.address(),
+        &["import", &format!("rediss://ann:p%40ss@127.0.0.1:{port}/5"), "--cut-over"],
+    );
+    let untrusted = tool::run(&mut import, b"").all();
+    assert!(untrusted.contains("SSL_CERT_FILE") && !untrusted.contains("p%40ss"), "{untrusted}");
+    let output = tool::run(import.env("SSL_CERT_FILE", &certificate), b"");
+    assert!(output.status.success(), "{}", output.all());
+    server.connect().check_all("GET five => \"5\"\nDBSIZE => 1");
+}
+
+#[test]
+fn an_import_stops_if_the_target_is_too_small() {
+    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    fill_strings(&mut redis.connect(), 100_000, 'a');
+    for policy in ["allkeys-lru", "noeviction"] {
+        let server = Server::start(&["--maxmemory", "6mb", "--maxmemory-policy", policy]);
+        let output = larder(server.address(), &["import", &url(redis.address()), "--cut-over"]);
+        assert!(
+            !output.status.success() && output.all().contains("the target is too small"),
+            "{}",
+            output.all()
+        );
+    }
+    redis.connect().check("SET still writable", "OK");
+}
+
+/// The target is suspended while the key expires there, as a long lag would do it.
+#[test]
+fn a_key_that_the_source_has_prolonged_in_time_is_not_lost() {
+    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let server = Server::start(&["--replicaof", "127.0.0.1", &redis.port()]);
+    let (mut source, mut client) = (redis.connect(), server.connect());
+    wait_for_info(&mut client, "master_link_status", "up");
+    wait_until("the source prolongs the key", || {
+        pipeline(&mut source, ["SET session 1 PX 1500", "SET clock 1 PX 1500"].map(String::from));
+        wait_until("the key arrives", || {
+            client.line("EXISTS clock").integer() == 1 || source.line("EXISTS clock").integer() == 0
+        });
+        server.signal("STOP");
+        let is_prolonged = source.line("EXPIRE session 100000").integer() == 1;
+        wait_until("the first TTL ends", || source.line("EXISTS clock").integer() == 0);
+        server.signal("CONT");
+        is_prolonged
+    });
+    wait_until("the key is back", || client.line("TTL session").integer() > 1_000);
+}
+
+#[test]
+fn replicaof_follows_redis_until_no_one() {
+    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let (server, mut source) = (Server::start(&["--masterauth", "secret"]), redis.connect());
+    let mut client = server.connect();
+    fill_all_types(&mut source);
+    pipeline(&mut source, ["SELECT 1", "SET other database", "MOVE other 2", "SELECT 0"].map(String::from));
+    client.check("SET replaced 1", "OK");
+    while_writing(redis.address(), |writes| {
+        wait_for_writes(writes);
+        source.check("CONFIG SET requirepass secret", "OK");
+        client.check(&format!("REPLICAOF 127.0.0.1 {}", redis.port()), "OK");
+        client.check("SET a 1", "-READONLY You can't write against a read only replica.");
+        wait_for_info(&mut client, "master_link_status", "up");
+        wait_for_writes(writes);
+    });
+    pipeline(&mut source, ["SELECT 2", "MOVE other 1", "SELECT 0", "SET last 1"].map(String::from));
+    source.check("WAIT 1 30000", "1");
+    assert_equal(&contents(&mut client, 3), &contents(&mut source, 3));
+    assert!(client.line("EVAL \"return redis.call('set', 'a', 1)\" 0").to_string().starts_with("-READONLY"));
+    assert_eq!(client.line("ROLE").items()[3].text(), "connected");
+    client.check_all("REPLICAOF NO ONE => OK\nSET a 1 => OK\nGET last => \"1\"");
+    wait_for_info(&mut source, "connected_slaves", "0");
+}
+
+#[test]
+fn a_redis_conf_is_checked_line_by_line() {
+    let (_dir, dir) = directory();
+    let path = format!("{dir}/redis.conf");
+    std::fs::write(
+        &path,
+        "save 900 1\nsave 60 100\nappendonly yes\nmaxmemory-policy noeviction\npidfile /run/redis\n",
+    )
+    .expect("a file");
+    let checked = tool::run(Command::new(LARDER).args(["--check-config", &path]), b"").all();
+    let lines: Vec<&str> = checked.lines().skip(1).map(|line| line.trim_start_matches(&path)).collect();
+    assert!(
+        lines[0].starts_with(":3: appendonly")
+            && lines[1].starts_with(":5: pidfile")
+            && lines[2].starts_with(": 2 parameters"),
+        "{checked}"
+    );
+    let converted = tool::run(Command::new(LARDER).args(["--import-config", &path]), b"").all();
+    assert!(converted.contains("save = \"900 1 60 100\""), "{converted}");
+}

@@ -1,0 +1,14 @@
+//! Snapshots, restarts, upgrades, and the ways from Redis and back, with real processes.
+//!
+//! `LARDER_TEST_REDIS` names another Redis or Valkey than the installed one. `LARDER_TEST_ROUNDS` sets the number of
+//! crashes and restarts in the tests that repeat them.
+
+mod cluster;
+mod data;
+mod files;
+mod from_redis;
+mod snapshots;
+#[path = "../support/mod.rs"]
+mod support;
+mod to_redis;
+mod upgrade;
