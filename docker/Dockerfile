@@ -25,7 +25,7 @@ ENV LARDER_BIND="* -::*" \
     LARDER_PROTECTED_MODE=no
 # Clients, metrics and probes, other nodes. Gateway and external ports are off unless they are set.
 EXPOSE 6379 9121 16379
-# SIGTERM gives the keys to the other nodes, then ends: allow `cluster-drain-timeout` and `shutdown-timeout` together
+# SIGTERM drains the node or, with `dir`, saves a snapshot: allow `cluster-drain-timeout` and `shutdown-timeout` together
 # (30 s and 10 s) before the container is killed. Docker's own default is 10 s.
 STOPSIGNAL SIGTERM
 # A new node becomes healthy when it has received its share of the keys. Failures before that do not count for 30 minutes,

@@ -27,8 +27,8 @@ services:
       # So many nodes found the cluster, once; further ones join it. At most as many as are started first, or none is
       # founded; above half of them, so that a network that is cut in two founds one cluster and not two.
       LARDER_CLUSTER_BOOTSTRAP_EXPECT: ${LARDER_CLUSTER_BOOTSTRAP_EXPECT:-3}
-      # What keeps strangers out. CHANGE IT: everybody knows this one.
-      LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:-change-me}
+      # Only nodes with this secret can join. It has no default, because everyone would know that.
+      LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
       # Password for clients; without one, whoever reaches the network is served.
       LARDER_REQUIREPASS: ${LARDER_REQUIREPASS:-}
       # For clients that know no clusters: any node serves every key there.

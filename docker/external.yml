@@ -4,6 +4,9 @@
 #     docker compose -f docker/external.yml up -d
 #     redis-cli -c -p 7001 SET greeting hello
 #
+# The ports are published on loopback. For other machines, set LARDER_REQUIREPASS, LARDER_EXTERNAL_BIND and
+# LARDER_EXTERNAL_HOST.
+#
 # Each node has a port for clients outside (cluster-external-port). Whoever comes in by it is told, in CLUSTER SLOTS,
 # SHARDS and NODES and in MOVED, the addresses at which the outside reaches the nodes; whoever comes in by the usual port
 # is told those of the containers. What is announced must be what is published, so every node has lines of its own here.
@@ -22,8 +25,7 @@ x-node: &node
 x-environment: &environment
   LARDER_CLUSTER_SEEDS: larder-1 larder-2 larder-3
   LARDER_CLUSTER_BOOTSTRAP_EXPECT: 3
-  # CHANGE IT, as in compose.yml.
-  LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:-change-me}
+  LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
   LARDER_REQUIREPASS: ${LARDER_REQUIREPASS:-}
   LARDER_CLUSTER_EXTERNAL_PORT: 6381
   # The name or address of this machine as clients know it.
@@ -35,18 +37,18 @@ services:
     environment:
       <<: *environment
       LARDER_CLUSTER_ANNOUNCE_EXTERNAL_PORT: 7001
-    ports: ["7001:6381"]
+    ports: ["${LARDER_EXTERNAL_BIND:-127.0.0.1}:7001:6381"]
 
   larder-2:
     <<: *node
     environment:
       <<: *environment
       LARDER_CLUSTER_ANNOUNCE_EXTERNAL_PORT: 7002
-    ports: ["7002:6381"]
+    ports: ["${LARDER_EXTERNAL_BIND:-127.0.0.1}:7002:6381"]
 
   larder-3:
     <<: *node
     environment:
       <<: *environment
       LARDER_CLUSTER_ANNOUNCE_EXTERNAL_PORT: 7003
-    ports: ["7003:6381"]
+    ports: ["${LARDER_EXTERNAL_BIND:-127.0.0.1}:7003:6381"]

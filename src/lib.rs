@@ -37,6 +37,8 @@
 //! - a fixed limit: `base/limits.rs`
 //!
 //! Requests of clients:
+//! - users and their permissions: `command/dispatch/checks.rs` calls `command/acl`; `hub/security` has the users
+//! - TLS: `config/tls.rs`, `server/net/tls.rs`
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`
 //! - MOVED, CROSSSLOT and CLUSTERDOWN: `command/dispatch/route.rs` decides with `cluster/routing.rs`
 //! - replies that wait for replicas: `command/dispatch/acks.rs` and the rule in a command's row, then
@@ -59,7 +61,7 @@
 //!
 //! Snapshots; `persistence/README.md` explains their use:
 //! - a consistent copy of a slot without a fork: `store/snapshot`
-//! - a command waits for a key that is not loaded yet: `command/dispatch/restrictions.rs`
+//! - the load at the start: `persistence/load.rs`; LOADING errors: `command/dispatch/restrictions.rs`
 //! - the steps of a restart and of an upgrade in place: `app/restart.rs`, `app/upgrade.rs`
 //! - `larder import` and `larder export`: `cli/transfer`
 //!

@@ -1,6 +1,6 @@
 # The nodes of a Larder cluster.
 #
-# A StatefulSet has three advantages here, although no key outlives its process:
+# A StatefulSet has three advantages here:
 # - It replaces pods one by one, and waits until the new pod has received its share of the keys. So an
 #   update loses no key that fits.
 # - Pods keep their names in logs and dashboards, and two pods never have the same name at the same time.

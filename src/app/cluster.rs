@@ -15,6 +15,7 @@ use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::ClientAddress;
 use crate::config::Config;
+use crate::config::secret::Secret;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::peer::control::advertised_address;
@@ -24,6 +25,7 @@ use crate::peer::node::Node;
 use crate::peer::raft::WriteMode;
 use crate::peer::start::{NodeConfig, start as start_node};
 use crate::peer::transport::net::TcpNet;
+use crate::peer::transport::noise::stretch;
 
 /// Default `cluster-port` minus `port`, as in Redis.
 const PEER_PORT_OFFSET: u16 = 10_000;
@@ -115,6 +117,22 @@ fn weight(config: &Config) -> u64 {
     }
 }
 
+/// Checks the secret of a node that other machines can reach.
+fn check_secret(config: &Config) -> Result<(), String> {
+    /// The placeholder of many examples.
+    const PUBLIC: &str = "change-me";
+    match config.cluster_secret.expose() {
+        _ if config.cluster_allow_insecure => Ok(()),
+        "" => Err("cluster-secret: required for nodes on other machines; set the same secret on all nodes \
+            (or cluster-allow-insecure, if the network is private)"
+            .to_owned()),
+        PUBLIC => {
+            Err("cluster-secret: everyone knows this one; `openssl rand -hex 32` makes a good one".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
 fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, String> {
     let client_port = clients.first().map_or(config.port, SocketAddr::port);
     let port = match config.cluster_port {
@@ -127,14 +145,12 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, Strin
     };
     check_texts(config)?;
     let listen = listen_addresses(config, clients, port)?;
-    let is_loopback = listen.iter().all(|address| address.ip().is_loopback());
-    if config.cluster_secret.expose().is_empty() && !is_loopback && !config.cluster_allow_insecure {
-        return Err(
-            "cluster-secret: required for nodes on other machines; set the same secret on all nodes \
-            (or cluster-allow-insecure, if the network is private)"
-                .to_owned(),
-        );
+    if !listen.iter().all(|address| address.ip().is_loopback()) {
+        check_secret(config)?;
     }
+    let key = |secret: &Secret| {
+        Some(secret.expose()).filter(|text| !text.is_empty()).map(|text| stretch(text, &config.cluster_name))
+    };
     let known = announced_ips(config, clients, &listen)?;
     let (peer_ip, client_ip) = known.unwrap_or((Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()));
     let announced = |configured: u16, own: u16| if configured == 0 { own } else { configured };
@@ -145,7 +161,8 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, Strin
     Ok(NodeConfig {
         saved: None,
         cluster_name: config.cluster_name.clone(),
-        cluster_secret: config.cluster_secret.expose().to_owned(),
+        cluster_secret: key(&config.cluster_secret).unwrap_or_default(),
+        accepted_secret: key(&config.cluster_secret_accepted),
         seeds: config.cluster_seeds.clone(),
         expected_nodes: config.cluster_bootstrap_expect as usize,
         node_timeout_ms: config.cluster_node_timeout,

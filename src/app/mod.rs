@@ -2,6 +2,7 @@
 //!
 //! - [`cluster`]: starts the cluster node
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
+//! - `security`: loads users and certificates, and reloads them
 //! - `restart`: loads the snapshot at the start, and saves it at the end
 //! - `background`: starts snapshots, replication with Redis and upgrades when they are requested
 //! - `upgrade`: replaces the program, and passes sockets and keys on
@@ -10,6 +11,7 @@ mod background;
 pub mod cluster;
 pub mod metrics_endpoint;
 mod restart;
+mod security;
 mod upgrade;
 
 use std::net::SocketAddr;
@@ -34,6 +36,8 @@ use crate::hub::process::ProcessState;
 use crate::hub::pubsub::keyspace_events::EventDispatcher;
 use crate::hub::pubsub::keyspace_notifications;
 use crate::hub::replication::Replication;
+use crate::hub::security::Security;
+use crate::hub::security::users::Users;
 use crate::hub::stats::Stats;
 use crate::hub::tracking::Tracking;
 use crate::metrics::allocator;
@@ -44,8 +48,8 @@ use crate::store::eviction::policy::Policy;
 use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
 
-/// Runs the server until shutdown; SIGHUP calls `reopen_log`. The error is one line with the reason why the start
-/// failed.
+/// Runs the server until shutdown; SIGHUP calls `reopen_log`, and reloads users and certificates.
+/// The error is one line with the reason why the start failed.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> Result<(), String> {
     let config = store.load();
     allocator::set_decay();
@@ -53,7 +57,13 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
     warn_of_maxmemory(&config);
     let (program, inherited) = (Program::of_this_process(), upgrade::inherit());
     let hub = build(store);
-    shutdown::handle_signals(&hub, reopen_log)
+    let reload = security::start(&hub)?;
+    // The request fails if one is pending, or if there is nothing to reload.
+    let on_hangup = move || {
+        reopen_log();
+        let _ = reload.try_send(());
+    };
+    shutdown::handle_signals(&hub, on_hangup)
         .map_err(|error| format!("cannot install signal handlers: {error}"))?;
     let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot);
     hub.persistence.set_primary(config.replicaof.0.clone());
@@ -161,7 +171,8 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     let tracking = Tracking::new(keyspace.shards());
     let replication = Replication::new(keyspace.shard_map());
     let run_id = (0..5).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
-    Arc::new(Hub {
+    let users = Users::new(config.requirepass.expose());
+    let hub = Arc::new(Hub {
         config: store,
         keyspace,
         keyspace_events: events,
@@ -176,11 +187,14 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         }),
         replication,
         persistence: Default::default(),
+        security: Security { users, ..Security::default() },
         stats: Stats::new(config.worker_count(), families::table().count()),
         process: ProcessState::new(run_id, clock.wall_ms()),
         shutdown_signal: Default::default(),
         clock,
-    })
+    });
+    security::follow_config(&hub);
+    hub
 }
 
 fn apply_config_changes(store: &ConfigStore, keyspace: &Arc<Keyspace>, events: &Arc<EventDispatcher>) {

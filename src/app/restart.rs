@@ -32,8 +32,9 @@ pub fn find_snapshot(hub: &Hub, config: &Config, inherited: Option<File>) -> Opt
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
     }
-    // A failure shows at the first snapshot, with its reason.
-    let _ = config.snapshot_path().map(|_| fs::create_dir_all(&config.dir));
+    // A failure shows at the first snapshot, with its reason. A cluster node creates the directory with its state.
+    let _ =
+        config.snapshot_path().filter(|_| !config.is_clustered()).map(|_| fs::create_dir_all(&config.dir));
     let (file, path) = match (inherited, config.snapshot_path()) {
         (Some(file), _) => (file, None),
         (None, path) => match File::open(path.as_ref()?) {

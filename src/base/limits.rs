@@ -92,6 +92,8 @@ pub const WAKE_BATCH: usize = 32;
 pub const UNSUBSCRIBE_BATCH: usize = 1024;
 /// A closing connection is cut off if its peer reads nothing for this long.
 pub const CLOSE_LINGER_MS: u64 = 10_000;
+/// Longest name of a client or of its library.
+pub const LABEL_MAX_BYTES: usize = 4096;
 /// Interval at which a worker checks a share of its connections for timeouts and limits.
 pub const CLIENT_CHECK_PERIOD_MS: u64 = 100;
 /// Checks that together cover every connection once.
@@ -102,7 +104,7 @@ const _: () = assert!(
         && READ_GROWTH_BYTES <= READ_BYTES
         && READ_BYTES <= INPUT_BACKLOG_BYTES
 );
-/// Concurrent connections to the HTTP port. Further ones wait in the kernel's backlog.
+/// Concurrent connections to the HTTP port. A further one displaces the oldest.
 pub const HTTP_CONNECTIONS_MAX: usize = 32;
 /// Backlog of the HTTP port.
 pub const HTTP_BACKLOG: i32 = 64;
@@ -161,7 +163,7 @@ pub const PEER_REPLICATION_MAX_BYTES: usize = 1024 * 1024;
 pub const PEER_OUTBOUND_MAX: usize = 4 * CLUSTER_NODES_MAX;
 /// Most incoming links: one of each class from every node.
 pub const PEER_INBOUND_MAX: usize = 4 * CLUSTER_NODES_MAX;
-/// Concurrent handshakes of accepted links. Further connections are closed.
+/// Concurrent handshakes of accepted links. A further one displaces the oldest.
 pub const PEER_HANDSHAKES_MAX: usize = 256;
 /// Timeout of a handshake.
 pub const PEER_HANDSHAKE_MS: u64 = 3000;

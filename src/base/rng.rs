@@ -33,3 +33,8 @@ impl Rng {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 }
+
+/// Fills `bytes` from the system's generator, for secrets that no seed may repeat. `None` if it fails.
+pub fn fill_secret(bytes: &mut [u8]) -> Option<()> {
+    ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), bytes).ok()
+}

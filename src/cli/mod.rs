@@ -27,6 +27,7 @@ use crate::config::param::{self, Param, ValueKind};
 use crate::config::params::{Config, PARAMS};
 use crate::config::sources::{self, Environment, Setting};
 use crate::config::store::ConfigStore;
+use crate::config::tls::TlsFiles;
 use crate::config::types::BindAddress;
 use crate::remote::endpoint::{Endpoint, ServerTarget};
 use clap::error::ErrorKind;
@@ -359,6 +360,7 @@ fn with_connection_flags(command: Command) -> Command {
         .arg(option('h', "host", host))
         .arg(option('p', "port", port).value_parser(value_parser!(u16)))
         .arg(option('s', "unixsocket", "Unix socket, instead of host and port"))
+        .arg(option('u', "user", "ACL user [default: default]"))
         .arg(option('a', "password", password).allow_hyphen_values(true))
         .arg(
             Arg::new("config")
@@ -444,6 +446,7 @@ fn probe(name: &str, matches: &ArgMatches, environment: &Environment) -> Result<
     let seconds = matches.get_one::<u64>("timeout").copied().unwrap_or(STEP_SECONDS);
     Ok(Probe {
         endpoint: target.endpoint,
+        user: target.user,
         password: target.password,
         timeout: Duration::from_secs(seconds),
         health: (name != "ping").then_some(Health { readiness }),
@@ -485,12 +488,17 @@ fn target(matches: &ArgMatches, environment: &Environment) -> Result<(ServerTarg
         Some(config.unixsocket.clone()).filter(|path| !path.is_empty() && config.port == 0 && !by_name)
     });
     let host = host.unwrap_or_else(|| connectable_host(&config.bind));
+    let uses_tls = config.tls_cluster
+        || config.tls_port != 0 && port.map_or(config.port == 0, |port| port == config.tls_port);
     let target = ServerTarget {
         endpoint: match socket {
             Some(path) => Endpoint::Unix(PathBuf::from(path)),
+            None if uses_tls => {
+                Endpoint::NodeTls(host, port.unwrap_or(config.tls_port), TlsFiles::read(&config)?.into())
+            }
             None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
         },
-        user: String::new(),
+        user: given("user").unwrap_or_default(),
         password: given("password").unwrap_or_else(|| String::from(config.requirepass.expose())),
         timeout: Duration::from_secs(STEP_SECONDS),
     };

@@ -16,6 +16,8 @@ const INFO_BYTES_MAX: u64 = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probe {
     pub endpoint: Endpoint,
+    /// Empty for the default user.
+    pub user: String,
     /// Empty to skip AUTH.
     pub password: String,
     /// Limit for each step: connecting, each write, each read.
@@ -37,7 +39,8 @@ impl Probe {
     pub fn run(&self) -> Result<&'static str, String> {
         let mut stream = BufReader::new(self.endpoint.connect(self.timeout)?);
         if !self.password.is_empty() {
-            let reply = command(&mut stream, &["AUTH", &self.password])?;
+            let words = ["AUTH", &self.user, &self.password].into_iter().filter(|word| !word.is_empty());
+            let reply = command(&mut stream, &words.collect::<Vec<_>>())?;
             if reply != "+OK" {
                 return Err(format!("authentication failed: {reply}"));
             }
@@ -147,6 +150,7 @@ mod tests {
     fn probe(port: u16) -> Probe {
         Probe {
             endpoint: Endpoint::Tcp(String::from("127.0.0.1"), port),
+            user: String::new(),
             password: String::new(),
             timeout: Duration::from_secs(10),
             health: None,

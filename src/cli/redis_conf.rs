@@ -100,11 +100,10 @@ mod tests {
         let imported = convert("redis.conf", text);
         assert_eq!(
             imported.toml,
-            "bind = [\"127.0.0.1\", \"-::1\"]\nport = 7001\nrequirepass = \"a b\"\nmaxmemory = \"100mb\"\n\
+            "bind = [\"127.0.0.1\", \"-::1\"]\nport = 7001\nrequirepass = \"a b\"\nsave = \"900 1\"\nmaxmemory = \"100mb\"\n\
              client-output-buffer-limit = [\"normal 1 2 3\", \"replica 256mb 64mb 60\", \"pubsub 4 5 6\"]\n"
         );
         let beginnings = [
-            "redis.conf:7: save is omitted. Always empty",
             "redis.conf:8: appendonly is omitted. Always `no`",
             "redis.conf:12: pidfile is not supported",
             "redis.conf:13: timeout: expected an integer",

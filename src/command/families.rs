@@ -1,7 +1,8 @@
 //! All commands, in the order of COMMAND. A new family needs a line in `FAMILIES`.
 
+use crate::command::acl;
 use crate::command::admin::{
-    acl, client, config, connection, debug, flush, info, introspect, latency, memory, monitor, persistence,
+    client, config, connection, debug, flush, info, introspect, latency, memory, monitor, persistence,
     server, shutdown, slowlog, unsupported,
 };
 use crate::command::core::registry::{self, CommandTable};
@@ -78,7 +79,7 @@ static FAMILIES: &[&[Spec]] = &[
     slowlog::COMMANDS,
     latency::COMMANDS,
     memory::COMMANDS,
-    acl::COMMANDS,
+    acl::specs::COMMANDS,
     debug::COMMANDS,
     server::COMMANDS,
     persistence::save::COMMANDS,

@@ -7,10 +7,12 @@
 //! - `transaction`: MULTI, EXEC, WATCH.
 //! - `scripting`: EVAL, SCRIPT, FUNCTION, and the host that runs their commands.
 //! - `pubsub`: PUBLISH, SUBSCRIBE, PUBSUB.
+//! - `acl`: users and their permissions.
 //! - `admin`: commands for connections, statistics, configuration and diagnosis.
 //! - `import_client`: runs commands for a snapshot or a primary, without a socket.
 //! - `cluster`: CLUSTER, and the gateway's plans for commands on several nodes.
 
+pub mod acl;
 pub mod admin;
 pub mod cluster;
 pub mod core;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::command::acl;
 use crate::command::core::context::Cx;
 use crate::command::core::registry::Command;
 use crate::command::core::session::{ReplyMode, Session, Transaction, WatchedKey};
@@ -105,6 +106,7 @@ pub fn discard(hub: &Hub, session: &mut Session) {
     if session.transaction.take().is_some() {
         session.client.set(flag::MULTI, false);
         session.client.queued_commands.store(-1, Ordering::Relaxed);
+        session.client.queued_bytes.store(0, Ordering::Relaxed);
     }
     unwatch_all(hub, session);
 }
@@ -120,6 +122,7 @@ fn unwatch_all(hub: &Hub, session: &mut Session) {
     session.remote_watched_slot = None;
     session.watch_flag.store(false, Ordering::Relaxed);
     session.client.watched_keys.store(0, Ordering::Relaxed);
+    session.client.watched_bytes.store(0, Ordering::Relaxed);
 }
 
 fn multi(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
@@ -142,6 +145,7 @@ fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     if cx.must_retry {
         return result;
     }
+    cx.session.client.queued_bytes.store(0, Ordering::Relaxed);
     unwatch_all(cx.hub, cx.session);
     result
 }
@@ -190,7 +194,14 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     for (command, args) in &transaction.queue {
         let mark = cx.reply.mark();
         let is_silent = replies_on && cx.session.reply_mode == ReplyMode::Off;
-        run::run_queued(cx, command, args.as_args());
+        match acl::check::check((cx.hub, cx.worker), cx.session, (command, args.as_args()), "multi") {
+            Ok(()) => run::run_queued(cx, command, args.as_args()),
+            Err(error) => cx.reply.error(&Error::Custom(format!(
+                "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
+                 This command is no longer allowed for the following reason: {}",
+                error.to_string().trim_start_matches("NOPERM ")
+            ))),
+        }
         if is_silent {
             keep_pushes(cx, mark);
         }
@@ -246,6 +257,7 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let existed = cx.data.find_for_update(&key).is_some();
         if cx.data.db(&key).watch(bytes, Arc::clone(&cx.session.watch_flag)) {
             cx.session.watched.push(WatchedKey { db: number, key: bytes.into(), existed });
+            cx.session.client.watched_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         }
     }
     cx.session.client.watched_keys.store(cx.session.watched.len() as u32, Ordering::Relaxed);

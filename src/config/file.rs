@@ -203,8 +203,11 @@ fn effective_value(param: &Param, value: &Value) -> Option<String> {
     Some(param.print(&config))
 }
 
-/// Atomically replaces the file at `path`.
-fn replace(path: &Path, text: &str) -> std::io::Result<()> {
+/// Atomically replaces the file at `path`, and keeps its permissions.
+///
+/// # Errors
+/// Those of the system. The file is unchanged.
+pub fn replace(path: &Path, text: &str) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("/"));
     let temporary = path.with_extension(format!("rewrite-{}", std::process::id()));
     let written = File::create(&temporary).and_then(|mut file| {

@@ -9,6 +9,7 @@
 //! - [`redis_only`]: parameters of Redis that Larder lacks
 //! - [`types`], [`choices`], [`persistence`]: value types, their parsing and printing
 //! - [`file`](mod@file), [`sources`]: the TOML file; precedence of flags, environment and file
+//! - [`secret`], [`tls`]: passwords and certificates, and their files
 //! - [`store`]: the published snapshot, CONFIG GET and SET
 //! - [`container`]: memory limit and cores of this machine or container
 
@@ -19,8 +20,10 @@ pub mod param;
 pub mod params;
 pub mod persistence;
 pub mod redis_only;
+pub mod secret;
 pub mod sources;
 pub mod store;
+pub mod tls;
 pub mod types;
 
 pub use params::Config;

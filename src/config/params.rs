@@ -13,8 +13,10 @@ use crate::config::choices::{
 use crate::config::container;
 use crate::config::param::{Access, Param};
 use crate::config::persistence::{FileName, HostAndPort, SavePoints};
+use crate::config::secret::Secret;
+use crate::config::tls::ClientAuth;
 use crate::config::types::{
-    BindAddress, ClientsLimit, FileMode, Fixed, MemoryLimit, OutputLimits, Percentiles, Secret, Value,
+    BindAddress, ClientsLimit, FileMode, Fixed, MemoryLimit, OutputLimits, Percentiles, Value,
 };
 
 /// Maximum of most integer parameters of Redis.
@@ -59,7 +61,7 @@ parameters! {
     "Network" {
         /// Addresses to listen on. Prefix an address with `-` to ignore it if this machine does not have it.
         bind: Vec<BindAddress> = Param::plain("bind", "127.0.0.1 -::1").many();
-        /// TCP port for clients. 0 for none if there is a unix socket, otherwise for any free port.
+        /// TCP port for clients. 0 for none if there is a unix socket or a `tls-port`, otherwise for any free port.
         port: u16 = Param::integer("port", 0, 65535, "6379");
         /// Path of the unix socket for clients; empty for none.
         unixsocket: String = Param::plain("unixsocket", "");
@@ -78,6 +80,34 @@ parameters! {
         /// Password that clients must send with AUTH; empty for none.
         requirepass: Secret = Param::plain("requirepass", "").mutable().secret();
     }
+    "Security" {
+        /// File with the value of `requirepass`; empty for none. A change of its contents takes effect within a second.
+        requirepass_file: String = Param::plain("requirepass-file", "");
+        /// File with ACL users, one `user` line each; empty for none. SIGHUP and ACL LOAD read it again.
+        aclfile: String = Param::plain("aclfile", "");
+        /// Maximum number of entries in ACL LOG.
+        acllog_max_len: u64 = Param::integer("acllog-max-len", 0, INT_MAX, "128").mutable();
+        /// Close a connection that has not authenticated or ended its TLS handshake after this many seconds; 0 to
+        /// disable.
+        auth_timeout: u64 = Param::integer("auth-timeout", 0, INT_MAX, "60").mutable();
+        /// Whether the log records connections, authentications, administrative commands and flushes.
+        audit_log: bool = Param::plain("audit-log", "no").mutable();
+    }
+    "TLS" {
+        /// TCP port for clients with TLS; 0 for none.
+        tls_port: u16 = Param::integer("tls-port", 0, 65535, "0");
+        /// PEM file with the server's certificate chain. New contents of the three files take effect within a second.
+        tls_cert_file: String = Param::plain("tls-cert-file", "").mutable();
+        /// PEM file with the private key of that certificate, without a passphrase.
+        tls_key_file: String = Param::plain("tls-key-file", "").mutable();
+        /// PEM file with the authorities that sign the certificates of clients and of other nodes.
+        tls_ca_cert_file: String = Param::plain("tls-ca-cert-file", "").mutable();
+        /// Whether clients need a certificate. With `optional`, only one that they present must be valid.
+        tls_auth_clients: ClientAuth = Param::plain("tls-auth-clients", "yes").mutable();
+        /// Whether a node announces `tls-port` to clients. The gateway, its connections to other nodes, and
+        /// `cluster-external-port` then use TLS, too. All nodes need the same value.
+        tls_cluster: bool = Param::plain("tls-cluster", "no");
+    }
     "Threads" {
         /// Worker threads; 0 for one per available core (CPU affinity and container quota).
         threads: u64 = Param::integer("threads", 0, 1024, "0");
@@ -90,6 +120,9 @@ parameters! {
         /// Memory limit for data and clients: bytes, or a percentage of the container's or machine's memory. 0 for
         /// no limit. When it is reached, `maxmemory-policy` selects the keys to evict.
         maxmemory: MemoryLimit = Param::plain("maxmemory", "75%").mutable();
+        /// Limit for the buffers, transactions and subscriptions of all clients together: bytes, or a percentage of
+        /// `maxmemory` but at least 64 MB. 0 for no limit. Beyond it, the largest clients are disconnected.
+        maxmemory_clients: ClientsLimit = Param::plain("maxmemory-clients", "20%").mutable();
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::plain("maxmemory-policy", "allkeys-lru").mutable();
@@ -162,10 +195,12 @@ parameters! {
     "Replication from Redis" {
         /// Host and port of a Redis or Valkey that a single server replicates from its start; empty for none.
         replicaof: HostAndPort = Param::plain("replicaof", "").alias(&["slaveof"]).many();
-        /// User for that server; empty for `default`.
+        /// User for that server, and for the gateway's connections to other nodes; empty for `default`.
         masteruser: String = Param::plain("masteruser", "").alias(&["primaryuser"]).mutable();
-        /// Password for that server; empty for none.
+        /// Password of that user; empty for none. The gateway then sends `requirepass`.
         masterauth: Secret = Param::plain("masterauth", "").alias(&["primaryauth"]).mutable().secret();
+        /// File with the value of `masterauth`; empty for none. A change of its contents takes effect within a second.
+        masterauth_file: String = Param::plain("masterauth-file", "");
     }
     "Shutdown" {
         /// Maximum time, in seconds, that a shutdown waits for clients to read their replies.
@@ -206,6 +241,12 @@ parameters! {
         cluster_name: String = Param::plain("cluster-name", "larder");
         /// Secret shared by all nodes; encrypts and authenticates the connections between them.
         cluster_secret: Secret = Param::plain("cluster-secret", "").secret();
+        /// File with the value of `cluster-secret`, which is read at the start; empty for none.
+        cluster_secret_file: String = Param::plain("cluster-secret-file", "");
+        /// A second secret that this node accepts from others while the secret is being changed; empty for none.
+        cluster_secret_accepted: Secret = Param::plain("cluster-secret-accepted", "").secret();
+        /// File with the value of `cluster-secret-accepted`, which is read at the start; empty for none.
+        cluster_secret_accepted_file: String = Param::plain("cluster-secret-accepted-file", "");
         /// Allow connections between nodes without `cluster-secret` on addresses other than loopback.
         cluster_allow_insecure: bool = Param::plain("cluster-allow-insecure", "no");
         /// TCP port for the other nodes; 0 for `port` + 10000.
@@ -295,8 +336,6 @@ parameters! {
         lfu_log_factor: u64 = Param::integer("lfu-log-factor", 0, INT_MAX, "10").mutable().ineffective();
         /// No effect: frequency counters decay as the queue advances, not with time.
         lfu_decay_time: u64 = Param::integer("lfu-decay-time", 0, INT_MAX, "1").mutable().ineffective();
-        /// No effect: client buffers have limits per client, and are never evicted.
-        maxmemory_clients: ClientsLimit = Param::plain("maxmemory-clients", "0").mutable().ineffective();
         /// No effect: values are always freed outside the lock, large ones in the background.
         lazyfree_lazy_eviction: bool = Param::plain("lazyfree-lazy-eviction", "no").mutable().ineffective();
         /// No effect: values are always freed outside the lock, large ones in the background.
@@ -362,6 +401,11 @@ impl Config {
     /// Path of the snapshot; `None` without `dir`.
     pub fn snapshot_path(&self) -> Option<PathBuf> {
         (!self.dir.is_empty()).then(|| Path::new(&self.dir).join(&self.dbfilename.0))
+    }
+
+    /// The value of `maxmemory-clients` in bytes; 0 for no limit.
+    pub fn clients_limit_bytes(&self) -> u64 {
+        self.maxmemory_clients.bytes(self.maxmemory.bytes())
     }
 
     /// Whether this server is configured as a cluster node.

@@ -45,7 +45,8 @@ static IGNORED: &[(&[&str], Param)] = &[
     ),
     (&["io-threads", "io-threads-do-reads"], Param::ignored("`threads` sets the number of threads")),
     (&["active-defrag-*", "jemalloc-bg-thread"], Param::ignored("the allocator limits fragmentation")),
-    (&["acl-pubsub-default", "acllog-max-len"], Param::ignored("the only user is `default`")),
+    (&["acl-pubsub-default"], Param::ignored("new users have no channels; give them the rule `allchannels`")),
+    (&["tls-prefer-server-ciphers", "tls-session-*"], Param::ignored("TLS has safe defaults")),
     (&["pidfile", "supervised"], Param::ignored("the server runs in the foreground")),
     (
         &[
@@ -71,11 +72,14 @@ static IGNORED: &[(&[&str], Param)] = &[
 
 /// Parameters that stop the start, and the reason with the alternative.
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["aclfile", "user"], "the only user is `default`; set its password with `requirepass`"),
+    (&["user"], "move the lines with users into a file, and name it in `aclfile`"),
     (&["include"], "copy the parameters of that file"),
     (&["loadmodule"], "there are no modules"),
-    (&["rename-command"], "commands have fixed names; restrict access with `requirepass` and a firewall"),
-    (&["tls-*"], "there is no TLS; use a tunnel such as stunnel"),
+    (&["rename-command"], "commands have fixed names; deny commands with ACL rules"),
+    (
+        &["tls-*"],
+        "TLS always offers versions 1.2 and 1.3 with safe ciphers, and `larder --help-all` lists its parameters",
+    ),
 ];
 
 fn is_among(names: &[&str], name: &str) -> bool {
@@ -108,7 +112,7 @@ mod tests {
         for name in names.chain(REFUSED.iter().flat_map(|(names, _)| *names)) {
             assert!(param::find(name).is_none(), "{name}");
         }
-        assert!(ignored("DBfilename").is_some() && ignored("repl-backlog-size").is_some());
+        assert!(ignored("RDBchecksum").is_some() && ignored("repl-backlog-size").is_some());
         assert!(ignored("maxmemry").is_none() && ignored("tls-port").is_none());
         assert!(refusal("tls-port").is_some() && refusal("port").is_none());
     }

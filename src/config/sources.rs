@@ -134,6 +134,13 @@ pub fn configure(settings: &[Setting]) -> Result<Config, String> {
             "replicaof: a cluster node cannot replicate another server; use `larder import`",
         ));
     }
+    if config.tls_cluster && config.tls_port == 0 {
+        return Err(String::from("tls-cluster: requires tls-port"));
+    }
+    if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {
+        return Err(String::from("port 0: a cluster node with only tls-port requires tls-cluster"));
+    }
+    config.read_secret_files()?;
     Ok(config)
 }
 

@@ -8,6 +8,7 @@ use crate::base::lock::{Mutex, RwLock};
 use crate::config::file;
 use crate::config::param::{self, Param};
 use crate::config::params::{Config, PARAMS};
+use crate::config::secret::HIDDEN;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 ///
 /// An error rejects the whole change; it names the parameter and the reason. The listener must not call the store.
 pub type ChangeListener = Box<dyn Fn(&Config, &Config) -> Result<(), (&'static str, String)> + Send + Sync>;
+
+/// Called with the old and the new snapshot after the new one is published. It must not change the configuration.
+pub type ChangeObserver = Box<dyn Fn(&Config, &Config) + Send + Sync>;
 
 /// Reason why CONFIG SET or CONFIG REWRITE failed, with Redis's error text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +60,7 @@ pub struct ConfigStore {
     current: RwLock<Arc<Config>>,
     /// Locked during a whole change, so that changes are serialised.
     listeners: Mutex<Vec<ChangeListener>>,
+    observers: Mutex<Vec<ChangeObserver>>,
     file: Option<PathBuf>,
     /// Parameters that file, environment or flags define.
     explicit: Vec<&'static str>,
@@ -79,6 +84,7 @@ impl ConfigStore {
             version: AtomicU64::new(1),
             current: RwLock::new(Arc::new(config)),
             listeners: Mutex::new(Vec::new()),
+            observers: Mutex::new(Vec::new()),
             file,
             explicit: Vec::new(),
             warnings: Vec::new(),
@@ -131,6 +137,11 @@ impl ConfigStore {
         self.listeners.lock().push(listener);
     }
 
+    /// Adds an observer, for an effect that could not be undone if a listener rejected the change.
+    pub fn after_change(&self, observer: ChangeObserver) {
+        self.observers.lock().push(observer);
+    }
+
     /// CONFIG GET: names and values of the parameters that match any pattern, in the table's order, each name
     /// once.
     ///
@@ -146,7 +157,7 @@ impl ConfigStore {
                     Ok(typed) if typed.eq_ignore_ascii_case(name) => typed,
                     _ => name,
                 };
-                found.push((String::from(shown), param.print(&config)));
+                found.push((String::from(shown), shown_value(param, &config)));
             }
         }
         found
@@ -155,12 +166,33 @@ impl ConfigStore {
     /// CONFIG SET: changes all of the pairs or none.
     pub fn set(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
         let settings = resolve_pairs(pairs)?;
+        self.change(|new| {
+            let refused =
+                |change: &ParamChange<'_>, why| ConfigError::Refused { name: change.name.clone(), why };
+            settings.iter().try_for_each(|change| change.apply(new).map_err(|why| refused(change, why)))
+        })
+    }
+
+    /// Publishes the present contents of the files with passwords, if they have changed.
+    ///
+    /// # Errors
+    /// A file is unreadable or empty.
+    pub fn reload_passwords(&self) -> Result<(), String> {
+        let old = self.load();
+        let mut new = Config::clone(&old);
+        new.read_password_files()?;
+        if new == *old {
+            return Ok(());
+        }
+        let read = |new: &mut Config| new.read_password_files().map_err(ConfigError::Rewrite);
+        self.change(read).map_err(|_| String::from("a file with a password has changed again"))
+    }
+
+    fn change(&self, edit: impl FnOnce(&mut Config) -> Result<(), ConfigError>) -> Result<(), ConfigError> {
         let listeners = self.listeners.lock();
         let old = self.load();
         let mut new = Config::clone(&old);
-        for change in &settings {
-            change.apply(&mut new).map_err(|why| ConfigError::Refused { name: change.name.clone(), why })?;
-        }
+        edit(&mut new)?;
         for (applied, listener) in listeners.iter().enumerate() {
             if let Err((name, why)) = listener(&old, &new) {
                 for earlier in listeners.iter().take(applied) {
@@ -171,8 +203,10 @@ impl ConfigStore {
                 return Err(ConfigError::Refused { name, why });
             }
         }
-        *self.current.write() = Arc::new(new);
+        let new = Arc::new(new);
+        *self.current.write() = Arc::clone(&new);
         self.version.fetch_add(1, Ordering::Release);
+        self.observers.lock().iter().for_each(|observer| observer(&old, &new));
         Ok(())
     }
 
@@ -182,6 +216,14 @@ impl ConfigStore {
         let _one_at_a_time = self.listeners.lock();
         file::rewrite(path, &self.load()).map_err(ConfigError::Rewrite)
     }
+}
+
+/// A value for CONFIG GET.
+fn shown_value(param: &Param, config: &Config) -> String {
+    let value = param.print(config);
+    let has_file =
+        || param::find(&format!("{}-file", param.name)).is_some_and(|file| !file.print(config).is_empty());
+    if param.secret && (!value.is_empty() || has_file()) { HIDDEN.to_owned() } else { value }
 }
 
 /// One valid pair of CONFIG SET.
@@ -345,13 +387,13 @@ mod tests {
             names,
             [
                 "maxmemory",
+                "maxmemory-clients",
                 "maxmemory-policy",
+                "replicaof",
+                "slaveof",
                 "maxmemory-samples",
                 "maxmemory-eviction-tenacity",
-                "Hz",
-                "maxmemory-clients",
-                "replicaof",
-                "slaveof"
+                "Hz"
             ]
         );
     }

@@ -238,38 +238,6 @@ impl Value for Vec<String> {
     }
 }
 
-/// Text that Debug output hides.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    /// The text; empty if none is set.
-    pub fn expose(&self) -> &str {
-        &self.0
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(if self.0.is_empty() { "none" } else { "***" })
-    }
-}
-
-impl Value for Secret {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
-        self.0 = text.to_owned();
-        Ok(())
-    }
-
-    fn print(&self, _: &ValueKind) -> String {
-        self.0.clone()
-    }
-
-    fn expects(_: &ValueKind) -> String {
-        String::from("text")
-    }
-}
-
 /// A parameter with a single valid value; see [`ValueKind::Only`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fixed;
@@ -364,6 +332,20 @@ impl Value for MemoryLimit {
 /// The value of `maxmemory-clients`, bytes or a percentage; accepted without effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientsLimit(String);
+
+impl ClientsLimit {
+    /// A percentage of a small `maxmemory` would not admit ordinary pipelines.
+    const PERCENTAGE_MIN_BYTES: u64 = 64 << 20;
+
+    /// The limit for this `maxmemory`; 0 for none.
+    pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
+        match self.0.strip_suffix('%').map(|percent| percent.parse().unwrap_or(0)) {
+            Some(percent) if percent == 0 || maxmemory_bytes == 0 => 0,
+            Some(percent) => (maxmemory_bytes / 100 * percent).max(Self::PERCENTAGE_MIN_BYTES),
+            None => self.0.parse().unwrap_or(0),
+        }
+    }
+}
 
 impl Value for ClientsLimit {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {

@@ -64,6 +64,7 @@ impl MemoryHeadroom {
     /// Adjusts the reserve to the present resident memory, and the part that replicas take. Returns the number of
     /// keys evicted since the last call. Call it from one thread, a few times per second.
     pub fn adjust(&self, keyspace: &Keyspace) -> u64 {
+        let Some(removals) = keyspace.removals_unless_busy() else { return 0 };
         keyspace.balance_roles();
         let limit_bytes = keyspace.limit_bytes();
         let is_new = self.limit_bytes.swap(limit_bytes, Ordering::Relaxed) != limit_bytes;
@@ -72,7 +73,7 @@ impl MemoryHeadroom {
         let grown_bytes = process::resident_bytes().saturating_sub(self.baseline_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
-        let total = keyspace.removals().evicted;
+        let total = removals.evicted;
         let evicted = total.saturating_sub(self.evicted.swap(total, Ordering::Relaxed));
         let is_full = evicted > 0 || free_bytes < limit_bytes / FULL_DIVISOR;
         keyspace

@@ -6,6 +6,7 @@
 //! tracking/        client-side caching: tracked keys and invalidations
 //! scripting/       script cache, function libraries, running scripts
 //! cluster/         routing, node status and counters of the cluster
+//! security/        users, certificates, ACL LOG and the audit log
 //! stats/           statistics of INFO, SLOWLOG and LATENCY
 //! process          identity of this process, and its memory headroom
 //! memory_headroom  reserve of maxmemory against fragmentation
@@ -24,6 +25,7 @@ pub mod process;
 pub mod pubsub;
 pub mod replication;
 pub mod scripting;
+pub mod security;
 pub mod shutdown_signal;
 pub mod stats;
 pub mod tracking;
@@ -50,12 +52,23 @@ pub struct Hub {
     pub cluster: cluster::ClusterHandle,
     pub replication: replication::Replication,
     pub persistence: persistence::Persistence,
+    pub security: security::Security,
     pub stats: stats::Stats,
     pub process: process::ProcessState,
     pub shutdown_signal: shutdown_signal::ShutdownSignal,
 }
 
 impl Hub {
+    /// Writes an event of a client to the audit log.
+    pub fn audit(
+        &self,
+        client: &clients::Client,
+        event: security::audit::AuditEvent,
+        text: impl std::fmt::Display,
+    ) {
+        self.security.audit.record(self.config.load().audit_log, self.clock.wall_ms(), client, event, text);
+    }
+
     /// Whether the requested shutdown ends with a snapshot for the next process.
     pub fn keeps_keys_at_shutdown(&self) -> bool {
         let config = self.config.load();

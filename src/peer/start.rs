@@ -49,7 +49,9 @@ use crate::peer::transport::pool::{ConnectionPool, Identity};
 pub struct NodeConfig {
     pub cluster_name: String,
     /// Shared by all nodes of the cluster.
-    pub cluster_secret: String,
+    pub cluster_secret: Vec<u8>,
+    /// A second secret that is accepted from other nodes.
+    pub accepted_secret: Option<Vec<u8>>,
     /// Addresses and names where other nodes may be.
     pub seeds: Vec<String>,
     /// Number of nodes that create a cluster.
@@ -76,6 +78,11 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    fn gossip(&self, node_id: NodeId, incarnation: u64, rng_seed: u64) -> GossipConfig {
+        let (cluster_name, peer_addr) = (self.cluster_name.clone(), self.peer_address);
+        GossipConfig { cluster_name, node_id, incarnation, peer_addr, rng_seed }
+    }
+
     /// Sets the IP address that clients and other nodes get.
     pub fn set_ip(&mut self, ip: IpAddr) {
         self.peer_address.set_ip(ip);
@@ -183,18 +190,12 @@ pub async fn start(
     let known_cluster = bootstrap_files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
     let cluster = known_cluster.unwrap_or_default();
     let (identity, identity_changes) = watch::channel(config.identity(id, incarnation, cluster));
-    let secret = config.cluster_secret.as_bytes();
+    let secret = (config.cluster_secret.as_slice(), config.accepted_secret.as_deref());
     let pool = ConnectionPool::new(Arc::clone(&net), identity_changes, secret, hub.clock.clone());
     let rpc = Arc::new(RpcClient::new(pool.clone()));
     let (joined, has_joined) = watch::channel(false);
     let seeds = start_seeds(&config, has_joined, &hub)?;
-    let gossip_config = GossipConfig {
-        cluster_name: config.cluster_name.clone(),
-        node_id: id,
-        incarnation,
-        peer_addr: config.peer_address,
-        rng_seed: rng.next_u64(),
-    };
+    let gossip_config = config.gossip(id, incarnation, rng.next_u64());
     let gossip = Gossip::start(gossip_config, pool.clone(), metadata_of(&member), seeds.addresses());
     let timing = Timing { node_timeout_ms: config.node_timeout_ms };
     let transport = Arc::new(RpcRaftTransport { rpc: Arc::clone(&rpc) });

@@ -49,6 +49,7 @@ pub struct Loaded {
 }
 
 /// The parts of a file, in order.
+#[expect(clippy::large_enum_variant, reason = "a load has only one")]
 enum Parts<'a> {
     Own(SectionReader<FileReader<'a>>),
     Other(BatchReader<FileReader<'a>>),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
+use crate::config::tls::{TlsFiles, provider};
 use crate::remote::dns::resolve_blocking;
 
 const DEFAULT_PORT: u16 = 6379;
@@ -22,13 +23,17 @@ pub enum Endpoint {
     Tcp(String, u16),
     /// The same with TLS. The certificate must be signed by an authority of the system, or of `SSL_CERT_FILE`.
     Tls(String, u16),
+    /// TLS to a node, with the authority and the certificate of the `tls-` parameters.
+    NodeTls(String, u16, Arc<TlsFiles>),
     Unix(PathBuf),
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp(host, port) | Self::Tls(host, port) => write!(f, "{host}:{port}"),
+            Self::Tcp(host, port) | Self::Tls(host, port) | Self::NodeTls(host, port, _) => {
+                write!(f, "{host}:{port}")
+            }
             Self::Unix(path) => path.display().fmt(f),
         }
     }
@@ -79,6 +84,7 @@ impl ServerTarget {
         let or_own = |own: &str| if host.is_empty() { own } else { host }.to_owned();
         let endpoint = match &self.endpoint {
             Endpoint::Tls(own, _) => Endpoint::Tls(or_own(own), port),
+            Endpoint::NodeTls(own, _, files) => Endpoint::NodeTls(or_own(own), port, Arc::clone(files)),
             Endpoint::Tcp(own, _) => Endpoint::Tcp(or_own(own), port),
             Endpoint::Unix(_) => Endpoint::Tcp(or_own("127.0.0.1"), port),
         };
@@ -134,7 +140,15 @@ impl Endpoint {
         let stream: io::Result<Box<dyn ByteStream>> = match self {
             Self::Tcp(host, port) => connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _),
             Self::Tls(host, port) => {
-                connect_tcp(host, *port, timeout).and_then(|stream| start_tls(host, stream))
+                let advice = |why| {
+                    io::Error::other(format!("{why}; SSL_CERT_FILE names the file of a private authority"))
+                };
+                connect_tcp(host, *port, timeout)
+                    .and_then(|stream| start_tls(host, stream, system_config()?).map_err(advice))
+            }
+            Self::NodeTls(host, port, files) => {
+                let config = files.client_config()?;
+                connect_tcp(host, *port, timeout).and_then(|stream| start_tls(host, stream, config))
             }
             Self::Unix(path) => UnixStream::connect(path)
                 .and_then(|stream| stream.set_write_timeout(Some(timeout)).map(|()| Box::new(stream) as _)),
@@ -156,22 +170,22 @@ fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream
     Ok(stream)
 }
 
-fn start_tls(host: &str, mut stream: TcpStream) -> io::Result<Box<dyn ByteStream>> {
+/// Trusts the authorities of the system.
+fn system_config() -> io::Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    #[expect(
-        deprecated,
-        reason = "ring lacks post-quantum key exchange, but aws-lc adds minutes to each build"
-    )]
-    let provider = rustls::crypto::ring::default_provider();
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
-    let config = builder.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth();
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    Ok(Arc::new(builder.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth()))
+}
+
+fn start_tls(
+    host: &str,
+    mut stream: TcpStream,
+    config: Arc<ClientConfig>,
+) -> io::Result<Box<dyn ByteStream>> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    let mut session = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
-    let advice =
-        |error| io::Error::other(format!("{error}; SSL_CERT_FILE names the file of a private authority"));
-    session.complete_io(&mut stream).map_err(advice)?;
+    let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
+    session.complete_io(&mut stream)?;
     Ok(Box::new(StreamOwned::new(session, stream)))
 }
 

@@ -22,9 +22,11 @@ impl Topology {
     /// # Errors
     /// That of the last seed.
     pub fn discover(seeds: &[ServerTarget]) -> Result<Self, String> {
-        seeds
-            .iter()
-            .fold(Err("no server is named".to_owned()), |found, seed| found.or_else(|_| Self::ask(seed)))
+        let mut found = Err("no server is named".to_owned());
+        for seed in seeds {
+            found = found.or_else(|_| Self::ask(seed));
+        }
+        found
     }
 
     fn ask(seed: &ServerTarget) -> Result<Self, String> {

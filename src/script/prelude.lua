@@ -34,7 +34,8 @@ end
 
 -- table.insert moves elements in C code that no hook can interrupt, so positions far before the first are
 -- refused.
-local far = -1000000
+-- C cuts a position to 32 bits, so a huge one may become such a position.
+local far, int_max = -1000000, 2147483647
 
 local function insert(t, ...)
   if type(t) ~= 'table' then
@@ -53,14 +54,14 @@ local function insert(t, ...)
   place = tonumber(place)
   if not place then
     fail("bad argument #2 to 'insert' (number expected, got " .. type((...)) .. ")")
-  elseif not (place > far) then
+  elseif not (place > far and place <= int_max) then
     fail("bad argument #2 to 'insert' (position out of bounds)")
   end
   return raw_insert(t, place, value)
 end
 
 -- A call has room for 8,000 arguments and results. C counts them in 32 bits and would miss an overflow.
-local room, int_max = 8000, 2147483647
+local room = 8000
 
 local function unpack(t, i, j)
   if type(t) ~= 'table' then

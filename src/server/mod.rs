@@ -61,7 +61,9 @@ impl Server {
     pub fn start(hub: Arc<Hub>, config: &Config, inherited: Vec<TcpListener>) -> Result<Self, String> {
         net::fd_limit::ensure_limit(&hub)?;
         let bound = net::listener::bind(config, inherited)?;
-        let local_addrs = bound.iter().filter_map(BoundListener::address).collect();
+        let is_tls = config.tls_cluster || config.tls_port != 0 && config.port == 0;
+        let address = if is_tls { BoundListener::tls_address } else { BoundListener::address };
+        let local_addrs = bound.iter().filter_map(address).collect();
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
         let server = Self { hub, local_addrs, threads, kept_listeners: Arc::default() };
         // If a thread fails to start, dropping the server stops the others.
@@ -97,7 +99,8 @@ impl Server {
         self.threads.spawn("larder-accept".to_owned(), move || accept(&hub, (bound, &kept), workers, &stop))
     }
 
-    /// TCP addresses of the client port, in the order of `bind`.
+    /// TCP addresses of the client port, in the order of `bind`. It is `tls-port` if only that serves, or
+    /// if a cluster announces it.
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.local_addrs
     }

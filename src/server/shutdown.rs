@@ -31,8 +31,8 @@ use crate::hub::shutdown_signal::ShutdownMode;
 const SAME_SIGNAL_NS: u64 = 1_000_000_000;
 
 /// Starts a thread that handles signals for the rest of the process. SIGTERM and SIGINT start a shutdown, and a
-/// second one exits with code 1. SIGHUP calls `reopen_log`, and SIGUSR2 requests an upgrade. Fails if the handlers cannot be installed.
-pub fn handle_signals(hub: &Arc<Hub>, reopen_log: impl Fn() + Send + 'static) -> io::Result<()> {
+/// second one exits with code 1. SIGHUP calls `on_hangup`, and SIGUSR2 requests an upgrade. Fails if the handlers cannot be installed.
+pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let inside = runtime.enter();
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -47,7 +47,7 @@ pub fn handle_signals(hub: &Arc<Hub>, reopen_log: impl Fn() + Send + 'static) ->
                     _ = terminate.recv() => "SIGTERM",
                     _ = interrupt.recv() => "SIGINT",
                     _ = hangup.recv() => {
-                        reopen_log();
+                        on_hangup();
                         continue;
                     }
                     _ = upgrade.recv() => {

@@ -105,8 +105,7 @@ impl WorkerContext {
         let connection = match (ClientStream::register(socket), origin) {
             (Ok(stream), HandoffOrigin::Accepted(listener_kind)) => {
                 self.stats.borrow().connections_opened.add(1);
-                let authenticated = self.hub.config.load().requirepass.expose().is_empty();
-                Connection::new(guard, stream, authenticated, listener_kind)
+                Connection::new(guard, stream, listener_kind)
             }
             (Ok(stream), HandoffOrigin::Moved(moved)) => Connection::resume(guard, stream, *moved),
             (Err(error), origin) => {
@@ -139,11 +138,12 @@ impl WorkerContext {
         }
     }
 
-    /// Checks one of [`CLIENT_CHECK_SLICES`] parts of the connections. Closes those that are idle, closing or
-    /// over their output limit for too long.
+    /// Checks one of [`CLIENT_CHECK_SLICES`] parts of the connections. Closes those that are idle, closing,
+    /// unauthenticated or over their output limit for too long.
     fn enforce_client_limits(&self, now_ms: u64) {
         let config = self.hub.config.load();
         let timeout_ms = config.timeout.saturating_mul(1000);
+        let (auth_ms, memory_bytes) = (config.auth_timeout * 1000, config.clients_limit_bytes());
         let limits = &config.client_output_buffer_limit;
         let mut connections = self.connections.borrow_mut();
         for _ in 0..connections.len().div_ceil(CLIENT_CHECK_SLICES) {
@@ -152,7 +152,11 @@ impl WorkerContext {
             let client = &slot.client;
             let idle_ms = client.idle_ms(now_ms);
             let may_be_idle = client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED);
-            if client.has(flag::CLOSING) && idle_ms > CLOSE_LINGER_MS {
+            let is_late = auth_ms > 0
+                && client.has(flag::AWAITS_AUTH | flag::HANDSHAKE)
+                && now_ms > client.connected_ms + auth_ms;
+            self.hub.clients.count_memory(client, memory_bytes);
+            if is_late || client.has(flag::CLOSING) && idle_ms > CLOSE_LINGER_MS {
                 client.kill();
             } else if timeout_ms > 0 && idle_ms > timeout_ms && !may_be_idle {
                 client.signal(signal::IDLE);

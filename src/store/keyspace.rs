@@ -31,6 +31,8 @@ use crate::store::memory::role_state::Roles;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 use crate::store::observe::invalidation::{ModifiedKeys, PendingModifiedKeys};
 
+/// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
+const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
 /// Eviction slices that every write may run, and the bytes of a write that allow one more.
 const SLICES_MIN: usize = 8;
 const SLICE_BYTES: usize = 256;
@@ -408,7 +410,8 @@ impl Keyspace {
     /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild and
     /// defragmentation. Returns the kind of work that remains.
     pub fn maintain(&self, shard: usize, now_ms: u64, may_remove: bool) -> Backlog {
-        let mut guard = self.lock(shard);
+        // A long command must not stop the worker that only maintains its shard.
+        let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else { return Backlog::None };
         let is_reserved = self.reserved_shards() >> shard & 1 != 0;
         let expire = may_remove && !is_reserved && self.active_expire.load(Ordering::Relaxed);
         let (mut removals, mut housekeeping) = (false, false);
@@ -446,6 +449,12 @@ impl Keyspace {
     pub fn removals(&self) -> RemovalStats {
         let shards = (0..self.shards.len()).map(|shard| self.lock(shard).removals());
         shards.fold(RemovalStats::default(), |sum, shard| sum + shard)
+    }
+
+    /// As [`Self::removals`], but `None` while a long command holds a shard.
+    pub fn removals_unless_busy(&self) -> Option<RemovalStats> {
+        let mut shards = (0..self.shards.len()).map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
+        shards.try_fold(RemovalStats::default(), |sum, shard| Some(sum + shard?.removals()))
     }
 
     /// Number of entries of a database, including expired ones that were not removed yet, without those of hidden

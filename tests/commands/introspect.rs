@@ -215,7 +215,7 @@ fn time_role_lolwut_and_similar_commands() {
 }
 
 #[test]
-fn acl_shows_a_single_user() {
+fn acl_shows_the_default_user() {
     check(
         r#"
         ACL WHOAMI                   => "default"
@@ -224,7 +224,8 @@ fn acl_shows_a_single_user() {
         ACL GETUSER nosuch           => nil
         ACL CAT nosuch               => -ERR Unknown category 'nosuch'
         ACL CAT read x               => -ERR unknown subcommand or wrong number of arguments for 'CAT'. Try ACL HELP.
-        ACL SETUSER bob on           => -ERR unknown subcommand 'SETUSER'. Try ACL HELP.
+        ACL SAVE                     => -ERR This Redis instance is not configured to use an ACL file. Start the server with --aclfile.
+        ACL SETUSER bob maybe        => -ERR Error in ACL SETUSER modifier 'maybe': Syntax error
         "#,
     );
     both_protocols(&[], |_, client| {
@@ -244,7 +245,7 @@ fn acl_shows_a_single_user() {
     for line in ["ACL LIST", "ACL GETUSER default"] {
         let shown = client.line(line).to_string();
         assert!(
-            shown.contains("hidden") && !shown.contains("nopass") && !shown.contains("secret"),
+            shown.contains("2bb80d53") && !shown.contains("nopass") && !shown.contains("secret"),
             "{shown}"
         );
     }
@@ -254,16 +255,11 @@ fn acl_shows_a_single_user() {
 fn unsupported_commands_fail_with_an_explanation() {
     check(
         r#"
-        REPLICAOF localhost 7000 => -ERR replication is not supported: this server is a master without replicas
         REPLICAOF no one         => OK
         SLAVEOF NO ONE           => OK
-        PSYNC ? -1               => -ERR replication is not supported: this server is a master without replicas
-        SYNC                     => -ERR replication is not supported: this server is a master without replicas
-        REPLCONF a b             => -ERR replication is not supported: this server is a master without replicas
-        SAVE                     => -ERR saving to disk is not supported: all data is in memory only
-        BGSAVE                   => -ERR saving to disk is not supported: all data is in memory only
-        BGSAVE SCHEDULE          => -ERR saving to disk is not supported: all data is in memory only
-        BGREWRITEAOF             => -ERR saving to disk is not supported: all data is in memory only
+        SAVE                     => -ERR there is no directory for snapshots: start the server with --dir
+        BGSAVE SCHEDULE          => -ERR there is no directory for snapshots: start the server with --dir
+        BGREWRITEAOF             => -ERR there is no append-only file: use BGSAVE
         "#,
     );
     both_protocols(&[], |_, client| {

@@ -19,7 +19,7 @@ fn other_value(param: &Param) -> String {
         "bind" | "metrics-bind" | "cluster-bind" => "127.0.0.2 -::",
         "unixsocket" => "/run/larder.sock",
         "unixsocketperm" => "700",
-        "requirepass" => "-p \"ss# word",
+        "requirepass" | "masterauth" | "cluster-secret-accepted" => "-p \"ss# word",
         "maxmemory" | "maxmemory-clients" => "7340033",
         "maxmemory-policy" => "volatile-ttl",
         "loglevel" => "verbose",
@@ -37,6 +37,13 @@ fn other_value(param: &Param) -> String {
         "cluster-announce-hostname" => "cache-0.cache",
         "cluster-announce-external-host" => "cache.example.net",
         "dir" => "/var/lib/larder",
+        "dbfilename" | "masteruser" | "aclfile" | "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
+            "other"
+        }
+        // The start reads these files.
+        name if name.ends_with("-file") => "LICENSE",
+        "save" => "60 1 10 100",
+        "replicaof" => "redis.example.net 6380",
         _ => "",
     };
     if !chosen.is_empty() {
@@ -79,7 +86,8 @@ fn served(arguments: &[&str], environment: &[(&str, &str)]) -> Result<ConfigStor
 fn value(store: &ConfigStore, name: &str) -> String {
     let mut found = store.get(&[name.as_bytes()]);
     assert_eq!(found.len(), 1, "CONFIG GET {name}");
-    found.remove(0).1
+    let secret = PARAMS.iter().find(|param| param.name == name && param.secret);
+    secret.map_or(found.remove(0).1, |param| param.print(&store.load()))
 }
 
 /// Runs the program without LARDER_ variables of the developer's shell.
@@ -96,7 +104,8 @@ fn larder(arguments: &[&str]) -> Output {
 #[test]
 fn every_parameter_works_in_all_sources() {
     let folder = tempfile::tempdir().expect("a folder");
-    for param in PARAMS {
+    // That one is valid only with `tls-port`; tests/security has it.
+    for param in PARAMS.iter().filter(|param| param.name != "tls-cluster") {
         let other = other_value(param);
         let name = param.name;
 
@@ -181,14 +190,12 @@ fn command_lines_for_redis_start_the_server() {
         warnings,
         [
             "--appendonly is ignored, because a cache has no append-only file; remove it",
-            "--dbfilename is ignored, because a cache saves no snapshots; remove it",
             "--replica-announce-ip is ignored, because a cluster places its replicas itself; remove it",
-            "--save is ignored, because a cache saves no snapshots; remove it",
-            "LARDER_RDBCOMPRESSION is ignored, because a cache saves no snapshots; remove it",
+            "LARDER_RDBCOMPRESSION is ignored, because snapshots always have checksums, are validated and are not compressed; remove it",
         ]
     );
     let all = ["hz", "save", "appendonly", "protected-mode"].map(|name| value(&store, name));
-    assert_eq!(all, ["20", "", "no", "no"]);
+    assert_eq!(all, ["20", "60 1", "no", "no"]);
 
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("larder.toml");
@@ -204,10 +211,9 @@ fn command_lines_for_redis_start_the_server() {
     );
 
     for (arguments, expected) in [
-        (["--replicaof", "10.0.0.1 6379"], "--replicaof: expected nothing"),
         (["--daemonize", "yes"], "--daemonize: expected `no`, got 'yes'"),
-        (["--tls-port", "6380"], "--tls-port: parameter 'tls-port' is not supported: there is no TLS"),
-        (["--aclfile", "users.acl"], "--aclfile: parameter 'aclfile' is not supported: the only user"),
+        (["--tls-ciphers", "ALL"], "--tls-ciphers: parameter 'tls-ciphers' is not supported: TLS always"),
+        (["--user", "ann on"], "--user: parameter 'user' is not supported: move the lines"),
     ] {
         let why = served(&arguments, &[]).expect_err("it is dangerous to ignore");
         assert!(why.starts_with(expected), "{why}");

@@ -250,7 +250,7 @@ fn the_log_names_the_node_and_the_reason_for_shutdown() {
         };
         assert!(output.lines().all(|line| line.contains(&node)), "{output}");
         let count = |part: &str| output.lines().filter(|line| line.contains(part)).count();
-        assert_eq!(count("there is no persistence"), 1, "{output}");
+        assert_eq!(count("snapshots go to not/there/dump.rdb"), 1, "{output}");
         assert_eq!(count("created data directory not/there"), 1, "{output}");
         assert_eq!(count("stopped (SHUTDOWN from client 127.0.0.1:"), 1, "{output}");
     }

@@ -163,8 +163,9 @@ impl Engine {
         self.own.is_some()
     }
 
-    /// The same command, but for this engine.
+    /// The same command, but for this engine, and with the secret that the compose files demand.
     pub fn at(&self, mut command: Command) -> Command {
+        command.env("LARDER_CLUSTER_SECRET", "of-this-test");
         if let Some(host) = &self.host {
             command.env("DOCKER_HOST", host);
         }

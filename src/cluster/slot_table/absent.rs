@@ -218,7 +218,7 @@ mod tests {
             removed_at: u64::MAX,
         };
         let copy = Some(OldCopy { removed_at: u64::MAX, epoch: u64::MAX });
-        assert_eq!(postcard::to_allocvec(&process).expect("encodes").len(), 40);
+        assert_eq!(postcard::to_allocvec(&process).expect("encodes").len(), 45);
         assert_eq!(postcard::to_allocvec(&copy).expect("encodes").len(), 21);
     }
 

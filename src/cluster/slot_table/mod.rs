@@ -21,6 +21,7 @@ pub mod in_sync;
 mod migrations;
 pub mod replica_plan;
 mod restart;
+pub mod users;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -249,6 +250,8 @@ pub enum TableChange {
     /// As `Join`, for a process with the last snapshot of its `predecessor`. It inherits the slots and old copies of
     /// that incarnation.
     Resume { member: Member, predecessor: u64 },
+    /// Changes ACL users.
+    SetUsers(users::UserChanges),
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -270,6 +273,7 @@ pub enum ChangeError {
     Outdated,
     /// No other member can take the slots, or the change would end the old copy of another member.
     Indispensable,
+    TooManyUsers,
 }
 
 impl fmt::Display for ChangeError {
@@ -283,6 +287,7 @@ impl fmt::Display for ChangeError {
             Self::NotMigratable => "the slots cannot be migrated between these nodes",
             Self::UnknownMigration => "the slot migration has ended",
             Self::InvalidSlots => "the slot ranges are not ascending",
+            Self::TooManyUsers => "the rules of all users would exceed 64 KB",
             Self::Outdated => "the slot table has changed",
             Self::Indispensable => "no other node is active, or this one stands in for an absent node",
         })
@@ -318,6 +323,7 @@ pub struct SlotTable {
     pub absent: Vec<AbsentMember>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
+    pub users: users::AgreedUsers,
 }
 
 impl SlotTable {
@@ -359,6 +365,7 @@ impl SlotTable {
                 self.restart((*id, *incarnation), *grace_ms, *known)?
             }
             TableChange::Resume { member, predecessor } => self.resume(member, *predecessor)?,
+            TableChange::SetUsers(changes) => self.users.apply(changes, self.version + 1)?,
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
         self.version += 1;

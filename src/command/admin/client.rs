@@ -3,33 +3,28 @@
 //! A command never closes another connection itself. It marks and wakes the connection ([`crate::hub::clients`]),
 //! whose own task closes it.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
 use crate::base::num::parse_i64;
 use crate::command::admin::connection::{is_label, set_name};
 use crate::command::admin::introspect::help_row;
 use crate::command::admin::tracking;
+use crate::command::core::client_line::client_line;
 use crate::command::core::context::Cx;
-use crate::command::core::registry;
 use crate::command::core::session::{Closing, ReplyMode};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category::CONNECTION;
 use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::hub::clients::blocked::{UnblockReason, Waiter};
-use crate::hub::clients::{Client, NO_COMMAND, PauseKind, flag};
+use crate::hub::clients::{Client, PauseKind, flag};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
+use std::sync::Arc;
 
 /// Flags of subcommands that affect only their own connection.
 pub(in crate::command) const SELF_FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 /// Flags of subcommands that affect other connections.
 const ADMIN_FLAGS: Flags = ADMIN | SELF_FLAGS;
-
-/// Estimated memory of a connection without its buffers: task, registry entry and socket.
-const CONNECTION_BYTES: usize = 2048;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("client", SUBCOMMANDS)
@@ -314,72 +309,9 @@ impl ClientType {
     }
 }
 
-/// Appends a client's line of CLIENT LIST. Values contain neither spaces nor `=`, because tools split at both.
 fn describe(cx: &Cx<'_>, client: &Client, text: &mut String) {
-    let read = |value: &std::sync::atomic::AtomicUsize| value.load(Ordering::Relaxed);
-    let labels = client.labels();
-    let idle_s = client.idle_ms(cx.now_ms) / 1000;
-    let age_s = cx.now_ms.saturating_sub(client.connected_ms) / 1000;
-    let [channels, patterns, shard_channels] = &client.subscriptions;
-    let (query, query_free, output) =
-        (read(&client.query_bytes), read(&client.query_free_bytes), read(&client.output_bytes));
-    let (frames, outbox) = client.outbox_len();
-    let unsent = output + outbox;
-    let total = CONNECTION_BYTES + size_of::<Client>() + query + query_free + unsent;
-    let last = client.last_command.load(Ordering::Relaxed);
-    let command = match last {
-        _ if client.id == cx.session.client.id => cx.command.full_name.as_str(),
-        NO_COMMAND => "NULL",
-        id => registry::table().all().get(id as usize).map_or("NULL", |entry| entry.full_name.as_str()),
-    };
-    let events = if unsent > 0 { "rw" } else { "r" };
-    text.push_str(&format!(
-        "id={} addr={} laddr={} fd={} name={} age={age_s} idle={idle_s} flags={} db={} sub={} psub={} ssub={} \
-         multi={} watch={} qbuf={query} qbuf-free={query_free} argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 \
-         oll={frames} omem={unsent} tot-mem={total} events={events} cmd={command} user={} redir={} resp={} \
-         lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={}\n",
-        client.id,
-        client.peer,
-        client.local,
-        client.descriptor,
-        labels.name,
-        flag_letters(client.flags()),
-        client.database.load(Ordering::Relaxed),
-        channels.load(Ordering::Relaxed),
-        patterns.load(Ordering::Relaxed),
-        shard_channels.load(Ordering::Relaxed),
-        client.queued_commands.load(Ordering::Relaxed),
-        client.watched_keys.load(Ordering::Relaxed),
-        labels.user,
-        tracking::redirect_of(client),
-        client.protocol.load(Ordering::Relaxed),
-        labels.library,
-        labels.library_version,
-        client.net_input_bytes.get(),
-        client.net_output_bytes.get(),
-        client.commands.get(),
-    ));
-}
-
-/// Returns Redis's letters for a client's flags, or `N` for none.
-fn flag_letters(flags: u32) -> String {
-    const LETTERS: &[(u32, char)] = &[
-        (flag::MONITOR, 'O'),
-        (flag::PUBSUB, 'P'),
-        (flag::MULTI, 'x'),
-        (flag::BLOCKED, 'b'),
-        (flag::TRACKING, 't'),
-        (flag::TRACKING_BROKEN, 'R'),
-        (flag::TRACKING_BCAST, 'B'),
-        (flag::DIRTY_WATCH, 'd'),
-        (flag::CLOSING, 'c'),
-        (flag::UNIX, 'U'),
-        (flag::NO_EVICT, 'e'),
-        (flag::NO_TOUCH, 'T'),
-    ];
-    let letters: String =
-        LETTERS.iter().filter(|(bit, _)| flags & bit != 0).map(|&(_, letter)| letter).collect();
-    if letters.is_empty() { "N".to_owned() } else { letters }
+    let running = (client.id == cx.session.client.id).then_some(cx.command);
+    text.push_str(&client_line(client, running, cx.now_ms));
 }
 
 /// Filters of CLIENT KILL. A client must match all that are set.
@@ -414,11 +346,7 @@ impl KillFilter {
                 b"type" => filter.client_type = Some(ClientType::parse(value)?),
                 b"addr" => filter.peer = Some(value.to_vec()),
                 b"laddr" => filter.local = Some(value.to_vec()),
-                b"user" if value == b"default" => filter.user = Some("default".to_owned()),
-                b"user" => {
-                    let user = String::from_utf8_lossy(value);
-                    return Err(Error::err(format_args!("No such user '{user}'")));
-                }
+                b"user" => filter.user = Some(String::from_utf8_lossy(value).into_owned()),
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
                 b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
                 _ => return Err(Error::Syntax),
@@ -446,6 +374,9 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         KillFilter::parse(args)?
     };
+    if let Some(user) = filter.user.as_ref().filter(|user| cx.hub.security.users.get(user).is_none()) {
+        return Err(Error::err(format_args!("No such user '{user}'")));
+    }
     let own_id = cx.session.client.id;
     let mut killed = 0;
     for client in matching_clients(cx, &filter) {

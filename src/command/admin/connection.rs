@@ -3,13 +3,15 @@
 //! READONLY, READWRITE and ASKING fail outside a cluster. ASKING has no effect, as there are no `-ASK`
 //! redirections.
 //!
-//! The only user is `default`, who needs a password if `requirepass` is set.
+//! `command::acl` checks the passwords.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::base::limits::LABEL_MAX_BYTES;
 use crate::base::num::parse_i64;
 use crate::base::version::REDIS_VERSION;
+use crate::command::acl::login::{self, authenticate};
 use crate::command::admin::tracking;
 use crate::command::core::context::Cx;
 use crate::command::core::session::{Closing, ReplyMode};
@@ -164,31 +166,13 @@ pub const COMMANDS: &[Spec] = &[
 
 fn auth(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     match args.len() {
-        2 if cx.worker.config().requirepass.expose().is_empty() => return Err(Error::AuthNotConfigured),
+        2 if cx.hub.security.users.default_user().has_no_password => return Err(Error::AuthNotConfigured),
         2 => authenticate(cx, b"default", &args[1])?,
         3 => authenticate(cx, &args[1], &args[2])?,
         _ => return Err(Error::Syntax),
     }
     cx.reply.ok();
     Ok(())
-}
-
-/// Authenticates the session. A user without a password accepts any password.
-fn authenticate(cx: &mut Cx<'_>, user: &[u8], password: &[u8]) -> Result<(), Error> {
-    let expected = cx.worker.config().requirepass.expose().as_bytes();
-    let matches = expected.is_empty() || constant_time_eq(expected, password);
-    if user != b"default" || !matches {
-        return Err(Error::WrongPass);
-    }
-    cx.session.authenticated = true;
-    Ok(())
-}
-
-/// Compares passwords in a time that does not reveal how many bytes match.
-fn constant_time_eq(expected: &[u8], given: &[u8]) -> bool {
-    let differing =
-        given.iter().enumerate().fold(0, |sum, (at, byte)| sum | (byte ^ expected[at % expected.len()]));
-    expected.len() == given.len() && differing == 0
 }
 
 fn hello(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -266,7 +250,7 @@ fn describe_server(cx: &mut Cx<'_>) {
 
 /// Whether CLIENT LIST can show a text that a client has sent: it has no spaces and no unprintable characters.
 pub fn is_label(text: &[u8]) -> bool {
-    text.iter().all(u8::is_ascii_graphic)
+    text.len() <= LABEL_MAX_BYTES && text.iter().all(u8::is_ascii_graphic)
 }
 
 /// Sets a client's name, which must satisfy [`is_label`].
@@ -321,7 +305,7 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     if cx.session.reply_mode != ReplyMode::Skip {
         cx.session.reply_mode = ReplyMode::On;
     }
-    cx.session.authenticated = cx.worker.config().requirepass.expose().is_empty();
+    login::reset(cx.hub, cx.session);
     select_database(cx, 0);
     switch_protocol(cx, Proto::Resp2);
     cx.reply.simple("RESET");
@@ -366,15 +350,7 @@ fn ok_in_cluster(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{constant_time_eq, is_label};
-
-    #[test]
-    fn passwords_match_only_if_all_bytes_match() {
-        assert!(constant_time_eq(b"secret", b"secret"));
-        for other in [&b""[..], b"secre", b"secretsecret", b"secreT", b"Secret"] {
-            assert!(!constant_time_eq(b"secret", other));
-        }
-    }
+    use super::is_label;
 
     #[test]
     fn labels_are_printable_and_without_spaces() {

@@ -1,6 +1,6 @@
 //! Commands for operators and client libraries.
 //!
-//! - [`acl`], [`connection`], [`client`]: authentication, connections and clients
+//! - [`connection`], [`client`]: authentication, connections and clients
 //! - [`tracking`]: client-side caching
 //! - [`config`]: parameters at run time
 //! - [`info`], [`memory`], [`latency`], [`slowlog`], [`monitor`]: statistics and diagnosis
@@ -10,7 +10,6 @@
 //! - [`debug`]: commands for tests
 //! - [`unsupported`]: commands of Redis that only return an error
 
-pub mod acl;
 pub mod client;
 pub mod config;
 pub mod connection;

@@ -5,12 +5,13 @@
 
 use crate::base::num::parse_i64;
 use crate::command::admin::client::{SELF_FLAGS, parse_on_off};
+use crate::command::core::client_line::redirect_of;
 use crate::command::core::context::Cx;
 use crate::command::core::session::{CachingMode, CachingState};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::dispatch::invalidation::{collect_invalidations, send_invalidations};
-use crate::hub::clients::{Client, flag};
+use crate::hub::clients::flag;
 use crate::hub::tracking::TrackingOptions;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -155,7 +156,6 @@ impl<'a> TrackingRequest<'a> {
 
 /// Rejects overlapping prefixes: at most one prefix of a client may match a key.
 fn check_prefixes(prefixes: &[&[u8]], known: &[Box<[u8]>]) -> Result<(), Error> {
-    let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
     let refused = |new: &[u8], which: &str, other: &[u8]| {
         Err(Error::err(format_args!(
             "Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
@@ -163,15 +163,17 @@ fn check_prefixes(prefixes: &[&[u8]], known: &[Box<[u8]>]) -> Result<(), Error> 
             String::from_utf8_lossy(other)
         )))
     };
-    for (at, new) in prefixes.iter().enumerate() {
-        if let Some(other) = known.iter().find(|other| overlap(other, new)) {
-            return refused(new, "an existing", other);
-        }
-        if let Some(other) = prefixes.iter().skip(at + 1).find(|other| overlap(other, new)) {
-            return refused(new, "another provided", other);
-        }
+    // In sorted order, some neighbours overlap if any two prefixes do. The position of a known one is `None`.
+    let new = prefixes.iter().enumerate().map(|(at, prefix)| (*prefix, Some(at)));
+    let mut sorted: Vec<(&[u8], Option<usize>)> =
+        known.iter().map(|prefix| (&**prefix, None)).chain(new).collect();
+    sorted.sort_unstable();
+    match sorted.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) {
+        Some(&[(other, None), (new, _)] | &[(new, _), (other, None)]) => refused(new, "an existing", other),
+        Some(&[one, other]) if one.1 < other.1 => refused(one.0, "another provided", other.0),
+        Some(&[other, one]) => refused(one.0, "another provided", other.0),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 fn tracking(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -282,9 +284,4 @@ fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 fn get_redir(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.reply.integer(redirect_of(&cx.session.client));
     Ok(())
-}
-
-/// Returns the ID of the client that receives a client's invalidations: 0 for itself, -1 without tracking.
-pub fn redirect_of(client: &Client) -> i64 {
-    if client.has(flag::TRACKING) { client.tracking_redirect.load(Ordering::Relaxed) as i64 } else { -1 }
 }

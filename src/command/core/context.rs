@@ -63,6 +63,8 @@ pub struct WorkerState {
     pub is_cluster_member: bool,
     /// Whether commands must check the restrictions of `hub::persistence`, as of the start of the batch.
     pub is_restricted: bool,
+    /// Version of the users at the start of the batch.
+    pub users_version: u64,
     /// Whether the node held its lease when the batch began.
     pub has_lease: bool,
     /// Whether a command of the batch has touched data.
@@ -123,6 +125,7 @@ impl WorkerLocal {
             now_ms: clock.wall_ms(),
             is_cluster_member: hub.cluster.is_enabled(),
             is_restricted: false,
+            users_version: hub.security.users.version(),
             has_lease: false,
             touched_data: false,
             pending_wait: None,
@@ -147,6 +150,7 @@ impl WorkerLocal {
         self.state.now_ms = self.state.clock.wall_ms();
         self.state.last_end_ns = self.state.clock.mono_ns();
         self.state.config.refresh();
+        self.state.users_version = self.hub.security.users.version();
         self.state.is_restricted = self.hub.persistence.is_restricted();
         if self.state.is_cluster_member {
             self.state.has_lease = self.is_leased();

@@ -6,7 +6,9 @@
 //! - `session`: the state of a connection.
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command, with its locked shards.
+//! - `client_line`: the text that describes a client.
 
+pub mod client_line;
 pub mod context;
 pub mod keys;
 pub mod pending_wait;

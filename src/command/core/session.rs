@@ -11,6 +11,8 @@ use crate::command::core::registry::Command;
 use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::subscriptions::Subscriptions;
 use crate::hub::clients::{Client, flag};
+use crate::hub::cluster::AdminOutcome;
+use crate::hub::security::user::User;
 use crate::resp::args::OwnedArgs;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -143,12 +145,32 @@ pub struct SnapshotSession {
     pub port: u16,
 }
 
+/// The pending outcome of a change to the users of a cluster, and the number of changed users.
+pub type UserProposal = (AdminOutcome, usize);
+
+/// The user of a session.
+#[derive(Debug, Default)]
+pub struct Login {
+    /// `None` for the server's own sessions, which may do everything.
+    pub user: Option<Arc<User>>,
+    /// Version of the users at which `user` was looked up.
+    pub version: u64,
+    /// Version of the users at which the session was found to need no checks; 0 for none.
+    pub unrestricted_version: u64,
+    /// Number of wrong passwords.
+    pub failures: u8,
+    /// Unix time before which AUTH waits.
+    pub next_attempt_ms: u64,
+    pub proposal: Option<Box<UserProposal>>,
+}
+
 /// State of one connection, owned by its task.
 pub struct Session {
     /// The part that other connections can access.
     pub client: Arc<Client>,
     pub db: usize,
     pub authenticated: bool,
+    pub login: Login,
     pub closing: Option<Closing>,
     pub reply_mode: ReplyMode,
     /// Reads do not update a key's access time (CLIENT NO-TOUCH).
@@ -198,6 +220,7 @@ impl Session {
             client,
             db: 0,
             authenticated,
+            login: Login::default(),
             closing: None,
             reply_mode: ReplyMode::On,
             no_touch: false,

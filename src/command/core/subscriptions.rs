@@ -14,17 +14,15 @@ type SubscribedNames = HashSet<Box<[u8]>, ahash::RandomState>;
 pub struct Subscriptions(Option<Box<[SubscribedNames; 3]>>);
 
 impl Subscriptions {
-    pub fn insert(&mut self, kind: SubscriptionKind, name: &[u8]) {
+    /// Returns whether the name is new.
+    pub fn insert(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         let names = &mut self.0.get_or_insert_default()[kind as usize];
-        if !names.contains(name) {
-            names.insert(name.into());
-        }
+        !names.contains(name) && names.insert(name.into())
     }
 
-    pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8]) {
-        if let Some(names) = &mut self.0 {
-            names[kind as usize].remove(name);
-        }
+    /// Returns whether the name was present.
+    pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        self.0.as_mut().is_some_and(|names| names[kind as usize].remove(name))
     }
 
     /// Removes and returns all names of a kind.

@@ -11,7 +11,9 @@ use crate::store::value::listpack::Element;
 /// Elements that a scan step visits without COUNT, as in Redis.
 const COUNT_DEFAULT: usize = 10;
 /// Maximum size of a reply with repeated random elements, which has no other limit.
-const REPEATED_MAX_BYTES: usize = 1024 * 1024 * 1024;
+const REPEATED_MAX_BYTES: usize = 64 * 1024 * 1024;
+/// Shortest element of a reply: an empty bulk string.
+const ELEMENT_MIN_BYTES: usize = 6;
 
 /// Writes an element as a bulk string.
 #[inline]
@@ -148,6 +150,10 @@ pub fn write_repeated(
     count: usize,
     mut write: impl FnMut(&mut Reply),
 ) -> Result<(), Error> {
+    if count > REPEATED_MAX_BYTES / ELEMENT_MIN_BYTES {
+        reply.truncate_to(start);
+        return Err(Error::OutOfRange);
+    }
     for _ in 0..count {
         write(reply);
         if reply.bytes_since(start) > REPEATED_MAX_BYTES {

@@ -5,6 +5,7 @@
 //! Redis's: keys by time of change, then clients by time of arrival.
 
 use crate::base::slot::Slot;
+use crate::command::acl;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::registry::Command;
@@ -92,6 +93,12 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
 /// Runs a parked request again.
 pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOutcome {
     let ParkedCommand { session, reply, args, command, slot, .. } = parked;
+    if let Err(error) =
+        acl::check::check((&worker.hub, &worker.state), session, (command, args.as_args()), "toplevel")
+    {
+        reply.error(&error);
+        return CommandOutcome::Done;
+    }
     let request = AdmittedRequest { command, args: args.as_args(), slot: *slot };
     let outcome = run(worker, session, reply, request);
     if outcome != CommandOutcome::Retry {

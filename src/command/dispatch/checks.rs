@@ -2,12 +2,13 @@
 //! sees. They change no data except by eviction.
 
 use crate::base::slot::Slot;
+use crate::command::acl;
 use crate::command::cluster::gateway;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::CommandGroup;
-use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_AUTH, NO_MULTI};
+use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
 use crate::command::dispatch::restrictions;
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::resp::args::Args;
@@ -28,7 +29,8 @@ pub fn check(
     command: &Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
-    check_authenticated(session, command)?;
+    let context = if session.transaction.is_some() { "multi" } else { "toplevel" };
+    acl::check::check((&worker.hub, &worker.state), session, (command, args), context)?;
     if worker.state.is_restricted {
         restrictions::check(worker, session, command, args)?;
     }
@@ -44,10 +46,6 @@ pub fn check(
     }
     check_transaction(session, command)?;
     Ok(slot)
-}
-
-fn check_authenticated(session: &Session, command: &Command) -> Result<(), Error> {
-    if session.authenticated || command.spec.has(NO_AUTH) { Ok(()) } else { Err(Error::NoAuth) }
 }
 
 /// Evicts keys for a command that may use more memory, or rejects the command.

@@ -138,12 +138,11 @@ fn dispatch(
             return CommandOutcome::Done;
         }
     };
-    if let Some(transaction) = &mut session.transaction
-        && command.spec.multi == MultiRule::Queue
-    {
-        transaction.queue.push((command, args.to_owned()));
-        session.client.queued_commands.store(transaction.queue.len() as i32, Ordering::Relaxed);
-        reply.simple("QUEUED");
+    if session.transaction.is_some() && command.spec.multi == MultiRule::Queue {
+        match queue(session, command, args, worker.state.config().client_query_buffer_limit) {
+            Ok(()) => reply.simple("QUEUED"),
+            Err(error) => reject(worker, session, reply, Some(command), error),
+        }
         return CommandOutcome::Done;
     }
     let outcome = run(worker, session, reply, AdmittedRequest { command, args, slot });
@@ -154,8 +153,31 @@ fn dispatch(
     }
     if matches!(outcome, CommandOutcome::Blocked | CommandOutcome::Offload) {
         worker.state.waiting_command = Some((command, slot));
+        session.client.blocked_bytes.store(args.total_bytes(), Ordering::Relaxed);
     }
     outcome
+}
+
+/// Adds a command to the session's transaction, unless the queue would exceed `max_bytes`.
+fn queue(
+    session: &mut Session,
+    command: &'static Command,
+    args: Args<'_>,
+    max_bytes: u64,
+) -> Result<(), Error> {
+    /// Memory of a queued command beside its arguments, and of an argument beside its bytes.
+    const COMMAND_BYTES: usize = 96;
+    const ARG_BYTES: usize = 8;
+    let Session { transaction: Some(transaction), client, .. } = session else { return Ok(()) };
+    let added_bytes = COMMAND_BYTES + args.len() * ARG_BYTES + args.total_bytes();
+    let bytes = client.queued_bytes.load(Ordering::Relaxed) + added_bytes;
+    if bytes as u64 > max_bytes {
+        return Err(Error::Fixed("ERR the transaction exceeds client-query-buffer-limit"));
+    }
+    transaction.queue.push((command, args.to_owned()));
+    client.queued_bytes.store(bytes, Ordering::Relaxed);
+    client.queued_commands.store(transaction.queue.len() as i32, Ordering::Relaxed);
+    Ok(())
 }
 
 /// Rejects a request before it runs. Inside MULTI, this aborts the transaction.
@@ -166,6 +188,8 @@ fn reject(
     command: Option<&Command>,
     error: Error,
 ) {
+    // The rejected request may be a retry. No later one must take its outcome.
+    session.login.proposal = None;
     worker.hub.stats.errors.count(error.code());
     worker.state.stats.error_replies.add(1);
     if let Some(command) = command {

@@ -19,6 +19,11 @@ pub fn auth(_: Args<'_>, at: usize) -> bool {
     at > 0
 }
 
+/// ACL SETUSER: all rules.
+pub fn acl_rules(_: Args<'_>, at: usize) -> bool {
+    at > 2
+}
+
 /// HELLO: username and password after AUTH.
 pub fn hello(args: Args<'_>, at: usize) -> bool {
     is_preceded_by(args, at, b"auth", 1..=2, 2)

@@ -21,6 +21,7 @@ use crate::resp::reply::Reply;
 pub fn unsubscribe_all(hub: &Hub, session: &mut Session) {
     let client = Arc::clone(&session.client);
     session.subscriptions.unsubscribe_up_to(hub, &client, usize::MAX);
+    client.subscribed_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
 }
 
 /// Returns the buffer for push messages, which CLIENT REPLY does not suppress.

@@ -4,7 +4,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, Flags, LOADING, MAY_REPLICATE, PUBSUB, STALE};
 use crate::command::core::spec::key_spec::{KeySpec, NOT_KEY};
-use crate::command::core::spec::rules::GatewayRule;
+use crate::command::core::spec::rules::{ChannelArgs, GatewayRule};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -14,6 +14,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("publish", publish)
         .arity(3)
         .flags(FLAGS)
+        .channels(ChannelArgs::First)
         .group(CommandGroup::PubSub)
         .since("2.0.0")
         .gateway(GatewayRule::AnyNode)
@@ -25,6 +26,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("spublish", spublish)
         .arity(3)
         .flags(FLAGS)
+        .channels(ChannelArgs::First)
         .keys(&[KeySpec::at(1).flags(NOT_KEY)])
         .group(CommandGroup::PubSub)
         .since("7.0.0")

@@ -7,7 +7,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::command::core::spec::key_spec::{KeySpec, NOT_KEY};
-use crate::command::core::spec::rules::GatewayRule;
+use crate::command::core::spec::rules::{ChannelArgs, GatewayRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::command::dispatch::locks;
 use crate::command::pubsub::{deliver_queued, push_reply};
@@ -20,6 +20,7 @@ use crate::resp::shape::Shape;
 
 pub const COMMANDS: &[Spec] = &[
     row("subscribe", subscribe, -2, "2.0.0")
+        .channels(ChannelArgs::All)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of channels.")
         .summary("Subscribes to channels.")
@@ -34,6 +35,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(UNSUBSCRIBED)
         .finish(),
     row("psubscribe", psubscribe, -2, "2.0.0")
+        .channels(ChannelArgs::Patterns)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of patterns.")
         .summary("Subscribes to channels that match a pattern.")
@@ -48,6 +50,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(UNSUBSCRIBED)
         .finish(),
     row("ssubscribe", ssubscribe, -2, "7.0.0")
+        .channels(ChannelArgs::All)
         .keys(SHARD_CHANNELS)
         .complexity("O(N), N the number of shard channels.")
         .summary("Subscribes to shard channels.")
@@ -114,7 +117,9 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
     };
     for name in args.from_index(1).iter() {
         change_subscription(cx, kind, name, |hub, client| hub.pubsub.subscribe(kind, name, client));
-        cx.session.subscriptions.insert(kind, name);
+        if cx.session.subscriptions.insert(kind, name) {
+            cx.session.client.subscribed_bytes.fetch_add(name.len(), Ordering::Relaxed);
+        }
         confirm(cx, word, Some(name), kind);
     }
 }
@@ -145,13 +150,16 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
     if args.len() > 1 {
         for name in args.from_index(1).iter() {
             end_subscription(cx, kind, name);
-            cx.session.subscriptions.remove(kind, name);
+            if cx.session.subscriptions.remove(kind, name) {
+                cx.session.client.subscribed_bytes.fetch_sub(name.len(), Ordering::Relaxed);
+            }
             confirm(cx, word, Some(name), kind);
         }
         return;
     }
     let mut ended = false;
     for name in cx.session.subscriptions.take(kind) {
+        cx.session.client.subscribed_bytes.fetch_sub(name.len(), Ordering::Relaxed);
         if end_subscription(cx, kind, &name) {
             confirm(cx, word, Some(&name), kind);
             ended = true;

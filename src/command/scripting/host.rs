@@ -12,6 +12,7 @@ use tracing::{debug, info, warn};
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::routing::SlotLocation;
 use crate::cluster::slot_table::ClientNetwork;
+use crate::command::acl;
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::{self, Command};
@@ -170,6 +171,14 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if spec.has(NOSCRIPT) && !self.cx.hub.scripting.cache.allow_all_commands.load(Ordering::Relaxed) {
             return Err(Error::NotFromScript);
         }
+        acl::check::check((self.cx.hub, self.cx.worker), self.cx.session, (command, args), "lua").map_err(
+            |error| {
+                Error::err(format_args!(
+                    "ACL failure in script: {}",
+                    error.to_string().trim_start_matches("NOPERM ")
+                ))
+            },
+        )?;
         if (spec.has(WRITE) || spec.has(MAY_REPLICATE)) && self.permissions.read_only {
             return Err(READ_ONLY);
         }
@@ -314,7 +323,8 @@ impl Host for ScriptHost<'_, '_, '_> {
     }
 
     fn may_call(&mut self, args: Args<'_>) -> Option<bool> {
-        registry::table().resolve_name(args).ok().map(|_| true)
+        let command = registry::table().resolve_name(args).ok()?;
+        Some(acl::check::is_allowed(self.cx.session, command, args))
     }
 
     fn entropy(&mut self) -> u32 {

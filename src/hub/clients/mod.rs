@@ -10,12 +10,14 @@
 //!
 //! - [`blocked`]: clients that wait in blocking commands
 //! - `registry`: all connected clients, MONITOR and CLIENT PAUSE
+//! - `memory`: the memory of all clients, and their eviction
 //! - [`outbox`]: frames queued for one client
 //! - [`encoded_message`]: a message for many clients
 //! - [`wake_queue`]: wakes many clients in small steps
 
 pub mod blocked;
 pub mod encoded_message;
+mod memory;
 pub mod outbox;
 mod registry;
 pub mod wake_queue;
@@ -63,6 +65,10 @@ pub mod flag {
     pub const TRACKING_BCAST: u32 = 1 << 12;
     /// Gets no invalidations for its own changes.
     pub const TRACKING_NOLOOP: u32 = 1 << 13;
+    /// Needs a password, and has never sent it.
+    pub const AWAITS_AUTH: u32 = 1 << 14;
+    /// The TLS handshake has not ended.
+    pub const HANDSHAKE: u32 = 1 << 15;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.
@@ -149,6 +155,14 @@ pub struct Client {
     pub query_free_bytes: AtomicUsize,
     /// Replies that are not written yet, without the outbox.
     pub output_bytes: AtomicUsize,
+    /// Memory of the commands queued by MULTI.
+    pub queued_bytes: AtomicUsize,
+    /// Lengths of the names of its subscriptions, of its watched keys, and of the arguments of a blocked command.
+    pub subscribed_bytes: AtomicUsize,
+    pub watched_bytes: AtomicUsize,
+    pub blocked_bytes: AtomicUsize,
+    /// The client's share of the sum for `maxmemory-clients`.
+    counted_bytes: AtomicUsize,
     pub net_input_bytes: Count,
     pub net_output_bytes: Count,
     /// Number of executed requests.
@@ -184,6 +198,11 @@ impl Client {
             query_bytes: AtomicUsize::new(0),
             query_free_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),
+            queued_bytes: AtomicUsize::new(0),
+            subscribed_bytes: AtomicUsize::new(0),
+            watched_bytes: AtomicUsize::new(0),
+            blocked_bytes: AtomicUsize::new(0),
+            counted_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),
             net_output_bytes: Count::default(),
             commands: Count::default(),

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use crate::base::lock::Mutex;
 use crate::hub::clients::blocked::BlockedClients;
+use crate::hub::clients::memory::ClientMemory;
 use crate::hub::clients::{Client, NewClient, OutputBufferLimit, flag, signal};
 
 /// Commands that CLIENT PAUSE delays.
@@ -32,6 +33,7 @@ pub struct Clients {
     /// Clients that wait in blocking commands.
     pub blocked: BlockedClients,
     blocked_count: AtomicUsize,
+    pub memory: ClientMemory,
     /// Notified when a client disconnects.
     client_left: Notify,
 }
@@ -55,6 +57,7 @@ impl Clients {
             pause: Mutex::new(None),
             blocked: BlockedClients::default(),
             blocked_count: AtomicUsize::new(0),
+            memory: ClientMemory::default(),
             client_left: Notify::new(),
         }
     }
@@ -83,6 +86,7 @@ impl Clients {
         // Other threads may still hold the client, but no task empties its outbox any more.
         client.signals.fetch_or(signal::KILL, Ordering::AcqRel);
         client.clear_outbox();
+        self.memory.release(client);
         self.set_blocked(client, false);
         self.connected.fetch_sub(1, Ordering::AcqRel);
         self.client_left.notify_waiters();
@@ -107,6 +111,7 @@ impl Clients {
                 self.blocked_count.fetch_add(1, Ordering::Relaxed);
             } else {
                 self.blocked_count.fetch_sub(1, Ordering::Relaxed);
+                client.blocked_bytes.store(0, Ordering::Relaxed);
             }
         }
     }
@@ -127,6 +132,10 @@ impl Clients {
         all.retain(|client| !client.is_killed());
         all.sort_unstable_by_key(|client| client.id);
         all
+    }
+
+    pub(super) fn for_each_killed(&self, visit: impl Fn(&Client)) {
+        self.by_id.iter().filter(|entry| entry.is_killed()).for_each(|entry| visit(entry.value()));
     }
 
     pub fn connected(&self) -> usize {

@@ -143,7 +143,7 @@ impl NodeStatus {
 }
 
 /// An operator's request to the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminRequest {
     /// Migrates a node's slots away, after which it leaves. `None` for this node.
     Drain(Option<NodeId>),
@@ -155,6 +155,8 @@ pub enum AdminRequest {
     Recover,
     /// Sets the number of replicas of each slot.
     SetReplicas(u8),
+    /// Changes ACL users. The node has the result when the request ends.
+    SetUsers(Arc<crate::cluster::slot_table::users::UserChanges>),
 }
 
 impl fmt::Display for AdminRequest {
@@ -163,9 +165,24 @@ impl fmt::Display for AdminRequest {
             Self::Drain(_) => "CLUSTER DRAIN",
             Self::Undrain(_) => "CLUSTER UNDRAIN",
             Self::Restart => "SHUTDOWN",
+            Self::SetUsers(_) => "ACL",
             Self::Recover => "CLUSTER RECOVER",
             Self::SetReplicas(_) => "CLUSTER SET-REPLICAS",
         })
+    }
+}
+
+/// The outcome of a request, for a command that polls it.
+#[derive(Debug)]
+pub struct AdminOutcome(pub oneshot::Receiver<Result<(), AdminError>>);
+
+impl AdminOutcome {
+    /// The outcome; `None` while the request runs.
+    pub fn poll(&mut self) -> Option<Result<(), AdminError>> {
+        match self.0.try_recv() {
+            Err(oneshot::error::TryRecvError::Empty) => None,
+            outcome => Some(outcome.unwrap_or(Err(AdminError::Stopping))),
+        }
     }
 }
 

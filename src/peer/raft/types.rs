@@ -51,6 +51,7 @@ impl fmt::Display for Proposal {
             TableChange::CommitMigration { .. } => "commit migration",
             TableChange::CancelMigration { .. } => "cancel migration",
             TableChange::ForgetAbsent { .. } => "forget absent member",
+            TableChange::SetUsers(_) => "set users",
             TableChange::SetReplicas(_) => "set replicas",
             TableChange::SetInSync { .. } => "set in-sync members",
             TableChange::HandOver { .. } => "hand over slots",

@@ -134,6 +134,7 @@ impl SlotOwnership {
         if !is_successor(&table, &state.view.table, self.known_cluster) {
             return false;
         }
+        crate::command::acl::sources::install_agreed(&self.hub, &table.users);
         let router = &self.hub.cluster.router;
         if table.generation > state.view.table.generation {
             router.end_lease();

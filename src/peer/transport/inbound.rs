@@ -1,7 +1,7 @@
 //! Inbound connections from other nodes: accept, authenticate, and serve requests.
 //!
-//! A new connection holds one of [`PEER_HANDSHAKES_MAX`] permits, for at most [`PEER_HANDSHAKE_MS`], until
-//! the peer has proved that it knows the secret and has sent its hello. After that its requests run
+//! A new connection holds one of [`PEER_HANDSHAKES_MAX`] places, for at most [`PEER_HANDSHAKE_MS`], until
+//! the peer has proved that it knows the secret and has sent its hello. A newer one may displace it. After that its requests run
 //! concurrently as tasks. Requests beyond [`PEER_INFLIGHT_BYTES`] are answered as busy. A newer connection of
 //! the same peer replaces the old one.
 
@@ -23,6 +23,7 @@ use crate::base::limits::{
     PEER_BACKOFF_MS, PEER_HANDSHAKE_MS, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE_MS, PEER_INBOUND_MAX,
     PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_QUEUE_MAX, PEER_TICK_MS,
 };
+use crate::hub::security::admission::{Admission, Displaced};
 use crate::peer::transport::connections::{PeerConnection, QueuedBytes, SendBacklog};
 use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::peer::transport::peer_error::PeerError;
@@ -31,19 +32,22 @@ use crate::peer::transport::shared::{Identity, InboundKey, PoolState, RequestHan
 /// Accepts connections until the pool closes.
 pub async fn serve(inner: Arc<PoolState>, listener: Box<dyn PeerListener>, handler: Arc<dyn RequestHandler>) {
     let mut closed = inner.closed.subscribe();
-    let places = Arc::new(Semaphore::new(PEER_HANDSHAKES_MAX));
+    let mut admission = Admission::new(PEER_HANDSHAKES_MAX);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             _ = closed.wait_for(|is_closed| *is_closed) => return,
         };
         match accepted {
-            Ok((stream, from)) => match places.clone().try_acquire_owned() {
-                Ok(permit) => {
-                    tokio::spawn(handle_connection(inner.clone(), handler.clone(), stream, from, permit));
-                }
-                Err(_) => inner.peer_errors.record(PeerError::TooManyConnections, from),
-            },
+            Ok((stream, from)) => {
+                tokio::spawn(handle_connection(
+                    inner.clone(),
+                    handler.clone(),
+                    stream,
+                    from,
+                    admission.admit(),
+                ));
+            }
             Err(error) => {
                 warn!("cannot accept peer connections: {error}");
                 sleep(Duration::from_millis(*PEER_BACKOFF_MS.end())).await;
@@ -58,13 +62,16 @@ async fn handle_connection(
     handler: Arc<dyn RequestHandler>,
     stream: Box<dyn PeerStream>,
     from: SocketAddr,
-    permit: OwnedSemaphorePermit,
+    displaced: Displaced,
 ) {
     let mut closed = inner.closed.subscribe();
     let serving = async {
         let greeting = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), accept_handshake(&inner, stream));
-        let session = greeting.await.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?;
-        drop(permit);
+        let session = tokio::select! {
+            biased;
+            greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
+            _ = displaced => return Err(PeerError::TooManyConnections.into()),
+        };
         session.run(&inner, handler).await
     };
     let end = tokio::select! {

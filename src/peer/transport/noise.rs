@@ -6,17 +6,18 @@
 //! count the frames, and each frame is encrypted under its number. A frame that was modified, replayed, left
 //! out or taken from another connection fails to decrypt and ends the connection.
 //!
-//! Before the handshake completes, a peer costs [`OPENING_BYTES`] of memory and a timer. The secret is not
-//! stretched. An attacker who records a handshake can test guesses offline, so the secret should be long and
-//! random.
+//! Before the handshake completes, a peer costs [`OPENING_BYTES`] of memory and a timer. An attacker who records a
+//! handshake can test guesses offline. [`stretch`] makes each guess expensive, but the secret should still be random.
 
 use std::fmt;
 use std::io;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use blake2::{Blake2s256, Digest};
 use bytes::{Buf, BytesMut};
+use ring::pbkdf2;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
@@ -77,25 +78,39 @@ impl fmt::Display for DisconnectReason {
 /// text form, so that it cannot reach a log.
 #[derive(Clone)]
 pub struct ClusterSecret {
-    psk: [u8; 32],
+    /// The first one is sent. The others are only accepted.
+    psks: Vec<[u8; 32]>,
     greeting: [u8; GREETING_BYTES],
 }
 
 impl ClusterSecret {
-    /// Derives the keys of the cluster `cluster_name`.
-    pub fn new(cluster_secret: &[u8], cluster_name: &str) -> Self {
-        let hash = Blake2s256::new_with_prefix(b"larder cluster-secret\0")
-            .chain_update((cluster_name.len() as u64).to_be_bytes())
-            .chain_update(cluster_name)
-            .chain_update(cluster_secret)
-            .finalize();
-        Self { psk: hash.into(), greeting: greeting(cluster_name) }
+    /// Derives the keys of the cluster `cluster_name` from its secret and, during a change, a second one.
+    pub fn new(secrets: (&[u8], Option<&[u8]>), cluster_name: &str) -> Self {
+        let psk = |secret: &[u8]| {
+            let name = Blake2s256::new_with_prefix(b"larder cluster-secret\0")
+                .chain_update((cluster_name.len() as u64).to_be_bytes())
+                .chain_update(cluster_name);
+            name.chain_update(secret).finalize().into()
+        };
+        Self {
+            psks: [secrets.0].into_iter().chain(secrets.1).map(psk).collect(),
+            greeting: greeting(cluster_name),
+        }
     }
 
-    fn handshake(&self, is_initiator: bool) -> Result<HandshakeState, snow::Error> {
-        let builder = Builder::new(PATTERN.parse()?).psk(0, &self.psk)?.prologue(&self.greeting)?;
+    fn handshake(&self, psk: &[u8; 32], is_initiator: bool) -> Result<HandshakeState, snow::Error> {
+        let builder = Builder::new(PATTERN.parse()?).psk(0, psk)?.prologue(&self.greeting)?;
         if is_initiator { builder.build_initiator() } else { builder.build_responder() }
     }
+}
+
+/// Derives a key from an operator's secret with PBKDF2. It takes about a tenth of a second.
+pub fn stretch(secret: &str, cluster_name: &str) -> Vec<u8> {
+    /// OWASP's recommendation for HMAC-SHA-256.
+    const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
+    let (mut key, salt) = (vec![0; 32], format!("larder cluster-secret {cluster_name}"));
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, salt.as_bytes(), secret.as_bytes(), &mut key);
+    key
 }
 
 /// Bytes sent and received, including the overhead of encryption.
@@ -128,7 +143,7 @@ pub async fn initiate(
     class: LinkClass,
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {
-    let mut noise = secret.handshake(true).map_err(|_| PeerError::Malformed)?;
+    let mut noise = secret.handshake(&secret.psks[0], true).map_err(|_| PeerError::Malformed)?;
     let mut opening = [0; OPENING_BYTES];
     opening[..GREETING_BYTES].copy_from_slice(&secret.greeting);
     noise.write_message(&[], &mut opening[GREETING_BYTES..]).map_err(|_| PeerError::Malformed)?;
@@ -164,8 +179,10 @@ pub async fn respond(
     // Rejected peers get the greeting, too, so that they can report the reason.
     stream.write_all(&secret.greeting).await?;
     checked?;
-    let mut noise = secret.handshake(false).map_err(|_| PeerError::Malformed)?;
-    noise.read_message(&request, &mut []).map_err(|_| PeerError::WrongSecret)?;
+    let mut attempts = secret.psks.iter().filter_map(|psk| secret.handshake(psk, false).ok());
+    let accepted =
+        attempts.find_map(|mut noise| noise.read_message(&request, &mut []).is_ok().then_some(noise));
+    let mut noise = accepted.ok_or(PeerError::WrongSecret)?;
     let mut answer = [0; HANDSHAKE_BYTES];
     noise.write_message(&[], &mut answer).map_err(|_| PeerError::Malformed)?;
     stream.write_all(&answer).await?;

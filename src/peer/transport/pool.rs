@@ -67,14 +67,15 @@ pub struct ConnectionPool {
 }
 
 impl ConnectionPool {
-    /// Creates a pool without connections. The secret and the cluster name in `identity` authenticate peers.
+    /// Creates a pool without connections. The cluster name in `identity` and the secrets authenticate
+    /// peers: the own one, and another that is accepted, too.
     pub fn new(
         net: Arc<dyn Net>,
         identity: watch::Receiver<Identity>,
-        cluster_secret: &[u8],
+        secrets: (&[u8], Option<&[u8]>),
         clock: Clock,
     ) -> Self {
-        Self { inner: Arc::new(PoolState::new(net, identity, cluster_secret, clock)) }
+        Self { inner: Arc::new(PoolState::new(net, identity, secrets, clock)) }
     }
 
     /// Sends a request and waits for its reply. `timeout` includes the time to connect.

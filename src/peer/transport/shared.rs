@@ -138,10 +138,10 @@ impl PoolState {
     pub fn new(
         net: Arc<dyn Net>,
         identity: watch::Receiver<Identity>,
-        cluster_secret: &[u8],
+        secrets: (&[u8], Option<&[u8]>),
         clock: Clock,
     ) -> Self {
-        let secret = ClusterSecret::new(cluster_secret, &identity.borrow().cluster_name);
+        let secret = ClusterSecret::new(secrets, &identity.borrow().cluster_name);
         Self {
             net,
             identity,

@@ -22,7 +22,9 @@ use super::{Connection, NextStep, TurnBudget};
 use crate::base::limits::{
     DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, INPUT_BACKLOG_BYTES, UNAUTHENTICATED_OUTPUT_BYTES,
 };
+use crate::command::core::context::WorkerLocal;
 use crate::config::Config;
+use crate::hub::clients::flag;
 use crate::server::connection::scratch::Scratch;
 
 /// State of a connection whose client does not read.
@@ -56,6 +58,26 @@ impl Connection {
             Backpressure::Relaxed if configured != 0 => configured.max(DEADLOCK_OUTPUT_BYTES),
             _ => configured,
         }
+    }
+
+    /// Whether the connection keeps a buffer or a transaction while it waits, or did so the last time.
+    #[inline]
+    pub(super) fn has_report(&self) -> bool {
+        self.must_report
+            || self.input.capacity() != 0
+            || self.unsent.is_some()
+            || self.session.transaction.is_some()
+    }
+
+    /// Reports the connection's memory for `maxmemory-clients`, and its handshake for `auth-timeout`. The former may
+    /// evict this client or others.
+    #[cold]
+    pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
+        self.publish_input_size();
+        let limit_bytes = worker.state.config().clients_limit_bytes();
+        let (client, is_in_handshake) = (&self.guard.client, self.stream.is_in_handshake());
+        client.set(flag::HANDSHAKE, is_in_handshake);
+        self.must_report = worker.hub.clients.count_memory(client, limit_bytes) || is_in_handshake;
     }
 
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.

@@ -41,6 +41,7 @@ use crate::base::limits::{
     YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
 };
 use crate::cluster::slot_table::ClientNetwork;
+use crate::command::acl::login;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::session::{Closing, Session};
 use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
@@ -83,6 +84,8 @@ pub struct Connection {
     draining: bool,
     /// The client has closed its sending side.
     input_ended: bool,
+    /// The client may have a share of `maxmemory-clients`, or be in its TLS handshake.
+    must_report: bool,
     /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
     pause: Option<Pin<Box<Sleep>>>,
     /// Set during a blocking command or an offloaded script.
@@ -123,13 +126,9 @@ struct TurnBudget {
 
 impl Connection {
     /// Creates the connection for a socket that is registered with the reactor of this thread.
-    pub fn new(
-        guard: ClientGuard,
-        stream: ClientStream,
-        authenticated: bool,
-        listener_kind: ListenerKind,
-    ) -> Self {
-        let mut session = Session::new(Arc::clone(&guard.client), authenticated);
+    pub fn new(guard: ClientGuard, stream: ClientStream, listener_kind: ListenerKind) -> Self {
+        let mut session = Session::new(Arc::clone(&guard.client), false);
+        login::connect(&guard.context.hub, &mut session);
         session.via_gateway = listener_kind == ListenerKind::Gateway;
         session.client.set(flag::GATEWAY, session.via_gateway);
         session.network = if listener_kind == ListenerKind::External {
@@ -156,6 +155,7 @@ impl Connection {
             state: ConnectionState::Open,
             draining: false,
             input_ended: false,
+            must_report: true,
             pause: None,
             blocked: None,
             waker: None,
@@ -169,7 +169,11 @@ impl Connection {
         self.register_waker(cx);
         let mut budget = TurnBudget { requests: YIELD_AFTER_REQUESTS, reads: YIELD_AFTER_READS };
         loop {
-            match self.advance(cx, scratch, &mut budget) {
+            let next = self.advance(cx, scratch, &mut budget);
+            if !matches!(next, NextStep::Continue) && self.has_report() {
+                self.report(&mut scratch.worker);
+            }
+            match next {
                 NextStep::Continue => {}
                 NextStep::Wait => return Poll::Pending,
                 NextStep::Yield => {
@@ -327,7 +331,7 @@ impl Connection {
     }
 
     /// Closes the connection after all replies were sent.
-    fn close_gracefully(&self) -> NextStep {
+    fn close_gracefully(&mut self) -> NextStep {
         self.stream.close_gracefully();
         NextStep::Close
     }
@@ -620,6 +624,7 @@ fn write(
     for _ in 0..YIELD_AFTER_WRITES {
         let sendable_bytes = reply.pending_bytes() - held_bytes;
         if sendable_bytes == 0 {
+            ready!(stream.poll_flush(cx))?;
             return if held_bytes == 0 { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
         let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
@@ -631,7 +636,7 @@ fn write(
         reply.advance(written);
     }
     if reply.is_empty() {
-        return Poll::Ready(Ok(()));
+        return stream.poll_flush(cx);
     }
     yield_task(cx);
     Poll::Pending

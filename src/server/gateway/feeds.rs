@@ -28,8 +28,8 @@ use crate::hub::tracking::other_nodes::FeedKind;
 use crate::resp::args::OwnedArgs;
 use crate::resp::reply::Proto;
 use crate::resp::reply_framing::{ReplyFramer, split_elements};
+use crate::server::gateway::link::{connect, login_request};
 use crate::server::gateway::pool::client_address;
-use crate::server::gateway::upstream::{connect, login_request};
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
@@ -106,42 +106,44 @@ impl Feed {
     async fn serve(&mut self) -> io::Result<()> {
         let mut stream = connect(&self.hub, self.address).await?;
         stream.write_all(&self.handshake()).await?;
+        stream.flush().await?;
         let mut input = Vec::with_capacity(GATEWAY_READ_BYTES);
         let mut ticks = interval(Duration::from_millis(GATEWAY_TICK_MS));
         let mut heard_ns = self.hub.clock.mono_ns();
         loop {
             tokio::select! {
-                read = stream.read_buf(&mut input) => {
-                    if read? == 0 {
-                        return Err(io::ErrorKind::UnexpectedEof.into());
-                    }
-                    heard_ns = self.hub.clock.mono_ns();
-                    self.receive(&mut input).await?;
-                }
-                _ = ticks.tick() => {
-                    if !self.is_needed() {
-                        return Ok(());
-                    }
-                    let silent_ns = self.hub.clock.mono_ns().saturating_sub(heard_ns);
-                    if silent_ns / 1_000_000 > GATEWAY_RESPONSE_TIMEOUT_MS {
-                        return Err(io::ErrorKind::TimedOut.into());
-                    }
-                    if self.is_open && self.kind == FeedKind::ReadKeys
-                        && self.hub.tracking.feeds.add_missing(self.address, self.client_id)
-                    {
-                        // A replaced thread of this worker has ended, and with it the feed that was in use.
-                        self.invalidate_all().await;
-                    }
-                    // The other node closes idle connections.
-                    stream.write_all(PING).await?;
-                }
-            }
+                            read = stream.read_buf(&mut input) => {
+                                if read? == 0 {
+                                    return Err(io::ErrorKind::UnexpectedEof.into());
+                                }
+                                heard_ns = self.hub.clock.mono_ns();
+                                self.receive(&mut input).await?;
+                            }
+                            _ = ticks.tick() => {
+                                if !self.is_needed() {
+                                    return Ok(());
+                                }
+                                let silent_ns = self.hub.clock.mono_ns().saturating_sub(heard_ns);
+                                if silent_ns / 1_000_000 > GATEWAY_RESPONSE_TIMEOUT_MS {
+                                    return Err(io::ErrorKind::TimedOut.into());
+                                }
+                                if self.is_open && self.kind == FeedKind::ReadKeys
+                                    && self.hub.tracking.feeds.add_missing(self.address, self.client_id)
+                                {
+                                    // A replaced thread of this worker has ended, and with it the feed that was in use.
+                                    self.invalidate_all().await;
+                                }
+                                // The other node closes idle connections.
+                                stream.write_all(PING).await?;
+            stream.flush().await?;
+                            }
+                        }
         }
     }
 
     fn handshake(&mut self) -> Vec<u8> {
         let config = self.hub.config.load();
-        let login = login_request(Proto::Resp3, config.requirepass.expose()).unwrap_or_default();
+        let login = login_request(Proto::Resp3, &config).unwrap_or_default();
         let requests: [&[&str]; 4] = [
             &login,
             &["CLIENT", "CAPA", GATEWAY_ORDER],

@@ -19,7 +19,7 @@
 //! - `retry`: the decision between a retry and an error.
 //! - `local`: parts that run on this node.
 //! - `remote_blocking`: blocking commands on other nodes.
-//! - `upstream`, `pool`: connections to other nodes.
+//! - `link`, `upstream`, `pool`: connections to other nodes.
 //! - `context`, `call`: access to the worker, and the result of a request.
 //! - `script_sync`, `new_nodes`: scripts and libraries that other nodes lack.
 //! - `feeds`: invalidations of other nodes, for clients that cache keys.
@@ -28,6 +28,7 @@
 mod call;
 mod context;
 mod feeds;
+mod link;
 mod local;
 mod new_nodes;
 mod pending;

@@ -16,7 +16,7 @@
 //! while its node is a member.
 //!
 //! Bounds: [`GATEWAY_UPSTREAM_BYTES`] and [`GATEWAY_UPSTREAM_REQUESTS`] pending, [`GATEWAY_REPLY_MAX_BYTES`]
-//! for a reply, [`GATEWAY_CONNECT_MS`] to connect, and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
+//! for a reply, and [`GATEWAY_RESPONSE_TIMEOUT_MS`] without input.
 
 use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
@@ -28,20 +28,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::task::spawn_local;
-use tokio::time::timeout;
 use tracing::debug;
 
 use crate::base::limits::{
-    GATEWAY_CONNECT_MS, GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS,
-    GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_SCRIPT_SLOW_NS,
-    GATEWAY_SCRIPTS_PER_UPSTREAM, GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_BYTES,
-    GATEWAY_UPSTREAM_REQUESTS, YIELD_AFTER_READS,
+    GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_REPLY_MAX_BYTES,
+    GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_SCRIPT_SLOW_NS, GATEWAY_SCRIPTS_PER_UPSTREAM,
+    GATEWAY_STALE_BLOCK_MS, GATEWAY_SYNCED_SCRIPTS_MAX, GATEWAY_UPSTREAM_BYTES, GATEWAY_UPSTREAM_REQUESTS,
+    YIELD_AFTER_READS,
 };
 use crate::base::slot::Slot;
 use crate::command::admin::client::{GATEWAY_ORDER, GATEWAY_SHARES};
@@ -51,7 +47,7 @@ use crate::resp::args::OwnedArgs;
 use crate::resp::reply::Proto;
 use crate::resp::reply_framing::ReplyFramer;
 use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall, is_slot_refusal};
-use crate::server::net::listener::set_keepalive;
+use crate::server::gateway::link::{NodeStream, connect, login_request};
 use crate::server::yield_task::yield_task;
 
 /// Key of a script or library that was sent to a node. A changed one has another key.
@@ -281,11 +277,10 @@ impl Upstream {
     /// Sends the first requests of each connection.
     fn handshake(&self, proto: Proto) {
         let config = self.hub.config.load();
-        let password = config.requirepass.expose();
         let mut state = self.state.borrow_mut();
         let purpose = state.purpose;
         let mut send = |words: &[&str]| state.push_own(words, false);
-        login_request(proto, password).iter().for_each(|words| send(words));
+        login_request(proto, &config).iter().for_each(|words| send(words));
         // The capabilities come first, because a slow script could delay the name.
         send(capabilities(purpose));
         send(&["CLIENT", "SETNAME", "larder-gateway"]);
@@ -294,7 +289,7 @@ impl Upstream {
     /// Writes and reads as far as the socket allows, within the limits of a poll. Completes only with an error.
     fn poll(
         &self,
-        stream: &mut TcpStream,
+        stream: &mut Box<dyn NodeStream>,
         input: &mut ReplyBuffer,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
@@ -316,6 +311,9 @@ impl Upstream {
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => break,
             }
+        }
+        if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(cx) {
+            return Poll::Ready(Err(error));
         }
         state.compact_output();
         for _ in 0..YIELD_AFTER_READS {
@@ -489,16 +487,6 @@ impl UpstreamState {
     }
 }
 
-/// The first request of a connection to another node, if it needs one. All nodes must have the same password.
-pub fn login_request(proto: Proto, password: &str) -> Option<Vec<&str>> {
-    match (proto, password.is_empty()) {
-        (Proto::Resp3, true) => Some(vec!["HELLO", "3"]),
-        (Proto::Resp3, false) => Some(vec!["HELLO", "3", "AUTH", "default", password]),
-        (Proto::Resp2, true) => None,
-        (Proto::Resp2, false) => Some(vec!["AUTH", password]),
-    }
-}
-
 /// CLIENT CAPA command that tells the other node how this upstream is used.
 fn capabilities(purpose: Purpose) -> &'static [&'static str] {
     let all = &["CLIENT", "CAPA", GATEWAY_ORDER, GATEWAY_SHARES];
@@ -519,16 +507,6 @@ async fn serve(upstream: &Upstream) -> io::Result<()> {
     let mut stream = connect(&upstream.hub, upstream.address).await?;
     let mut input = ReplyBuffer::default();
     poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
-}
-
-/// Connects to another node's client port.
-pub async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<TcpStream> {
-    let connected = timeout(Duration::from_millis(GATEWAY_CONNECT_MS), TcpStream::connect(address)).await;
-    let stream = connected.map_err(|_| io::ErrorKind::TimedOut)??;
-    // A failure only costs speed.
-    drop(stream.set_nodelay(true));
-    set_keepalive(&SockRef::from(&stream), hub.config.load().tcp_keepalive);
-    Ok(stream)
 }
 
 #[cfg(test)]

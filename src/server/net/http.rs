@@ -20,8 +20,8 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::sync::watch;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
@@ -30,6 +30,7 @@ use crate::base::limits::{
     HTTP_HEADERS_MAX,
 };
 use crate::config::Config;
+use crate::hub::security::admission::Admission;
 use crate::server::net::listener::{self, BoundListener};
 
 /// Renders the metrics. The HTTP thread calls it for each request to `/metrics`.
@@ -148,29 +149,29 @@ pub async fn serve(
     ready: ReadinessCheck,
     shutdown: impl Future<Output = ()>,
 ) {
-    let permits = Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
+    let mut admission = Admission::new(HTTP_CONNECTIONS_MAX);
     // Dropped with all its tasks at the end of this function.
     let mut connections = JoinSet::new();
     tokio::pin!(shutdown);
     loop {
-        let next = async {
-            // The semaphore is never closed.
-            let permit = Arc::clone(&permits).acquire_owned().await;
-            (listener.accept().await, permit)
-        };
-        let (accepted, permit) = tokio::select! {
+        let accepted = tokio::select! {
             biased;
             () = &mut shutdown => return,
-            next = next => next,
+            accepted = listener.accept() => accepted,
         };
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) => {
-                let (page, ready) = (Arc::clone(&page), Arc::clone(&ready));
+                let (page, ready, displaced) = (Arc::clone(&page), Arc::clone(&ready), admission.admit());
                 connections.spawn(async move {
-                    connection(stream, page, ready).await;
-                    drop(permit);
+                    tokio::select! {
+                        biased;
+                        () = connection(stream, page, ready) => {}
+                        _ = displaced => {}
+                    }
                 });
+                // A request that has arrived is answered before a flood can displace its connection.
+                yield_now().await;
             }
             Err(error) => {
                 warn!("HTTP port: cannot accept a connection: {error}");
@@ -313,8 +314,8 @@ mod tests {
     #[test]
     fn silent_connections_are_limited_and_end_at_the_shutdown() {
         let (http, address) = started(&Arc::new(AtomicBool::new(true)));
-        let mut silent: Vec<TcpStream> = (0..HTTP_CONNECTIONS_MAX - 1).map(|_| connect(address)).collect();
-        assert!(get(address, "/healthz").ends_with("alive\n"), "one connection is free");
+        let mut silent: Vec<TcpStream> = (0..4 * HTTP_CONNECTIONS_MAX).map(|_| connect(address)).collect();
+        assert!(get(address, "/healthz").ends_with("alive\n"), "a silent connection makes room");
         drop(http);
         let mut rest = Vec::new();
         for stream in &mut silent {

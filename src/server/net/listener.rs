@@ -7,7 +7,7 @@
 use std::fs;
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,16 +23,20 @@ use tracing::{debug, warn};
 
 use crate::base::limits::ACCEPT_BACKOFF_MS;
 use crate::config::Config;
+use crate::config::tls::ClientAuth;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, NewClient};
 use crate::server::connection::transfer::MovedConnection;
 use crate::server::net::stream::AcceptedSocket;
+use crate::server::net::tls::TlsSocket;
 
 /// Bound socket that does not accept yet.
 #[derive(Debug)]
 pub enum BoundListener {
     Tcp(std::net::TcpListener, SocketAddr),
+    /// The client port with TLS.
+    Tls(std::net::TcpListener, SocketAddr),
     /// For clients without cluster support.
     Gateway(std::net::TcpListener, SocketAddr),
     /// For clients outside the cluster's network.
@@ -45,16 +49,22 @@ impl BoundListener {
     pub fn address(&self) -> Option<SocketAddr> {
         match self {
             Self::Tcp(_, local) => Some(*local),
-            Self::Gateway(..) | Self::External(..) | Self::Unix(..) => None,
+            _ => None,
         }
+    }
+
+    /// Address of the client port with TLS.
+    pub fn tls_address(&self) -> Option<SocketAddr> {
+        if let Self::Tls(_, local) = self { Some(*local) } else { None }
     }
 
     /// A second descriptor of a TCP listener.
     pub fn duplicate(&self) -> Option<std::net::TcpListener> {
         match self {
-            Self::Tcp(listener, _) | Self::Gateway(listener, _) | Self::External(listener, _) => {
-                listener.try_clone().ok()
-            }
+            Self::Tcp(listener, _)
+            | Self::Tls(listener, _)
+            | Self::Gateway(listener, _)
+            | Self::External(listener, _) => listener.try_clone().ok(),
             Self::Unix(..) => None,
         }
     }
@@ -76,8 +86,8 @@ impl Drop for SocketFile {
     }
 }
 
-/// Binds all configured addresses. Port 0 means no TCP if there is a unix socket, and otherwise any free port.
-/// An error is a single line with address and reason.
+/// Binds all configured addresses. Port 0 means none if there is a unix socket or a TLS port, and otherwise any free
+/// port. An error is a single line with address and reason.
 /// The `inherited` sockets of an earlier process stand in for new ones.
 pub fn bind(
     config: &Config,
@@ -85,7 +95,7 @@ pub fn bind(
 ) -> Result<Vec<BoundListener>, String> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
-    if config.port != 0 || config.unixsocket.is_empty() {
+    if config.port != 0 || config.unixsocket.is_empty() && config.tls_port == 0 {
         for &address in &config.bind {
             bound.extend(inherit_or_bind(&mut inherited, address, config.port, backlog)?);
         }
@@ -93,12 +103,12 @@ pub fn bind(
     if !config.unixsocket.is_empty() {
         bound.push(bind_unix(Path::new(&config.unixsocket), config.unixsocketperm.0, backlog)?);
     }
+    bind_optional_ports(config, &mut inherited, &mut bound)?;
     if bound.is_empty() {
         return Err(
             "nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`".to_owned()
         );
     }
-    bind_optional_ports(config, &mut inherited, &mut bound)?;
     Ok(bound)
 }
 
@@ -116,13 +126,16 @@ fn inherit_or_bind(
     }
 }
 
-/// Binds the gateway port and the port for external clients, if configured, at each address.
+/// Binds the ports for TLS, for the gateway and for external clients, if configured, at each address.
 fn bind_optional_ports(
     config: &Config,
     inherited: &mut Vec<std::net::TcpListener>,
     bound: &mut Vec<BoundListener>,
 ) -> Result<(), String> {
     for &address in &config.bind {
+        if let Some((listener, local)) = bind_optional_port(inherited, address, config.tls_port, config)? {
+            bound.push(BoundListener::Tls(listener, local));
+        }
         if let Some((listener, local)) = bind_optional_port(inherited, address, config.gateway_port, config)?
         {
             bound.push(BoundListener::Gateway(listener, local));
@@ -278,6 +291,7 @@ pub struct Acceptor {
     next_worker: usize,
     backoff_ms: u64,
     listener_kind: ListenerKind,
+    uses_tls: bool,
 }
 
 impl Acceptor {
@@ -290,6 +304,7 @@ impl Acceptor {
             next_worker: 0,
             backoff_ms: *ACCEPT_BACKOFF_MS.start(),
             listener_kind: ListenerKind::Main,
+            uses_tls: false,
         }
     }
 
@@ -297,12 +312,15 @@ impl Acceptor {
     /// used.
     pub async fn run(mut self, bound: BoundListener) -> io::Result<()> {
         self.listener_kind = match bound {
-            BoundListener::Tcp(..) | BoundListener::Unix(..) => ListenerKind::Main,
+            BoundListener::Tcp(..) | BoundListener::Tls(..) | BoundListener::Unix(..) => ListenerKind::Main,
             BoundListener::Gateway(..) => ListenerKind::Gateway,
             BoundListener::External(..) => ListenerKind::External,
         };
+        let follows_cluster = self.listener_kind != ListenerKind::Main && self.hub.config.load().tls_cluster;
+        self.uses_tls = bound.tls_address().is_some() || follows_cluster;
         match bound {
             BoundListener::Tcp(listener, _)
+            | BoundListener::Tls(listener, _)
             | BoundListener::Gateway(listener, _)
             | BoundListener::External(listener, _) => {
                 let listener = TcpListener::from_std(listener)?;
@@ -346,7 +364,10 @@ impl Acceptor {
 
     async fn admit(&mut self, connection: IncomingConnection) {
         let config = self.hub.config.load();
-        if config.protected_mode && config.requirepass.expose().is_empty() && !connection.is_local {
+        let tls = self.hub.security.tls.read().clone().filter(|_| self.uses_tls);
+        let needs_certificate = tls.is_some() && config.tls_auth_clients == ClientAuth::Yes;
+        let is_open = || !needs_certificate && self.hub.security.users.default_user().is_open();
+        if config.protected_mode && !connection.is_local && is_open() {
             self.count_rejected();
             connection.reject(PROTECTED_MODE_DENIED);
             return;
@@ -355,9 +376,9 @@ impl Acceptor {
         let new = NewClient {
             peer: connection.peer.clone(),
             local: connection.local.clone(),
-            unix: matches!(connection.socket, AcceptedSocket::Unix(_)),
+            unix: connection.is_unix,
             worker,
-            descriptor: connection.socket.as_fd().as_raw_fd(),
+            descriptor: connection.socket.as_raw_fd(),
             now_ms: self.hub.clock.wall_ms(),
         };
         let Some(client) = self.hub.clients.register(new, config.maxclients as usize) else {
@@ -366,13 +387,16 @@ impl Acceptor {
             return;
         };
         connection.set_options(config.tcp_keepalive);
+        let socket = match tls {
+            Some(tls) => {
+                AcceptedSocket::Tls(TlsSocket::new(connection.socket.into(), Arc::clone(&tls.server)))
+            }
+            None if connection.is_unix => AcceptedSocket::Unix(connection.socket.into()),
+            None => AcceptedSocket::Tcp(connection.socket.into()),
+        };
         self.send_to_worker(
             worker,
-            Handoff {
-                socket: connection.socket,
-                client,
-                origin: HandoffOrigin::Accepted(self.listener_kind),
-            },
+            Handoff { socket, client, origin: HandoffOrigin::Accepted(self.listener_kind) },
         )
         .await;
     }
@@ -425,7 +449,8 @@ restart the client with it. In a trusted network, disable protected mode instead
 
 /// Accepted connection with a non-blocking socket.
 struct IncomingConnection {
-    socket: AcceptedSocket,
+    socket: Socket,
+    is_unix: bool,
     peer: String,
     local: String,
     is_local: bool,
@@ -435,7 +460,8 @@ impl IncomingConnection {
     fn tcp(socket: TcpStream, peer: SocketAddr) -> io::Result<Self> {
         let local = socket.local_addr().map_or_else(|_| "?:0".to_owned(), |address| address.to_string());
         Ok(Self {
-            socket: AcceptedSocket::Tcp(socket.into_std()?),
+            socket: socket.into_std()?.into(),
+            is_unix: false,
             peer: peer.to_string(),
             local,
             is_local: peer.ip().to_canonical().is_loopback(),
@@ -444,8 +470,13 @@ impl IncomingConnection {
 
     fn unix(socket: UnixStream, path: &Path) -> io::Result<Self> {
         let name = format!("{}:0", path.display());
-        let socket = AcceptedSocket::Unix(socket.into_std()?);
-        Ok(Self { socket, peer: name.clone(), local: name, is_local: true })
+        Ok(Self {
+            socket: socket.into_std()?.into(),
+            is_unix: true,
+            peer: name.clone(),
+            local: name,
+            is_local: true,
+        })
     }
 
     /// Sends the reason, if the socket accepts it at once, and closes.
@@ -460,10 +491,9 @@ impl IncomingConnection {
 
     /// Sets the socket options. A failure costs speed or delays the detection of a dead client.
     fn set_options(&self, keepalive_s: u64) {
-        let socket = SockRef::from(&self.socket);
-        if let AcceptedSocket::Tcp(tcp) = &self.socket {
-            drop(tcp.set_nodelay(true));
-            set_keepalive(&socket, keepalive_s);
+        if !self.is_unix {
+            drop(self.socket.set_tcp_nodelay(true));
+            set_keepalive(&SockRef::from(&self.socket), keepalive_s);
         }
     }
 }

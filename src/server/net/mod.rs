@@ -4,8 +4,10 @@
 //! - [`stream`]: a client's TCP or unix socket.
 //! - [`http`]: the port for metrics and health checks.
 //! - [`fd_limit`]: the limit of file descriptors.
+//! - [`tls`]: TLS on a client's socket.
 
 pub mod fd_limit;
 pub mod http;
 pub mod listener;
 pub mod stream;
+pub mod tls;

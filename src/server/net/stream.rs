@@ -1,9 +1,8 @@
-//! Client socket, TCP or unix. All calls poll: they do not block or allocate, and register the task's waker if
+//! Client socket, TCP, TLS or unix. All calls poll: they do not block or allocate, and register the task's waker if
 //! the socket is not ready.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
@@ -12,21 +11,14 @@ use tokio::io::{AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::base::limits::CLOSE_DISCARD_MAX;
+use crate::server::net::tls::{TlsSocket, plain_end};
 
 /// Accepted socket on its way to a worker; non-blocking.
 #[derive(Debug)]
 pub enum AcceptedSocket {
     Tcp(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
-}
-
-impl AsFd for AcceptedSocket {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        match self {
-            Self::Tcp(socket) => socket.as_fd(),
-            Self::Unix(socket) => socket.as_fd(),
-        }
-    }
+    Tls(TlsSocket),
 }
 
 /// Socket registered with a worker's reactor.
@@ -34,6 +26,7 @@ impl AsFd for AcceptedSocket {
 pub enum ClientStream {
     Tcp(TcpStream),
     Unix(UnixStream),
+    Tls(TlsSocket),
 }
 
 impl ClientStream {
@@ -42,7 +35,13 @@ impl ClientStream {
         Ok(match accepted {
             AcceptedSocket::Tcp(socket) => Self::Tcp(TcpStream::from_std(socket)?),
             AcceptedSocket::Unix(socket) => Self::Unix(UnixStream::from_std(socket)?),
+            AcceptedSocket::Tls(socket) => Self::Tls(socket.set_registered(true)?),
         })
+    }
+
+    /// Whether a TLS handshake has yet to end.
+    pub fn is_in_handshake(&self) -> bool {
+        matches!(self, Self::Tls(socket) if socket.is_in_handshake())
     }
 
     /// Removes the socket from the reactor.
@@ -50,6 +49,7 @@ impl ClientStream {
         Ok(match self {
             Self::Tcp(socket) => AcceptedSocket::Tcp(socket.into_std()?),
             Self::Unix(socket) => AcceptedSocket::Unix(socket.into_std()?),
+            Self::Tls(socket) => AcceptedSocket::Tls(socket.set_registered(false)?),
         })
     }
 
@@ -60,6 +60,7 @@ impl ClientStream {
         ready!(match self {
             Self::Tcp(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
             Self::Unix(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
+            Self::Tls(socket) => ready!(socket.poll_session(cx))?.poll_read(cx, &mut buffer).map(plain_end),
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
     }
@@ -75,6 +76,10 @@ impl ClientStream {
         match self {
             Self::Tcp(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Unix(socket) => pin!(socket.read_buf(buffer)).poll(cx),
+            Self::Tls(socket) => {
+                let mut session = ready!(socket.poll_session(cx))?;
+                pin!(session.read_buf(buffer)).poll(cx).map(plain_end)
+            }
         }
     }
 
@@ -86,15 +91,27 @@ impl ClientStream {
             (Self::Unix(socket), [slice]) => Pin::new(socket).poll_write(cx, slice),
             (Self::Tcp(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
             (Self::Unix(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
+            (Self::Tls(socket), slices) => ready!(socket.poll_session(cx))?.poll_write_vectored(cx, slices),
         }
+    }
+
+    /// Writes the bytes that TLS has encrypted but the socket has not accepted yet.
+    #[inline]
+    pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self::Tls(socket) = self else { return Poll::Ready(Ok(())) };
+        ready!(socket.poll_session(cx))?.poll_flush(cx)
     }
 
     /// Closes the sending side and discards received input. If a socket is closed with unread input, the kernel
     /// sends a reset, which can destroy replies on their way to the client.
-    pub fn close_gracefully(&self) {
+    pub fn close_gracefully(&mut self) {
         let socket = match self {
-            Self::Tcp(socket) => SockRef::from(socket),
-            Self::Unix(socket) => SockRef::from(socket),
+            Self::Tcp(socket) => SockRef::from(&*socket),
+            Self::Unix(socket) => SockRef::from(&*socket),
+            Self::Tls(socket) => match socket.close() {
+                Some(socket) => SockRef::from(socket),
+                None => return,
+            },
         };
         if socket.shutdown(std::net::Shutdown::Write).is_err() {
             return;

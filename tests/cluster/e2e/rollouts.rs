@@ -129,5 +129,5 @@ fn three_full_nodes_are_replaced_without_a_lost_key() {
 
 #[test]
 fn five_full_nodes_with_volumes_are_replaced_without_a_lost_key() {
-    replace_full_nodes(5, &["--dir", "{dir}"]);
+    replace_full_nodes(5, &["--dir", "{dir}", "--cluster-restart-grace", "0"]);
 }

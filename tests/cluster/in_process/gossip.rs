@@ -81,7 +81,8 @@ impl Node {
             cluster,
             peer_addr: addr,
         });
-        let links = ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), b"secret", Clock::system());
+        let links =
+            ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), (b"secret", None), Clock::system());
         let config = GossipConfig {
             cluster_name: "larder".to_owned(),
             node_id: id,

@@ -82,7 +82,8 @@ impl Pair {
         let settings = NodeConfig {
             saved: None,
             cluster_name: "pair".to_owned(),
-            cluster_secret: "a secret".to_owned(),
+            cluster_secret: b"a secret".to_vec(),
+            accepted_secret: None,
             seeds,
             expected_nodes: 2,
             node_timeout_ms: 2_000,

@@ -98,7 +98,8 @@ impl Node {
             cluster,
             peer_addr: addr,
         });
-        let links = ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), secret, Clock::system());
+        let links =
+            ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), (secret, None), Clock::system());
         let echo = Arc::new(Echo::default());
         let (serving, handler) = (links.clone(), echo.clone());
         tokio::spawn(async move { serving.serve(listener, handler).await });

@@ -26,6 +26,8 @@ enum Fault {
     Kill,
     Pause,
     Drain,
+    /// A shutdown with a snapshot.
+    Restart,
 }
 
 /// The findings of the checkers.
@@ -43,13 +45,18 @@ fn inject(network: &Network, cluster: &mut Cluster, fault: Fault, victim: usize,
         Fault::Partition => network.partition(&[victim], &others),
         Fault::Kill => cluster.kill(victim),
         Fault::Pause => cluster.signal(victim, "STOP"),
-        Fault::Drain => assert_eq!(cluster.stop(victim), Some(0)),
+        Fault::Drain => {
+            // Redis has no such parameter.
+            cluster.connect(victim).line("CONFIG SET cluster-restart-grace 0");
+            assert_eq!(cluster.stop(victim), Some(0));
+        }
+        Fault::Restart => assert_eq!(cluster.stop(victim), Some(0)),
     }
     thread::sleep(length);
     match fault {
         Fault::Partition => network.heal(),
         Fault::Pause => cluster.signal(victim, "CONT"),
-        Fault::Kill | Fault::Drain => cluster.run(victim, cluster.len()),
+        Fault::Kill | Fault::Drain | Fault::Restart => cluster.run(victim, cluster.len()),
     }
     cluster.wait_ok();
 }
@@ -66,7 +73,7 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     // The first fault lasts long enough for a failover, and hits a primary of Redis Cluster, too.
     let (mut victim, mut length_ms) = (0, FAULT_MAX_MS);
     while faults == 0 || began.elapsed() < time {
-        for fault in [Fault::Partition, Fault::Kill, Fault::Pause, Fault::Drain] {
+        for fault in [Fault::Partition, Fault::Kill, Fault::Pause, Fault::Drain, Fault::Restart] {
             inject(&network, &mut cluster, fault, victim, Duration::from_millis(length_ms));
             (victim, length_ms) = (rng.below(cluster.len() as u64) as usize, rng.below(FAULT_MAX_MS));
             faults += 1;

@@ -108,7 +108,8 @@ impl Host {
         let settings = NodeConfig {
             saved: None,
             cluster_name: "simulated".to_owned(),
-            cluster_secret: "a secret".to_owned(),
+            cluster_secret: b"a secret".to_vec(),
+            accepted_secret: None,
             seeds: seeds.collect(),
             expected_nodes: plan.expect,
             node_timeout_ms: NODE_TIMEOUT_MS,

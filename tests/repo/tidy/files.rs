@@ -24,6 +24,7 @@ const TOP_LEVEL: &[&str] = &[
     ".rustfmt.toml",
     ".clippy.toml",
     ".dockerignore",
+    ".github",
     ".gitignore",
     "Cargo.lock",
     "Cargo.toml",

@@ -201,7 +201,11 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("expired_time_cap_reached_count", 0);
     text.field("evicted_keys", context.removals.evicted);
     text.field("evicted_scripts", context.cx.hub.scripting.cache.evicted());
-    text.field("evicted_clients", 0);
+    text.field("evicted_clients", hub.clients.memory.evicted());
+    let denials = hub.security.denials.lock().totals;
+    for (name, count) in ["auth", "cmd", "key", "channel"].into_iter().zip(denials) {
+        text.field(&format!("acl_access_denied_{name}"), count);
+    }
     text.field("keyspace_hits", recent.keyspace_hits);
     text.field("keyspace_misses", recent.keyspace_misses);
     text.field("pubsub_channels", hub.pubsub.len(SubscriptionKind::Channel));

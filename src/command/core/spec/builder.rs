@@ -60,6 +60,7 @@ impl SpecBuilder {
                 blocking: None,
                 script: None,
                 secret_args: None,
+                channels: None,
                 hidden_keys: None,
                 for_subscribers: false,
                 all_shards: false,
@@ -218,6 +219,12 @@ impl SpecBuilder {
     /// with an [unknown](KeySpec::unknown) key spec.
     pub const fn hidden_keys(mut self, finder: fn(Args<'_>) -> bool) -> Self {
         self.spec.hidden_keys = Some(finder);
+        self
+    }
+
+    /// Names the arguments that need a permission for channels.
+    pub const fn channels(mut self, channels: super::rules::ChannelArgs) -> Self {
+        self.spec.channels = Some(channels);
         self
     }
 

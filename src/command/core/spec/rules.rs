@@ -139,3 +139,12 @@ pub enum ScriptSource {
 
 /// Returns whether the argument at a position is secret.
 pub type SecretFinder = fn(Args<'_>, usize) -> bool;
+
+/// The arguments that name channels, for ACLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChannelArgs {
+    First,
+    All,
+    /// All are patterns, which the user must have literally.
+    Patterns,
+}

@@ -94,7 +94,8 @@ fn find_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
         } else if option.eq_ignore_ascii_case(b"by") || option.eq_ignore_ascii_case(b"get") {
             at += 1;
         } else if is_sort && option.eq_ignore_ascii_case(b"store") && at + 1 < args.len() {
-            stored = Some(at + 1);
+            at += 1;
+            stored = Some(at);
         }
         at += 1;
     }
@@ -249,6 +250,7 @@ mod tests {
             ("sort abc store def", &[1, 3][..]),
             ("sort abc store invalid store stillbad store def", &[1, 7]),
             ("SORT abc BY store LIMIT store store GET store", &[1]),
+            ("sort abc store by store def", &[1, 5]),
             ("sort abc store", &[1]),
             ("sort_ro abc store def", &[1]),
         ] {

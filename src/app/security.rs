@@ -1,0 +1,87 @@
+//! Loads users and certificates at the start, and again when their parameters or files change.
+
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::Duration;
+
+use tracing::{error, info};
+
+use crate::command::acl::sources::{self, NO_CALLER};
+use crate::config::Config;
+use crate::config::tls::{TlsConfigs, TlsFiles};
+use crate::hub::Hub;
+
+/// Time between two looks at the files. Their contents are compared, because a mounted secret changes by a link.
+const CHECK: Duration = Duration::from_secs(1);
+
+/// Applies CONFIG SET to the default user and to TLS.
+pub fn follow_config(hub: &Arc<Hub>) {
+    let weak = Arc::downgrade(hub);
+    hub.config.on_change(Box::new(move |before: &Config, after: &Config| {
+        let Some(hub) = weak.upgrade() else { return Ok(()) };
+        let tls = |c: &Config| {
+            (c.tls_cert_file.clone(), c.tls_key_file.clone(), c.tls_ca_cert_file.clone(), c.tls_auth_clients)
+        };
+        if tls(before) != tls(after) {
+            *hub.security.tls.write() = TlsConfigs::load(after).map_err(|why| ("tls-cert-file", why))?;
+        }
+        Ok(())
+    }));
+    let weak = Arc::downgrade(hub);
+    hub.config.after_change(Box::new(move |before: &Config, after: &Config| {
+        if let Some(hub) = weak.upgrade().filter(|_| before.requirepass != after.requirepass) {
+            sources::set_default_password(&hub, after.requirepass.expose());
+        }
+    }));
+}
+
+/// Loads the files, and starts the thread that reloads them. A message to it also reloads `aclfile`.
+///
+/// # Errors
+/// One line with the parameter or the line at fault.
+pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
+    let config = hub.config.load();
+    *hub.security.tls.write() = TlsConfigs::load(&config)?;
+    load_users(hub)?;
+    let (sender, requests) = sync_channel(1);
+    if config.tls_port == 0
+        && [&config.aclfile, &config.requirepass_file, &config.masterauth_file]
+            .iter()
+            .all(|path| path.is_empty())
+    {
+        return Ok(sender);
+    }
+    let (weak, mut last_errors) = (Arc::downgrade(hub), Vec::new());
+    let run = move || {
+        while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(CHECK) {
+            let Some(hub) = Weak::upgrade(&weak) else { return };
+            let users = if request.is_ok() { load_users(&hub) } else { Ok(()) };
+            let results = [reload_certificates(&hub), hub.config.reload_passwords(), users];
+            let errors: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+            for why in errors.iter().filter(|why| request.is_ok() || !last_errors.contains(*why)) {
+                error!("{why}; the previous contents stay in use");
+            }
+            last_errors = errors;
+        }
+    };
+    let spawned = thread::Builder::new().name("larder-reload".to_owned()).spawn(run);
+    spawned.map(|_| sender).map_err(|error| format!("cannot start a thread: {error}"))
+}
+
+fn load_users(hub: &Hub) -> Result<(), String> {
+    match hub.config.load().aclfile.as_str() {
+        "" => Ok(()),
+        path => sources::load_file(hub, path, NO_CALLER).inspect(|()| info!("loaded the users of {path}")),
+    }
+}
+
+/// Open connections keep their sessions.
+fn reload_certificates(hub: &Hub) -> Result<(), String> {
+    let (Some(known), config) = (hub.security.tls.read().clone(), hub.config.load()) else { return Ok(()) };
+    if TlsFiles::read(&config)? != known.files {
+        *hub.security.tls.write() = TlsConfigs::load(&config)?;
+        info!("loaded the certificate of {}", config.tls_cert_file);
+    }
+    Ok(())
+}

@@ -1,0 +1,170 @@
+//! Decides whether a session may run a request. A user without restrictions costs one comparison.
+
+use std::sync::Arc;
+
+use crate::base::glob;
+use crate::command::core::client_line::client_line;
+use crate::command::core::context::WorkerState;
+use crate::command::core::keys;
+use crate::command::core::registry::Command;
+use crate::command::core::session::{Closing, Session};
+use crate::command::core::spec::flags::NO_AUTH;
+use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
+use crate::command::core::spec::rules::{ChannelArgs, MultiRule};
+use crate::hub::Hub;
+use crate::hub::security::audit::AuditEvent;
+use crate::hub::security::denials::{Denial, DenialReason};
+use crate::hub::security::user::{Selector, User, permission};
+use crate::resp::args::{Args, OwnedArgs};
+use crate::resp::error::Error;
+
+/// Longest key, channel or user name in ACL LOG.
+const OBJECT_MAX_BYTES: usize = 256;
+
+/// The owner of the keys would run the script with the permissions of the gateway's own user.
+const GATEWAY_SCRIPT: Error = Error::Fixed(
+    "NOPERM The gateway runs scripts only for users with all permissions; connect to the cluster's client port",
+);
+
+/// The reason of a denial, and the position of the denied argument.
+pub type Denied = (DenialReason, usize);
+
+/// Checks that the session has authenticated, and that its user may run the request. `context` is for ACL LOG.
+///
+/// # Errors
+/// NOAUTH or NOPERM.
+#[inline]
+pub fn check(
+    (hub, worker): (&Hub, &WorkerState),
+    session: &mut Session,
+    (command, args): (&Command, Args<'_>),
+    context: &'static str,
+) -> Result<(), Error> {
+    if session.login.unrestricted_version == worker.users_version {
+        return Ok(());
+    }
+    check_restricted((hub, worker), session, (command, args), context)
+}
+
+#[cold]
+fn check_restricted(
+    (hub, worker): (&Hub, &WorkerState),
+    session: &mut Session,
+    (command, args): (&Command, Args<'_>),
+    context: &'static str,
+) -> Result<(), Error> {
+    // A command that waits for its own change of the users was checked before that change.
+    if command.spec.has(NO_AUTH) || session.login.proposal.is_some() {
+        return Ok(());
+    }
+    if !session.authenticated {
+        return Err(Error::NoAuth);
+    }
+    let login = &mut session.login;
+    if let Some(user) = login.user.as_mut().filter(|_| login.version != worker.users_version) {
+        let Some(current) = hub.security.users.get(&user.name) else {
+            session.closing = Some(Closing::AfterReply);
+            return Err(Error::NoAuth);
+        };
+        (*user, login.version) = (current, worker.users_version);
+    }
+    let Some(user) = login.user.as_deref().filter(|user| !user.is_unrestricted()) else {
+        login.unrestricted_version = worker.users_version;
+        return Ok(());
+    };
+    let is_denied = |(command, args): &(&Command, OwnedArgs)| denial(user, command, args.as_args()).is_some();
+    let is_gateway = session.via_gateway && worker.is_cluster_member;
+    // Another node may run the transaction, and would not check it again.
+    if is_gateway
+        && command.spec.multi == MultiRule::Exec
+        && session.transaction.iter().flat_map(|multi| &multi.queue).any(is_denied)
+    {
+        return Err(Error::Fixed("NOPERM ACL rules have changed since the commands were queued"));
+    }
+    let Some((reason, at)) = denial(user, command, args) else {
+        let is_forwarded = is_gateway && command.spec.script.is_some();
+        return if is_forwarded { Err(GATEWAY_SCRIPT) } else { Ok(()) };
+    };
+    let name = user.name.clone();
+    let (object, error) = match reason {
+        DenialReason::Key => (&args[at], Error::Fixed("NOPERM No permissions to access a key")),
+        DenialReason::Channel => (&args[at], Error::Fixed("NOPERM No permissions to access a channel")),
+        _ => (command.full_name.as_bytes(), Error::no_permission_for_command(&name, &command.full_name)),
+    };
+    record_denial((hub, worker), session, command, (reason, context), (object, name.as_bytes()));
+    Err(error)
+}
+
+/// Adds a denial of an object for a user to ACL LOG and to the audit log.
+pub(super) fn record_denial(
+    (hub, worker): (&Hub, &WorkerState),
+    session: &Session,
+    command: &Command,
+    (reason, context): (DenialReason, &'static str),
+    (object, user): (&[u8], &[u8]),
+) {
+    let text =
+        |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(OBJECT_MAX_BYTES)]).into_owned();
+    let denial = Denial { reason, context, object: text(object), user: text(user) };
+    let line = match reason {
+        DenialReason::Auth => format!("wrong password for the user {}", denial.user.escape_debug()),
+        _ => format!("denied the {} {}", reason.name(), denial.object.escape_debug()),
+    };
+    hub.audit(&session.client, AuditEvent::Denial, line);
+    let client = client_line(&session.client, Some(command), worker.now_ms);
+    hub.security.denials.record(denial, client, worker.now_ms, hub.config.load().acllog_max_len as usize);
+}
+
+/// Whether the session's user may run a request. It records nothing.
+pub fn is_allowed(session: &Session, command: &Command, args: Args<'_>) -> bool {
+    session.login.user.as_ref().is_none_or(|user: &Arc<User>| denial(user, command, args).is_none())
+}
+
+/// The most specific reason among those of all selectors; `None` if one of them allows the request.
+pub(super) fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<Denied> {
+    let mut denials = user.all_selectors().map(|selector| selector_denial(selector, command, args));
+    denials.try_fold((DenialReason::Command, 0), |most, denied| Some(most.max(denied?)))
+}
+
+fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Option<Denied> {
+    let spec = command.spec;
+    let is_first_arg = |(id, allowed): &(usize, String)| {
+        *id == command.id && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(allowed.as_bytes()))
+    };
+    if !(selector.has_command(command.id)
+        || spec.has(NO_AUTH)
+        || selector.first_args.iter().any(is_first_arg))
+    {
+        return Some((DenialReason::Command, 0));
+    }
+    // A script may ask about an incomplete request.
+    spec.accepts(args.len()).then_some(())?;
+    // SORT reads keys that its patterns name.
+    let has_hidden_keys = spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
+    let mut denied_key = (has_hidden_keys && !selector.has_all_keys(permission::READ)).then_some(1);
+    // The handler refuses a request whose other keys cannot be found.
+    let _ = keys::for_each_key(spec, args, |at, flags| {
+        denied_key = denied_key.or_else(|| (!has_key(selector, &args[at], flags)).then_some(at));
+    });
+    if let Some(at) = denied_key {
+        return Some((DenialReason::Key, at));
+    }
+    let kind = spec.channels.filter(|_| !selector.has_all_channels())?;
+    let has_channel = |name: &[u8]| {
+        let mut patterns = selector.channels.iter().map(String::as_bytes);
+        patterns.any(|pattern| {
+            if kind == ChannelArgs::Patterns { pattern == name } else { glob::matches(pattern, name, false) }
+        })
+    };
+    let end = if kind == ChannelArgs::First { 2 } else { args.len() };
+    (1..end).find(|at| !has_channel(&args[*at])).map(|at| (DenialReason::Channel, at))
+}
+
+fn has_key(selector: &Selector, key: &[u8], flags: KeyFlags) -> bool {
+    let wanted = |uses: KeyFlags, permission| if flags & uses == 0 { 0 } else { permission };
+    let wanted = wanted(ACCESS, permission::READ) | wanted(INSERT | UPDATE | DELETE, permission::WRITE);
+    let allows = |(pattern, granted): &(String, u8)| {
+        granted & wanted == wanted && (pattern == "*" || glob::matches(pattern.as_bytes(), key, false))
+    };
+    selector.keys.iter().any(allows)
+}

@@ -1,0 +1,176 @@
+//! The subcommands of ACL that change no user.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use crate::base::num::parse_i64;
+use crate::base::rng::fill_secret;
+use crate::command::acl::check::denial;
+use crate::command::core::context::Cx;
+use crate::command::core::registry;
+use crate::command::core::spec::category;
+use crate::hub::security::denials::{DenialEntry, DenialReason};
+use crate::hub::security::user::{Selector, User};
+use crate::hub::security::users::UserSources;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::reply::Reply;
+
+const GENPASS_DEFAULT_BITS: i64 = 256;
+const GENPASS_MAX_BITS: i64 = 4096;
+/// Entries that ACL LOG shows without a count.
+const LOG_DEFAULT_COUNT: i64 = 10;
+
+pub(super) fn whoami(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    let user = cx.session.client.labels().user;
+    cx.reply.bulk_str(&user);
+    Ok(())
+}
+
+pub(super) fn cat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let Some(name) = args.get(2) else {
+        cx.reply.array(category::NAMES.len());
+        category::NAMES.iter().for_each(|(_, name)| cx.reply.bulk_str(name));
+        return Ok(());
+    };
+    if args.len() > 3 {
+        return Err(Error::bad_subcommand("acl", &args[1]));
+    }
+    let Some(category) = category::by_name(name) else {
+        return Err(Error::err(format_args!("Unknown category '{}'", String::from_utf8_lossy(name))));
+    };
+    let mark = cx.reply.deferred_array();
+    let mut count = 0;
+    for entry in registry::table().all().iter().filter(|entry| entry.spec.categories & category != 0) {
+        cx.reply.bulk_str(&entry.full_name);
+        count += 1;
+    }
+    cx.reply.close_array(mark, count);
+    Ok(())
+}
+
+pub(super) fn users(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    let users = cx.hub.security.users.read(UserSources::all);
+    cx.reply.array(users.len());
+    users.keys().for_each(|name| cx.reply.bulk_str(name));
+    Ok(())
+}
+
+pub(super) fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    let users = cx.hub.security.users.read(UserSources::all);
+    cx.reply.array(users.len());
+    users.iter().for_each(|(name, user)| cx.reply.bulk_str(&format!("user {name} {user}")));
+    Ok(())
+}
+
+fn find_user(cx: &Cx<'_>, name: &[u8]) -> Option<Arc<User>> {
+    cx.hub.security.users.get(std::str::from_utf8(name).ok()?)
+}
+
+pub(super) fn getuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let Some(user) = find_user(cx, &args[2]) else {
+        cx.reply.null();
+        return Ok(());
+    };
+    let (reply, flags) = (&mut *cx.reply, user.flags());
+    reply.map(6);
+    reply.bulk_str("flags");
+    reply.set(flags.len());
+    flags.iter().for_each(|flag| reply.bulk_str(flag));
+    reply.bulk_str("passwords");
+    reply.array(user.passwords.len());
+    user.passwords.iter().for_each(|hash| reply.bulk_str(hash));
+    write_selector(reply, &user.root);
+    reply.bulk_str("selectors");
+    reply.array(user.selectors.len());
+    for selector in &user.selectors {
+        reply.map(3);
+        write_selector(reply, selector);
+    }
+    Ok(())
+}
+
+fn write_selector(reply: &mut Reply, selector: &Selector) {
+    for (name, rules) in ["commands", "keys", "channels"].into_iter().zip(selector.rules()) {
+        reply.bulk_str(name);
+        reply.bulk_str(&rules);
+    }
+}
+
+pub(super) fn dryrun(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let not_found =
+        |kind: &str, name| Error::err(format_args!("{kind} '{}' not found", String::from_utf8_lossy(name)));
+    let (user, request) =
+        (find_user(cx, &args[2]).ok_or_else(|| not_found("User", &args[2]))?, args.from_index(3));
+    registry::table().resolve_name(request).map_err(|_| not_found("Command", &args[3]))?;
+    let command = registry::table().resolve(request)?;
+    let action = match denial(&user, command, request) {
+        None => {
+            cx.reply.ok();
+            return Ok(());
+        }
+        Some((DenialReason::Command, _)) => format!("run the '{}' command", command.full_name),
+        Some((reason, at)) => {
+            format!("access the '{}' {}", String::from_utf8_lossy(&request[at]), reason.name())
+        }
+    };
+    cx.reply.bulk_str(&format!("User {} has no permissions to {action}", user.name));
+    Ok(())
+}
+
+pub(super) fn genpass(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if args.len() > 3 {
+        return Err(Error::bad_subcommand("acl", &args[1]));
+    }
+    let bits = args.get(2).map_or(Some(GENPASS_DEFAULT_BITS), parse_i64).ok_or(Error::NotAnInteger)?;
+    if !(1..=GENPASS_MAX_BITS).contains(&bits) {
+        return Err(Error::err(format_args!(
+            "ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
+             {GENPASS_MAX_BITS}"
+        )));
+    }
+    let (mut digits, mut password) = (vec![0; (bits as usize).div_ceil(4)], String::new());
+    fill_secret(&mut digits).ok_or(Error::Fixed("ERR the system provides no random numbers"))?;
+    digits.iter().for_each(|digit| _ = write!(password, "{:x}", digit & 15));
+    cx.reply.bulk_str(&password);
+    Ok(())
+}
+
+pub(super) fn log(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if args.len() > 3 {
+        return Err(Error::bad_subcommand("acl", &args[1]));
+    }
+    let mut log = cx.hub.security.denials.lock();
+    if args.get(2).is_some_and(|word| word.eq_ignore_ascii_case(b"reset")) {
+        log.entries.clear();
+        cx.reply.ok();
+        return Ok(());
+    }
+    let count = args.get(2).map_or(Some(LOG_DEFAULT_COUNT), parse_i64).ok_or(Error::NotAnInteger)?;
+    let entries = log.entries.iter().take(count.max(0) as usize);
+    cx.reply.array(entries.len());
+    entries.for_each(|entry| write_entry(cx.reply, entry, cx.now_ms));
+    Ok(())
+}
+
+fn write_entry(reply: &mut Reply, entry: &DenialEntry, now_ms: u64) {
+    let denial = &entry.denial;
+    reply.map(10);
+    reply.bulk_str("count");
+    reply.integer(entry.count as i64);
+    let texts = [denial.reason.name(), denial.context, &denial.object, &denial.user];
+    for (name, text) in ["reason", "context", "object", "username"].into_iter().zip(texts) {
+        reply.bulk_str(name);
+        reply.bulk_str(text);
+    }
+    reply.bulk_str("age-seconds");
+    reply.double(now_ms.saturating_sub(entry.updated_ms) as f64 / 1e3);
+    reply.bulk_str("client-info");
+    reply.bulk_str(entry.client.trim_end());
+    let numbers = [entry.id, entry.created_ms, entry.updated_ms];
+    for (name, number) in ["entry-id", "timestamp-created", "timestamp-last-updated"].into_iter().zip(numbers)
+    {
+        reply.bulk_str(name);
+        reply.integer(number as i64);
+    }
+}

@@ -1,0 +1,135 @@
+//! The subcommands of ACL that change users. A cluster node proposes the change, and replies when it has it.
+
+use std::sync::Arc;
+
+use crate::cluster::slot_table::ChangeError;
+use crate::cluster::slot_table::users::UserChanges;
+use crate::command::acl::{rules, sources};
+use crate::command::core::context::Cx;
+use crate::command::core::session::Closing;
+use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
+use crate::hub::security::user::{DEFAULT_USER, User};
+use crate::hub::security::users::UserSources;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+
+/// New states of users; `None` deletes one.
+type Changes = Vec<(String, Option<User>)>;
+
+pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let name = rules::user_name(&args[2]).map_err(Error::err)?;
+    let plan = |users: &UserSources| {
+        let user =
+            rules::apply(name, users.get(name).as_deref(), args.from_index(3).iter()).map_err(Error::err)?;
+        Ok(vec![(name.to_owned(), Some(user))])
+    };
+    change(cx, plan)?.inspect(|_| cx.reply.ok());
+    Ok(())
+}
+
+pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let mut names: Vec<&str> =
+        args.from_index(2).iter().filter_map(|name| std::str::from_utf8(name).ok()).collect();
+    if names.contains(&DEFAULT_USER) {
+        return Err(Error::Fixed("ERR The 'default' user cannot be removed"));
+    }
+    names.sort_unstable();
+    names.dedup();
+    let plan = |users: &UserSources| {
+        Ok(names
+            .iter()
+            .filter(|name| users.get(name).is_some())
+            .map(|name| ((*name).to_owned(), None))
+            .collect())
+    };
+    change(cx, plan)?.inspect(|count| cx.reply.integer(*count as i64));
+    Ok(())
+}
+
+/// Applies the changes that `plan` makes of the present users. Returns their number, or `None` if the command must
+/// retry.
+fn change(
+    cx: &mut Cx<'_>,
+    plan: impl Fn(&UserSources) -> Result<Changes, Error>,
+) -> Result<Option<usize>, Error> {
+    let hub = cx.hub;
+    let count = if hub.cluster.is_enabled() {
+        propose(cx, plan)?
+    } else {
+        Some(hub.security.users.change(&hub.clients, cx.session.client.id, |users| {
+            let changes = plan(users)?;
+            let count = changes.len();
+            for (name, user) in changes {
+                match user {
+                    Some(user) => users.local.insert(name, Arc::new(user)),
+                    None => users.local.remove(&name),
+                };
+            }
+            Ok::<_, Error>(count)
+        })?)
+    };
+    notice_change(cx);
+    Ok(count)
+}
+
+/// Applies the new users to the rest of this batch.
+fn notice_change(cx: &mut Cx<'_>) {
+    cx.worker.users_version = cx.hub.security.users.version();
+    if cx.session.login.user.as_ref().is_some_and(|user| cx.hub.security.users.get(&user.name).is_none()) {
+        cx.session.closing = Some(Closing::AfterReply);
+    }
+}
+
+fn propose(
+    cx: &mut Cx<'_>,
+    plan: impl Fn(&UserSources) -> Result<Changes, Error>,
+) -> Result<Option<usize>, Error> {
+    if cx.data.keeps_locks {
+        return Err(Error::Fixed("ERR users of a cluster cannot change inside a transaction"));
+    }
+    if let Some(mut proposal) = cx.session.login.proposal.take() {
+        match proposal.0.poll() {
+            Some(Ok(())) => return Ok(Some(proposal.1)),
+            // Another change came first, so the rules apply to its result.
+            Some(Err(AdminError::Rejected(ChangeError::Outdated))) => {}
+            Some(Err(error)) => {
+                return Err(Error::err(format_args!("cannot change the users of the cluster: {error}")));
+            }
+            None => cx.session.login.proposal = Some(proposal),
+        }
+    } else {
+        let users = cx.hub.security.users.read(UserSources::clone);
+        let known =
+            users.agreed_version.ok_or(Error::Fixed("CLUSTERDOWN This node has not joined a cluster yet"))?;
+        let text = |(name, user): (String, Option<User>)| {
+            let hidden = users.local.contains_key(&name).then(String::new);
+            (name, user.map(|user| user.to_string()).or(hidden))
+        };
+        let rules: Vec<_> = plan(&users)?.into_iter().map(text).collect();
+        let count = rules.len();
+        let outcome = cx.hub.cluster.request(AdminRequest::SetUsers(Arc::new(UserChanges { rules, known })));
+        cx.session.login.proposal = Some(Box::new((AdminOutcome(outcome.map_err(Error::err)?), count)));
+    }
+    cx.must_retry = true;
+    Ok(None)
+}
+
+fn aclfile(cx: &Cx<'_>) -> Result<String, Error> {
+    Some(cx.hub.config.load().aclfile.clone()).filter(|path| !path.is_empty()).ok_or(Error::Fixed(
+        "ERR This Redis instance is not configured to use an ACL file. Start the server with --aclfile.",
+    ))
+}
+
+pub(super) fn load(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    sources::load_file(cx.hub, &aclfile(cx)?, cx.session.client.id)
+        .map_err(|why| Error::err(format_args!("{why}. The users are unchanged")))?;
+    notice_change(cx);
+    cx.reply.ok();
+    Ok(())
+}
+
+pub(super) fn save(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    sources::save_file(cx.hub, &aclfile(cx)?).map_err(Error::err)?;
+    cx.reply.ok();
+    Ok(())
+}

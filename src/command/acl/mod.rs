@@ -1,0 +1,16 @@
+//! Users and their permissions, as in Redis 7.4.
+//!
+//! - `specs`: the rows of ACL
+//! - `inspect`, `manage`: the subcommands that read users, and those that change them
+//! - `rules`: the language of ACL SETUSER
+//! - `sources`: users from `aclfile` and from the slot table
+//! - `check`: decides whether a session may run a request
+//! - `login`: AUTH, and the user of a new connection
+
+pub mod check;
+mod inspect;
+pub mod login;
+mod manage;
+pub mod rules;
+pub mod sources;
+pub mod specs;

@@ -1,0 +1,96 @@
+//! Users from `aclfile`, from `requirepass` and from the slot table.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tracing::error;
+
+use crate::cluster::slot_table::users::AgreedUsers;
+use crate::command::acl::rules;
+use crate::config::file;
+use crate::hub::Hub;
+use crate::hub::clients::signal;
+use crate::hub::security::user::{DEFAULT_USER, User};
+use crate::hub::security::users::{UserMap, UserSources};
+
+/// The ID of no client.
+pub const NO_CALLER: u64 = 0;
+
+/// Parses the lines of `aclfile`.
+///
+/// # Errors
+/// The number of the first invalid line, and the reason.
+pub fn parse_file(text: &str) -> Result<UserMap, (usize, String)> {
+    let mut users = UserMap::new();
+    for (number, line) in (1..).zip(text.lines()) {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let (name, words) = match words[..] {
+            [] => continue,
+            [first, ..] if first.starts_with('#') => continue,
+            ["user", name, ref words @ ..] => (name, words),
+            _ => return Err((number, "the line should start with 'user' and a name".to_owned())),
+        };
+        let user = rules::user_name(name.as_bytes()).and_then(|name| rules::parse(name, &words.join(" ")));
+        if users.insert(name.to_owned(), Arc::new(user.map_err(|why| (number, why))?)).is_some() {
+            return Err((number, format!("Duplicate user '{name}' found")));
+        }
+    }
+    Ok(users)
+}
+
+/// Replaces the local users by those of a file. The default user follows `requirepass` unless the file has it.
+///
+/// # Errors
+/// One line with the place of the mistake. The users are unchanged.
+pub fn load_file(hub: &Hub, path: &str, caller: u64) -> Result<(), String> {
+    let text = file::contents(Path::new(path))?;
+    let mut local = parse_file(&text).map_err(|(line, why)| format!("{path}:{line}: {why}"))?;
+    let default = User::with_all_permissions(hub.config.load().requirepass.expose());
+    local.entry(DEFAULT_USER.to_owned()).or_insert(Arc::new(default));
+    hub.security.users.change(&hub.clients, caller, |users| users.local = local);
+    Ok(())
+}
+
+/// Replaces a file by the users in effect.
+///
+/// # Errors
+/// One line with the reason. The file is unchanged.
+pub(super) fn save_file(hub: &Hub, path: &str) -> Result<(), String> {
+    let users = hub.security.users.read(UserSources::all);
+    let text: String = users.iter().map(|(name, user)| format!("user {name} {user}\n")).collect();
+    let replaced = std::fs::canonicalize(path).and_then(|target| file::replace(&target, &text));
+    replaced.map_err(|error| format!("cannot write {path}: {error}"))
+}
+
+/// Replaces the passwords of the local default user after a change of `requirepass`.
+pub fn set_default_password(hub: &Hub, password: &str) {
+    hub.security.users.change(&hub.clients, NO_CALLER, |users| {
+        if let Some(user) = users.local.get_mut(DEFAULT_USER) {
+            *user = Arc::new(User::clone(user).with_password(password));
+        }
+    });
+}
+
+/// Takes over the users of a new slot table.
+pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
+    let known = hub.security.users.read(|users| users.agreed_version);
+    if known == Some(agreed.version) {
+        return;
+    }
+    let user = |(name, text): (&String, &String)| {
+        // A later version may know more commands. The user must not get more permissions than intended.
+        let report = |why: &String| error!("the user {name} cannot log in at this node: {why}");
+        let parsed =
+            (!text.is_empty()).then(|| rules::parse(name, text).inspect_err(report).unwrap_or_default());
+        (name.clone(), parsed.map(|user| Arc::new(User { name: name.clone(), ..user })))
+    };
+    let (users, was_open) =
+        (agreed.rules.iter().map(user).collect(), hub.security.users.default_user().is_open());
+    hub.security.users.change(&hub.clients, NO_CALLER, |sources| {
+        (sources.agreed, sources.agreed_version) = (users, Some(agreed.version));
+    });
+    if known.is_none() && was_open && !hub.security.users.default_user().is_open() {
+        // These clients have connected before this node knew that they need a password.
+        hub.clients.signal_all(signal::KILL);
+    }
+}

@@ -1,0 +1,126 @@
+//! The rows of ACL.
+
+use crate::command::acl::inspect::{cat, dryrun, genpass, getuser, list, log, users, whoami};
+use crate::command::acl::manage::{deluser, load, save, setuser};
+use crate::command::admin::introspect::help_row;
+use crate::command::core::spec::arg::Arg;
+use crate::command::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
+use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::command::dispatch::redact;
+use crate::resp::shape::Shape;
+
+const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
+
+/// Rows of the command table.
+pub const COMMANDS: &[Spec] = &[Spec::container("acl", SUBCOMMANDS)
+    .group(CommandGroup::Server)
+    .since("6.0.0")
+    .complexity("Depends on the subcommand.")
+    .summary("Manages users and their permissions.")
+    .finish()];
+
+const SUBCOMMANDS: &[Spec] = &[
+    Spec::new("whoami", whoami)
+        .arity(2)
+        .flags(NOSCRIPT | LOADING | STALE)
+        .group(CommandGroup::Server)
+        .since("6.0.0")
+        .complexity("O(1).")
+        .summary("Returns the user of the connection.")
+        .reply(Shape::Bulk)
+        .finish(),
+    Spec::new("cat", cat)
+        .arity(-2)
+        .flags(NOSCRIPT | LOADING | STALE)
+        .group(CommandGroup::Server)
+        .since("6.0.0")
+        .complexity("O(N) where N is the number of categories or commands.")
+        .summary("Lists the ACL categories, or the commands of one category.")
+        .args(&[Arg::string("categoryname").display("category").optional()])
+        .reply(Shape::Array(&Shape::Bulk))
+        .finish(),
+    Spec::new("users", users)
+        .arity(2)
+        .flags(FLAGS)
+        .group(CommandGroup::Server)
+        .since("6.0.0")
+        .complexity("O(1).")
+        .summary("Lists the names of the ACL users.")
+        .reply(Shape::Array(&Shape::Bulk))
+        .finish(),
+    Spec::new("list", list)
+        .arity(2)
+        .flags(FLAGS)
+        .group(CommandGroup::Server)
+        .since("6.0.0")
+        .complexity("O(1).")
+        .summary("Lists the ACL users with their rules.")
+        .reply(Shape::Array(&Shape::Bulk))
+        .finish(),
+    Spec::new("getuser", getuser)
+        .arity(3)
+        .flags(FLAGS)
+        .group(CommandGroup::Server)
+        .since("6.0.0")
+        .complexity("O(1).")
+        .summary("Returns the ACL rules of a user.")
+        .history(&[
+            ("6.2.0", "Added channels."),
+            ("7.0.0", "Added selectors; key and channel patterns have the form of rules."),
+        ])
+        .args(&[Arg::string("username")])
+        .reply(Shape::OneOf(&[Shape::Map(&Shape::Bulk, &Shape::Any), Shape::Null]))
+        .finish(),
+    admin_row("setuser", setuser, -3, "6.0.0")
+        .complexity("O(N) where N is the number of rules.")
+        .summary("Creates a user or changes its rules. In a cluster, all nodes get the change.")
+        .history(&[("6.2.0", "Added channel patterns."), ("7.0.0", "Added selectors and key permissions.")])
+        .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()])
+        .secret_args(redact::acl_rules)
+        .reply(Shape::Ok)
+        .finish(),
+    admin_row("deluser", deluser, -3, "6.0.0")
+        .complexity("O(N) where N is the number of users and clients.")
+        .summary("Deletes users and closes their connections. In a cluster, all nodes get the change.")
+        .args(&[Arg::string("username").multiple()])
+        .reply(Shape::Integer)
+        .finish(),
+    admin_row("dryrun", dryrun, -4, "7.0.0")
+        .complexity("O(1).")
+        .summary("Says whether a user may run a command, without running it.")
+        .args(&[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()])
+        .reply(Shape::OneOf(&[Shape::Ok, Shape::Bulk]))
+        .finish(),
+    admin_row("log", log, -2, "6.0.0")
+        .complexity("O(N) where N is the number of entries.")
+        .summary("Lists or clears the latest wrong passwords and denied commands.")
+        .history(&[("7.2.0", "Added the ID and the timestamps of an entry.")])
+        .args(&[Arg::one_of("operation", &[Arg::integer("count"), Arg::flag("reset", "RESET")]).optional()])
+        .reply(Shape::OneOf(&[Shape::Ok, Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any))]))
+        .finish(),
+    admin_row("load", load, 2, "6.0.0")
+        .complexity("O(N) where N is the number of users.")
+        .summary("Replaces the users of this node by those of `aclfile`.")
+        .reply(Shape::Ok)
+        .finish(),
+    admin_row("save", save, 2, "6.0.0")
+        .complexity("O(N) where N is the number of users.")
+        .summary("Writes the users to `aclfile`.")
+        .reply(Shape::Ok)
+        .finish(),
+    Spec::new("genpass", genpass)
+        .arity(-2)
+        .flags(NOSCRIPT | LOADING | STALE)
+        .group(CommandGroup::Server)
+        .since("6.0.0")
+        .complexity("O(1).")
+        .summary("Returns a random password.")
+        .args(&[Arg::integer("bits").optional()])
+        .reply(Shape::Bulk)
+        .finish(),
+    help_row("6.0.0", CommandGroup::Server, 0),
+];
+
+const fn admin_row(name: &'static str, handler: Handler, arity: i32, since: &'static str) -> SpecBuilder {
+    Spec::new(name, handler).arity(arity).flags(FLAGS).group(CommandGroup::Server).since(since)
+}

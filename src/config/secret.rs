@@ -1,0 +1,97 @@
+//! Passwords and other secrets, and the files from which they can come.
+
+use std::fmt;
+use std::path::Path;
+
+use crate::config::param::ValueKind;
+use crate::config::types::Value;
+use crate::config::{Config, file};
+
+/// CONFIG GET shows this in place of a secret. Setting it changes nothing, so tools can restore what they have read.
+pub const HIDDEN: &str = "(hidden)";
+
+/// A text that must not reach a log or a client.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Secret {
+    text: String,
+    /// Takes precedence. It is kept apart, so that CONFIG REWRITE does not copy it.
+    from_file: Option<String>,
+}
+
+impl Secret {
+    /// The text; empty if none is set.
+    pub fn expose(&self) -> &str {
+        self.from_file.as_ref().unwrap_or(&self.text)
+    }
+
+    /// Reads the file, unless `path` is empty. A final line end is not part of the secret.
+    fn read(&mut self, path: &str) -> Result<(), String> {
+        if path.is_empty() {
+            return Ok(());
+        }
+        match file::contents(Path::new(path))?.trim_end_matches(['\r', '\n']) {
+            // A file that is being written must not remove the password.
+            "" => return Err(format!("the file {path} is empty; write the secret into it")),
+            text => self.from_file = Some(text.to_owned()),
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(if self.expose().is_empty() { "none" } else { "***" })
+    }
+}
+
+impl Value for Secret {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+        match text {
+            HIDDEN if !self.expose().is_empty() => {}
+            HIDDEN => return Err(String::from("CONFIG GET shows this text in place of the secret")),
+            _ if self.from_file.is_some() => {
+                return Err(String::from("the value comes from a file; change the file"));
+            }
+            _ => self.text = text.to_owned(),
+        }
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        self.text.clone()
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        String::from("text")
+    }
+}
+
+impl Config {
+    /// Reads the files of the secrets that can change at run time.
+    ///
+    /// # Errors
+    /// A file is unreadable or empty.
+    pub fn read_password_files(&mut self) -> Result<(), String> {
+        self.requirepass.read(&self.requirepass_file)?;
+        self.masterauth.read(&self.masterauth_file)
+    }
+
+    /// Reads the files of all secrets.
+    ///
+    /// # Errors
+    /// A file is unreadable or empty.
+    pub fn read_secret_files(&mut self) -> Result<(), String> {
+        self.cluster_secret.read(&self.cluster_secret_file)?;
+        self.cluster_secret_accepted.read(&self.cluster_secret_accepted_file)?;
+        self.read_password_files()
+    }
+
+    /// User and password of the gateway at other nodes; `None` if they need none.
+    pub fn node_login(&self) -> Option<(&str, &str)> {
+        match (self.masteruser.as_str(), self.masterauth.expose(), self.requirepass.expose()) {
+            (_, "", "") => None,
+            (_, "", password) | ("", password, _) => Some(("default", password)),
+            (user, password, _) => Some((user, password)),
+        }
+    }
+}

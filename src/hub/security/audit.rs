@@ -1,0 +1,88 @@
+//! Audit log: lines in the server's log with a client's address, its user and an event.
+//!
+//! Each kind of event has its own rate limit, so a flood of connections cannot hide an administrative command.
+
+use std::fmt;
+
+use tracing::{info, warn};
+
+use crate::base::lock::Mutex;
+use crate::hub::clients::Client;
+
+/// Lines per second and kind with `audit-log`.
+const LINES_PER_SECOND: u64 = 100;
+
+/// Kind of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditEvent {
+    Connection,
+    Authentication,
+    /// A wrong password, or a denied command. Without `audit-log`, one line a second is written.
+    Denial,
+    /// An administrative command or a flush.
+    Command,
+}
+
+/// The lines of one kind in the current second.
+#[derive(Default)]
+struct RateLimit {
+    second: u64,
+    lines: u64,
+    omitted: u64,
+}
+
+impl RateLimit {
+    /// Returns the number of events omitted since the last line, or `None` if this one is omitted, too.
+    fn admit(&mut self, second: u64, max: u64) -> Option<u64> {
+        if self.second != second {
+            (self.second, self.lines) = (second, 0);
+        }
+        if self.lines >= max {
+            self.omitted += 1;
+            return None;
+        }
+        self.lines += 1;
+        Some(std::mem::take(&mut self.omitted))
+    }
+}
+
+/// The rate limits, by [`AuditEvent`].
+#[derive(Default)]
+pub struct AuditLog([Mutex<RateLimit>; 4]);
+
+impl AuditLog {
+    /// Logs an event. `is_enabled` is the value of `audit-log`. The text must have no secrets and no control
+    /// characters.
+    pub fn record(
+        &self,
+        is_enabled: bool,
+        now_ms: u64,
+        client: &Client,
+        event: AuditEvent,
+        text: impl fmt::Display,
+    ) {
+        if !is_enabled && event != AuditEvent::Denial {
+            return;
+        }
+        let max = if is_enabled { LINES_PER_SECOND } else { 1 };
+        let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else { return };
+        let (address, user) = (&client.peer, client.labels().user);
+        if event == AuditEvent::Denial {
+            warn!(client = %address, %user, omitted, "audit: {text}");
+        } else {
+            info!(client = %address, %user, omitted, "audit: {text}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RateLimit;
+
+    #[test]
+    fn the_next_line_counts_the_omitted_ones() {
+        let mut limit = RateLimit::default();
+        let results = [7, 7, 7, 7, 8, 8].map(|second| limit.admit(second, 2));
+        assert_eq!(results, [Some(0), Some(0), None, None, Some(2), Some(0)]);
+    }
+}

@@ -1,0 +1,94 @@
+//! ACL LOG: the latest wrong passwords and denied commands.
+
+use std::collections::VecDeque;
+
+use crate::base::lock::{Mutex, MutexGuard};
+
+/// Equal denials within this time share an entry, as in Redis.
+const GROUPING_MS: u64 = 60_000;
+/// Number of the latest entries that are searched for an equal one.
+const GROUPING_ENTRIES: usize = 10;
+
+/// The part of a request that was denied. A later one is more specific.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DenialReason {
+    Auth,
+    Command,
+    Key,
+    Channel,
+}
+
+impl DenialReason {
+    /// The name in ACL LOG.
+    pub fn name(self) -> &'static str {
+        ["auth", "command", "key", "channel"][self as usize]
+    }
+}
+
+/// The fields by which denials are equal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denial {
+    pub reason: DenialReason,
+    /// `toplevel`, `multi` or `lua`.
+    pub context: &'static str,
+    /// The command, key or channel.
+    pub object: String,
+    pub user: String,
+}
+
+/// An entry of ACL LOG.
+#[derive(Clone, Debug)]
+pub struct DenialEntry {
+    pub denial: Denial,
+    pub id: u64,
+    pub count: u64,
+    /// The last client's line of CLIENT LIST.
+    pub client: String,
+    pub created_ms: u64,
+    pub updated_ms: u64,
+}
+
+/// The entries and their totals.
+#[derive(Debug, Default)]
+pub struct DenialLog {
+    /// Newest first; at most `acllog-max-len`.
+    pub entries: VecDeque<DenialEntry>,
+    /// By [`DenialReason`].
+    pub totals: [u64; 4],
+    next_id: u64,
+}
+
+/// The shared log.
+#[derive(Default)]
+pub struct Denials(Mutex<DenialLog>);
+
+impl Denials {
+    pub fn lock(&self) -> MutexGuard<'_, DenialLog> {
+        self.0.lock()
+    }
+
+    /// Adds a denial, and keeps at most `max` entries.
+    pub fn record(&self, denial: Denial, client: String, now_ms: u64, max: usize) {
+        let mut log = self.lock();
+        log.totals[denial.reason as usize] += 1;
+        let is_equal =
+            |entry: &DenialEntry| entry.denial == denial && now_ms < entry.updated_ms + GROUPING_MS;
+        let equal = log.entries.iter().take(GROUPING_ENTRIES).position(is_equal);
+        let entry = match equal.and_then(|at| log.entries.remove(at)) {
+            Some(entry) => DenialEntry { count: entry.count + 1, client, updated_ms: now_ms, ..entry },
+            None => {
+                log.next_id += 1;
+                DenialEntry {
+                    denial,
+                    id: log.next_id - 1,
+                    count: 1,
+                    client,
+                    created_ms: now_ms,
+                    updated_ms: now_ms,
+                }
+            }
+        };
+        log.entries.push_front(entry);
+        log.entries.truncate(max);
+    }
+}

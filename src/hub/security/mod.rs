@@ -1,0 +1,30 @@
+//! State that decides who may do what, and the records of it. `config/security/README.md` is the operator's guide.
+//!
+//! ```text
+//! user       one user: passwords and permissions
+//! users      all users of this node, local ones and those of the cluster
+//! denials    ACL LOG
+//! audit      the audit log
+//! admission  a bound on connections that have not proved anything yet
+//! ```
+
+pub mod admission;
+pub mod audit;
+pub mod denials;
+pub mod user;
+pub mod users;
+
+use std::sync::Arc;
+
+use crate::base::lock::RwLock;
+use crate::config::tls::TlsConfigs;
+
+/// Users, certificates and logs.
+#[derive(Default)]
+pub struct Security {
+    pub users: users::Users,
+    pub denials: denials::Denials,
+    pub audit: audit::AuditLog,
+    /// For new connections; `None` without `tls-port`.
+    pub tls: RwLock<Option<Arc<TlsConfigs>>>,
+}

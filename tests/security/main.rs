@@ -1,0 +1,26 @@
+//! Users, TLS, secrets and the bounds on hostile clients, with real processes.
+
+mod bounds;
+mod secrets;
+#[path = "../support/mod.rs"]
+mod support;
+mod tls;
+mod users;
+
+use std::fs;
+use std::path::Path;
+
+/// Replaces a file in one step, and returns its path.
+fn write(dir: &Path, name: &str, text: &str) -> String {
+    let (temporary, path) = (dir.join("temporary"), dir.join(name));
+    fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, &path)).expect("a file");
+    path.display().to_string()
+}
+
+/// The output of a start that must fail.
+fn refused_start(flags: &[&str]) -> String {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_larder"));
+    let finished = support::tool::run(command.args(["--port", "0", "--metrics-port", "0"]).args(flags), b"");
+    assert_eq!(finished.status.code(), Some(1), "{}", finished.all());
+    finished.all()
+}

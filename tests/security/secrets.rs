@@ -1,0 +1,80 @@
+//! Secrets stay hidden, come from files, and change without a loss.
+
+use crate::support::cluster::Cluster;
+use crate::support::server::{Server, wait_until};
+use crate::{refused_start, write};
+
+#[test]
+fn config_get_hides_secrets() {
+    let server =
+        Server::start(&["--requirepass", "hush-1", "--cluster-secret", "hush-2", "--masterauth", "hush-3"]);
+    let mut client = server.connect();
+    client.check("AUTH hush-1", "OK");
+    assert!(!client.line("CONFIG GET *").to_string().contains("hush"));
+    client.check("CONFIG GET requirepass", r#"["requirepass", "(hidden)"]"#);
+    client.check("CONFIG SET requirepass (hidden)", "OK");
+    server.connect().check("AUTH hush-1", "OK");
+}
+
+#[test]
+fn a_password_follows_its_file() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = write(dir.path(), "password", "");
+    assert!(refused_start(&["--requirepass-file", &path]).contains("is empty"));
+    write(dir.path(), "password", "hush-1\n");
+    let config = write(dir.path(), "larder.toml", "");
+    let server = Server::start(&["--config", &config, "--requirepass-file", &path]);
+    let mut client = server.connect();
+    client.check_all("AUTH hush-1 => OK\nCONFIG REWRITE => OK");
+    assert!(std::fs::read_to_string(config).is_ok_and(|text| !text.contains("hush")));
+    write(dir.path(), "password", "hush-2\n");
+    wait_until("the new password works", || !server.connect().line("AUTH hush-2").is_error());
+    write(dir.path(), "password", "");
+    wait_until("the empty file is reported", || {
+        server.output().contains("the previous contents stay in use")
+    });
+    assert!(["PING", "AUTH hush-1"].iter().all(|line| server.connect().line(line).is_error()));
+    client.check("PING", "PONG");
+}
+
+#[test]
+fn the_placeholder_is_refused_outside_loopback() {
+    let flags = [
+        "--bind",
+        "0.0.0.0",
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        "1",
+        "--cluster-secret",
+        "change-me",
+    ];
+    assert!(refused_start(&flags).contains("everyone knows this one"));
+}
+
+/// The steps of `config/security/README.md`.
+#[test]
+fn the_cluster_secret_changes_in_three_rolling_restarts() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (own, accepted) = (write(dir.path(), "own", "old"), write(dir.path(), "accepted", "old"));
+    let flags =
+        ["--dir", "{dir}", "--cluster-secret-file", &own, "--cluster-secret-accepted-file", &accepted];
+    let mut cluster = Cluster::start(3, &flags);
+    cluster.wait_ok();
+    cluster.fill((0..1_000).map(|number| (format!("key:{number}"), "value".to_owned())));
+    let id = cluster.info(0, "cluster_id");
+    for (own, accepted) in [("old", "new"), ("new", "old"), ("new", "new")] {
+        write(dir.path(), "own", own);
+        write(dir.path(), "accepted", accepted);
+        for node in 0..3 {
+            assert_eq!(cluster.stop(node), Some(0));
+            cluster.run(node, 3);
+            cluster.wait_ok();
+        }
+    }
+    assert_eq!((cluster.info(0, "cluster_id"), cluster.key_count()), (id, 1_000));
+    write(dir.path(), "own", "old");
+    cluster.join();
+    cluster.wait("the old secret is rejected", || cluster.output().contains("cluster-secret"));
+    assert_eq!(cluster.info(0, "cluster_known_nodes"), "3");
+}

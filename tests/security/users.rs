@@ -1,0 +1,200 @@
+//! ACL users on one server and in a cluster.
+
+use std::fs;
+
+use larder::base::rng::Rng;
+
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
+use crate::support::server::{Server, wait_until};
+use crate::{refused_start, write};
+
+/// A server with the user `ann`, a client of the default user, and one of `ann`.
+fn with_ann(rules: &str) -> (Server, Client, Client) {
+    let server = Server::start(&[]);
+    let (mut admin, mut ann) = (server.connect(), server.connect());
+    admin.check(&format!("ACL SETUSER ann on >pw {rules}"), "OK");
+    ann.check("AUTH ann pw", "OK");
+    (server, admin, ann)
+}
+
+#[test]
+fn commands_keys_and_channels_need_permissions() {
+    let (_server, mut admin, mut ann) =
+        with_ann("+@all -@dangerous +sort -select +select|0 ~own:* %R~shared:* &news.* (+set %W~log:*)");
+    ann.check_all(
+        r#"
+        ACL WHOAMI               => "ann"
+        SET own:1 a              => OK
+        GET shared:1             => nil
+        SET shared:1 a           => -NOPERM No permissions to access a key
+        SET log:1 a              => OK
+        SET log:1 a GET          => -NOPERM No permissions to access a key
+        MGET own:1 other         => -NOPERM No permissions to access a key
+        COPY shared:1 own:2      => 0
+        SORT own:3 GET other:*   => -NOPERM No permissions to access a key
+        SORT own:3 STORE other   => -NOPERM No permissions to access a key
+        SORT own:3               => []
+        SELECT 0                 => OK
+        SELECT 1                 => -NOPERM User ann has no permissions to run the 'select' command
+        CONFIG GET port          => -NOPERM User ann has no permissions to run the 'config|get' command
+        PUBLISH news.1 a         => 0
+        PUBLISH other a          => -NOPERM No permissions to access a channel
+        PSUBSCRIBE news.1*       => -NOPERM No permissions to access a channel
+        AUTH ann wrong           => -WRONGPASS invalid username-password pair or user is disabled.
+        EVAL "return redis.acl_check_cmd('get', 'other')" 0  => nil
+        EVAL "return redis.pcall('get', 'other')" 0          => -ERR ACL failure in script: No permissions to access a key
+        "#,
+    );
+    let log = admin.line("ACL LOG 2").to_string();
+    assert!(["\"lua\"", "\"other\"", "\"auth\"", "user=ann"].iter().all(|part| log.contains(part)), "{log}");
+    assert_eq!(
+        admin.line("ACL DRYRUN ann GET other").text(),
+        "User ann has no permissions to access the 'other' key"
+    );
+    admin.check_all("ACL LOG RESET => OK\nACL LOG => []\nACL DRYRUN ann GET own:1 => OK");
+    assert_eq!(admin.line("ACL GENPASS 10").text().len(), 3);
+}
+
+#[test]
+fn a_change_reaches_connections_transactions_waits_and_subscriptions() {
+    let (server, mut admin, mut ann) = with_ann("+@all ~* &a");
+    let [mut waiter, mut subscriber] = [(); 2].map(|()| server.connect());
+    waiter.check("AUTH ann pw", "OK");
+    waiter.send_line("BLPOP list 0");
+    subscriber.check("AUTH ann pw", "OK");
+    subscriber.line("SUBSCRIBE a");
+    ann.check_all("MULTI => OK\nSET key 1 => QUEUED");
+    wait_until("the client waits", || admin.line("INFO clients").text().contains("blocked_clients:1"));
+    admin
+        .check_all("ACL SETUSER ann resetkeys &b => OK\nRPUSH list a => 1\nLLEN list => 1\nPUBLISH a 1 => 1");
+    waiter.expect("-NOPERM No permissions to access a key");
+    assert!(ann.line("EXEC").to_string().contains("NOPERM ACLs rules changed"));
+    subscriber.reply();
+    admin.check_all("EXISTS key => 0\nACL SETUSER ann resetchannels => OK");
+    assert!(subscriber.is_closed_by_server());
+    admin.check_all(
+        "ACL DELUSER ann unknown => 1\nACL DELUSER default => -ERR The 'default' user cannot be removed",
+    );
+    assert!(ann.is_closed_by_server());
+}
+
+/// Redis decides each request in the same way, for users with random rules.
+#[test]
+fn random_rules_mean_what_they_mean_in_redis() {
+    const RULES: &str = "+@all -@all +@read +@write -@string -@dangerous +get -set +config -config|get +client|list +@pubsub \
+                         +select|1 ~* ~a* %R~b* %W~b* %W~c %R~* resetkeys &x* &* resetchannels clearselectors (+@write,~c) (+@all,%R~*,&y)";
+    const REQUESTS: &str = "GET,a GET,b SET,b,1 SET,b,1,GET SET,c,1 MSET,a,1,c,1 RENAME,a,b LPUSH,c,1 LPOP,b EXISTS,c \
+                            ZUNIONSTORE,c,2,a,b EVAL,x,1,b SORT,a,STORE,c XREAD,STREAMS,b,0 BITFIELD,b,GET,u8,0 FLUSHALL \
+                            CONFIG,GET,a CONFIG,SET,a,b CLIENT,LIST SELECT,1 SELECT,2 PUBLISH,x1,m PUBLISH,y,m \
+                            SUBSCRIBE,x1,y PSUBSCRIBE,x* PSUBSCRIBE,x1* SPUBLISH,y,m";
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let server = Server::start(&[]);
+    let (mut clients, mut rng) = ([server.connect(), redis.connect()], Rng::seeded(21));
+    let rules: Vec<String> = RULES.split_whitespace().map(|rule| rule.replace(',', " ")).collect();
+    for _ in 0..300 {
+        let chosen: Vec<&str> =
+            (0..6).map(|_| rules[rng.below(rules.len() as u64) as usize].as_str()).collect();
+        let create = format!("ACL SETUSER ann reset {}", chosen.join(" "));
+        let requests = REQUESTS
+            .split_whitespace()
+            .map(|request| format!("ACL DRYRUN ann {}", request.replace(',', " ")));
+        for line in ["ACL SETUSER ann reset".to_owned(), create.clone()].into_iter().chain(requests) {
+            let [ours, theirs] = clients.each_mut().map(|client| client.line(&line).to_string());
+            assert_eq!(ours == "OK", theirs == "OK", "{create}\n{line}\n{ours}\n{theirs}");
+        }
+    }
+}
+
+#[test]
+fn a_failed_config_set_keeps_the_password() {
+    let server = Server::start(&[]);
+    let mut admin = server.connect();
+    admin.check("ACL SETUSER default >pw", "OK");
+    assert!(admin.line("CONFIG SET requirepass other maxclients 4000000000").is_error());
+    server.connect().check_all("PING => -NOAUTH Authentication required.\nAUTH pw => OK");
+}
+
+#[test]
+fn a_file_is_loaded_whole_or_not_at_all() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = write(dir.path(), "users", "# Applications\nuser ann on >pw ~* +get\nuser bob on +nosuch\n");
+    assert!(
+        refused_start(&["--aclfile", &path]).contains("users:3: Error in ACL SETUSER modifier '+nosuch'")
+    );
+    write(dir.path(), "users", "user ann on >pw ~* +get\n");
+    let server = Server::start(&["--aclfile", &path, "--requirepass", "root"]);
+    let mut admin = server.connect();
+    admin.check_all("AUTH root => OK\nACL SETUSER bob on >pw (+get ~b) => OK\nACL SAVE => OK");
+    let (listed, saved) = (admin.line("ACL LIST"), fs::read_to_string(&path).expect("a file"));
+    assert!(saved.contains("(~b resetchannels -@all +get)") && !saved.contains(">pw"), "{saved}");
+    admin.check_all("ACL DELUSER bob => 1\nACL LOAD => OK");
+    write(dir.path(), "users", "user eve on nopass\nnonsense\n");
+    assert!(admin.line("ACL LOAD").to_string().contains("users:2: "));
+    assert_eq!(admin.line("ACL LIST"), listed);
+    write(dir.path(), "users", "user eve on nopass\n");
+    server.signal("HUP");
+    wait_until("the file is reloaded", || admin.line("ACL USERS").to_string() == r#"["default", "eve"]"#);
+    server.connect().check("PING", "-NOAUTH Authentication required.");
+}
+
+#[test]
+fn the_audit_log_names_client_and_user_but_no_secret() {
+    let (server, mut admin, mut ann) = with_ann("+@all");
+    admin.check_all("CONFIG SET audit-log yes => OK\nACL SETUSER bob >hush-1 => OK");
+    ann.check_all("CONFIG SET masterauth hush-2 => OK\nEVAL \"return redis.call('flushall')\" 0 => OK");
+    assert!(server.connect().line("AUTH \"eve\\n\" hush-3").is_error());
+    let parts =
+        ["ran ACL SETUSER bob (redacted)", "ran flushall", "user=ann", "connected", "the user eve\\n"];
+    wait_until("the log has all events", || parts.iter().all(|part| server.output().contains(part)));
+    assert!(!server.output().contains("hush") && server.output().contains("client=127.0.0.1:"));
+}
+
+#[test]
+fn users_exist_at_all_nodes_and_survive_a_restart_of_all() {
+    let mut cluster = Cluster::start(3, &["--dir", "{dir}"]);
+    cluster.wait_ok();
+    std::thread::scope(|scope| {
+        for node in 0..3 {
+            let mut client = cluster.connect(node);
+            scope.spawn(move || client.check(&format!("ACL SETUSER ann on >pw{node} +acl|whoami"), "OK"));
+        }
+    });
+    let accepts = |cluster: &Cluster, node, password: usize| {
+        !cluster.connect(node).line(&format!("AUTH ann pw{password}")).is_error()
+    };
+    let has_ann = |cluster: &Cluster| {
+        cluster.running().into_iter().all(|node| (0..3).all(|password| accepts(cluster, node, password)))
+    };
+    cluster.wait("no concurrent change is lost", || has_ann(&cluster));
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.run(node, 3));
+    cluster.wait_ok();
+    let newcomer = cluster.join();
+    cluster.wait_ok();
+    assert!(has_ann(&cluster));
+    let mut ann = cluster.connect(0);
+    ann.check("AUTH ann pw0", "OK");
+    cluster.connect(newcomer).check("ACL DELUSER ann", "1");
+    assert!(ann.is_closed_by_server());
+}
+
+#[test]
+fn the_gateway_checks_the_keys_of_other_nodes() {
+    let cluster = Cluster::start(3, &["--gateway-port", "6380"]);
+    cluster.wait_ok();
+    cluster.connect(0).check("ACL SETUSER ann on >pw +@all ~own:*", "OK");
+    let mut ann = Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
+    ann.check("AUTH ann pw", "OK");
+    for number in 0..20 {
+        ann.check(&format!("SET own:{number} a"), "OK");
+        ann.check(&format!("MGET own:{number} other:{number}"), "-NOPERM No permissions to access a key");
+        assert!(ann.line(&format!("EVAL \"return redis.call('flushall')\" 1 own:{number}")).is_error());
+    }
+    for number in 0..6 {
+        ann.check_all(&format!("ACL SETUSER ann ~own:* => OK\nMULTI => OK\nSET own:{number} b => QUEUED"));
+        cluster.connect(0).check("ACL SETUSER ann resetkeys", "OK");
+        assert!(ann.line("EXEC").to_string().contains("NOPERM"));
+    }
+    ann.check("ACL SETUSER ann -acl", "OK");
+}
