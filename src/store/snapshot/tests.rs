@@ -87,7 +87,7 @@ fn write(keyspace: &Keyspace, rng: &mut Rng) {
 /// Decodes records of strings and sets. Panics if a key appears twice.
 fn decode(records: &mut RecordBuffer) -> Contents {
     let (mut bytes, mut found, mut db) = (Vec::new(), Contents::new(), 0);
-    records.drain(|chunk| Ok::<_, ()>(bytes.extend_from_slice(chunk))).expect("no error");
+    records.drain(|chunk| std::io::Write::write_all(&mut bytes, chunk)).expect("no error");
     let mut reader = RdbReader::new(&bytes);
     while let Ok(first) = reader.byte() {
         match first {
