@@ -98,7 +98,7 @@ fn now_ms(node: &Node) -> u64 {
     node.clock().boot_ns() / 1_000_000
 }
 
-/// Installs each committed slot table. The leader also sends it to all members, and for [`DEPARTED_INFORMED_MS`] to
+/// Installs each committed slot table. The leader also sends it to all members, and for `DEPARTED_INFORMED_MS` to
 /// those that have left on request. Their last clients would otherwise read outdated slots from them.
 pub async fn broadcast_table(node: Arc<Node>) {
     let mut agreed = node.consensus().table();
