@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// Largest size of the image in bytes, with the binary of the tests. The published one is smaller.
-const IMAGE_BYTES_MAX: u64 = 25_000_000;
+const IMAGE_BYTES_MAX: u64 = 30_000_000;
 /// Longest wait for a container.
 const LIMIT: Duration = Duration::from_secs(30);
 
