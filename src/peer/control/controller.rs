@@ -127,6 +127,12 @@ pub async fn broadcast_table(node: Arc<Node>) {
 }
 
 async fn expire_nodes(node: &Arc<Node>, table: &Arc<SlotTable>) {
+    // A leader that has left for a restart may outlive the last member. Removing that one would void all snapshots.
+    let is_restarting =
+        node.hub().shutdown_signal.requested().is_some() && node.hub().keeps_keys_at_shutdown();
+    if is_restarting && table.member(node.id()).is_none() {
+        return;
+    }
     let expired = node.lease_grantor().expire(table).await;
     let silent = if expired.is_empty() { Vec::new() } else { node.lease_grantor().overdue() };
     let removals: Vec<TableChange> =
