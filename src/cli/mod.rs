@@ -177,6 +177,8 @@ fn join_flag_values(words: &[String]) -> Result<(Vec<String>, Vec<Setting>), Str
         if values.is_empty() {
             match param.kind {
                 ValueKind::Only { value: "", .. } => values.push(""),
+                // As in Redis, this turns periodic snapshots off.
+                _ if param.name == "save" => values.push(""),
                 _ => {
                     return Err(format!("--{}: missing value; expected {}", param.name, param.expects()));
                 }
