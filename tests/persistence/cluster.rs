@@ -130,6 +130,12 @@ fn all_nodes_stop_and_are_one_cluster_with_all_keys_again() {
             assert_eq!(cluster.wait_exit(node), Some(0), "{}", cluster.output());
         }
         (0..3).for_each(|node| cluster.run(node, 3));
+        // Most slots migrate, some of them twice. On a busy machine only a standstill is a failure.
+        let misplaced = || cluster.info(0, "cluster_slots_misplaced");
+        while !cluster.nodes_agree() {
+            let before = misplaced();
+            cluster.wait("the rebalance advances", || misplaced() != before || cluster.nodes_agree());
+        }
         cluster.wait_ok();
         assert_eq!(cluster.info(0, "cluster_id"), id);
         let found = cluster_contents(&cluster);
