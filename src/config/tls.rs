@@ -184,8 +184,8 @@ impl TlsFiles {
     }
 }
 
-/// Accepts each valid server certificate of the authorities, as Redis does between nodes. Names are not compared,
-/// because nodes know each other by addresses that change.
+/// Accepts any valid server certificate signed by a trusted CA, as Redis does between nodes. It skips hostname
+/// verification, because the addresses of nodes change.
 #[derive(Debug)]
 struct NodeVerifier {
     roots: RootCertStore,

@@ -12,7 +12,7 @@ pub const HEADER_BYTES: usize = 9;
 /// First version with a checksum at the end of the file.
 const CHECKSUM_VERSION: u32 = 5;
 
-/// The format of a file. Later versions than the known ones are read up to their first unknown item.
+/// The RDB format of a file. The reader accepts a newer RDB version until it meets an unknown opcode or type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
     /// Valkey 9 and later have type numbers of their own.

@@ -34,7 +34,7 @@ struct Export<'a> {
     records: RecordBuffer,
     /// Slots that the file has.
     slots: SlotSet,
-    /// Whether the file has the function libraries, which are taken from the first node.
+    /// Whether the function libraries were written already. The export copies those of the first node.
     has_functions: bool,
     report: Report<'a>,
 }
