@@ -1,8 +1,18 @@
 //! Hash slots of Redis Cluster: CRC16 (XMODEM) of a key's hash tag, modulo 16384. Shards, slot ownership and
 //! multi-key commands depend on this rule, so it must equal Redis's exactly.
 
+use crate::base::limits::DATABASES_MAX;
+
 /// Number of hash slots; fixed by the cluster protocol.
 pub const SLOT_COUNT: usize = 16_384;
+
+/// Most units of placement. The slots come first, and the numbers behind them are reserved for the databases 1 to 15.
+///
+/// The slot table, sets of slots and the replication stream have room for all units. No node serves a database as a
+/// unit yet, so nodes reject these numbers.
+pub const UNITS_MAX: usize = SLOT_COUNT + DATABASES_MAX - 1;
+
+const _: () = assert!(UNITS_MAX < u16::MAX as usize, "all formats have 16 bits for a unit");
 
 /// A hash slot, always below [`SLOT_COUNT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -99,7 +99,7 @@ impl SlotRouter {
     fn new(clustered: bool, bits: u64) -> Self {
         Self {
             clustered,
-            served: (0..WORDS).map(|_| AtomicU64::new(bits)).collect(),
+            served: SlotSet::all().0.map(|word| AtomicU64::new(word & bits)).into(),
             importing: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             copied: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             lease_until_ns: AtomicU64::new(bits),

@@ -2,11 +2,11 @@
 
 use std::iter::from_fn;
 
-use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::base::slot::{SLOT_COUNT, Slot, UNITS_MAX};
 
-pub(super) const WORDS: usize = SLOT_COUNT / 64;
+pub(super) const WORDS: usize = UNITS_MAX.div_ceil(64);
 
-/// Set of slots, with one bit for each.
+/// Set of slots, with one bit for each. Ranges may also name the other [units](UNITS_MAX).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotSet(pub(super) [u64; WORDS]);
 
@@ -27,10 +27,10 @@ impl FromIterator<Slot> for SlotSet {
 impl SlotSet {
     /// Set of all 16,384 slots.
     pub fn all() -> Self {
-        Self([u64::MAX; WORDS])
+        Self::from_ranges(&[(0, SLOT_COUNT as u16 - 1)])
     }
 
-    /// Set of inclusive ranges. Numbers that are no slots are ignored.
+    /// Set of inclusive ranges. Numbers that are no units are ignored.
     pub fn from_ranges(ranges: &[(u16, u16)]) -> Self {
         let mut set = Self::default();
         ranges.iter().for_each(|&(start, end)| set.insert_range(start, end));
@@ -40,7 +40,7 @@ impl SlotSet {
     /// The slots as ascending, inclusive ranges.
     pub fn to_ranges(&self) -> Vec<(u16, u16)> {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
-        for number in self.iter().map(Slot::number) {
+        for number in self.numbers() {
             match ranges.last_mut() {
                 Some(last) if last.1 + 1 == number => last.1 = number,
                 _ => ranges.push((number, number)),
@@ -51,7 +51,7 @@ impl SlotSet {
 
     /// Adds the slots from `start` to `end`, inclusive.
     pub fn insert_range(&mut self, start: u16, end: u16) {
-        let (start, end) = (usize::from(start), usize::from(end).min(SLOT_COUNT - 1));
+        let (start, end) = (usize::from(start), usize::from(end).min(UNITS_MAX - 1));
         for word in start / 64..=end / 64 {
             let from = u64::MAX << start.saturating_sub(word * 64);
             let to = u64::MAX >> (word * 64 + 63).saturating_sub(end);
@@ -119,12 +119,16 @@ impl SlotSet {
 
     /// Slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
+        self.numbers().filter_map(Slot::new)
+    }
+
+    fn numbers(&self) -> impl Iterator<Item = u16> + '_ {
         self.0.iter().enumerate().flat_map(|(word, bits)| {
             let mut left = *bits;
             from_fn(move || {
                 let bit = left.trailing_zeros();
                 left &= left.checked_sub(1)?;
-                Slot::new((word * 64) as u16 + bit as u16)
+                Some((word * 64) as u16 + bit as u16)
             })
         })
     }

@@ -92,12 +92,17 @@ pub(super) fn renumber_members(slots: &mut [SlotEntry], number: impl Fn(u16) -> 
 }
 
 impl SlotTable {
+    /// Number of units of placement: the slots, and [databases](crate::base::slot::UNITS_MAX) if the ranges go on.
+    pub fn unit_count(&self) -> usize {
+        self.ranges.last().map_or(0, |last| usize::from(last.end) + 1).max(SLOT_COUNT)
+    }
+
     pub(super) fn slots(&self) -> Vec<SlotEntry> {
-        let mut slots = Vec::with_capacity(SLOT_COUNT);
+        let mut slots = Vec::with_capacity(self.unit_count());
         for range in &self.ranges {
             slots.extend((range.start..=range.end).map(|_| SlotEntry::from(range)));
         }
-        slots.resize(SLOT_COUNT, UNOWNED);
+        slots.resize(self.unit_count(), UNOWNED);
         slots
     }
 

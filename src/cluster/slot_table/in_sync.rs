@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::entries::SlotEntry;
 use super::{ChangeError, Member, SlotRange, SlotTable, TableChange};
 use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::SLOT_COUNT;
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::NO_OWNER;
 use crate::cluster::slot_set::SlotSet;
@@ -107,7 +106,7 @@ impl SlotTable {
         changes: &[ReplicaChange],
         known: u64,
     ) -> Result<(), ChangeError> {
-        changes.iter().try_for_each(|change| check_ranges(&change.slots))?;
+        changes.iter().try_for_each(|change| check_ranges(&change.slots, self.unit_count()))?;
         let owner = self.current_index(primary.0, primary.1)?;
         let (decided_at, mut result) = (self.version + 1, Err(ChangeError::NoChange));
         for ReplicaChange { replica, replica_incarnation, joins, slots } in changes {
@@ -141,7 +140,7 @@ impl SlotTable {
         known: u64,
     ) -> Result<(), ChangeError> {
         let parts: Vec<(u16, u16)> = slots.iter().map(|(start, end, _)| (*start, *end)).collect();
-        check_ranges(&parts)?;
+        check_ranges(&parts, self.unit_count())?;
         let owner = self.current_index(primary.0, primary.1)? as u16;
         let targets: Vec<Option<usize>> = slots.iter().map(|(.., target)| self.index_of(*target)).collect();
         let change = |part: usize, range: &mut SlotRange| {
@@ -200,8 +199,8 @@ impl SlotTable {
     }
 }
 
-fn check_ranges(slots: &[(u16, u16)]) -> Result<(), ChangeError> {
-    let is_valid = |(start, end): &(u16, u16)| start <= end && usize::from(*end) < SLOT_COUNT;
+fn check_ranges(slots: &[(u16, u16)], units: usize) -> Result<(), ChangeError> {
+    let is_valid = |(start, end): &(u16, u16)| start <= end && usize::from(*end) < units;
     let is_ascending = slots.iter().all(is_valid) && slots.is_sorted_by(|left, right| left.1 < right.0);
     if is_ascending { Ok(()) } else { Err(ChangeError::InvalidSlots) }
 }
@@ -229,7 +228,8 @@ mod tests {
     use proptest::collection::vec;
     use proptest::proptest as property;
 
-    use super::{NO_REPLICAS, ReplicaChange, SLOT_COUNT, SlotSet};
+    use super::{NO_REPLICAS, ReplicaChange, SlotSet};
+    use crate::base::slot::SLOT_COUNT;
     use crate::cluster::id::{ClusterId, NodeId};
     use crate::cluster::migration_backoff::MigrationBackoff;
     use crate::cluster::placement::NO_OWNER;

@@ -3,7 +3,6 @@
 use super::entries::SlotEntry;
 use super::{ChangeError, MembershipState, SlotMigration, SlotRange, SlotTable};
 use crate::base::limits::MIGRATIONS_MAX;
-use crate::base::slot::SLOT_COUNT;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 
@@ -29,7 +28,7 @@ impl SlotTable {
         if self.migrations.len() >= MIGRATIONS_MAX {
             return Err(ChangeError::TooManyMigrations);
         }
-        if start > end || end as usize >= SLOT_COUNT || source == target {
+        if start > end || end as usize >= self.unit_count() || source == target {
             return Err(ChangeError::NotMigratable);
         }
         let source_index = self.index_of(source).ok_or(ChangeError::Stale)?;
@@ -89,7 +88,7 @@ impl SlotTable {
         if self.migrations.len() > MIGRATIONS_MAX {
             return Err("there are too many migrations".to_owned());
         }
-        let mut moving = vec![false; SLOT_COUNT];
+        let mut moving = vec![false; self.unit_count()];
         for migration in &self.migrations {
             for slot in migration.start..=migration.end {
                 let owned = self.owner(slot).is_some_and(|owner| owner.id == migration.source);

@@ -410,7 +410,7 @@ impl SlotTable {
 
     /// Owner of each slot as an index into [`Self::members`], or [`NO_OWNER`].
     pub fn owners(&self) -> Vec<u16> {
-        let mut owners = vec![NO_OWNER; SLOT_COUNT];
+        let mut owners = vec![NO_OWNER; self.unit_count()];
         self.ranges.iter().for_each(|range| owners[range.numbers()].fill(range.owner));
         owners
     }
@@ -493,12 +493,16 @@ impl SlotTable {
     /// # Errors
     /// Describes the first violation.
     pub fn validate(&self) -> Result<(), String> {
+        self.validate_units(SLOT_COUNT)
+    }
+
+    fn validate_units(&self, units: usize) -> Result<(), String> {
         if !self.members.is_sorted_by(|a, b| a.id < b.id) || self.members.len() > CLUSTER_NODES_MAX {
             return Err("the members are not sorted by id, or there are too many".to_owned());
         }
         let mut next = 0usize;
         for range in &self.ranges {
-            if range.start as usize != next || range.end < range.start || range.end as usize >= SLOT_COUNT {
+            if range.start as usize != next || range.end < range.start || range.end as usize >= units {
                 return Err(format!("the slot range {}-{} should start at {next}", range.start, range.end));
             }
             if range.owner != NO_OWNER && range.owner as usize >= self.members.len() {
@@ -509,7 +513,7 @@ impl SlotTable {
             }
             next = range.end as usize + 1;
         }
-        if next != SLOT_COUNT && !self.ranges.is_empty() {
+        if next != units && !self.ranges.is_empty() {
             return Err(format!("the slots from {next} on are missing"));
         }
         self.validate_absent()?;

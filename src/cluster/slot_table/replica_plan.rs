@@ -10,7 +10,7 @@ use super::entries::SlotEntry;
 use super::in_sync::{NO_REPLICAS, ReplicaChange};
 use super::{Member, SlotTable};
 use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::{self, Candidate, NO_OWNER};
 use crate::cluster::replica_placement::{Rebalance, place_replicas};
@@ -28,13 +28,14 @@ pub struct ReplicaPlan<'a> {
 impl SlotTable {
     /// Computes the plan in O(slots).
     pub fn replica_plan(&self) -> ReplicaPlan<'_> {
-        let mut present = vec![NO_REPLICAS; SLOT_COUNT];
+        let mut present = vec![NO_REPLICAS; self.unit_count()];
         if self.replicas == 0 {
             return ReplicaPlan { table: self, wanted: present };
         }
         self.ranges.iter().for_each(|range| present[range.numbers()].fill(range.in_sync));
         let (owners, targets) = (self.owners(), self.target_owners());
-        let misplaced: Vec<usize> = (0..SLOT_COUNT).filter(|slot| owners[*slot] != targets[*slot]).collect();
+        let misplaced: Vec<usize> =
+            (0..owners.len()).filter(|slot| owners[*slot] != targets[*slot]).collect();
         for &slot in &misplaced {
             present[slot] = replaced(present[slot], targets[slot], owners[slot]);
         }
@@ -89,7 +90,8 @@ struct Needs(Vec<i64>);
 
 impl Needs {
     fn new(owners: &[u16], candidates: &[Candidate]) -> Self {
-        let mut needs = Self(placement::quotas(candidates).into_iter().map(i64::from).collect());
+        let mut needs =
+            Self(placement::unit_quotas(candidates, owners.len()).into_iter().map(i64::from).collect());
         owners.iter().for_each(|owner| needs.add(*owner, -1));
         needs
     }

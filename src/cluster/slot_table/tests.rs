@@ -9,7 +9,7 @@ use super::{
     ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState, NodeId, SlotTable,
     TableChange, TableVersion, VERSIONS_PER_GENERATION,
 };
-use crate::base::slot::SLOT_COUNT;
+use crate::base::slot::{SLOT_COUNT, UNITS_MAX};
 use crate::cluster::generation::Generation;
 use crate::cluster::migration_backoff::MigrationBackoff;
 use crate::cluster::rebalance;
@@ -283,4 +283,32 @@ property! {
         let decoded: SlotTable = postcard::from_bytes(&encoded).expect("decodes");
         assert_eq!((decoded.digest(), &decoded), (table.digest(), &table));
     }
+}
+
+#[test]
+fn units_behind_the_slots_are_placed_replicated_and_failed_over() {
+    let mut table = table_of(3);
+    let last = UNITS_MAX as u16 - 1;
+    table.ranges.push(super::entries::UNOWNED.to_range(SLOT_COUNT as u16, last));
+    table.apply(&TableChange::Join(member(3))).expect("a new member");
+    table.apply(&TableChange::SetReplicas(1)).expect("a new number");
+    assert_eq!(table.slot_counts().iter().sum::<u32>() as usize, UNITS_MAX);
+    assert!(table.validate().is_err(), "no node serves them yet");
+
+    let source = table.owner(last).expect("an owner").id;
+    let target = table.members.iter().map(|member| member.id).find(|id| *id != source).expect("another");
+    let id = table
+        .apply(&TableChange::StartMigration { start: last, end: last, source, target })
+        .expect("a start");
+    table.apply(&TableChange::CommitMigration { id }).expect("a commit");
+    assert_eq!(table.in_sync(last).map(|member| member.id).collect::<Vec<_>>(), [source]);
+    let owner = table.owner(last - 1).expect("an owner").id;
+    let has_unit = |change: &ReplicaChange| {
+        change.slots.iter().any(|(start, end)| (*start..=*end).contains(&(last - 1)))
+    };
+    assert!(table.replica_plan().changes(owner).iter().any(has_unit));
+
+    table.apply(&TableChange::Leave { id: target, incarnation: 1 }).expect("a member");
+    assert_eq!(table.owner(last).map(|member| member.id), Some(source));
+    assert_eq!(table.validate_units(UNITS_MAX), Ok(()));
 }

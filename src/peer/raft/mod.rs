@@ -68,19 +68,19 @@ impl Timing {
 
     /// Time after its last message during which followers trust a leader and refuse other candidates.
     fn leader_lease(self) -> Duration {
-        self.node_timeout() / 2
+        self.node_timeout() * 2 / 5
     }
 
     /// openraft lets a follower campaign after the leader's lease (the longest election timeout) and one
-    /// election timeout. That is 3/4 to 1 node timeout after the last heartbeat. A node timeout has eight
-    /// heartbeats.
+    /// election timeout. That is 3/5 to 4/5 of a node timeout after the last heartbeat. The new leader then waits
+    /// for the old leases, so a failover takes less than two node timeouts. A node timeout has ten heartbeats.
     fn config(self) -> Config {
         let total = self.node_timeout().as_millis() as u64;
         Config {
             cluster_name: "larder".to_owned(),
-            heartbeat_interval: total / 8,
-            election_timeout_min: total / 4,
-            election_timeout_max: total / 2,
+            heartbeat_interval: total / 10,
+            election_timeout_min: total / 5,
+            election_timeout_max: total * 2 / 5,
             install_snapshot_timeout: total,
             max_payload_entries: RAFT_LOG_BATCH as u64,
             replication_lag_threshold: 4 * RAFT_SNAPSHOT_ENTRIES,

@@ -7,7 +7,8 @@
 //! change    slot (2 bytes) · length (4) · records
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
-//! [`crate::store::migration::wire`]. The changes of a long block are split into several parts, at any byte. A
+//! [`crate::store::migration::wire`]. The field for the slot has room for the other
+//! [units](crate::base::slot::UNITS_MAX), whose records name their keys like all others. The changes of a long block are split into several parts, at any byte. A
 //! replica joins the parts of a shard until one ends the unit, and then applies all their changes.
 
 use std::iter::from_fn;

@@ -4,6 +4,8 @@
 //! are encoded when the block is sealed, in the state that they have then, so a value that changes often is sent
 //! once.
 //!
+//! Each database has a log of its own, so a database can become a [unit of placement](crate::base::slot::UNITS_MAX).
+//!
 //! The log is bounded. A replica that needs blocks beyond the bounds must copy its slots again. Writes never wait.
 
 use std::collections::{HashSet, VecDeque};
