@@ -43,6 +43,8 @@ pub struct RequestPart {
     pub on_shared_upstream: bool,
     /// The client caches its keys, so the other node tracks them.
     pub is_cached: bool,
+    /// The user whose permissions restrict its scripts; `None` for all permissions.
+    pub script_user: Option<Rc<str>>,
     /// Number of MOVED replies that it has followed.
     pub redirects: u32,
     /// Unix time of the last retry; 0 before the first failure.
@@ -61,6 +63,7 @@ impl RequestPart {
             state,
             on_shared_upstream: false,
             is_cached: false,
+            script_user: None,
             redirects: 0,
             retry_deadline_ms: 0,
         }
@@ -114,7 +117,7 @@ pub enum RequestKind {
     /// EXEC on the upstream that watches the keys. If the slot or the upstream is lost, so are the watched
     /// keys.
     ExecAfterWatch,
-    /// Script, or transaction with one, on a script upstream.
+    /// Script, transaction with one, or WAIT, on a script upstream.
     Script,
     /// Blocking command on a dedicated upstream.
     Blocking,

@@ -40,7 +40,7 @@ use crate::base::limits::{
     YIELD_AFTER_READS,
 };
 use crate::base::slot::Slot;
-use crate::command::admin::client::{GATEWAY_ORDER, GATEWAY_SHARES};
+use crate::command::admin::client::{GATEWAY_ORDER, GATEWAY_SHARES, GATEWAY_USER};
 use crate::hub::Hub;
 use crate::hub::scripting::cache::ScriptDigest;
 use crate::resp::args::OwnedArgs;
@@ -120,6 +120,8 @@ struct UpstreamState {
     wait: Option<UpstreamWait>,
     /// Scripts and libraries that the other node has received.
     synced_scripts: HashSet<ScriptKey>,
+    /// The user whose permissions the other node applies to scripts.
+    script_user: Option<Rc<str>>,
     /// An acknowledgement was sent and not answered yet.
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
@@ -207,6 +209,18 @@ impl Upstream {
     /// Allows any time for replies from now on, because scripts follow.
     pub fn allow_scripts(&self) {
         self.state.borrow_mut().purpose = Purpose::Scripts;
+    }
+
+    /// Restricts the following scripts to the permissions of a user; `None` for all permissions.
+    pub fn set_script_user(&self, user: Option<&Rc<str>>) {
+        let mut state = self.state.borrow_mut();
+        if state.closed || state.script_user.as_ref() == user {
+            return;
+        }
+        state.script_user = user.cloned();
+        let words = ["CLIENT", "CAPA", GATEWAY_USER].into_iter().chain(user.map(|name| &**name));
+        state.push_own(&words.collect::<Vec<_>>(), false);
+        state.waker.iter().for_each(Waker::wake_by_ref);
     }
 
     /// Whether the script or library was sent over this upstream.

@@ -15,6 +15,8 @@ pub enum MergeRule {
     /// Forwards the only reply.
     AsIs,
     Sum,
+    /// The smallest of the replies to WAIT.
+    FewestReplicas,
     /// Replies OK if all parts did.
     AllOk,
     /// Replies OK if one part did. Any other error takes precedence over NOTBUSY.
@@ -60,10 +62,8 @@ impl MergeRule {
         match self {
             Self::AsIs | Self::Scan | Self::AllOk | Self::AnyOk => reply.raw(parts.first()?),
             Self::AllLoaded => reply.raw(parts.iter().find(|part| part[0] != b'-').or(parts.first())?),
-            Self::Sum => {
-                let numbers: Option<Vec<i64>> = parts.iter().map(|part| read_integer(part)).collect();
-                reply.integer(numbers?.iter().sum());
-            }
+            Self::Sum => reply.integer(read_integers(parts)?.iter().sum()),
+            Self::FewestReplicas => reply.integer(read_integers(parts)?.into_iter().min()?),
             Self::Reorder(order) => {
                 let mut rests: Vec<&[u8]> =
                     parts.iter().map(|part| array_elements(part)).collect::<Option<_>>()?;
@@ -131,6 +131,10 @@ fn sum_by_name(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
         reply.integer(numbers?.iter().sum());
     }
     rests.iter().all(|rest| rest.is_empty()).then_some(())
+}
+
+fn read_integers(parts: &[&[u8]]) -> Option<Vec<i64>> {
+    parts.iter().map(|part| read_integer(part)).collect()
 }
 
 fn read_integer(reply: &[u8]) -> Option<i64> {

@@ -161,7 +161,10 @@ fn plan_all_nodes(
     args: Args<'_>,
     writes: bool,
 ) -> GatewayPlan {
-    let nodes: Vec<NodeId> = view.table.members.iter().map(|member| member.id).collect();
+    let mut nodes: Vec<NodeId> = view.table.members.iter().map(|member| member.id).collect();
+    if matches!(merge, NodeMerge::FewestReplicas) {
+        nodes.retain(|id| view.table.owned_ranges(*id).next().is_some());
+    }
     if nodes.is_empty() {
         return GatewayPlan::Refused(Error::ClusterDown);
     }
@@ -172,6 +175,7 @@ fn plan_all_nodes(
         NodeMerge::LoadLibrary | NodeMerge::AllOk => MergeRule::AllOk,
         NodeMerge::AnyOk => MergeRule::AnyOk,
         NodeMerge::Sum => MergeRule::Sum,
+        NodeMerge::FewestReplicas => MergeRule::FewestReplicas,
         NodeMerge::Concat => MergeRule::Concat,
         NodeMerge::Union => MergeRule::Union,
         NodeMerge::SumByName => MergeRule::SumByName,

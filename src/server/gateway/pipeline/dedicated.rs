@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{Pipeline, WatchUpstream, encode};
+use super::{Pipeline, WatchUpstream, encode, script_user};
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand};
 use crate::command::core::session::ReplyMode;
@@ -113,6 +113,7 @@ impl Pipeline {
         for part in &mut exec.parts {
             if exec.kind == RequestKind::Script {
                 upstream.allow_scripts();
+                upstream.set_script_user(script_user(context.session, exec.kind).as_ref());
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
             part.is_cached = self.caches_keys;

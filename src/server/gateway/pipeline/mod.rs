@@ -27,6 +27,7 @@
 
 mod dedicated;
 mod retries;
+mod wait;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -46,7 +47,9 @@ use crate::base::limits::{
 use crate::base::slot::Slot;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_table::Member;
-use crate::command::cluster::gateway::{GatewayPlan, PartTarget, RemoteBlockingCommand, plan, record_reads};
+use crate::command::cluster::gateway::{
+    GatewayPlan, MergeRule, PartTarget, RemoteBlockingCommand, plan, record_reads,
+};
 use crate::command::core::session::{ReplyMode, Session};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
@@ -219,6 +222,12 @@ impl Pipeline {
         }
     }
 
+    /// Ends a batch whose output was discarded. No later reply may be sent.
+    pub fn discard_batch(&mut self) {
+        self.mark = None;
+        self.pending.clear();
+    }
+
     /// Forwards a request that this node cannot execute alone. Returns false if it must wait. `raw` is the
     /// received request, if it can be forwarded unchanged. `slot` is that of all keys, if they share one.
     pub fn submit(
@@ -277,16 +286,20 @@ impl Pipeline {
                 );
                 true
             }
+            GatewayPlan::Split { merge_rule: MergeRule::FewestReplicas, .. }
+                if self.take_lost_writes(context) =>
+            {
+                reply.integer(0);
+                true
+            }
             GatewayPlan::Split { parts, merge_rule, writes } => {
+                // WAIT must not delay the other clients of a shared upstream.
+                let kind = request_kind(merge_rule == MergeRule::FewestReplicas);
                 let parts = parts
                     .into_iter()
                     .map(|part| RequestPart::new(part.target, part.bytes.into_boxed_slice(), part.requests))
                     .collect();
-                self.send_request(
-                    context,
-                    reply,
-                    PendingRequest::new(RequestKind::Plain, parts, merge_rule, writes),
-                );
+                self.send_request(context, reply, PendingRequest::new(kind, parts, merge_rule, writes));
                 self.barrier |= is_exclusive;
                 true
             }
@@ -371,6 +384,7 @@ impl Pipeline {
         let mut sent = true;
         for part in &mut request.parts {
             part.is_cached = self.caches_keys;
+            part.script_user = script_user(context.session, request.kind);
             sent &= self.send_part(context, (&view, reply.proto(), &mut request.kind), part);
         }
         self.enqueue(context, reply, request);
@@ -383,6 +397,9 @@ impl Pipeline {
 
     fn enqueue(&mut self, context: &mut GatewayContext<'_>, reply: &mut Reply, mut request: PendingRequest) {
         request.suppress_reply = context.session.reply_mode != ReplyMode::On;
+        if request.writes {
+            self.record_write(context.session, &request);
+        }
         request.deferred_output = Reply::new(reply.proto());
         self.defer_output(reply);
         if self.pending.is_empty() {
@@ -452,6 +469,7 @@ impl Pipeline {
             let upstream = self.upstream_for(context.upstreams, (address, proto), kind);
             if kind == RequestKind::Script {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
+                upstream.set_script_user(part.script_user.as_ref());
             }
             part.on_shared_upstream = kind != RequestKind::Script;
             part.send(&context.worker.hub, &upstream, &self.notifier);
@@ -553,6 +571,13 @@ fn member_of(view: &RoutingView, target: PartTarget) -> Option<&Member> {
         PartTarget::Slot(slot) => view.owner(slot),
         PartTarget::Node(id) => view.table.member(id),
     }
+}
+
+/// The user of a session that sends a script, unless it has all permissions.
+fn script_user(session: &Session, kind: RequestKind) -> Option<Rc<str>> {
+    let user =
+        session.login.user.as_ref().filter(|user| kind == RequestKind::Script && !user.is_unrestricted())?;
+    Some(user.name.as_str().into())
 }
 
 fn request_kind(is_script: bool) -> RequestKind {

@@ -8,6 +8,7 @@ mod order;
 mod scans;
 mod scripts;
 mod transfer;
+mod wait;
 
 use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;

@@ -1,0 +1,44 @@
+//! WAIT covers the writes of a gateway client on all nodes.
+
+use super::{connect, start};
+use crate::support::client::Client;
+
+fn write_everywhere(client: &mut Client, value: &str) {
+    (0..50).for_each(|number| client.check(&format!("SET key:{number} {value}"), "OK"));
+}
+
+#[test]
+fn writes_that_it_confirms_survive_a_crash() {
+    let mut cluster = start(&["--cluster-write-acks", "none"]);
+    let mut client = connect(&cluster, 0);
+    write_everywhere(&mut client, "confirmed");
+    client.check_all("WAIT 1 0 => 1\nWAIT 5 0 => 1\nWAIT 1 -1 => -ERR timeout is negative");
+    let mut unconfirmed = connect(&cluster, 0);
+    (0..50).for_each(|number| unconfirmed.check(&format!("SET other:{number} a"), "OK"));
+    cluster.kill(2);
+    cluster.wait_ok();
+    (0..50).for_each(|number| client.check(&format!("GET key:{number}"), "\"confirmed\""));
+    unconfirmed.check_all("WAIT 1 0 => 0\nWAIT 1 0 => 1");
+}
+
+#[test]
+fn it_does_not_count_a_replica_without_the_writes() {
+    let cluster = start(&["--cluster-node-timeout", "60000"]);
+    let mut client = connect(&cluster, 0);
+    cluster.connect(2).check("CLUSTER DRAIN", "OK");
+    cluster.wait("two nodes remain", || {
+        cluster.info(0, "cluster_known_nodes") == "2"
+            && cluster.info(0, "cluster_slots_under_replicated") == "0"
+    });
+    let mut direct = cluster.connect(0);
+    let key = (0..).map(|number| format!("key:{number}")).find(|key| !direct.cmd(&["GET", key]).is_error());
+    let key = key.expect("a key of this node");
+    cluster.signal(1, "STOP");
+    client.check(&format!("SET {key} a"), "OK");
+    client.send_line("WAIT 1 100");
+    // The node has answered its part of WAIT when this one has waited longer.
+    direct.check_all(&format!("SET {key} b => OK\nWAIT 1 2000 => 0"));
+    cluster.signal(1, "CONT");
+    client.expect("0");
+    client.check("WAIT 1 0", "1");
+}
