@@ -197,3 +197,21 @@ fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
     let wrong = (0..KEYS).find(|number| read(&mut client, *number).is_some() != (*number >= KEYS / 2));
     assert_eq!(wrong, None, "{}", cluster.output());
 }
+
+/// The late node is an interim owner. Its removal would invalidate the snapshot of the first one.
+#[test]
+fn the_first_nodes_wait_for_a_late_one() {
+    let mut cluster = filled("0");
+    let expected = cluster_contents(&cluster);
+    stop(&mut cluster, 0);
+    cluster.wait_ok();
+    let is_leader =
+        |node| cluster.connect(node).line("CLUSTER MYID").text() == cluster.info(1, "cluster_leader");
+    let [leader, late] = if is_leader(1) { [1, 2] } else { [2, 1] };
+    [leader, late].into_iter().for_each(|node| stop(&mut cluster, node));
+    [0, leader].into_iter().for_each(|node| cluster.run(node, 3));
+    cluster.wait("its lease has expired", || cluster.output().contains("to restart, for at most"));
+    cluster.run(late, 3);
+    cluster.wait_ok();
+    assert_equal(&cluster_contents(&cluster), &expected);
+}

@@ -3,10 +3,12 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use crate::data::{
     Contents, LARDER, assert_equal, contents, fill_all_types, fill_strings, info, larder, larder_command,
-    pipeline, wait_for_info, wait_for_writes, while_writing,
+    pipeline, rounds, wait_for_info, wait_for_writes, while_writing,
 };
 use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
@@ -40,7 +42,10 @@ fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce()) 
         let early: Vec<String> = progress.by_ref().take_while(|line| !line.contains("press Enter")).collect();
         assert!(early.iter().any(|line| line.contains("lag")), "{early:?}");
         midway();
-        wait_for_writes(writes);
+        let (began, before) = (Instant::now(), writes.load(Ordering::Relaxed));
+        (0..rounds(1)).for_each(|_| wait_for_writes(writes));
+        let count = writes.load(Ordering::Relaxed) - before;
+        println!("measured: {count} writes in {:.1?}", began.elapsed());
         import.stdin.take().expect("a pipe").write_all(b"\n").expect("a line");
         let (late, output): (Vec<String>, _) =
             (progress.collect(), import.wait_with_output().expect("an end"));
@@ -90,6 +95,41 @@ fn all_primaries_of_a_redis_cluster_are_imported() {
     let output = larder(server.address(), &["import", &unreachable, &url(redis.address(4)), "--cut-over"]);
     assert!(output.all().contains("imported 3000 keys"), "{}", output.all());
     server.connect().check("DBSIZE", "3000");
+}
+
+#[test]
+fn redis_cli_imports_into_a_cluster() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    fill_strings(&mut redis.connect(), 500, 'a');
+    let cluster = Cluster::start(2, &[]);
+    cluster.wait_ok();
+    let (target, source) = (cluster.address(0).to_string(), redis.address().to_string());
+    let words = ["--cluster", "import", &target, "--cluster-from", &source, "--cluster-copy"];
+    let finished = tool::run(Command::new("redis-cli").args(words), b"");
+    assert!(finished.status.success(), "{}", finished.all());
+    assert_equal(&cluster_contents(&cluster), &contents(&mut redis.connect(), 1));
+}
+
+/// Uses the settings in `config/README.md`.
+#[test]
+#[ignore = "needs redis-shake in PATH, which no package registry has"]
+fn redis_shake_copies_through_the_gateway() {
+    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    fill_strings(&mut redis.connect(), 5_000, 'a');
+    let (cluster, (_dir, dir)) = (Cluster::start(2, &["--gateway-port", "6380"]), directory());
+    cluster.wait_ok();
+    let page = crate::support::pages::read("config/README.md");
+    let settings =
+        page.split("```toml\n").find(|block| block.starts_with("[sync_reader]")).expect("the settings");
+    let settings =
+        settings.split("```").next().unwrap_or_default().replace("SOURCE:6379", &redis.address().to_string());
+    let gateway = format!("{}:6380", cluster.address(0).ip());
+    std::fs::write(format!("{dir}/shake.toml"), settings.replace("LARDER:GATEWAY_PORT", &gateway))
+        .expect("a file");
+    let _shake = tool::Background::start(Command::new("redis-shake").arg("shake.toml").current_dir(&dir));
+    cluster.wait("the keys arrive", || cluster.key_count() == 5_000);
+    redis.connect().check_all("DEL key:1 => 1\nRPUSH list a b => 2");
+    cluster.wait("the changes arrive", || cluster_contents(&cluster) == contents(&mut redis.connect(), 1));
 }
 
 #[test]

@@ -233,10 +233,15 @@ fn a_full_or_read_only_disk_is_reported() {
         return;
     }
     let (_dir, dir) = directory();
-    for (options, reason) in [("size=1m", "No space left on device"), ("ro", "Read-only file system")] {
+    // A limit of the file size stands in for a quota, which needs a file system of the host.
+    for (options, blocks, reason) in [
+        ("size=1m", "unlimited", "No space left on device"),
+        ("ro", "unlimited", "Read-only file system"),
+        ("rw", "1000", "File too large"),
+    ] {
         let script = format!("{dir}/larder");
         let line = format!(
-            "mkdir -p {dir}/disk && mount -t tmpfs -o {options} none {dir}/disk && exec \"$0\" \"$@\""
+            "mkdir -p {dir}/disk && mount -t tmpfs -o {options} none {dir}/disk && ulimit -f {blocks} && exec \"$0\" \"$@\""
         );
         fs::write(
             &script,

@@ -21,7 +21,7 @@ const WRITE_DELAY_MAX_MS: u64 = 1_000;
 /// Checks a command, or for EXEC all commands of its transaction.
 ///
 /// # Errors
-/// LOADING or READONLY, or the command must wait for the snapshot.
+/// LOADING, CLUSTERDOWN or READONLY, or the command must wait for the snapshot.
 #[cold]
 pub fn check(
     worker: &WorkerLocal,
@@ -69,6 +69,10 @@ fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(),
     if !uses_data || !hub.persistence.has(Restriction::Loading) {
         return Ok(());
     }
+    // Other nodes serve this node's slots by now. CLUSTERDOWN makes clients fetch the slot map, and LOADING does not.
+    if hub.cluster.is_enabled() {
+        return Err(Error::ClusterDown);
+    }
     let has_hidden_keys =
         spec.script.is_some() || spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
     // MOVE and COPY also look at other databases, so only a read may rely on the key alone.
@@ -76,8 +80,7 @@ fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(),
         |key: &Key<'_>| hub.keyspace.lock(key.shard).existing_db(db).is_some_and(|db| db.peek(key).is_some());
     let is_missing =
         |key: &Key<'_>| !(hub.persistence.is_loaded(key.slot) || spec.has(READONLY) && exists(key));
-    if !spec.has_keys() || has_hidden_keys || hub.cluster.is_enabled() || any_key(hub, spec, args, is_missing)
-    {
+    if !spec.has_keys() || has_hidden_keys || any_key(hub, spec, args, is_missing) {
         return Err(Error::Loading);
     }
     Ok(())

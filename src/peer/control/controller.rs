@@ -19,6 +19,7 @@ use crate::cluster::slot_table::{
 };
 use crate::cluster::voters::{self, VoterCandidate};
 use crate::hub::cluster::counters::increment;
+use crate::peer::control::late_nodes::LateNodes;
 use crate::peer::control::recovery;
 use crate::peer::lease::grantor;
 use crate::peer::node::Node;
@@ -41,7 +42,9 @@ pub async fn run(node: Arc<Node>) {
     let mut settled = None;
     let mut backoff = MigrationBackoff::default();
     let mut ages = OwnerAges::default();
+    let mut late_nodes = LateNodes::new(&node);
     loop {
+        late_nodes.update(&node);
         let status = node.consensus().status().borrow().clone();
         let present = Arc::clone(&table.borrow_and_update());
         // Unlike Raft's table, this one is current on nodes without a vote, which may lead later.
@@ -65,7 +68,7 @@ pub async fn run(node: Arc<Node>) {
             }
             was_leader = true;
             node.lease_grantor().confirm_leadership().await;
-            expire_nodes(&node, &present).await;
+            expire_nodes(&node, &present, &mut late_nodes).await;
             if let Some(removed_at) = ages.outdated_removal(now_ms(&node)) {
                 // Repeated in the next round if it fails.
                 let _ = node.consensus().propose(TableChange::ForgetAbsent { removed_at }).await;
@@ -126,14 +129,15 @@ pub async fn broadcast_table(node: Arc<Node>) {
     }
 }
 
-async fn expire_nodes(node: &Arc<Node>, table: &Arc<SlotTable>) {
+async fn expire_nodes(node: &Arc<Node>, table: &Arc<SlotTable>, late_nodes: &mut LateNodes) {
     // A leader that has left for a restart may outlive the last member. Removing that one would void all snapshots.
     let is_restarting =
         node.hub().shutdown_signal.requested().is_some() && node.hub().keeps_keys_at_shutdown();
     if is_restarting && table.member(node.id()).is_none() {
         return;
     }
-    let expired = node.lease_grantor().expire(table).await;
+    let mut expired = node.lease_grantor().expire(table).await;
+    expired.retain(|process| !late_nodes.is_awaited(node, table, *process));
     let silent = if expired.is_empty() { Vec::new() } else { node.lease_grantor().overdue() };
     let removals: Vec<TableChange> =
         expired.iter().filter_map(|primary| table.silent_replicas(*primary, &silent)).collect();

@@ -11,6 +11,7 @@
 //! - `advertised_address`: detects this node's address and its changes
 //! - `drain`: migrates all slots to other nodes and leaves the cluster
 //! - `restart`: leaves the slots to other nodes until this one returns with its snapshot
+//! - `late_nodes`: the leader's wait for such nodes after a restart of all
 //! - `admin`: performs the requests of operators
 //! - `cleanup`: purges the keys of lost slots
 //! - `status`: publishes the status of this node
@@ -22,6 +23,7 @@ pub(super) mod bootstrap_files;
 pub(super) mod cleanup;
 pub mod controller;
 pub(super) mod drain;
+mod late_nodes;
 pub(super) mod reconnect;
 pub mod recovery;
 pub(super) mod registration;

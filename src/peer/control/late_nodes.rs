@@ -1,0 +1,52 @@
+//! Nodes that return late after a restart of all nodes.
+//!
+//! The first quorum would declare them dead, which can invalidate the only copy of some keys. So a leader that has
+//! restarted itself waits for them during `cluster-restart-grace`. Their slots are not served in that time.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_table::SlotTable;
+use crate::peer::node::Node;
+
+/// The knowledge of a process about the others, during its grace period.
+pub struct LateNodes {
+    /// End of the grace period on the boot clock; 0 for a process without a snapshot.
+    deadline_ns: u64,
+    /// Processes that gossip has reported as alive, by id and incarnation.
+    seen: BTreeSet<(NodeId, u64)>,
+    logged: BTreeSet<NodeId>,
+}
+
+impl LateNodes {
+    /// Call it before the node registers.
+    pub fn new(node: &Node) -> Self {
+        let grace_ns = node.hub().config.load().cluster_restart_grace * 1_000_000_000;
+        let deadline_ns = node.ownership().predecessor().map_or(0, |_| node.clock().boot_ns() + grace_ns);
+        Self { deadline_ns, seen: BTreeSet::new(), logged: BTreeSet::new() }
+    }
+
+    /// Records the processes that are alive now.
+    pub fn update(&mut self, node: &Node) {
+        if node.clock().boot_ns() < self.deadline_ns {
+            let view = node.gossip().view().borrow().clone();
+            let alive = view.peers.values().filter(|peer| peer.alive);
+            self.seen.extend(alive.map(|peer| (peer.id, peer.incarnation)));
+        }
+    }
+
+    /// Whether a process without a lease should stay a member. It must have stopped before this one started, and own
+    /// slots that no replica can take over.
+    pub fn is_awaited(&mut self, node: &Node, table: &SlotTable, process: (NodeId, u64)) -> bool {
+        let is_awaited = node.clock().boot_ns() < self.deadline_ns
+            && !self.seen.contains(&process)
+            && table.owned_ranges(process.0).any(|range| table.in_sync(range.start).next().is_none());
+        if is_awaited && self.logged.insert(process.0) {
+            tracing::warn!(
+                "waiting for node {} to restart, for at most cluster-restart-grace",
+                process.0.short()
+            );
+        }
+        is_awaited
+    }
+}
