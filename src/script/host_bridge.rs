@@ -31,6 +31,10 @@ const GC_PAUSE_WHILE_SMALL: i32 = 400;
 /// Upper bound of the heap bytes that one byte of a reply takes. The worst case is an array of errors without
 /// text: 200 bytes of heap for each 3 bytes of reply.
 const HEAP_BYTES_PER_REPLY_BYTE: usize = 96;
+/// The hook's interval for a script with a string or a heap beyond the next two sizes.
+const SHORT_HOOK_INSTRUCTIONS: u32 = 200;
+const LONG_STRING_BYTES: usize = 1 << 20;
+const LARGE_HEAP_BYTES: usize = 16 << 20;
 
 scoped_thread_local!(
     /// The host of this thread's current run.
@@ -77,6 +81,8 @@ pub struct HostBridge {
     /// The reply to the last [`Self::call`].
     pub reply: RefCell<Vec<u8>>,
     has_long_gc_pause: Cell<bool>,
+    /// The hook has another interval than usual.
+    has_short_hook: Cell<bool>,
     /// The protocol that `redis.setresp` chose, for replies to the script and for its return value.
     pub proto: Cell<Proto>,
     abort: RefCell<Option<ScriptAbort>>,
@@ -96,6 +102,7 @@ impl HostBridge {
             request: RefCell::default(),
             reply: RefCell::default(),
             has_long_gc_pause: Cell::new(false),
+            has_short_hook: Cell::new(false),
             proto: Cell::new(Proto::Resp2),
             abort: RefCell::new(None),
             limit_bytes: Cell::new(usize::MAX),
@@ -277,7 +284,27 @@ impl HostBridge {
         if self.has_long_gc_pause.get() && lua.used_memory() > SMALL_HEAP_BYTES * 2 {
             self.set_long_gc_pause(lua, false);
         }
-        self.with_host(lua, |host| host.checkpoint())
+        self.with_host(lua, |host| host.checkpoint())?;
+        if lua.used_memory() > LARGE_HEAP_BYTES { self.shorten_hook(lua) } else { Ok(()) }
+    }
+
+    /// Checks more often from now on if the script gets a long string, on which each instruction can take milliseconds.
+    ///
+    /// # Errors
+    /// Out of memory.
+    #[inline]
+    pub fn expect_string(self: &Rc<Self>, lua: &Lua, bytes: usize) -> Result<(), Error> {
+        if bytes > LONG_STRING_BYTES { self.shorten_hook(lua) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn shorten_hook(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
+        if self.has_short_hook.replace(true) { Ok(()) } else { self.set_hook(lua, SHORT_HOOK_INSTRUCTIONS) }
+    }
+
+    /// Whether the hook needs [`Self::restore_hook`] after a script that has ended by itself.
+    pub fn has_short_hook(&self) -> bool {
+        self.has_short_hook.get()
     }
 
     /// Fails if the host has stopped the script.
@@ -319,6 +346,7 @@ impl HostBridge {
     /// # Errors
     /// Out of memory.
     pub fn restore_hook(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
+        self.has_short_hook.set(false);
         self.set_hook(lua, HOOK_INSTRUCTIONS)
     }
 }

@@ -9,6 +9,7 @@
 //! - [`functions`]: function libraries, their header and their flags.
 //! - [`convert`]: conversion between Lua values and RESP.
 //! - [`bytecode`]: the parameters of a compiled function, and its tail calls.
+//! - `timed_compile`: a time limit for the compilation of long sources.
 //! - [`failure`]: errors inside a script, and the error that ends one.
 //!
 //! Every run ends with a value or a [`Failure`](failure::Failure). An interpreter that a run may have damaged
@@ -25,3 +26,4 @@ pub mod lib;
 pub mod readonly_tables;
 pub mod redis_api;
 pub mod sandbox;
+mod timed_compile;

@@ -3,7 +3,7 @@
 -- functions from it.
 local raw_pcall, raw_xpcall, raw_resume, raw_insert, backing, caught_text, caught_value, error, fail, type,
   select, tonumber, concat, loadstring, gsub_text, gsub_steps, next,
-  raw_unpack = ...
+  raw_unpack, raw_sort = ...
 
 -- pcall returns the text of an error table. After a stop, caught_text raises the error again.
 local function after_pcall(ok, ...)
@@ -58,6 +58,23 @@ local function insert(t, ...)
     fail("bad argument #2 to 'insert' (position out of bounds)")
   end
   return raw_insert(t, place, value)
+end
+
+-- table.sort runs in C, for quadratic time at worst. A comparison in Lua lets the hook interrupt it.
+local sorted_in_c = 16
+
+local function less(a, b) return a < b end
+
+local function sort(...)
+  local t, order = ...
+  if type(t) ~= 'table' then
+    local got = select('#', ...) == 0 and 'no value' or type(t)
+    fail("bad argument #1 to 'sort' (table expected, got " .. got .. ")")
+  elseif order ~= nil and type(order) ~= 'function' then
+    fail("bad argument #2 to 'sort' (function expected, got " .. type(order) .. ")")
+  end
+  if #t <= sorted_in_c then return raw_sort(t, order) end
+  return raw_sort(t, order and function(a, b) return order(a, b) end or less)
 end
 
 -- A call has room for 8,000 arguments and results. C counts them in 32 bits and would miss an overflow.
@@ -139,4 +156,4 @@ local function flatten(t, with_values)
   return row, count
 end
 
-return pcall, xpcall, resume, insert, load, gsub, unpack, flatten
+return pcall, xpcall, resume, insert, load, gsub, unpack, sort, flatten

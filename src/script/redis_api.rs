@@ -91,6 +91,7 @@ fn command(
     stage_command(bridge, args)?;
     bridge.call(lua)?;
     let reply = bridge.reply.borrow();
+    bridge.expect_string(lua, reply.len())?;
     bridge.with_room(lua, reply.len(), || resp_to_lua::read_reply(lua, &reply, common))
 }
 

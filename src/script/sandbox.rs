@@ -15,6 +15,7 @@ use crate::script::host_bridge::HostBridge;
 use crate::script::lib::drand48::Drand48;
 use crate::script::lib::string;
 use crate::script::readonly_tables::{self, ReadonlyTables, type_name};
+use crate::script::timed_compile;
 
 /// Globals taken from Lua unchanged.
 const GLOBALS: &[&str] = &[
@@ -33,7 +34,7 @@ const GLOBALS: &[&str] = &[
 /// Members of `string` taken from Lua unchanged.
 const STRING: &[&str] = &["byte", "char", "dump", "format", "len", "lower", "reverse", "sub", "upper"];
 /// Members of `table` taken from Lua unchanged.
-const TABLE: &[&str] = &["concat", "foreach", "foreachi", "getn", "maxn", "remove", "setn", "sort"];
+const TABLE: &[&str] = &["concat", "foreach", "foreachi", "getn", "maxn", "remove", "setn"];
 /// Members of `math` taken from Lua unchanged.
 const MATH: &[&str] = &[
     "abs", "acos", "asin", "atan", "atan2", "ceil", "cos", "cosh", "deg", "exp", "floor", "fmod", "frexp",
@@ -47,10 +48,10 @@ const COROUTINE: &[&str] = &["create", "running", "status", "wrap", "yield"];
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// The prelude's functions that raise errors of their own.
-const FAILING_LUA_FUNCTIONS: [&[u8]; 5] = [b"gsub", b"insert", b"load", b"unpack", b"xpcall"];
+const FAILING_LUA_FUNCTIONS: [&[u8]; 6] = [b"gsub", b"insert", b"load", b"sort", b"unpack", b"xpcall"];
 
 /// Number of functions that the prelude returns.
-const PRELUDE_FUNCTIONS: usize = 8;
+const PRELUDE_FUNCTIONS: usize = 9;
 
 /// The sandbox of one interpreter.
 pub struct Sandbox {
@@ -83,6 +84,7 @@ pub struct SandboxParts<'a> {
 pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     let SandboxParts { bridge, api, ref libraries, .. } = parts;
     let raw = lua.globals();
+    timed_compile::prepare(lua, &raw)?;
     let readonly = ReadonlyTables::new(lua)?;
     let globals = lua.create_table()?;
     copy_members(&raw, &globals, GLOBALS)?;
@@ -110,7 +112,7 @@ pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     for (name, function) in random(lua, bridge)? {
         math.raw_set(name, function)?;
     }
-    let loadstring = loadstring(lua, &front)?;
+    let loadstring = loadstring(lua, &front, bridge)?;
     let arguments = prelude_arguments(lua, &parts, &readonly, &loadstring)?;
     lua.set_globals(front.clone())?;
     let prelude =
@@ -118,12 +120,13 @@ pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     let made: Variadic<Function> = prelude.call(Variadic::from_iter(arguments))?;
     let made: [Function; PRELUDE_FUNCTIONS] =
         Vec::from(made).try_into().map_err(|_| Error::runtime("the prelude is broken"))?;
-    let [pcall, xpcall, resume, insert, load, gsub, unpack, flatten] = made;
+    let [pcall, xpcall, resume, insert, load, gsub, unpack, sort, flatten] = made;
     let run = raw.get("xpcall")?;
     globals.raw_set("pcall", pcall)?;
     globals.raw_set("xpcall", xpcall)?;
     coroutines.raw_set("resume", resume)?;
     tables.raw_set("insert", insert)?;
+    tables.raw_set("sort", sort)?;
     strings.raw_set("gsub", gsub)?;
     globals.raw_set("load", load)?;
     globals.raw_set("unpack", unpack)?;
@@ -164,6 +167,7 @@ fn prelude_arguments(
         Value::Function(string::substitute(lua, parts.bridge)?),
         raw.get("next")?,
         raw.get("unpack")?,
+        raw_table.get("sort")?,
     ])
 }
 
@@ -318,9 +322,10 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
 }
 
 /// `loadstring` for source code only: bytecode could corrupt the interpreter.
-fn loadstring(lua: &Lua, front: &Table) -> Result<Function, Error> {
-    let environment = front.clone();
+fn loadstring(lua: &Lua, front: &Table, bridge: &Rc<HostBridge>) -> Result<Function, Error> {
+    let (environment, bridge) = (front.clone(), Rc::clone(bridge));
     lua.create_function(move |lua, args: Variadic<Value>| {
+        bridge.checkpoint(lua)?;
         let source = string(lua, &args, 0, "loadstring")?;
         let name = match args.get(1) {
             None | Some(Value::Nil) => source.clone(),
@@ -349,16 +354,23 @@ fn load_error(lua: &Lua, message: &str) -> Result<LoadResult, Error> {
 /// every object that it uses.
 ///
 /// # Errors
-/// The source does not compile, or is bytecode.
+/// The source does not compile, takes too long to, or is bytecode.
 pub fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
     // C ends the name at the first NUL.
     let name = name.split('\0').next().unwrap_or_default();
+    if timed_compile::is_needed(source) {
+        return without_collector(lua, || timed_compile::compile(lua, environment, source, name));
+    }
     load_chunk(lua, environment, lua.load(source).set_name(name).set_mode(ChunkMode::Text))
 }
 
 fn load_chunk(lua: &Lua, environment: &Table, chunk: Chunk<'_>) -> Result<Function, Error> {
+    without_collector(lua, || chunk.set_environment(environment.clone()).into_function())
+}
+
+fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
     lua.gc_stop();
-    let function = chunk.set_environment(environment.clone()).into_function();
+    let function = compile();
     lua.gc_restart();
     function
 }

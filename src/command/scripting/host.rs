@@ -29,6 +29,7 @@ use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
 const UNKNOWN: Error = Error::Fixed("ERR Unknown Redis command called from script");
 const WRONG_ARITY: Error = Error::Fixed("ERR Wrong number of args calling Redis command from script");
 const READ_ONLY: Error = Error::Fixed("ERR Write commands are not allowed from read-only scripts.");
+const LONG_REPLY: Error = Error::Fixed("ERR The reply to a command of the script exceeds lua-memory-limit");
 const NOT_LOCAL: Error = Error::Fixed("ERR Script attempted to access a non local key in a cluster node");
 const CROSS_SLOT: Error =
     Error::Fixed("ERR Script attempted to access keys that do not hash to the same slot");
@@ -83,6 +84,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         mut reply: Reply,
     ) -> Self {
         reply.set_proto(Proto::Resp2);
+        reply.set_limit(cx.worker.config().lua_memory_limit as usize);
         cx.session.in_script = true;
         // The slot of the declared keys, whose shards are locked already.
         let entered_slots = cx.slot.into_iter().collect();
@@ -171,14 +173,16 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if spec.has(NOSCRIPT) && !self.cx.hub.scripting.cache.allow_all_commands.load(Ordering::Relaxed) {
             return Err(Error::NotFromScript);
         }
-        acl::check::check((self.cx.hub, self.cx.worker), self.cx.session, (command, args), "lua").map_err(
-            |error| {
-                Error::err(format_args!(
-                    "ACL failure in script: {}",
-                    error.to_string().trim_start_matches("NOPERM ")
-                ))
-            },
-        )?;
+        let (server, session) = ((self.cx.hub, &*self.cx.worker), &mut *self.cx.session);
+        let context = ("lua", self.cx.command);
+        let allowed = acl::check::check(server, session, (command, args), context)
+            .and_then(|()| acl::check::check_script_user(server, session, (command, args), context));
+        allowed.map_err(|error| {
+            Error::err(format_args!(
+                "ACL failure in script: {}",
+                error.to_string().trim_start_matches("NOPERM ")
+            ))
+        })?;
         if (spec.has(WRITE) || spec.has(MAY_REPLICATE)) && self.permissions.read_only {
             return Err(READ_ONLY);
         }
@@ -303,6 +307,10 @@ impl Host for ScriptHost<'_, '_, '_> {
         if let Err(stop) = self.run(args) {
             return Err(self.abort(stop));
         }
+        if self.reply.exceeds_limit() {
+            self.reply.discard();
+            self.refuse(None, &LONG_REPLY);
+        }
         self.reply.take_into(into);
         Ok(())
     }
@@ -324,7 +332,7 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn may_call(&mut self, args: Args<'_>) -> Option<bool> {
         let command = registry::table().resolve_name(args).ok()?;
-        Some(acl::check::is_allowed(self.cx.session, command, args))
+        Some(acl::check::is_allowed(self.cx.hub, self.cx.session, command, args))
     }
 
     fn entropy(&mut self) -> u32 {

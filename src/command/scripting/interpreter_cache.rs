@@ -19,6 +19,11 @@ use crate::script::redis_api::sha1_hex;
 
 /// Compiled scripts per worker. A new interpreter replaces one that has as many.
 const COMPILED_MAX: usize = 2048;
+/// Before a script of this length is compiled, the bodies of evicted scripts are released.
+const LONG_SCRIPT_BYTES: usize = 4096;
+const CACHE_FULL: Error = Error::Fixed(
+    "OOM loaded scripts exceed a quarter of maxmemory-clients; run SCRIPT FLUSH or raise the limit",
+);
 /// Smallest change in an interpreter's memory that is reported to the hub, in bytes.
 const REPORT_STEP_BYTES: i64 = 32 << 10;
 
@@ -109,6 +114,8 @@ impl ScriptCache {
             return Ok(Rc::clone(compiled));
         }
         let compiled = self.compile(hub, body, limit_bytes, || {
+            // Without room, the script stays until the next one arrives.
+            hub.scripting.cache.make_room(body.len(), hub.config.load().shared_limit_bytes());
             hub.scripting.cache.insert(Script::new(sha1_hex(body), body), false, now_ns)
         })?;
         self.by_body.insert(hash, Rc::clone(&compiled));
@@ -142,7 +149,7 @@ impl ScriptCache {
     /// SCRIPT LOAD: compiles a script that then stays until SCRIPT FLUSH. Returns its SHA1.
     ///
     /// # Errors
-    /// As [`Self::by_body`].
+    /// As [`Self::by_body`], or loaded scripts fill their part of `maxmemory-clients`.
     pub fn load(
         &mut self,
         hub: &Hub,
@@ -150,6 +157,12 @@ impl ScriptCache {
         limit_bytes: usize,
         now_ns: u64,
     ) -> Result<ScriptDigest, Error> {
+        let (cache, max_bytes) = (&hub.scripting.cache, hub.config.load().shared_limit_bytes());
+        if cache.find(&sha1_hex(body)).is_none_or(|script| !script.is_loaded())
+            && !cache.make_room(body.len(), max_bytes)
+        {
+            return Err(CACHE_FULL);
+        }
         let digest = self.by_body(hub, body, limit_bytes, now_ns)?.script.digest;
         hub.scripting.cache.insert(Script::new(digest, body), true, now_ns);
         Ok(digest)
@@ -165,6 +178,10 @@ impl ScriptCache {
     ) -> Result<Rc<CompiledScript>, Error> {
         if self.engine(hub, limit_bytes)?.scripts.count() >= COMPILED_MAX {
             self.clear(hub);
+        }
+        if body.len() >= LONG_SCRIPT_BYTES {
+            self.by_body.retain(|_, compiled| !compiled.script.is_removed());
+            self.by_digest.retain(|_, compiled| !compiled.script.is_removed());
         }
         let (flags, at) = flags::parse_shebang(body)?;
         let number = self

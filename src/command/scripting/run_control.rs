@@ -37,6 +37,9 @@ const LOCK_HOLD_MAX_NS: u64 = 1_000_000;
 /// Longest time on a worker for a script that has not written; it then restarts on the thread for long
 /// scripts.
 const WORKER_TIME_MAX_NS: u64 = 5_000_000;
+/// Age from which a shutdown stops a script that has not written. Others have until `shutdown-timeout` to complete their
+/// writes.
+const SHUTDOWN_GRACE_NS: u64 = 1_000_000_000;
 /// Attempts, and the pause between them, to lock a shard that another script has reserved.
 const LOCK_ATTEMPTS_MAX: usize = 10;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
@@ -46,7 +49,7 @@ const RELEASE_INTERVAL_NS: u64 = 100_000_000;
 /// Why a script stops early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptStopReason {
-    /// SCRIPT KILL, FUNCTION KILL, or an immediate shutdown.
+    /// SCRIPT KILL, FUNCTION KILL, or a shutdown.
     Killed,
     /// The script has changed nothing and runs again: later if `Cx::must_retry` is set, on the thread for
     /// long scripts if `Cx::must_offload` is. Its partial reply is dropped.
@@ -99,7 +102,10 @@ impl<'a> ScriptRun<'a> {
     pub fn checkpoint(&mut self, cx: &mut Cx<'_>) -> Result<(), ScriptStopReason> {
         let elapsed_ns = cx.worker.clock.mono_ns().saturating_sub(self.started_ns);
         let run = Arc::clone(self.register(cx));
-        if run.is_killed() || cx.hub.shutdown_signal.requested() == Some(ShutdownMode::Immediate) {
+        let delays_shutdown = cx.hub.shutdown_signal.requested().is_some_and(|mode| {
+            mode == ShutdownMode::Immediate || !self.has_written && elapsed_ns > SHUTDOWN_GRACE_NS
+        });
+        if run.is_killed() || delays_shutdown {
             return Err(ScriptStopReason::Killed);
         }
         if elapsed_ns < LOCK_HOLD_MAX_NS {

@@ -329,7 +329,7 @@ impl Engine {
     fn clean_up(&mut self, stopped: bool) {
         self.tainted |= self.lua.set_memory_limit(self.bridge.limit_bytes.get()).is_err();
         self.cjson_settings.iter().for_each(lib::cjson::DefaultSettings::reset);
-        if stopped && self.bridge.restore_hook(&self.lua).is_err() {
+        if (stopped || self.bridge.has_short_hook()) && self.bridge.restore_hook(&self.lua).is_err() {
             self.tainted = true;
         }
         self.bridge.set_long_gc_pause(&self.lua, self.lua.used_memory() < self.base_bytes + SMALL_HEAP_BYTES);

@@ -23,6 +23,7 @@ pub fn functions(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str
         let text = string(lua, &args, 0, "rep")?;
         let times = integer(lua, &args, 1, "rep", None)?.max(0) as usize;
         own.check_room(lua, text.len().saturating_mul(times))?;
+        own.expect_string(lua, text.len() * times)?;
         lua.create_string(text.repeat(if text.is_empty() { 0 } else { times }))
     })?;
     let own = Rc::clone(bridge);
