@@ -20,7 +20,16 @@ pub struct Clock {
 
 /// Nanoseconds since the machine booted, suspension included. Ignores manual clocks.
 pub fn system_boot_ns() -> u64 {
-    let time = clock_gettime(ClockId::Boottime);
+    clock_ns(ClockId::Boottime)
+}
+
+/// CPU time of the calling thread, in ns. It measures work, however busy the machine is.
+pub fn thread_cpu_ns() -> u64 {
+    clock_ns(ClockId::ThreadCPUTime)
+}
+
+fn clock_ns(clock: ClockId) -> u64 {
+    let time = clock_gettime(clock);
     (time.tv_sec as u64) * 1_000_000_000 + time.tv_nsec as u64
 }
 

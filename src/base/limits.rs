@@ -96,6 +96,12 @@ pub const CLOSE_LINGER_MS: u64 = 10_000;
 pub const LABEL_MAX_BYTES: usize = 4096;
 /// Interval at which a worker checks a share of its connections for timeouts and limits.
 pub const CLIENT_CHECK_PERIOD_MS: u64 = 100;
+/// Connections to `admin-port`. A further one displaces the oldest.
+pub const ADMIN_CLIENTS_MAX: usize = 8;
+/// Most mentions of one key in a command that reads its whole value for each. Also the most GET options of SORT.
+pub const REPEATS_MAX: usize = 128;
+/// Longest glob pattern of a client. Matching takes time in proportion to it, for each name.
+pub const PATTERN_MAX_BYTES: usize = 4096;
 /// Checks that together cover every connection once.
 pub const CLIENT_CHECK_SLICES: usize = 10;
 

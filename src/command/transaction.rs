@@ -194,7 +194,7 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     for (command, args) in &transaction.queue {
         let mark = cx.reply.mark();
         let is_silent = replies_on && cx.session.reply_mode == ReplyMode::Off;
-        match acl::check::check((cx.hub, cx.worker), cx.session, (command, args.as_args()), "multi") {
+        match acl::check::check((cx.hub, cx.worker), cx.session, (command, args.as_args()), ("multi", cx.command)) {
             Ok(()) => run::run_queued(cx, command, args.as_args()),
             Err(error) => cx.reply.error(&Error::Custom(format!(
                 "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
@@ -205,6 +205,7 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
         if is_silent {
             keep_pushes(cx, mark);
         }
+        cx.reply.enforce_limit(start);
         if let Err(error) = locks::check_slot_kept(cx) {
             cx.reply.truncate_to(start);
             return Err(error);

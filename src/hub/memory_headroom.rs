@@ -9,8 +9,10 @@
 //! evictions. The reserve shrinks once the store is full and resident memory is below its target. Without it,
 //! resident memory reaches 1.12 times `maxmemory` with values of mixed sizes.
 //!
-//! The reserve never exceeds 1/`RESERVED_MAX_DIVISOR` of `maxmemory`, and is 0 for limits below
-//! `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
+//! The sum of `maxmemory-clients` is reserved in addition, as far as it exceeds `ALLOWANCE_BYTES`.
+//!
+//! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
+//! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -25,6 +27,10 @@ const ALLOWANCE_BYTES: u64 = 4 << 20;
 const LIMIT_MIN_BYTES: u64 = 8 << 20;
 /// Maximum reserve, as a part of `maxmemory`.
 const RESERVED_MAX_DIVISOR: u64 = 8;
+/// Maximum reserve for clients, as a part of `maxmemory`.
+const CLIENTS_MAX_DIVISOR: u64 = 4;
+/// Each adjustment releases at most this part of it, because buffers grow faster than evictions free pages.
+const CLIENTS_RELEASE_DIVISOR: u64 = 64;
 /// Initial reserve, as a part of `maxmemory`.
 const RESERVED_INITIAL_DIVISOR: u64 = 16;
 /// The store counts as full after an eviction, or when less than this part of `maxmemory` is free.
@@ -41,6 +47,8 @@ pub struct MemoryHeadroom {
     baseline_bytes: u64,
     /// `maxmemory` at the last adjustment.
     limit_bytes: AtomicU64,
+    /// The part of the reserve for clients.
+    client_bytes: AtomicU64,
     /// Evicted keys at the last adjustment.
     evicted: AtomicU64,
 }
@@ -51,6 +59,7 @@ impl MemoryHeadroom {
         Self {
             baseline_bytes: process::resident_bytes(),
             limit_bytes: AtomicU64::new(0),
+            client_bytes: AtomicU64::new(0),
             evicted: AtomicU64::new(0),
         }
     }
@@ -61,23 +70,30 @@ impl MemoryHeadroom {
         self.baseline_bytes + used_bytes
     }
 
-    /// Adjusts the reserve to the present resident memory, and the part that replicas take. Returns the number of
+    /// Adjusts the reserve to the present resident memory and that of clients, and the part that replicas take. Returns the number of
     /// keys evicted since the last call. Call it from one thread, a few times per second.
-    pub fn adjust(&self, keyspace: &Keyspace) -> u64 {
+    pub fn adjust(&self, keyspace: &Keyspace, client_bytes: u64) -> u64 {
         let Some(removals) = keyspace.removals_unless_busy() else { return 0 };
         keyspace.balance_roles();
         let limit_bytes = keyspace.limit_bytes();
         let is_new = self.limit_bytes.swap(limit_bytes, Ordering::Relaxed) != limit_bytes;
-        let before_bytes =
-            if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { keyspace.reserved_bytes() };
+        let client_max_bytes =
+            if limit_bytes < LIMIT_MIN_BYTES { 0 } else { limit_bytes / CLIENTS_MAX_DIVISOR };
+        let recent_bytes = self.client_bytes.load(Ordering::Relaxed);
+        let recent_bytes = recent_bytes - recent_bytes.div_ceil(CLIENTS_RELEASE_DIVISOR);
+        let client_bytes =
+            client_bytes.saturating_sub(ALLOWANCE_BYTES).max(recent_bytes).min(client_max_bytes);
+        let kept_bytes =
+            keyspace.reserved_bytes().saturating_sub(self.client_bytes.swap(client_bytes, Ordering::Relaxed));
+        let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
         let grown_bytes = process::resident_bytes().saturating_sub(self.baseline_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
         let total = removals.evicted;
         let evicted = total.saturating_sub(self.evicted.swap(total, Ordering::Relaxed));
         let is_full = evicted > 0 || free_bytes < limit_bytes / FULL_DIVISOR;
-        keyspace
-            .reserve_bytes(limit_bytes, next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full));
+        let next_bytes = next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full);
+        keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes);
         evicted
     }
 }

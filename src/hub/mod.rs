@@ -82,10 +82,14 @@ impl Hub {
         is_wanted && !config.dir.is_empty()
     }
 
-    /// Adjusts the memory headroom, and warns if an import causes evictions. Call it from one thread, a few times
+    /// Counts the memory that clients share, adjusts the headroom, and warns if an import causes evictions. Call it from one thread, a few times
     /// per second.
     pub fn check_memory(&self) {
-        let evicted = self.process.memory_headroom.adjust(&self.keyspace);
+        self.tracking.set_max_bytes(self.config.load().shared_limit_bytes() as usize);
+        self.clients
+            .memory
+            .set_shared_bytes(self.tracking.used_bytes() + self.scripting.cache.bytes() as usize);
+        let evicted = self.process.memory_headroom.adjust(&self.keyspace, self.clients.memory.bytes());
         if let Some(warning) = self.process.import_monitor.check(evicted, self.clock.wall_ms()) {
             tracing::warn!("{warning}");
         }

@@ -42,6 +42,10 @@ pub struct Output {
     shared_pending: usize,
     /// Shared values sent since the connection began.
     shared_dropped: u64,
+    /// Bound of the pending bytes for [`Output::make_room`]; 0 for none.
+    pub limit_bytes: usize,
+    /// Output was left out because of that bound, so the rest must not be sent.
+    pub is_truncated: bool,
 }
 
 impl Output {
@@ -51,10 +55,21 @@ impl Output {
         self.copied.extend_from_slice(bytes);
     }
 
-    /// Reserves capacity for copied bytes.
+    /// Reserves capacity for copied bytes. Beyond the limit it returns false, and the caller leaves them out.
     #[inline]
-    pub fn reserve(&mut self, additional_bytes: usize) {
-        self.copied.reserve(additional_bytes);
+    pub fn make_room(&mut self, additional_bytes: usize) -> bool {
+        self.copied.capacity() - self.copied.len() >= additional_bytes || self.grow(additional_bytes)
+    }
+
+    #[cold]
+    fn grow(&mut self, additional_bytes: usize) -> bool {
+        let room = Some(self.limit_bytes).filter(|limit| *limit != 0).unwrap_or(usize::MAX);
+        let room = room.saturating_sub(self.copied.len() - self.head);
+        self.is_truncated |= additional_bytes > room;
+        if !self.is_truncated {
+            self.copied.reserve_exact(self.copied.len().clamp(additional_bytes, room));
+        }
+        !self.is_truncated
     }
 
     /// The buffer of copied bytes. Callers may only append.

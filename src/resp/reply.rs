@@ -4,8 +4,8 @@
 //! least [`SHARED_REPLY_MIN`](limits::SHARED_REPLY_MIN) bytes are shared instead of copied. Pending output is read
 //! as slices for a vectored write, and removed by [`Reply::advance`].
 //!
-//! The writer does not count elements: after `array(3)`, the caller must write three replies. It has no size
-//! limit; the server compares [`Reply::pending_bytes`] with the output-buffer limits. It never writes blob errors
+//! The writer does not count elements: after `array(3)`, the caller must write three replies. The server compares
+//! [`Reply::pending_bytes`] with the output-buffer limits, and [`Reply::set_limit`] bounds a single reply. It never writes blob errors
 //! (`!`), because clients fail on them.
 
 use crate::base::limits;
@@ -53,6 +53,40 @@ impl Reply {
         self.proto = proto;
     }
 
+    /// Bounds the copied bytes; 0 for no limit. Strings beyond it are left out, and the output is
+    /// [truncated](Self::is_truncated).
+    #[inline]
+    pub fn set_limit(&mut self, bytes: usize) {
+        self.out.limit_bytes = bytes;
+    }
+
+    /// Whether output is missing because of the limit. The caller must then [discard](Self::discard) the rest.
+    #[inline]
+    pub fn is_truncated(&self) -> bool {
+        self.out.is_truncated
+    }
+
+    /// Whether the output is truncated, or longer than the limit together with its shared values.
+    #[inline]
+    pub fn exceeds_limit(&self) -> bool {
+        self.is_truncated() || self.out.limit_bytes != 0 && self.pending_bytes() > self.out.limit_bytes
+    }
+
+    /// Removes the output since `mark` if it exceeds the limit. The output is truncated then.
+    pub fn enforce_limit(&mut self, mark: OutputMark) {
+        if self.exceeds_limit() {
+            self.truncate_to(mark);
+            self.out.is_truncated = true;
+        }
+    }
+
+    /// Drops all pending output with its memory. Earlier marks are invalid.
+    #[cold]
+    pub fn discard(&mut self) {
+        let limit_bytes = std::mem::take(&mut self.out).limit_bytes;
+        self.set_limit(limit_bytes);
+    }
+
     #[inline]
     fn is_resp3(&self) -> bool {
         self.proto == Proto::Resp3
@@ -93,7 +127,9 @@ impl Reply {
         if bytes.len() <= SHORT_MAX {
             return self.short_bulk(bytes);
         }
-        self.out.reserve(HEADER_MAX + bytes.len() + 2);
+        if !self.out.make_room(HEADER_MAX + bytes.len() + 2) {
+            return;
+        }
         self.header(b'$', bytes.len() as i64);
         self.out.extend(bytes);
         self.out.extend(b"\r\n");
@@ -102,6 +138,9 @@ impl Reply {
     /// Writes a short bulk string with moves of fixed length. Takes a third of the instructions.
     #[inline]
     fn short_bulk(&mut self, bytes: &[u8]) {
+        if !self.out.make_room(HEADER_MAX + SHORT_MAX) {
+            return;
+        }
         let buffer = self.out.tail();
         let length = bytes.len();
         let [tens, ones] = [length / 10, length % 10].map(|digit| b'0' + digit as u8);

@@ -2,9 +2,9 @@
 
 use std::net::TcpStream;
 
-use crate::support::client::encode;
+use crate::support::client::{Client, encode};
 use crate::support::cluster::{Cluster, PEER_PORT};
-use crate::support::server::{Server, wait_until};
+use crate::support::server::{Server, free_port, wait_until};
 
 const MEGABYTE: usize = 1 << 20;
 
@@ -24,6 +24,7 @@ fn the_largest_clients_are_evicted() {
         [b"MULTI\r\n".to_vec(), set.repeat(20)].concat(),
         b"GET key\r\n".repeat(100),
         encode(&channels),
+        encode(&[b"CLIENT".as_slice(), b"TRACKING", b"ON", b"BCAST", b"PREFIX", &value.repeat(5)]),
         (0..10).flat_map(|n| encode(&[b"WATCH".as_slice(), &value[n..]])).collect(),
     ];
     for (before, input) in inputs.iter().enumerate() {
@@ -77,6 +78,9 @@ fn short_requests_cannot_ask_for_endless_work() {
     let insert = client.line("EVAL table.insert({},4294967296-200000000,1) 0").to_string();
     assert!(insert.contains("position out of bounds"), "{insert}");
     assert!(client.cmd(&["CLIENT", "SETNAME", &"x".repeat(MEGABYTE)]).is_error());
+    for command in ["KEYS", "SCAN 0 MATCH", "SSCAN set 0 MATCH", "PUBSUB CHANNELS", "PSUBSCRIBE"] {
+        client.check(&format!("{command} {}", "*".repeat(4_097)), "-ERR pattern is longer than 4096 bytes");
+    }
     // Comparing all pairs would take longer than the client waits.
     let prefixes = (0..300_000).flat_map(|number| ["PREFIX".to_owned(), format!("{number}:")]);
     let request = ["CLIENT", "TRACKING", "ON", "BCAST"].map(String::from).into_iter().chain(prefixes);
@@ -105,4 +109,88 @@ fn silent_connections_keep_no_node_out() {
         cluster.join();
         cluster.wait_ok();
     });
+}
+
+fn info(server: &Server, field: &str) -> usize {
+    let text = server.connect().line("INFO everything").text();
+    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok());
+    value.unwrap_or_else(|| panic!("no {field} in {text}"))
+}
+
+/// The highest resident memory of the process so far.
+fn peak_bytes(server: &Server) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("a status");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
+    line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") * 1024
+}
+
+#[test]
+fn a_reply_is_bounded_while_it_is_built() {
+    let server = Server::start(&["--maxmemory-clients", "8mb", "--lua-memory-limit", "8mb"]);
+    let mut client = server.connect();
+    client.check("SETRANGE a 3999 x", "4000");
+    let before_bytes = peak_bytes(&server);
+    let mget = encode(&["MGET"].into_iter().chain(std::iter::repeat_n("a", 100_000)).collect::<Vec<_>>());
+    let docs =
+        [b"MULTI\r\n".to_vec(), b"INFO\r\nCOMMAND DOCS\r\n".repeat(500), b"SET last 1\r\nEXEC\r\n".to_vec()];
+    for (before, input) in [mget, docs.concat()].iter().enumerate() {
+        let mut hostile = server.connect();
+        hostile.send_raw(input);
+        while let Ok(reply) = hostile.try_receive() {
+            assert!(["OK", "QUEUED"].contains(&reply.to_string().as_str()), "no part of the reply is sent");
+        }
+        assert_eq!(info(&server, "evicted_clients"), before + 1);
+    }
+    client.check("GET last", "\"1\"");
+    let script =
+        "local keys = {} for at = 1, 7000 do keys[at] = 'a' end return redis.pcall('mget', unpack(keys))";
+    assert!(client.cmd(&["EVAL", script, "0"]).to_string().contains("exceeds lua-memory-limit"));
+    assert!(peak_bytes(&server) < before_bytes + 80 * MEGABYTE, "{}", peak_bytes(&server) - before_bytes);
+}
+
+#[test]
+fn cached_scripts_and_tracked_keys_have_their_share() {
+    let server = Server::start(&["--maxmemory-clients", "8mb"]);
+    let (mut client, padding) = (server.connect(), "x".repeat(100_000));
+    let script = |number: usize| format!("return {number} --{padding}");
+    (0..100)
+        .for_each(|number| assert_eq!(client.cmd(&["EVAL", &script(number), "0"]).integer(), number as i64));
+    assert!(info(&server, "number_of_cached_scripts") <= 21);
+    let loaded =
+        (0..100).take_while(|number| !client.cmd(&["SCRIPT", "LOAD", &script(*number)]).is_error()).count();
+    assert_eq!(loaded, 20);
+    assert!(!client.cmd(&["SCRIPT", "LOAD", &script(0)]).is_error());
+    assert_eq!(client.cmd(&["EVAL", &script(99), "0"]).integer(), 99);
+
+    client.check("CLIENT TRACKING ON", "OK");
+    (0..100).for_each(|number| drop(client.cmd(&["GET", &script(number)])));
+    wait_until("the table shrinks", || (1..=21).contains(&info(&server, "tracking_total_keys")));
+}
+
+#[test]
+fn the_memory_of_clients_counts_against_maxmemory() {
+    let server = Server::start(&["--maxmemory", "200mb"]);
+    let mut hostile = server.connect();
+    let set = encode(&[b"SET".as_slice(), b"key", &vec![b'x'; MEGABYTE]]);
+    hostile.send_raw(&[b"MULTI\r\n".to_vec(), set.repeat(40)].concat());
+    wait_until("the transaction is reserved", || info(&server, "mem_reserved_bytes") > 40 * MEGABYTE);
+    drop(hostile);
+    wait_until("the reserve is released", || info(&server, "mem_reserved_bytes") < 26 * MEGABYTE);
+}
+
+#[test]
+fn an_operator_is_always_admitted() {
+    let port = free_port();
+    let server = Server::start(&["--admin-port", &port.to_string()]);
+    let mut holder = server.connect();
+    holder.check("CONFIG SET maxclients 1", "OK");
+    server.connect().expect("-ERR max number of clients reached");
+    let connect = |_| {
+        let mut operator = Client::connect(([127, 0, 0, 1], port).into()).expect("a connection");
+        operator.check("PING", "PONG");
+        operator
+    };
+    let mut operators: Vec<Client> = (0..9).map(connect).collect();
+    assert!(operators[0].is_closed_by_server());
+    operators[1].check("PING", "PONG");
 }

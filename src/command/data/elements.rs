@@ -1,6 +1,7 @@
 //! Helpers for all collection types: elements in replies, options of HSCAN, SSCAN and ZSCAN, and random elements.
 
 use crate::base::glob;
+use crate::base::limits::{PATTERN_MAX_BYTES, REPEATS_MAX};
 use crate::base::num::parse_i64;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -71,7 +72,7 @@ impl<'a> ScanOptions<'a> {
                     usize::try_from(count).ok().filter(|&count| count > 0).ok_or(Error::Syntax)?;
             } else if word.eq_ignore_ascii_case(b"match") {
                 let pattern = words.next().ok_or(Error::Syntax)?;
-                options.pattern = Some(pattern).filter(|&pattern| pattern != b"*");
+                options.pattern = Some(checked_pattern(pattern)?).filter(|&pattern| pattern != b"*");
             } else if word.eq_ignore_ascii_case(b"novalues") {
                 if !of_hash {
                     return Err(Error::Fixed("ERR NOVALUES option can only be used in HSCAN"));
@@ -162,6 +163,33 @@ pub fn write_repeated(
         }
     }
     Ok(())
+}
+
+/// Checks the keys of a command that reads each value as a whole, so that its work is linear in request and data.
+///
+/// # Errors
+/// A key is named more than [`REPEATS_MAX`] times.
+pub fn check_repeats<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Result<(), Error> {
+    if keys.size_hint().1.is_some_and(|count| count <= REPEATS_MAX) {
+        return Ok(());
+    }
+    let mut keys: Vec<&[u8]> = keys.collect();
+    keys.sort_unstable();
+    if keys.chunk_by(|left, right| left == right).any(|same| same.len() > REPEATS_MAX) {
+        return Err(Error::err(format_args!("a key is named more than {REPEATS_MAX} times")));
+    }
+    Ok(())
+}
+
+/// Returns a glob pattern of a client.
+///
+/// # Errors
+/// It is longer than [`PATTERN_MAX_BYTES`].
+pub fn checked_pattern(pattern: &[u8]) -> Result<&[u8], Error> {
+    if pattern.len() > PATTERN_MAX_BYTES {
+        return Err(Error::err(format_args!("pattern is longer than {PATTERN_MAX_BYTES} bytes")));
+    }
+    Ok(pattern)
 }
 
 #[cfg(test)]

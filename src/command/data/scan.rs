@@ -26,6 +26,7 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY};
 use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Spec, category};
+use crate::command::data::elements::checked_pattern;
 use crate::command::data::elements::parse_scan_cursor;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -222,7 +223,7 @@ impl<'a> KeyOptions<'a> {
         while let Some(option) = words.next() {
             let value = words.next().ok_or(Error::Syntax)?;
             if option.eq_ignore_ascii_case(b"match") {
-                options.pattern = Some(value).filter(|&value| value != b"*");
+                options.pattern = Some(checked_pattern(value)?).filter(|&value| value != b"*");
             } else if option.eq_ignore_ascii_case(b"count") {
                 let count = parse_i64(value).ok_or(Error::NotAnInteger)?;
                 options.count =
@@ -294,7 +295,7 @@ impl KeyList {
 }
 
 fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let pattern = &args[1];
+    let pattern = checked_pattern(&args[1])?;
     let all = pattern == b"*";
     let (number, now_ms) = (cx.session.db, cx.now_ms);
     let mut found = KeyList::default();

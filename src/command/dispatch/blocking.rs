@@ -93,9 +93,12 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
 /// Runs a parked request again.
 pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOutcome {
     let ParkedCommand { session, reply, args, command, slot, .. } = parked;
-    if let Err(error) =
-        acl::check::check((&worker.hub, &worker.state), session, (command, args.as_args()), "toplevel")
-    {
+    if let Err(error) = acl::check::check(
+        (&worker.hub, &worker.state),
+        session,
+        (command, args.as_args()),
+        ("toplevel", command),
+    ) {
         reply.error(&error);
         return CommandOutcome::Done;
     }

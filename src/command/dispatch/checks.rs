@@ -30,7 +30,7 @@ pub fn check(
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
     let context = if session.transaction.is_some() { "multi" } else { "toplevel" };
-    acl::check::check((&worker.hub, &worker.state), session, (command, args), context)?;
+    acl::check::check((&worker.hub, &worker.state), session, (command, args), (context, command))?;
     if worker.state.is_restricted {
         restrictions::check(worker, session, command, args)?;
     }

@@ -7,6 +7,7 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{LOADING, PUBSUB, STALE};
 use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::command::data::elements::checked_pattern;
 use crate::hub::pubsub::SubscriptionKind;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -82,7 +83,7 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Result<(), E
         return Err(Error::bad_subcommand("pubsub", &args[1]));
     }
     let mut names = cx.hub.pubsub.active_names(kind);
-    if let Some(pattern) = args.get(2) {
+    if let Some(pattern) = args.get(2).map(checked_pattern).transpose()? {
         names.retain(|name| glob::matches(pattern, name, false));
     }
     cx.reply.array(names.len());

@@ -9,6 +9,7 @@ use crate::command::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE}
 use crate::command::core::spec::key_spec::{KeySpec, NOT_KEY};
 use crate::command::core::spec::rules::{ChannelArgs, GatewayRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::command::data::elements::checked_pattern;
 use crate::command::dispatch::locks;
 use crate::command::pubsub::{deliver_queued, push_reply};
 use crate::hub::Hub;
@@ -81,6 +82,7 @@ fn subscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn psubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    args.iter().try_for_each(|pattern| checked_pattern(pattern).map(drop))?;
     subscribe_to(cx, args, SubscriptionKind::Pattern);
     Ok(())
 }

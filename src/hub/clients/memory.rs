@@ -1,6 +1,8 @@
 //! `maxmemory-clients`: the sum of the memory of all clients, and the eviction of the largest ones.
 //!
-//! A connection reports its size whenever it waits with a buffer. The workers' periodic checks report the rest.
+//! A connection reports its size whenever it waits with a buffer. The workers' periodic checks report the rest, and
+//! the memory that clients share: cached scripts and tracked keys. Those have bounds of their own, because no
+//! eviction of a client frees them.
 
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -20,6 +22,8 @@ const GONE: usize = usize::MAX;
 pub struct ClientMemory {
     /// Wraps below zero for a moment if two threads report the same client.
     total_bytes: AtomicUsize,
+    /// The part of the sum that belongs to no single client.
+    shared_bytes: AtomicUsize,
     evicted: AtomicU64,
     eviction: Mutex<()>,
 }
@@ -30,9 +34,19 @@ impl ClientMemory {
         self.evicted.load(Ordering::Relaxed)
     }
 
+    /// The sum.
+    pub fn bytes(&self) -> u64 {
+        self.total_bytes.load(Ordering::Relaxed).cast_signed().max(0) as u64
+    }
+
+    /// Replaces the part of the sum that belongs to no single client.
+    pub fn set_shared_bytes(&self, bytes: usize) {
+        let before = self.shared_bytes.swap(bytes, Ordering::Relaxed);
+        self.total_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+    }
+
     fn exceeds(&self, limit_bytes: u64) -> bool {
-        limit_bytes != 0
-            && self.total_bytes.load(Ordering::Relaxed).cast_signed() as i64 > limit_bytes.cast_signed()
+        limit_bytes != 0 && self.bytes() > limit_bytes
     }
 
     /// Replaces the client's share of the sum. Returns the earlier share.
@@ -58,7 +72,7 @@ impl Client {
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.query_bytes, &self.query_free_bytes, &self.queued_bytes];
         // The session has a name, and so has the table that finds the client by it.
-        let names = [&self.subscribed_bytes, &self.watched_bytes, &self.blocked_bytes];
+        let names = [&self.subscribed_bytes, &self.watched_bytes, &self.blocked_bytes, &self.prefix_bytes];
         let items = self.subscriptions.iter().chain([&self.watched_keys]);
         buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>()
             + items.map(|count| count.load(Ordering::Relaxed) as usize * ITEM_BYTES).sum::<usize>()
@@ -88,13 +102,14 @@ impl Clients {
         clients.retain(|client| client.counted_bytes.load(Ordering::Relaxed) != 0);
         clients.sort_by_cached_key(|client| Reverse(client.counted_bytes.load(Ordering::Relaxed)));
         for client in clients.iter().take_while(|_| self.memory.exceeds(limit_bytes)) {
-            let bytes = self.memory.release(client);
-            warn!(
-                "closing {}: it holds {bytes} bytes, and all clients exceed maxmemory-clients",
-                client.peer
-            );
-            self.memory.evicted.fetch_add(1, Ordering::Relaxed);
-            client.kill();
+            self.evict_client(client, self.memory.release(client));
         }
+    }
+
+    /// Disconnects a client that holds these bytes, because of `maxmemory-clients`.
+    pub fn evict_client(&self, client: &Client, bytes: usize) {
+        warn!("closing {}: it holds {bytes} bytes, and all clients exceed maxmemory-clients", client.peer);
+        self.memory.evicted.fetch_add(1, Ordering::Relaxed);
+        client.kill();
     }
 }

@@ -160,6 +160,8 @@ pub struct Client {
     /// Lengths of the names of its subscriptions, of its watched keys, and of the arguments of a blocked command.
     pub subscribed_bytes: AtomicUsize,
     pub watched_bytes: AtomicUsize,
+    /// Size of the prefixes of CLIENT TRACKING.
+    pub prefix_bytes: AtomicUsize,
     pub blocked_bytes: AtomicUsize,
     /// The client's share of the sum for `maxmemory-clients`.
     counted_bytes: AtomicUsize,
@@ -201,6 +203,7 @@ impl Client {
             queued_bytes: AtomicUsize::new(0),
             subscribed_bytes: AtomicUsize::new(0),
             watched_bytes: AtomicUsize::new(0),
+            prefix_bytes: AtomicUsize::new(0),
             blocked_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),
             net_input_bytes: Count::default(),

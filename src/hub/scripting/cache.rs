@@ -1,7 +1,7 @@
 //! The script cache of EVALSHA, shared by all workers. Each worker compiles the scripts for itself.
 //!
 //! Scripts from SCRIPT LOAD stay until SCRIPT FLUSH. Of scripts seen only by EVAL, the [`EVAL_SCRIPTS_MAX`] most
-//! recently used stay. The lock is a leaf, and workers run scripts that they have compiled without it.
+//! recently used stay, and fewer if memory is short. The lock is a leaf, and workers run scripts that they have compiled without it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,6 +46,11 @@ impl Script {
         str::from_utf8(&self.digest).unwrap_or_default()
     }
 
+    /// Whether SCRIPT LOAD has sent the script.
+    pub fn is_loaded(&self) -> bool {
+        self.loaded.load(Ordering::Relaxed)
+    }
+
     /// Whether the script was removed from the cache.
     #[inline]
     pub fn is_removed(&self) -> bool {
@@ -65,6 +70,12 @@ struct CachedScripts {
     /// Number of scripts without SCRIPT LOAD.
     eval_only: usize,
     body_bytes: u64,
+}
+
+impl CachedScripts {
+    fn bytes(&self) -> u64 {
+        self.body_bytes + self.scripts.len() as u64 * ENTRY_BYTES
+    }
 }
 
 /// All cached scripts, and the memory of their interpreters.
@@ -87,12 +98,7 @@ impl SharedScriptCache {
     /// The scripts from SCRIPT LOAD.
     pub fn loaded(&self) -> Vec<Arc<Script>> {
         let cached = self.cached.lock();
-        cached
-            .scripts
-            .values()
-            .filter(|script| script.loaded.load(Ordering::Relaxed))
-            .map(Arc::clone)
-            .collect()
+        cached.scripts.values().filter(|script| script.is_loaded()).map(Arc::clone).collect()
     }
 
     /// Adds a script, or returns the cached one with the same digest. `loaded` protects it from eviction.
@@ -112,20 +118,33 @@ impl SharedScriptCache {
         if loaded && !script.loaded.swap(true, Ordering::Relaxed) {
             cached.eval_only -= 1;
         }
-        while cached.eval_only > EVAL_SCRIPTS_MAX {
-            let oldest = cached.scripts.values().filter(|script| !script.loaded.load(Ordering::Relaxed));
-            let Some(oldest) =
-                oldest.min_by_key(|script| script.last_used_ns.load(Ordering::Relaxed)).map(Arc::clone)
-            else {
-                break;
-            };
-            oldest.removed.store(true, Ordering::Relaxed);
-            cached.scripts.remove(&oldest.digest);
-            cached.body_bytes -= oldest.body.len() as u64;
-            cached.eval_only -= 1;
-            self.evicted.fetch_add(1, Ordering::Relaxed);
-        }
+        while cached.eval_only > EVAL_SCRIPTS_MAX && self.evict_oldest(&mut cached) {}
         script
+    }
+
+    /// Evicts scripts that only EVAL has sent, until `added_bytes` more fit into `max_bytes`; 0 for no limit. Returns
+    /// whether they fit.
+    pub fn make_room(&self, added_bytes: usize, max_bytes: u64) -> bool {
+        let mut cached = self.cached.lock();
+        while max_bytes != 0 && cached.bytes() + added_bytes as u64 > max_bytes {
+            if !self.evict_oldest(&mut cached) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns false if all scripts are from SCRIPT LOAD.
+    fn evict_oldest(&self, cached: &mut CachedScripts) -> bool {
+        let eval_only = cached.scripts.values().filter(|script| !script.is_loaded());
+        let oldest = eval_only.min_by_key(|script| script.last_used_ns.load(Ordering::Relaxed));
+        let Some(oldest) = oldest.map(Arc::clone) else { return false };
+        oldest.removed.store(true, Ordering::Relaxed);
+        cached.scripts.remove(&oldest.digest);
+        cached.body_bytes -= oldest.body.len() as u64;
+        cached.eval_only -= 1;
+        self.evicted.fetch_add(1, Ordering::Relaxed);
+        true
     }
 
     /// Removes all scripts. Returns them, so that the caller can drop them elsewhere.
@@ -154,8 +173,7 @@ impl SharedScriptCache {
 
     /// Memory of all scripts.
     pub fn bytes(&self) -> u64 {
-        let cached = self.cached.lock();
-        cached.body_bytes + cached.scripts.len() as u64 * ENTRY_BYTES
+        self.cached.lock().bytes()
     }
 
     /// Scripts evicted since the start or the last CONFIG RESETSTAT.

@@ -25,6 +25,6 @@ pub struct Security {
     pub users: users::Users,
     pub denials: denials::Denials,
     pub audit: audit::AuditLog,
-    /// For new connections; `None` without `tls-port`.
+    /// For new connections; `None` if no port uses TLS.
     pub tls: RwLock<Option<Arc<TlsConfigs>>>,
 }

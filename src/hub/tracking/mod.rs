@@ -13,7 +13,8 @@
 //! key from the table and sends the invalidation. A client may get an invalidation for a change that it has
 //! already seen, which is harmless.
 //!
-//! The table has at most `tracking-table-max-keys` keys. Beyond that the oldest are removed and invalidated.
+//! The table has at most `tracking-table-max-keys` keys, and a quarter of `maxmemory-clients`. Beyond that the oldest
+//! are removed and invalidated.
 //! Disconnected clients are removed immediately in broadcasting mode. In default mode they are removed when a key
 //! changes, or by a sweep ([`Tracking::maintain`]). While no client tracks, changes are not noted, and a command
 //! pays one relaxed load.
@@ -35,7 +36,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
@@ -66,11 +67,13 @@ const SWEPT_PER_TICK: usize = 256;
 const FREED_CHUNKS_PER_TICK: usize = 16;
 /// Capacity that is kept for the next command.
 const KEPT_CAPACITY: usize = 1024;
+/// Estimated memory of a prefix beside its bytes, in each of the two tables that have it.
+const PREFIX_BYTES: usize = 100;
 /// Age of an empty table.
 const NO_AGE: u64 = u64::MAX;
 
 /// Prefixes of one client, in order.
-type PrefixList = Vec<Box<[u8]>>;
+type PrefixList = BTreeSet<Box<[u8]>>;
 
 /// Options of CLIENT TRACKING.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,6 +126,8 @@ struct TrackingShard {
     table: Mutex<TrackingTable>,
     /// Entries that the sweep must still check since a client has disconnected.
     unswept: AtomicUsize,
+    /// Its part of [`Tracking::used_bytes`]; written under the lock of the table.
+    used_bytes: AtomicUsize,
 }
 
 /// The state of client tracking.
@@ -135,6 +140,9 @@ pub struct Tracking {
     next_age: AtomicU64,
     keys: AtomicUsize,
     items: AtomicUsize,
+    used_bytes: AtomicUsize,
+    /// Bound of `used_bytes`; 0 for none.
+    max_bytes: AtomicUsize,
     /// Clients with tracking enabled, and those of them in broadcasting mode.
     clients: AtomicUsize,
     broadcast_clients: AtomicUsize,
@@ -160,6 +168,7 @@ impl Tracking {
         let part = |_| TrackingShard {
             table: Mutex::new(TrackingTable::new(hasher.clone())),
             unswept: AtomicUsize::new(0),
+            used_bytes: AtomicUsize::new(0),
         };
         Self {
             shards: (0..shards).map(part).collect(),
@@ -167,6 +176,8 @@ impl Tracking {
             next_age: AtomicU64::new(0),
             keys: AtomicUsize::new(0),
             items: AtomicUsize::new(0),
+            used_bytes: AtomicUsize::new(0),
+            max_bytes: AtomicUsize::new(0),
             clients: AtomicUsize::new(0),
             broadcast_clients: AtomicUsize::new(0),
             enabled_epoch: AtomicU64::new(0),
@@ -246,16 +257,14 @@ impl Tracking {
     /// Tracks a prefix for a client in broadcasting mode.
     pub fn add_prefix(&self, client: &Arc<Client>, prefix: &[u8]) {
         if self.prefixes.write().add(prefix, client) {
-            let mut wanted = self.prefixes_by_client.lock();
-            let prefixes = wanted.entry(client.id).or_default();
-            let place = prefixes.partition_point(|known| **known < *prefix);
-            prefixes.insert(place, prefix.into());
+            self.prefixes_by_client.lock().entry(client.id).or_default().insert(prefix.into());
+            client.prefix_bytes.fetch_add(PREFIX_BYTES + prefix.len(), Ordering::Relaxed);
         }
     }
 
     /// The prefixes of a client in broadcasting mode, in order.
     pub fn prefixes_of(&self, client: &Client) -> Vec<Box<[u8]>> {
-        self.prefixes_by_client.lock().get(&client.id).cloned().unwrap_or_default()
+        self.prefixes_by_client.lock().get(&client.id).into_iter().flatten().cloned().collect()
     }
 
     /// Disables tracking for a client. Its keys stay in the table and count again if it returns to default mode,
@@ -263,6 +272,7 @@ impl Tracking {
     pub fn stop(&self, client: &Client) {
         if client.has(flag::TRACKING_BCAST) {
             let prefixes = self.prefixes_by_client.lock().remove(&client.id).unwrap_or_default();
+            client.prefix_bytes.store(0, Ordering::Relaxed);
             let mut known = self.prefixes.write();
             prefixes.iter().for_each(|prefix| known.remove(prefix, client));
             self.broadcast_clients.fetch_sub(1, Ordering::SeqCst);
@@ -300,7 +310,7 @@ impl Tracking {
         let delta = {
             let mut table = part.table.lock();
             let delta = table.track(key.bytes, key.slot.number(), number, age, is_gone);
-            self.publish_oldest(key.shard, &table);
+            self.publish(key.shard, &table);
             delta
         };
         self.adjust_counts(delta);
@@ -309,12 +319,35 @@ impl Tracking {
     /// Removes some of the oldest keys if the table exceeds `max_keys`; 0 for no limit.
     #[inline]
     pub fn enforce_limit(&self, max_keys: usize, into: &mut PendingInvalidations) {
-        if max_keys != 0 && self.keys.load(Ordering::Relaxed) > max_keys {
+        if self.is_over_limit(max_keys) {
             self.evict_oldest(max_keys, EVICTED_PER_COMMAND, into);
         }
     }
 
-    fn publish_oldest(&self, shard: usize, table: &TrackingTable) {
+    /// Memory of the tracked keys.
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bounds the memory of the tracked keys; 0 for no limit.
+    pub fn set_max_bytes(&self, bytes: usize) {
+        self.max_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn is_over_limit(&self, max_keys: usize) -> bool {
+        let max_bytes = self.max_bytes.load(Ordering::Relaxed);
+        max_keys != 0 && self.keys.load(Ordering::Relaxed) > max_keys
+            || max_bytes != 0 && self.used_bytes() > max_bytes
+    }
+
+    /// Publishes the size and the oldest age of a table after a change, under its lock.
+    fn publish(&self, shard: usize, table: &TrackingTable) {
+        let (published, bytes) = (&self.shards[shard].used_bytes, table.used_bytes());
+        if published.load(Ordering::Relaxed) != bytes {
+            let before = published.swap(bytes, Ordering::Relaxed);
+            self.used_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
         let age = table.oldest_age().unwrap_or(NO_AGE);
         if self.oldest[shard].load(Ordering::Relaxed) != age {
             self.oldest[shard].store(age, Ordering::Relaxed);
@@ -339,7 +372,7 @@ impl Tracking {
     /// does.
     fn evict_oldest(&self, max_keys: usize, count: usize, into: &mut PendingInvalidations) -> bool {
         for _ in 0..count {
-            if self.keys.load(Ordering::Relaxed) <= max_keys {
+            if !self.is_over_limit(max_keys) {
                 return false;
             }
             let ages = self.oldest.iter().map(|age| age.load(Ordering::Relaxed));
@@ -347,14 +380,14 @@ impl Tracking {
             let removed = {
                 let mut table = self.shards[shard].table.lock();
                 let removed = table.take_oldest();
-                self.publish_oldest(shard, &table);
+                self.publish(shard, &table);
                 removed
             };
             let Some(removed) = removed else { return false };
             self.subtract_removed(&removed);
             into.keys.push(InvalidatedKey { removed, by_server: true, sequence: 0 });
         }
-        self.keys.load(Ordering::Relaxed) > max_keys
+        self.is_over_limit(max_keys)
     }
 
     /// Collects the keys that changed since the shard was locked. Call it under that lock.
@@ -405,7 +438,7 @@ impl Tracking {
             let mut table = part.table.lock();
             let removed = table.take(key);
             if removed.is_some() {
-                self.publish_oldest(shard, &table);
+                self.publish(shard, &table);
             }
             removed
         };
@@ -475,7 +508,7 @@ impl Tracking {
     fn clear_shard(&self, number: usize, table: &mut TrackingTable) {
         self.adjust_counts(CountDelta { keys: -(table.keys() as isize), items: -(table.items() as isize) });
         let chunks = table.take_all();
-        self.publish_oldest(number, table);
+        self.publish(number, table);
         if !chunks.is_empty() {
             self.retired_chunks.lock().extend(chunks);
         }
@@ -521,9 +554,7 @@ impl Tracking {
         max_keys: usize,
         into: &mut PendingInvalidations,
     ) {
-        if max_keys != 0 {
-            self.evict_oldest(max_keys, EVICTED_PER_TICK, into);
-        }
+        self.evict_oldest(max_keys, EVICTED_PER_TICK, into);
         let (worker, workers) = worker;
         for (number, part) in self.shards.iter().enumerate().skip(worker).step_by(workers.max(1)) {
             let unswept = part.unswept.load(Ordering::Relaxed);
@@ -531,7 +562,7 @@ impl Tracking {
                 part.unswept.store(unswept.saturating_sub(SWEPT_PER_TICK), Ordering::Relaxed);
                 let mut table = part.table.lock();
                 let delta = table.sweep(SWEPT_PER_TICK, |number| self.is_disconnected(number));
-                self.publish_oldest(number, &table);
+                self.publish(number, &table);
                 drop(table);
                 self.adjust_counts(delta);
             }

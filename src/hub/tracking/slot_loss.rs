@@ -48,7 +48,7 @@ impl Tracking {
         let removed = {
             let mut table = part.table.lock();
             let removed = table.take_slots(chunks.clone(), |number| Slot::new(number).is_some_and(&is_lost));
-            self.publish_oldest(progress.shard, &table);
+            self.publish(progress.shard, &table);
             if chunks.end < table.chunks() {
                 progress.chunk = chunks.end;
             } else {

@@ -187,6 +187,11 @@ impl TrackingTable {
         self.chunks.len() * CHUNK_ENTRIES * size_of::<TrackedKey>() + index + self.heap_bytes
     }
 
+    /// As [`Self::bytes`], without the room for further keys.
+    pub fn used_bytes(&self) -> usize {
+        self.keys * (size_of::<TrackedKey>() + size_of::<u64>()) + self.heap_bytes
+    }
+
     /// The age of the oldest entry.
     pub fn oldest_age(&self) -> Option<u64> {
         (self.oldest != NONE).then(|| self.entry(self.oldest).age)

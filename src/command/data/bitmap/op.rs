@@ -7,6 +7,7 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::elements::check_repeats;
 use crate::command::data::string::get_string;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
@@ -58,16 +59,13 @@ impl BitOperation {
 
     /// Combines the result so far with one more source. Zeros extend the shorter of both.
     fn combine(self, result: &mut Vec<u8>, source: &[u8]) {
-        if result.len() < source.len() {
-            result.resize(source.len(), 0);
-        }
-        let (head, rest) = result.split_at_mut(source.len());
-        let pairs = head.iter_mut().zip(source);
+        // The caller pads the result of AND with zeros, once.
+        let length =
+            if self == Self::And { result.len().min(source.len()) } else { result.len().max(source.len()) };
+        result.resize(length, 0);
+        let pairs = result.iter_mut().zip(source);
         match self {
-            Self::And => {
-                pairs.for_each(|(byte, other)| *byte &= other);
-                rest.fill(0);
-            }
+            Self::And => pairs.for_each(|(byte, other)| *byte &= other),
             Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
             Self::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
             Self::Not => pairs.for_each(|(byte, other)| *byte = !other),
@@ -80,11 +78,13 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if operation == BitOperation::Not && args.len() != 4 {
         return Err(Error::Fixed("ERR BITOP NOT must be called with a single source key."));
     }
-    let mut result = Vec::new();
+    check_repeats(args.from_index(3).iter())?;
+    let (mut result, mut length) = (Vec::new(), 0);
     for (number, source) in args.from_index(3).iter().enumerate() {
         let key = cx.data.key(source);
         let found = get_string(cx, &key)?;
         let bytes = found.map_or(&[][..], |found| cx.data.db(&key).string(found));
+        length = bytes.len().max(length);
         if number == 0 && operation != BitOperation::Not {
             result.extend_from_slice(bytes);
         } else {
@@ -92,7 +92,7 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
     }
     let key = cx.data.key(&args[2]);
-    let length = result.len();
+    result.resize(length, 0);
     if length > SLOT_BYTES_MAX || length == 0 {
         let result = (length > 0).then(|| Value::Str(result.into()));
         cx.data.store_result(&key, result, (EventClass::String, "set"))?;
@@ -127,6 +127,7 @@ mod tests {
         for (operation, first, second, expected) in cases {
             let mut result = first.to_vec();
             operation.combine(&mut result, second);
+            result.resize(first.len().max(second.len()), 0);
             assert_eq!(result, expected, "{operation:?} {first:x?} {second:x?}");
         }
     }

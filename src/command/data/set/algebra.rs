@@ -11,6 +11,7 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::command::data::elements::check_repeats;
 use crate::command::data::elements::write_element;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
@@ -122,6 +123,7 @@ fn look_up<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> Result
         cx.data.get_value::<Set>(&key)?;
         keys.push(key);
     }
+    check_repeats(keys.iter().map(|key| key.bytes))?;
     Ok(keys)
 }
 

@@ -10,6 +10,7 @@
 //!
 //! ALPHA compares all bytes in every locale. Redis stops at the first NUL byte unless the result is stored.
 
+use crate::base::limits::REPEATS_MAX;
 use crate::base::num::parse_i64;
 use crate::base::slot::{Slot, slot_of};
 use crate::command::core::context::Cx;
@@ -167,6 +168,9 @@ impl<'a> SortOptions<'a> {
                             "ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in \
                              different slots.",
                         ));
+                    }
+                    if options.gets.len() == REPEATS_MAX {
+                        return Err(Error::err(format_args!("SORT has more than {REPEATS_MAX} GET options")));
                     }
                     options.gets.push(SortPattern::parse(pattern));
                     at += 1;

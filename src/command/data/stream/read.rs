@@ -12,6 +12,7 @@ use crate::command::core::spec::flags::{BLOCKING, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, RO};
 use crate::command::core::spec::rules::{AckRule, TimeoutArg};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::elements::check_repeats;
 use crate::command::data::stream::{
     BoxedStream, ENTRY, consumer_or_new, edit, notify_consumer_created, parse_count, parse_id, quoted,
     write_entries, write_entry, write_id, write_if_present,
@@ -177,6 +178,7 @@ fn parse_options(cx: &Cx<'_>, args: Args<'_>, in_group: bool) -> Result<XreadOpt
             return Err(Error::Syntax);
         }
     }
+    check_repeats(args.from_index(options.keys_at).up_to(options.streams).iter())?;
     Ok(options)
 }
 

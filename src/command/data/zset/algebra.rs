@@ -4,6 +4,8 @@
 //! The inputs are borrowed from the store, and only the result is copied. The work consists of looking up each
 //! member of one input (for a union, of all inputs) in the others.
 
+use std::collections::HashSet;
+
 use hashbrown::HashTable;
 
 use crate::base::num::parse_i64;
@@ -12,6 +14,7 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::elements::check_repeats;
 use crate::command::data::zset::{
     parse_at_least, parse_number, store_members, to_small_bytes, write_header, write_member,
 };
@@ -271,6 +274,7 @@ impl InputMembers<'_> {
 
 /// Looks up the keys, which counts as an access. A value of another type is an error before any other.
 fn look_up(cx: &mut Cx<'_>, keys: &[&[u8]]) -> Result<(), Error> {
+    check_repeats(keys.iter().copied())?;
     for name in keys {
         let key = cx.data.key(name);
         if let Some(found) = cx.data.get(&key) {
@@ -348,17 +352,30 @@ fn inter(
     });
 }
 
+/// ZDIFF copies an input that is this many times smaller than the first one.
+const SMALL_INPUT_DIVISOR: usize = 8;
+
 /// Returns the members of the first input that are in no other input.
 fn diff(inputs: &[WeightedInput<'_>]) -> Vec<(SmallBytes, f64)> {
     let mut result = Vec::new();
-    if let Some((first, others)) = inputs.split_first() {
-        first.members.visit(|member, score| {
-            if others.iter().all(|other| other.members.score(member).is_none()) {
-                result.push((to_small_bytes(member), score));
-            }
+    let Some((first, others)) = inputs.split_first() else { return result };
+    // Asking a small input about each member of a large one would be quadratic in all.
+    let (small, large): (Vec<&WeightedInput<'_>>, Vec<_>) =
+        others.iter().partition(|other| other.members.len() < first.members.len() / SMALL_INPUT_DIVISOR);
+    let mut excluded: HashSet<Vec<u8>> = HashSet::new();
+    for input in small {
+        input.members.visit(|member, _| {
+            excluded.insert(member.with_bytes(|bytes| bytes.to_vec()));
             true
         });
     }
+    first.members.visit(|member, score| {
+        let is_excluded = member.with_bytes(|bytes| excluded.contains(bytes));
+        if !is_excluded && large.iter().all(|other| other.members.score(member).is_none()) {
+            result.push((to_small_bytes(member), score));
+        }
+        true
+    });
     result
 }
 

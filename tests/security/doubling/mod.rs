@@ -1,0 +1,133 @@
+//! Twice the input costs each command at most 2.5 times the instructions, which callgrind counts.
+//!
+//! The requests come from the command table, so a new command is covered. Everything doubles at once: repeated
+//! arguments, counts, strings and the stored data.
+
+mod requests;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use larder::command::core::registry::Command;
+use larder::command::families;
+use tempfile::TempDir;
+
+use crate::support::client::{Client, encode};
+use crate::support::server::Server;
+use crate::support::tool;
+use crate::write;
+use requests::{Case, Keys};
+
+/// The smaller input. Collections of this size have left their compact encodings, whose cost is bounded.
+const SIZE: usize = 260;
+const GROWTH_MAX: f64 = 2.5;
+/// Instructions that a request may need by chance, for example for a new block of memory.
+const NOISE: u64 = 20_000;
+
+/// Commands that are not measured, with all their subcommands.
+const LEFT_OUT: &[&str] = &[
+    // They end or change the connection or the server, and have no input that could grow.
+    "quit",
+    "reset",
+    "multi",
+    "monitor",
+    "shutdown",
+    "upgrade",
+    "sync",
+    "psync",
+    "replicaof",
+    "slaveof",
+    "client|pause",
+    "client|reply",
+    "client|kill",
+    "hello",
+    "debug",
+    "pfselftest",
+    // The markers of the measurement.
+    "time",
+    "lolwut",
+    // Its algorithm is quadratic, and `proto-max-bulk-len` bounds its table.
+    "lcs",
+];
+
+/// A server under callgrind. TIME resets the count of instructions, and LOLWUT writes it to a file.
+struct Counter {
+    server: Server,
+    dir: TempDir,
+    files: usize,
+}
+
+impl Counter {
+    fn start() -> Self {
+        let dir = TempDir::new().expect("a folder");
+        let options = format!(
+            "--tool=callgrind --callgrind-out-file={}/out --collect-atstart=no --dump-line=no --cache-sim=no \
+             --toggle-collect=larder::command::dispatch::execute::execute \
+             --zero-before=larder::command::admin::server::time --dump-before=larder::command::admin::server::lolwut",
+            dir.path().display()
+        );
+        let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", env!("CARGO_BIN_EXE_larder"));
+        let path = write(dir.path(), "larder", &script);
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("a mode");
+        let flags = "--threads 1 --shards 1 --slowlog-log-slower-than -1 --maxmemory 0 --hash-max-listpack-entries 128";
+        let flags: Vec<&str> = flags.split(' ').collect();
+        Self { server: Server::start_program(&path, &flags), dir, files: 0 }
+    }
+
+    /// Returns the instructions of a request, and whether it has succeeded.
+    fn count(&mut self, case: &Case, size: usize) -> (u64, bool) {
+        let mut client = self.server.connect().hello3();
+        exchange(&mut client, &case.setup(size));
+        client.line("TIME");
+        let has_succeeded = exchange(&mut client, &[case.request(size)]);
+        client.line("LOLWUT");
+        self.files += 1;
+        let path = self.dir.path().join(format!("out.{}", self.files));
+        let profile =
+            fs::read_to_string(&path).unwrap_or_else(|error| panic!("{error}\n{}", self.server.output()));
+        fs::remove_file(path).expect("a file");
+        let total = profile.lines().find_map(|line| line.strip_prefix("totals: ")?.parse().ok());
+        (total.filter(|total| *total > 0).expect("instructions"), has_succeeded)
+    }
+}
+
+/// Sends requests and reads all replies. Returns whether none is an error.
+fn exchange(client: &mut Client, requests: &[Vec<String>]) -> bool {
+    let bytes: Vec<u8> = requests.iter().flat_map(|request| encode(request)).collect();
+    client.send_raw(&[bytes, encode(&["ECHO", "the end"])].concat());
+    let replies = std::iter::repeat_with(|| client.receive());
+    let errors =
+        replies.take_while(|reply| reply.to_string() != "\"the end\"").filter(|reply| reply.is_error());
+    errors.count() == 0
+}
+
+fn is_measured(command: &&Command) -> bool {
+    let container = command.full_name.split('|').next().unwrap_or_default();
+    command.spec.subcommands.is_empty()
+        && !LEFT_OUT.iter().any(|name| [&*command.full_name, container].contains(name))
+}
+
+#[test]
+fn no_command_is_quadratic() {
+    if !tool::is_installed("valgrind", &["--version"]) {
+        return;
+    }
+    let (mut counter, mut faults) = (Counter::start(), Vec::new());
+    for command in families::table().all().iter().filter(is_measured) {
+        // Names the command if the server fails.
+        println!("{}", command.full_name);
+        let mut has_succeeded = false;
+        for case in Case::all_of(command) {
+            let [(small, is_ok), (large, _)] = [SIZE, 2 * SIZE].map(|size| counter.count(&case, size));
+            has_succeeded |= is_ok && case.keys != Keys::Absent;
+            if large as f64 > (small + NOISE) as f64 * GROWTH_MAX {
+                faults.push(format!("{:?} with {:?} keys: {small} and {large}", case.request(2), case.keys));
+            }
+        }
+        // An error costs little, so it would hide the cost of a command on data.
+        if !has_succeeded && command.spec.has_keys() && !requests::FAILING.contains(&&*command.full_name) {
+            faults.push(format!("no request succeeds, such as {:?}", Case::all_of(command)[0].request(2)));
+        }
+    }
+    assert!(faults.is_empty(), "{faults:#?}");
+}
