@@ -1,9 +1,9 @@
-# The image: one static binary and nothing else, run as a user without a name.
+# The image: one static binary with its bill of materials, run as a user without a name.
 #
 # Two ways to it, with one result. From the sources, with the Rust image to build in (the repository is the context):
 #     docker build -f docker/Dockerfile --build-arg BUILD_COMMIT=$(git describe --always --dirty --tags) -t larder .
 # From a binary that was built on this machine, with no image pulled (`docker/build` does both steps):
-#     docker build -f docker/Dockerfile --target local -t larder FOLDER      (FOLDER holds `larder` and an empty `data`)
+#     docker build -f docker/Dockerfile --target local -t larder FOLDER      (FOLDER is `target/image`)
 #
 # There is no shell, no name service library and no certificate in it: the binary resolves names itself and answers the
 # health check itself. The stages that need no other image come first, as Docker without BuildKit builds in file order.
@@ -36,7 +36,7 @@ ENTRYPOINT ["/larder"]
 # /data is for `dir`, where a node may keep its id and its keys over restarts: mount a volume there and set LARDER_DIR=/data.
 FROM shape AS local
 COPY --chown=65532:65532 data /data
-COPY larder /larder
+COPY larder sbom.cdx.json /
 
 # Newest Rust that Cargo.toml's rust-version allows is fine; this one is known to work.
 FROM rust:1.91-bookworm AS build
@@ -48,4 +48,4 @@ RUN docker/build --profile dist --binary --into /out && mkdir -p /out/data
 
 FROM shape
 COPY --chown=65532:65532 --from=build /out/data /data
-COPY --from=build /out/larder /larder
+COPY --from=build /out/larder /out/sbom.cdx.json /

@@ -29,13 +29,15 @@ services:
       LARDER_CLUSTER_BOOTSTRAP_EXPECT: ${LARDER_CLUSTER_BOOTSTRAP_EXPECT:-3}
       # Only nodes with this secret can join. It has no default, because everyone would know that.
       LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
-      # Password for clients; without one, whoever reaches the network is served.
-      LARDER_REQUIREPASS: ${LARDER_REQUIREPASS:-}
+      # Password for clients. An empty value serves every client that reaches the network.
+      LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
       # For clients that know no clusters: any node serves every key there.
       LARDER_GATEWAY_PORT: 6380
       # Seconds in which a node that is stopped gives its keys to the others, see stop_grace_period.
       LARDER_CLUSTER_DRAIN_TIMEOUT: 30
       LARDER_SHUTDOWN_TIMEOUT: 10
+    # The gateways of up to 20 nodes, for this machine only. Docker gives each container a free port of the range.
+    ports: ["127.0.0.1:6380-6399:6380"]
     # Both of the above, and a little; after it the container is killed, with whatever keys it still has.
     stop_grace_period: 45s
     # A node takes three quarters of its memory for data, and a thread for each processor.
@@ -62,8 +64,7 @@ services:
   grafana:
     image: grafana/grafana:11.6.0
     profiles: [monitoring]
-    environment:
-      GF_SECURITY_ADMIN_PASSWORD: ${GRAFANA_PASSWORD:-change-me}
+    # Grafana asks for a new password at the first login of admin.
     volumes:
       - ./grafana/provisioning:/etc/grafana/provisioning:ro
       - ./grafana/dashboards:/var/lib/grafana/dashboards:ro

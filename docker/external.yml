@@ -4,8 +4,7 @@
 #     docker compose -f docker/external.yml up -d
 #     redis-cli -c -p 7001 SET greeting hello
 #
-# The ports are published on loopback. For other machines, set LARDER_REQUIREPASS, LARDER_EXTERNAL_BIND and
-# LARDER_EXTERNAL_HOST.
+# The ports are published on loopback. For other machines, set LARDER_EXTERNAL_BIND and LARDER_EXTERNAL_HOST.
 #
 # Each node has a port for clients outside (cluster-external-port). Whoever comes in by it is told, in CLUSTER SLOTS,
 # SHARDS and NODES and in MOVED, the addresses at which the outside reaches the nodes; whoever comes in by the usual port
@@ -26,7 +25,7 @@ x-environment: &environment
   LARDER_CLUSTER_SEEDS: larder-1 larder-2 larder-3
   LARDER_CLUSTER_BOOTSTRAP_EXPECT: 3
   LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
-  LARDER_REQUIREPASS: ${LARDER_REQUIREPASS:-}
+  LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
   LARDER_CLUSTER_EXTERNAL_PORT: 6381
   # The name or address of this machine as clients know it.
   LARDER_CLUSTER_ANNOUNCE_EXTERNAL_HOST: ${LARDER_EXTERNAL_HOST:-127.0.0.1}

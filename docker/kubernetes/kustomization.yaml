@@ -2,13 +2,12 @@
 #
 #     kubectl apply -k docker/kubernetes
 #
-# Before: put a secret into secret.yaml (nodes refuse to start without one) and name your image below. To change the
+# Before: create the Secret as docker/README.md shows, and name your image below. To change the
 # number of nodes, change `replicas` of the StatefulSet, here or by `kubectl scale`: nodes join and leave by themselves.
 # LARDER_CLUSTER_BOOTSTRAP_EXPECT there stays as it is: it matters once, when the cluster is founded.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
-  - secret.yaml
   - services.yaml
   - statefulset.yaml
   - disruption-budget.yaml

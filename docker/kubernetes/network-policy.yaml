@@ -1,5 +1,5 @@
-# Only nodes talk to the port for nodes. Clients and Prometheus of the whole Kubernetes cluster reach the others: narrow
-# that by a `from` where not everybody in it may read the cache. It has an effect where the network plugin knows policies.
+# Admits only the nodes, labelled clients and Prometheus, each to its ports. Probes come from the machine, which policies
+# always admit. The network plugin must support policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -19,10 +19,25 @@ spec:
       ports:
         - port: cluster
           protocol: TCP
-    - ports:
+        # The gateway forwards requests to this port.
+        - port: redis
+          protocol: TCP
+    - from:
+        - podSelector:
+            matchLabels:
+              larder-client: "true"
+      ports:
         - port: redis
           protocol: TCP
         - port: gateway
           protocol: TCP
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+          podSelector:
+            matchLabels:
+              app.kubernetes.io/name: prometheus
+      ports:
         - port: metrics
           protocol: TCP

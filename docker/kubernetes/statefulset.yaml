@@ -90,16 +90,11 @@ spec:
             # other on the first day do not found two.
             - name: LARDER_CLUSTER_BOOTSTRAP_EXPECT
               value: "3"
-            - name: LARDER_CLUSTER_SECRET
-              valueFrom:
-                secretKeyRef:
-                  name: larder
-                  key: cluster-secret
-            - name: LARDER_REQUIREPASS
-              valueFrom:
-                secretKeyRef:
-                  name: larder
-                  key: requirepass
+            # Files follow a change of the Secret, and a node refuses to start with an empty one.
+            - name: LARDER_CLUSTER_SECRET_FILE
+              value: /secrets/cluster-secret
+            - name: LARDER_REQUIREPASS_FILE
+              value: /secrets/requirepass
             # A node that is stopped gives its keys to the others for so long at most; see
             # terminationGracePeriodSeconds. 250,000 keys of 200 bytes took less than two seconds in tests/bench/README.md.
             - name: LARDER_CLUSTER_DRAIN_TIMEOUT
@@ -161,6 +156,14 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
+            - name: secrets
+              mountPath: /secrets
+              readOnly: true
+      volumes:
+        - name: secrets
+          secret:
+            secretName: larder
+            defaultMode: 288  # 0440: the group of fsGroup reads the files
   # The node's id, the slot table, and room for two snapshots. Volumes of pods that are scaled away go with them:
   # such a node has left the cluster, and comes back as a new one.
   persistentVolumeClaimRetentionPolicy:

@@ -16,6 +16,9 @@ use std::process::Command;
 const FOLDER: &str = "kubernetes";
 /// Supported Kubernetes releases: the oldest one, and a recent one.
 const RELEASES: [&str; 2] = ["1.30.0", "1.34.0"];
+/// The folder of the Secret in the container, and its files.
+const SECRETS: &str = "/secrets";
+const SECRET_KEYS: [&str; 2] = ["cluster-secret", "requirepass"];
 /// Seconds between the longest shutdown and the end of the grace period.
 const RESERVE_S: i64 = 10;
 
@@ -164,23 +167,29 @@ fn the_grace_period_covers_the_longest_shutdown() {
     assert_eq!(granted, Some(longest + RESERVE_S));
 }
 
-/// The program with the environment of the container. `more` provides values that come from elsewhere.
-fn program(more: &[(&str, &str)], arguments: &[&str]) -> tool::Finished {
+/// The program with the environment of the container and with its Secret, in which one key may be `empty`.
+fn program(empty: Option<&str>, arguments: &[&str]) -> tool::Finished {
+    let secrets = tempfile::tempdir().expect("a folder");
+    for key in SECRET_KEYS {
+        fs::write(secrets.path().join(key), if empty == Some(key) { "" } else { "hush" }).expect("a file");
+    }
     let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
     command.args(arguments);
     for (name, _) in env::vars().filter(|(name, _)| name.starts_with("LARDER_")) {
         command.env_remove(name);
     }
     for (name, value) in environment(container(&stateful_set())) {
-        command.env(name, value.replace("$(POD_IP)", "10.1.2.3"));
+        command.env(
+            name,
+            value.replace("$(POD_IP)", "10.1.2.3").replace(SECRETS, &secrets.path().to_string_lossy()),
+        );
     }
-    command.envs(more.iter().copied());
     tool::run(&mut command, b"")
 }
 
 #[test]
 fn the_program_accepts_the_environment() {
-    let printed = program(&[], &["--print-config"]);
+    let printed = program(None, &["--print-config"]);
     assert!(printed.status.success(), "{}", printed.all());
     let set = stateful_set();
     let variables = environment(container(&set));
@@ -205,27 +214,29 @@ fn the_program_accepts_the_environment() {
 }
 
 #[test]
-fn the_published_secret_is_rejected() {
-    let secret = document(&name("secret.yaml"));
-    let keys = list(container(&stateful_set()), "/env")
-        .iter()
-        .filter_map(|one| one.pointer("/valueFrom/secretKeyRef/key")?.as_str().map(str::to_owned))
-        .collect::<Vec<_>>();
-    assert_eq!(keys, ["cluster-secret", "requirepass"]);
-    for key in &keys {
-        assert_eq!(secret["stringData"][key.as_str()], "", "{key} is not empty");
+fn a_node_demands_both_secrets_and_no_manifest_overwrites_them() {
+    let kinds: Vec<Value> =
+        manifests().iter().flat_map(|file| documents(&name(file))).map(|one| one["kind"].clone()).collect();
+    assert!(!kinds.contains(&Value::from("Secret")));
+    let set = stateful_set();
+    assert_eq!(string(container(&set), "/volumeMounts/1/mountPath"), SECRETS);
+    let command = format!(
+        "kubectl create secret generic {}",
+        string(&set, "/spec/template/spec/volumes/0/secret/secretName")
+    );
+    let page = deployed::text("README.md");
+    let line = page.lines().find(|line| line.starts_with(&command)).expect("the command");
+    for empty in SECRET_KEYS {
+        assert!(line.contains(&format!("--from-literal={empty}=")));
+        let refused = program(Some(empty), &["--print-config"]);
+        assert!(refused.all().contains(&format!("{empty} is empty")), "{}", refused.all());
     }
-    // With the shipped secret, the node must exit with a message. It must not get as far as opening these
-    // ports.
-    let ports = [
-        ("LARDER_PORT", "0"),
-        ("LARDER_METRICS_PORT", "0"),
-        ("LARDER_GATEWAY_PORT", "0"),
-        ("LARDER_DIR", ""),
-    ];
-    let refused = program(&ports, &[]);
-    assert_eq!(refused.status.code(), Some(1), "{}", refused.all());
-    assert!(refused.all().contains("cluster-secret"), "{}", refused.all());
+}
+
+#[test]
+fn the_policy_names_the_sources_of_each_port() {
+    let policy = document(&name("network-policy.yaml"));
+    assert!(list(&policy, "/spec/ingress").iter().all(|rule| !list(rule, "/from").is_empty()));
 }
 
 #[test]

@@ -163,9 +163,9 @@ impl Engine {
         self.own.is_some()
     }
 
-    /// The same command, but for this engine, and with the secret that the compose files demand.
+    /// The same command, but for this engine, and with the secrets that the compose files demand. Clients need no password.
     pub fn at(&self, mut command: Command) -> Command {
-        command.env("LARDER_CLUSTER_SECRET", "of-this-test");
+        command.env("LARDER_CLUSTER_SECRET", "of-this-test").env("LARDER_REQUIREPASS", "");
         if let Some(host) = &self.host {
             command.env("DOCKER_HOST", host);
         }

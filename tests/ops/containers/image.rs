@@ -67,7 +67,14 @@ fn the_image_is_small_and_behaves() {
 
         let limited = ["--memory", "256m", "--cpus", "1", "--read-only", "--cap-drop", "ALL"];
         let container = IsolatedContainer::start(engine, "limited", &limited);
+        let sbom = engine.try_docker(&["cp", &format!("{}:/sbom.cdx.json", container.name), "-"]).stdout;
+        assert!(
+            sbom.contains("CycloneDX")
+                && sbom.contains("pkg:cargo/rustls@")
+                && !sbom.contains("pkg:cargo/proptest@")
+        );
         let logs = container.logs();
+        assert!(logs.contains("may read and change all keys; set requirepass"), "{logs}");
         assert!(logs.contains("threads=1 ") && logs.contains("maxmemory=192.00M"), "{logs}");
         assert!(engine.try_docker(&["exec", &container.name, "/larder", "healthcheck"]).status.success());
         assert_eq!(container.stop_with("TERM"), "0", "{}", container.logs());

@@ -13,7 +13,8 @@ fn run(engine: &Engine, block: &str) -> Finished {
     command.args(["-exc", &block.replace("docker compose", &compose)]).current_dir(path(""));
     command.env("LARDER_IMAGE", IMAGE);
     command.env("COMPOSE_PROJECT_NAME", format!("larder-test-{}", std::process::id()));
-    tool::run(&mut engine.at(command), b"")
+    // A shell would keep these from the first block.
+    tool::run(engine.at(command).env("LARDER_REQUIREPASS", "hush").env("REDISCLI_AUTH", "hush"), b"")
 }
 
 #[test]
@@ -34,7 +35,9 @@ fn its_commands_work() {
             printed.push_str(&finished.stdout);
         }
         assert_eq!(failed, None, "{printed}");
-        for part in ["5 nodes serve all slots", "state    ok", "4 nodes serve", "3 nodes serve", "OK\n"] {
+        for part in
+            ["5 nodes serve all slots", "state    ok", "4 nodes serve", "3 nodes serve", "OK\n", "hello\n"]
+        {
             assert!(printed.contains(part), "no {part:?} in\n{printed}");
         }
     });

@@ -23,6 +23,7 @@ const TOP_LEVEL: &[&str] = &[
     ".ci",
     ".rustfmt.toml",
     ".clippy.toml",
+    ".deny.toml",
     ".dockerignore",
     ".github",
     ".gitignore",
