@@ -1,0 +1,80 @@
+"""A server process and a minimal client, for the benchmarks in Python."""
+import os
+import pathlib
+import socket
+import subprocess
+import time
+
+
+def encode(*words):
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
+class Client:
+    def __init__(self, port):
+        self.socket = socket.create_connection(("127.0.0.1", port))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.reader = self.socket.makefile("rb")
+
+    def call(self, *words):
+        self.socket.sendall(encode(*words))
+        return self.read()
+
+    def read(self):
+        """Returns a RESP2 reply. Errors and numbers are their lines."""
+        line = self.reader.readline()
+        if not line:
+            raise ConnectionError("closed by the server")
+        if line[:1] not in b"$*" or line[1:2] == b"-":
+            return line[:-2]
+        length = int(line[1:])
+        return self.reader.read(length + 2)[:-2] if line[:1] == b"$" else [self.read() for _ in range(length)]
+
+
+class Server:
+    """Larder or redis-server on a free port. It has loaded its snapshot when the `with` block begins."""
+
+    def __init__(self, program, *flags, password=""):
+        self.port, self.password = free_port(), password
+        own = ["--save", ""] if program.endswith("-server") else ["--metrics-port", 0]
+        words = [program, "--port", self.port, "--requirepass", password, "--enable-debug-command", "yes", *own, *flags]
+        self.process = subprocess.Popen(list(map(str, words)), stdout=subprocess.DEVNULL)
+
+    def __enter__(self):
+        while self.process.poll() is None:
+            try:
+                if self.info("loading") == "0":
+                    return self
+            except OSError:
+                pass
+            time.sleep(0.02)
+        raise RuntimeError("the server has ended")
+
+    def __exit__(self, *_):
+        self.process.kill()
+        self.process.wait()
+
+    def connect(self):
+        client = Client(self.port)
+        if self.password:
+            client.call("AUTH", self.password)
+        return client
+
+    def info(self, field):
+        lines = self.connect().call("INFO").decode().splitlines()
+        return next(line.split(":", 1)[1] for line in lines if line.startswith(f"{field}:"))
+
+    def status_bytes(self, field):
+        lines = pathlib.Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) * 1024 for line in lines if line.startswith(f"{field}:"))
+
+    def cpu_times(self):
+        """Seconds in user space and in the kernel."""
+        fields = pathlib.Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
+        return [int(ticks) / os.sysconf("SC_CLK_TCK") for ticks in fields[11:13]]
