@@ -20,15 +20,19 @@ use crate::metrics::exporter::{
 };
 use crate::metrics::process;
 use crate::metrics::workers::Totals;
-use crate::server::net::http::{HttpServer, MetricsRenderer, ReadinessCheck};
+use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer};
 use crate::server::net::listener::BoundListener;
 use crate::store::keyspace::Keyspace;
 
 /// Serves the bound HTTP port. Call it once the server accepts clients.
 pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> Result<Option<HttpServer>, String> {
-    let for_ready = Arc::clone(hub);
-    let ready: ReadinessCheck = Arc::new(move || readiness(&for_ready));
-    HttpServer::start(bound, page(hub), ready)
+    let (for_readiness, for_tls) = (Arc::clone(hub), Arc::clone(hub));
+    let sources = HttpSources {
+        metrics: page(hub),
+        readiness: Arc::new(move || readiness(&for_readiness)),
+        tls: Arc::new(move || for_tls.security.tls.read().clone()),
+    };
+    HttpServer::start(bound, sources)
 }
 
 /// Readiness for `/readyz`; the error is the reason.
@@ -103,6 +107,7 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         max_fds: process::max_fds(),
         clients_max: config.maxclients,
         clients_blocked: hub.clients.blocked_count() as u64,
+        clients_evicted: hub.clients.memory.evicted(),
         slowlog_len: hub.stats.slowlog.entries() as u64,
         snapshots: snapshots(hub),
         pubsub: pubsub(&hub.pubsub),

@@ -96,7 +96,9 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
 fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
     let addresses: Vec<String> = clients.iter().map(SocketAddr::to_string).collect();
     let pages = http.map_or(&[][..], HttpServer::local_addrs);
-    let metrics = pages.first().map_or_else(|| "none".to_owned(), |page| format!("http://{page}/metrics"));
+    let scheme = if hub.config.load().tls_metrics { "https" } else { "http" };
+    let metrics =
+        pages.first().map_or_else(|| "none".to_owned(), |page| format!("{scheme}://{page}/metrics"));
     let maxmemory = match hub.keyspace.limit_bytes() {
         0 => "none".to_owned(),
         bytes => human_memory(bytes),

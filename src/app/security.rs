@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::command::acl::sources::{self, NO_CALLER};
 use crate::config::Config;
@@ -24,7 +24,8 @@ pub fn follow_config(hub: &Arc<Hub>) {
             (c.tls_cert_file.clone(), c.tls_key_file.clone(), c.tls_ca_cert_file.clone(), c.tls_auth_clients)
         };
         if tls(before) != tls(after) {
-            *hub.security.tls.write() = TlsConfigs::load(after).map_err(|why| ("tls-cert-file", why))?;
+            *hub.security.tls.write() =
+                TlsConfigs::load(after, hub.clock.wall_ms()).map_err(|why| ("tls-cert-file", why))?;
         }
         Ok(())
     }));
@@ -42,10 +43,12 @@ pub fn follow_config(hub: &Arc<Hub>) {
 /// One line with the parameter or the line at fault.
 pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
     let config = hub.config.load();
-    *hub.security.tls.write() = TlsConfigs::load(&config)?;
+    *hub.security.tls.write() = TlsConfigs::load(&config, hub.clock.wall_ms())?;
+    sources::load_lines(hub, &config.user.0)?;
     load_users(hub)?;
+    warn_if_open(hub, &config);
     let (sender, requests) = sync_channel(1);
-    if config.tls_port == 0
+    if !config.uses_tls()
         && [&config.aclfile, &config.requirepass_file, &config.masterauth_file]
             .iter()
             .all(|path| path.is_empty())
@@ -69,6 +72,13 @@ pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
     spawned.map(|_| sender).map_err(|error| format!("cannot start a thread: {error}"))
 }
 
+fn warn_if_open(hub: &Hub, config: &Config) {
+    let is_reachable = !config.protected_mode && config.bind.iter().any(|address| !address.ip.is_loopback());
+    if is_reachable && config.port != 0 && hub.security.users.default_user().is_open() {
+        warn!("every client that reaches port {} may read and change all keys; set requirepass", config.port);
+    }
+}
+
 fn load_users(hub: &Hub) -> Result<(), String> {
     match hub.config.load().aclfile.as_str() {
         "" => Ok(()),
@@ -80,7 +90,7 @@ fn load_users(hub: &Hub) -> Result<(), String> {
 fn reload_certificates(hub: &Hub) -> Result<(), String> {
     let (Some(known), config) = (hub.security.tls.read().clone(), hub.config.load()) else { return Ok(()) };
     if TlsFiles::read(&config)? != known.files {
-        *hub.security.tls.write() = TlsConfigs::load(&config)?;
+        *hub.security.tls.write() = TlsConfigs::load(&config, hub.clock.wall_ms())?;
         info!("loaded the certificate of {}", config.tls_cert_file);
     }
     Ok(())

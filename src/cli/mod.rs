@@ -186,6 +186,8 @@ fn join_flag_values(words: &[String]) -> Result<(Vec<String>, Vec<Setting>), Str
         }
         if param.name.is_empty() {
             ignored.push(Setting { param, text: values.join(" "), origin: format!("--{name}") });
+        } else if param.separator() != " " {
+            result.push(format!("--{}={}", param.name, values.join(" ")));
         } else {
             result.extend(values.iter().map(|value| format!("--{}={value}", param.name)));
         }
@@ -429,7 +431,7 @@ fn flags(matches: &ArgMatches) -> Vec<Setting> {
         let values: Vec<&str> = values.map(String::as_str).collect();
         let text = match values.last() {
             Some(last) if !param.many => String::from(*last),
-            _ => String::from(values.join(" ").trim()),
+            _ => String::from(values.join(param.separator()).trim()),
         };
         settings.push(Setting { param, text, origin: format!("--{}", param.name) });
     }
@@ -443,7 +445,12 @@ fn probe(name: &str, matches: &ArgMatches, environment: &Environment) -> Result<
     let readiness = match config.metrics_port {
         0 => None,
         _ if is_named => None,
-        port => Some((connectable_host(&config.metrics_bind), port)),
+        port if config.tls_metrics => Some(Endpoint::NodeTls(
+            connectable_host(&config.metrics_bind),
+            port,
+            TlsFiles::read(&config)?.into(),
+        )),
+        port => Some(Endpoint::Tcp(connectable_host(&config.metrics_bind), port)),
     };
     let seconds = matches.get_one::<u64>("timeout").copied().unwrap_or(STEP_SECONDS);
     Ok(Probe {

@@ -30,8 +30,8 @@ pub struct Probe {
 /// Checks of `healthcheck` in addition to PING.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// Host and port of `/readyz`; `None` if it is disabled or unknown.
-    pub readiness: Option<(String, u16)>,
+    /// Address of `/readyz`; `None` if it is disabled or unknown.
+    pub readiness: Option<Endpoint>,
 }
 
 impl Probe {
@@ -53,8 +53,8 @@ impl Probe {
         let Some(health) = &self.health else {
             return Ok("PONG\n");
         };
-        if let Some((host, port)) = &health.readiness {
-            check_ready(host, *port, self.timeout)?;
+        if let Some(endpoint) = &health.readiness {
+            check_ready(endpoint, self.timeout)?;
         }
         if !wants_password {
             cluster_is_up(&mut stream)?;
@@ -100,14 +100,14 @@ fn cluster_is_up(stream: &mut BufReader<Box<dyn ByteStream>>) -> Result<(), Stri
 }
 
 /// Checks `/readyz`. A closed port is healthy, because the page may be disabled.
-fn check_ready(host: &str, port: u16, timeout: Duration) -> Result<(), String> {
-    let Ok(stream) = Endpoint::Tcp(host.to_owned(), port).connect(timeout) else {
+fn check_ready(endpoint: &Endpoint, timeout: Duration) -> Result<(), String> {
+    let Ok(stream) = endpoint.connect(timeout) else {
         return Ok(());
     };
     let mut stream = BufReader::new(stream);
-    let request = format!("GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET /readyz HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
     let sent = stream.get_mut().write_all(request.as_bytes());
-    sent.map_err(|error| format!("cannot request /readyz from {host}:{port}: {error}"))?;
+    sent.map_err(|error| format!("cannot request /readyz from {endpoint}: {error}"))?;
     let status = line(&mut stream)?;
     if status.split(' ').nth(1) == Some("200") {
         return Ok(());
@@ -158,7 +158,7 @@ mod tests {
     }
 
     fn health(port: u16, readiness: Option<u16>) -> Probe {
-        let readiness = readiness.map(|port| (String::from("127.0.0.1"), port));
+        let readiness = readiness.map(|port| Endpoint::Tcp(String::from("127.0.0.1"), port));
         Probe { health: Some(Health { readiness }), ..probe(port) }
     }
 

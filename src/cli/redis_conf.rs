@@ -41,9 +41,11 @@ fn convert(name: &str, text: &str) -> Imported {
     for (index, line) in text.lines().enumerate() {
         let origin = format!("{name}:{}", index + 1);
         match setting(line, origin).and_then(|found| match found {
-            // Each `save` line of a file adds a condition.
-            Some(mut setting) if setting.param.name == "save" && !setting.text.is_empty() => {
-                setting.text = format!("{} {}", setting.param.print(&config), setting.text);
+            // Each `save` line of a file adds a condition, and each `user` line a user.
+            Some(mut setting)
+                if matches!(setting.param.name, "save" | "user") && !setting.text.is_empty() =>
+            {
+                setting.text = [setting.param.print(&config), setting.text].join(setting.param.separator());
                 setting.store(&mut config).map(|()| Some(setting.param))
             }
             Some(setting) => setting.store(&mut config).map(|()| Some(setting.param)),

@@ -153,6 +153,45 @@ impl Choice for WriteAcks {
         &[("auto", Self::Auto), ("all", Self::All), ("none", Self::None)];
 }
 
+/// Value of `tls-auth-clients`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClientAuth {
+    #[default]
+    Yes,
+    No,
+    Optional,
+}
+
+impl Choice for ClientAuth {
+    const NAMES: &'static [(&'static str, Self)] =
+        &[("no", Self::No), ("yes", Self::Yes), ("optional", Self::Optional)];
+}
+
+/// Value of `tls-auth-clients-user`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CertificateUser {
+    #[default]
+    Off,
+    CommonName,
+}
+
+impl Choice for CertificateUser {
+    const NAMES: &'static [(&'static str, Self)] = &[("off", Self::Off), ("CN", Self::CommonName)];
+}
+
+/// Value of `acl-pubsub-default`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum InitialChannels {
+    #[default]
+    None,
+    All,
+}
+
+impl Choice for InitialChannels {
+    const NAMES: &'static [(&'static str, Self)] =
+        &[("allchannels", Self::All), ("resetchannels", Self::None)];
+}
+
 /// Clients that may run a protected command, as in `enable-debug-command`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {

@@ -64,7 +64,7 @@ fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Resul
         // A stand-in for many parameters, whose warning must name this one.
         return Ok(Setting {
             param,
-            text: words(item).unwrap_or_default(),
+            text: words(param, item).unwrap_or_default(),
             origin: format!("{origin}: {key}"),
         });
     }
@@ -74,7 +74,7 @@ fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Resul
             earlier.origin
         ));
     }
-    match words(item) {
+    match words(param, item) {
         Some(text) => Ok(Setting { param, text, origin }),
         None => Err(format!("{origin}: {key}: expected {}, not a table", param.expects())),
     }
@@ -87,11 +87,11 @@ fn line_of(text: &str, span: Option<Range<usize>>) -> usize {
 }
 
 /// A TOML value in the words of CONFIG SET; `None` for tables and dates.
-fn words(item: &Item) -> Option<String> {
+fn words(param: &Param, item: &Item) -> Option<String> {
     match item.as_value()? {
         Value::Array(list) => {
             let words: Option<Vec<String>> = list.iter().map(word).collect();
-            words.map(|words| words.join(" "))
+            words.map(|words| words.join(param.separator()))
         }
         value => word(value),
     }
@@ -198,7 +198,7 @@ fn updated(mut document: DocumentMut, config: &Config) -> String {
 /// CONFIG GET's output for a value of the file; `None` if it is invalid.
 fn effective_value(param: &Param, value: &Value) -> Option<String> {
     let mut config = Config::default();
-    let text = words(&Item::Value(value.clone()))?;
+    let text = words(param, &Item::Value(value.clone()))?;
     param.assign(&mut config, &text).ok()?;
     Some(param.print(&config))
 }

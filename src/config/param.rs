@@ -132,6 +132,11 @@ impl Param {
         self
     }
 
+    /// The text between the elements of a list, and between the values of a repeated flag.
+    pub fn separator(&self) -> &'static str {
+        if self.name == "user" { "\n" } else { " " }
+    }
+
     /// Hides its value in logs and help.
     pub const fn secret(mut self) -> Self {
         self.secret = true;

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
 use crate::config::choices::{
-    Allowed, AppendFsync, EvictionPolicy, KeyspaceEvents, LogFormat, LogLevel, WriteAcks,
+    Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
+    LogFormat, LogLevel, WriteAcks,
 };
 use crate::config::container;
 use crate::config::param::{Access, Param};
 use crate::config::persistence::{FileName, HostAndPort, SavePoints};
-use crate::config::secret::Secret;
-use crate::config::tls::ClientAuth;
+use crate::config::secret::{Lines, Secret};
 use crate::config::types::{
     BindAddress, ClientsLimit, FileMode, Fixed, MemoryLimit, OutputLimits, Percentiles, Value,
 };
@@ -67,6 +67,8 @@ parameters! {
         unixsocket: String = Param::plain("unixsocket", "");
         /// Permissions of the unix socket; 0 to use the umask.
         unixsocketperm: FileMode = Param::plain("unixsocketperm", "0");
+        /// TCP port on 127.0.0.1 for operators, which admits them despite `maxclients`; 0 for none.
+        admin_port: u16 = Param::integer("admin-port", 0, 65535, "0");
         /// TCP listen() backlog. The kernel limits it to `net.core.somaxconn`.
         tcp_backlog: u64 = Param::integer("tcp-backlog", 1, INT_MAX, "511");
         /// Seconds between TCP keepalive probes on an idle connection; 0 to disable.
@@ -85,6 +87,10 @@ parameters! {
         requirepass_file: String = Param::plain("requirepass-file", "");
         /// File with ACL users, one `user` line each; empty for none. SIGHUP and ACL LOAD read it again.
         aclfile: String = Param::plain("aclfile", "");
+        /// ACL users in place of `aclfile`: a name and its rules on each line, or in each element of a list.
+        user: Lines = Param::plain("user", "").many().secret();
+        /// The channels of a new user: none, or all as in Redis 6.
+        acl_pubsub_default: InitialChannels = Param::plain("acl-pubsub-default", "resetchannels").mutable();
         /// Maximum number of entries in ACL LOG.
         acllog_max_len: u64 = Param::integer("acllog-max-len", 0, INT_MAX, "128").mutable();
         /// Close a connection that has not authenticated or ended its TLS handshake after this many seconds; 0 to
@@ -104,6 +110,14 @@ parameters! {
         tls_ca_cert_file: String = Param::plain("tls-ca-cert-file", "").mutable();
         /// Whether clients need a certificate. With `optional`, only one that they present must be valid.
         tls_auth_clients: ClientAuth = Param::plain("tls-auth-clients", "yes").mutable();
+        /// With `CN`, a client is the user that the common name of its certificate names, without a password.
+        tls_auth_clients_user: CertificateUser = Param::plain("tls-auth-clients-user", "off").mutable();
+        /// PEM file with the certificate chain of `cluster-external-port`, which then uses TLS; empty for none.
+        tls_external_cert_file: String = Param::plain("tls-external-cert-file", "");
+        /// PEM file with the private key of that certificate, without a passphrase.
+        tls_external_key_file: String = Param::plain("tls-external-key-file", "");
+        /// Whether the HTTP port uses TLS. `tls-auth-clients` then applies to `/metrics`, but not to the probes.
+        tls_metrics: bool = Param::plain("tls-metrics", "no");
         /// Whether a node announces `tls-port` to clients. The gateway, its connections to other nodes, and
         /// `cluster-external-port` then use TLS, too. All nodes need the same value.
         tls_cluster: bool = Param::plain("tls-cluster", "no");
@@ -120,9 +134,9 @@ parameters! {
         /// Memory limit for data and clients: bytes, or a percentage of the container's or machine's memory. 0 for
         /// no limit. When it is reached, `maxmemory-policy` selects the keys to evict.
         maxmemory: MemoryLimit = Param::plain("maxmemory", "75%").mutable();
-        /// Limit for the buffers, transactions and subscriptions of all clients together: bytes, or a percentage of
-        /// `maxmemory` but at least 64 MB. 0 for no limit. Beyond it, the largest clients are disconnected.
-        maxmemory_clients: ClientsLimit = Param::plain("maxmemory-clients", "20%").mutable();
+        /// Limit for the buffers, transactions, subscriptions, scripts and tracked keys of all clients together: bytes,
+        /// or a percentage of `maxmemory` but at least 64 MB. 0 for no limit. Beyond it, the largest clients are disconnected.
+        maxmemory_clients: ClientsLimit = Param::plain("maxmemory-clients", "10%").mutable();
         /// Eviction policy when `maxmemory` is reached. The `lru` policies use Adaptive S3-FIFO, the `lfu`
         /// policies S3-FIFO.
         maxmemory_policy: EvictionPolicy = Param::plain("maxmemory-policy", "allkeys-lru").mutable();
@@ -406,6 +420,16 @@ impl Config {
     /// The value of `maxmemory-clients` in bytes; 0 for no limit.
     pub fn clients_limit_bytes(&self) -> u64 {
         self.maxmemory_clients.bytes(self.maxmemory.bytes())
+    }
+
+    /// The part of `maxmemory-clients` for cached scripts, and again for tracked keys; 0 for no limit.
+    pub fn shared_limit_bytes(&self) -> u64 {
+        self.clients_limit_bytes().div_ceil(4)
+    }
+
+    /// Whether any port uses TLS.
+    pub fn uses_tls(&self) -> bool {
+        self.tls_port != 0 || self.tls_metrics || !self.tls_external_cert_file.is_empty()
     }
 
     /// Whether this server is configured as a cluster node.

@@ -45,7 +45,6 @@ static IGNORED: &[(&[&str], Param)] = &[
     ),
     (&["io-threads", "io-threads-do-reads"], Param::ignored("`threads` sets the number of threads")),
     (&["active-defrag-*", "jemalloc-bg-thread"], Param::ignored("the allocator limits fragmentation")),
-    (&["acl-pubsub-default"], Param::ignored("new users have no channels; give them the rule `allchannels`")),
     (&["tls-prefer-server-ciphers", "tls-session-*"], Param::ignored("TLS has safe defaults")),
     (&["pidfile", "supervised"], Param::ignored("the server runs in the foreground")),
     (
@@ -72,7 +71,6 @@ static IGNORED: &[(&[&str], Param)] = &[
 
 /// Parameters that stop the start, and the reason with the alternative.
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["user"], "move the lines with users into a file, and name it in `aclfile`"),
     (&["include"], "copy the parameters of that file"),
     (&["loadmodule"], "there are no modules"),
     (&["rename-command"], "commands have fixed names; deny commands with ACL rules"),

@@ -66,6 +66,35 @@ impl Value for Secret {
     }
 }
 
+/// Lines that may have passwords, as those of `user`.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Lines(pub Vec<String>);
+
+impl fmt::Debug for Lines {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} lines", self.0.len())
+    }
+}
+
+impl Value for Lines {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+        self.0 = text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect();
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        self.0.join("\n")
+    }
+
+    fn toml(&self, _: &ValueKind) -> toml_edit::Value {
+        self.0.iter().collect()
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        String::from("lines of text")
+    }
+}
+
 impl Config {
     /// Reads the files of the secrets that can change at run time.
     ///

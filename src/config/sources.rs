@@ -134,6 +134,9 @@ pub fn configure(settings: &[Setting]) -> Result<Config, String> {
             "replicaof: a cluster node cannot replicate another server; use `larder import`",
         ));
     }
+    if !config.user.0.is_empty() && !config.aclfile.is_empty() {
+        return Err(String::from("user: cannot be combined with aclfile; move the users into that file"));
+    }
     if config.tls_cluster && config.tls_port == 0 {
         return Err(String::from("tls-cluster: requires tls-port"));
     }

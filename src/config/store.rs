@@ -185,7 +185,9 @@ impl ConfigStore {
             return Ok(());
         }
         let read = |new: &mut Config| new.read_password_files().map_err(ConfigError::Rewrite);
-        self.change(read).map_err(|_| String::from("a file with a password has changed again"))
+        self.change(read).map_err(|_| String::from("a file with a password has changed again"))?;
+        tracing::info!("loaded a new password from its file");
+        Ok(())
     }
 
     fn change(&self, edit: impl FnOnce(&mut Config) -> Result<(), ConfigError>) -> Result<(), ConfigError> {

@@ -10,37 +10,16 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
 
-use crate::config::param::ValueKind;
-use crate::config::types::Value;
+use crate::config::choices::ClientAuth;
 use crate::config::{Config, file};
 
-/// Value of `tls-auth-clients`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ClientAuth {
-    #[default]
-    Yes,
-    No,
-    Optional,
-}
-
-const CLIENT_AUTH_NAMES: [(ClientAuth, &str); 3] =
-    [(ClientAuth::Yes, "yes"), (ClientAuth::No, "no"), (ClientAuth::Optional, "optional")];
-
-impl Value for ClientAuth {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
-        let found = CLIENT_AUTH_NAMES.iter().find(|(_, name)| text.eq_ignore_ascii_case(name));
-        *self = found.ok_or("argument(s) must be one of the following: no, yes, optional")?.0;
-        Ok(())
-    }
-
-    fn print(&self, _: &ValueKind) -> String {
-        CLIENT_AUTH_NAMES[*self as usize].1.to_owned()
-    }
-
-    fn expects(_: &ValueKind) -> String {
-        String::from("`yes`, `no`, `optional`")
-    }
+/// The common name of a certificate's subject, if it has one.
+pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let name = Certificate::from_der(certificate).ok()?.tbs_certificate().subject().common_name();
+    name.ok()?.map(String::from)
 }
 
 /// The algorithms of all connections.
@@ -84,41 +63,86 @@ impl PemFile {
     }
 }
 
-/// The contents of the three files. A change of them shows as inequality.
+/// A certificate chain with its private key.
 #[derive(Clone, PartialEq, Eq)]
-pub struct TlsFiles {
+struct Identity {
     certificate: PemFile,
     key: PemFile,
+}
+
+impl Identity {
+    fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
+        PrivateKeyDer::from_pem_slice(self.key.text.as_bytes())
+            .map_err(|_| self.key.error("the file has no private key in PEM format without a passphrase"))
+    }
+
+    fn unusable_key(&self, why: rustls::Error) -> String {
+        self.key.error(format_args!("the key cannot be used with {}: {why}", self.certificate.path))
+    }
+
+    /// Checks only the server's own certificate. Clients may not need an expired one further up the chain.
+    fn check_expiry(&self, now_ms: u64) -> Result<(), String> {
+        let parsed = Certificate::from_der(&self.certificate.certificates()?[0]).ok();
+        let end = parsed.map(|parsed| parsed.tbs_certificate().validity().not_after);
+        match end.filter(|end| end.to_unix_duration().as_secs() < now_ms / 1000) {
+            Some(end) => {
+                Err(self.certificate.error(format_args!("the certificate expired at {end}; renew it")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// The contents of the files. A change of them shows as inequality.
+#[derive(Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    own: Identity,
+    external: Identity,
     authorities: PemFile,
     client_auth: ClientAuth,
 }
 
 impl std::fmt::Debug for TlsFiles {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.certificate.path)
+        formatter.write_str(&self.own.certificate.path)
     }
 }
 
-/// The configurations of a server.
+/// The configurations of a server. Each is present only if its parameters ask for it.
 pub struct TlsConfigs {
     pub files: TlsFiles,
-    pub server: Arc<ServerConfig>,
-    /// For connections to other nodes; present with `tls-cluster`.
+    /// For `tls-port`, and with `tls-cluster` for the other client ports.
+    pub server: Option<Arc<ServerConfig>>,
+    /// For `cluster-external-port`, if that has a certificate of its own.
+    pub external: Option<Arc<ServerConfig>>,
+    /// For the HTTP port. It admits clients without a certificate, as probes have none.
+    pub metrics: Option<Arc<ServerConfig>>,
+    /// For connections to other nodes, with `tls-cluster`.
     pub client: Option<Arc<ClientConfig>>,
 }
 
 impl TlsConfigs {
-    /// Reads the files; `None` without `tls-port`.
+    /// Reads the files at this Unix time; `None` if no port uses TLS.
     ///
     /// # Errors
     /// One line with the parameter at fault.
-    pub fn load(config: &Config) -> Result<Option<Arc<Self>>, String> {
-        if config.tls_port == 0 {
+    pub fn load(config: &Config, now_ms: u64) -> Result<Option<Arc<Self>>, String> {
+        if !config.uses_tls() {
             return Ok(None);
         }
-        let files = TlsFiles::read(config)?;
-        let client = config.tls_cluster.then(|| files.client_config()).transpose()?;
-        Ok(Some(Arc::new(Self { server: files.server_config()?, client, files })))
+        let (files, auth) = (TlsFiles::read(config)?, config.tls_auth_clients);
+        let server = |is_wanted: bool, identity: &Identity, auth| {
+            let load = || identity.check_expiry(now_ms).and_then(|()| files.server_config(identity, auth));
+            is_wanted.then(load).transpose()
+        };
+        let probe_auth = if auth == ClientAuth::No { auth } else { ClientAuth::Optional };
+        Ok(Some(Arc::new(Self {
+            server: server(config.tls_port != 0, &files.own, auth)?,
+            external: server(!config.tls_external_cert_file.is_empty(), &files.external, auth)?,
+            metrics: server(config.tls_metrics, &files.own, probe_auth)?,
+            client: config.tls_cluster.then(|| files.client_config()).transpose()?,
+            files,
+        })))
     }
 }
 
@@ -127,20 +151,22 @@ impl TlsFiles {
     /// One line with the parameter whose file is unreadable.
     pub fn read(config: &Config) -> Result<Self, String> {
         Ok(Self {
-            certificate: PemFile::read("tls-cert-file", &config.tls_cert_file)?,
-            key: PemFile::read("tls-key-file", &config.tls_key_file)?,
+            own: Identity {
+                certificate: PemFile::read("tls-cert-file", &config.tls_cert_file)?,
+                key: PemFile::read("tls-key-file", &config.tls_key_file)?,
+            },
+            external: Identity {
+                certificate: PemFile::read("tls-external-cert-file", &config.tls_external_cert_file)?,
+                key: PemFile::read("tls-external-key-file", &config.tls_external_key_file)?,
+            },
             authorities: PemFile::read("tls-ca-cert-file", &config.tls_ca_cert_file)?,
             client_auth: config.tls_auth_clients,
         })
     }
 
-    fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
-        PrivateKeyDer::from_pem_slice(self.key.text.as_bytes())
-            .map_err(|_| self.key.error("the file has no private key in PEM format without a passphrase"))
-    }
-
-    fn unusable_key(&self, why: rustls::Error) -> String {
-        self.key.error(format_args!("the key cannot be used with {}: {why}", self.certificate.path))
+    /// Whether clients must present a certificate.
+    pub fn requires_certificate(&self) -> bool {
+        self.client_auth == ClientAuth::Yes
     }
 
     fn roots(&self) -> Result<RootCertStore, String> {
@@ -152,19 +178,19 @@ impl TlsFiles {
         Ok(roots)
     }
 
-    fn server_config(&self) -> Result<Arc<ServerConfig>, String> {
-        let (chain, key) = (self.certificate.certificates()?, self.private_key()?);
-        let verifier = if self.client_auth == ClientAuth::No {
+    fn server_config(&self, identity: &Identity, auth: ClientAuth) -> Result<Arc<ServerConfig>, String> {
+        let (chain, key) = (identity.certificate.certificates()?, identity.private_key()?);
+        let verifier = if auth == ClientAuth::No {
             WebPkiClientVerifier::no_client_auth()
         } else {
             let required = WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()?), provider());
-            let is_optional = self.client_auth == ClientAuth::Optional;
+            let is_optional = auth == ClientAuth::Optional;
             let builder = if is_optional { required.allow_unauthenticated() } else { required };
             builder.build().map_err(|why| self.authorities.error(why))?
         };
         let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let builder = builder.map_err(|why| why.to_string())?.with_client_cert_verifier(verifier);
-        builder.with_single_cert(chain, key).map(Arc::new).map_err(|why| self.unusable_key(why))
+        builder.with_single_cert(chain, key).map(Arc::new).map_err(|why| identity.unusable_key(why))
     }
 
     /// The configuration for connections to nodes. It presents the certificate, if there is one.
@@ -176,11 +202,12 @@ impl TlsFiles {
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let builder =
             builder.map_err(|why| why.to_string())?.dangerous().with_custom_certificate_verifier(verifier);
-        if self.certificate.path.is_empty() {
+        if self.own.certificate.path.is_empty() {
             return Ok(Arc::new(builder.with_no_client_auth()));
         }
-        let config = builder.with_client_auth_cert(self.certificate.certificates()?, self.private_key()?);
-        config.map(Arc::new).map_err(|why| self.unusable_key(why))
+        let config =
+            builder.with_client_auth_cert(self.own.certificate.certificates()?, self.own.private_key()?);
+        config.map(Arc::new).map_err(|why| self.own.unusable_key(why))
     }
 }
 

@@ -329,9 +329,13 @@ impl Value for MemoryLimit {
     }
 }
 
-/// The value of `maxmemory-clients`, bytes or a percentage; accepted without effect.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientsLimit(String);
+/// The value of `maxmemory-clients`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientsLimit {
+    /// Bytes, or percent of `maxmemory`.
+    amount: u64,
+    is_percentage: bool,
+}
 
 impl ClientsLimit {
     /// A percentage of a small `maxmemory` would not admit ordinary pipelines.
@@ -339,10 +343,10 @@ impl ClientsLimit {
 
     /// The limit for this `maxmemory`; 0 for none.
     pub fn bytes(&self, maxmemory_bytes: u64) -> u64 {
-        match self.0.strip_suffix('%').map(|percent| percent.parse().unwrap_or(0)) {
-            Some(percent) if percent == 0 || maxmemory_bytes == 0 => 0,
-            Some(percent) => (maxmemory_bytes / 100 * percent).max(Self::PERCENTAGE_MIN_BYTES),
-            None => self.0.parse().unwrap_or(0),
+        match self.is_percentage {
+            true if self.amount == 0 || maxmemory_bytes == 0 => 0,
+            true => (maxmemory_bytes / 100 * self.amount).max(Self::PERCENTAGE_MIN_BYTES),
+            false => self.amount,
         }
     }
 }
@@ -350,21 +354,22 @@ impl ClientsLimit {
 impl Value for ClientsLimit {
     fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
         let share = text.strip_suffix('%').map(str::parse::<u64>);
-        self.0 = match (share, parse_memory(text)) {
-            (Some(Ok(0..=100)), _) => text.to_owned(),
+        self.amount = match (&share, parse_memory(text)) {
+            (Some(Ok(percent @ 0..=100)), _) => *percent,
             (Some(Ok(_)), _) => {
                 return Err(String::from("percentage argument must be less or equal to 100"));
             }
-            (None, Some(bytes)) => bytes.to_string(),
+            (None, Some(bytes)) => bytes,
             _ => {
                 return Err(String::from("argument must be a memory or percent value"));
             }
         };
+        self.is_percentage = share.is_some();
         Ok(())
     }
 
     fn print(&self, _: &ValueKind) -> String {
-        self.0.clone()
+        format!("{}{}", self.amount, if self.is_percentage { "%" } else { "" })
     }
 
     fn expects(_: &ValueKind) -> String {

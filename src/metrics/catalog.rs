@@ -59,7 +59,7 @@ catalog! {
     MEMORY_USED = Gauge "larder_memory_used_bytes" [] "Memory used that counts towards maxmemory.";
     MEMORY_MAX = Gauge "larder_memory_max_bytes" [] "Value of maxmemory; 0 for no limit.";
     MEMORY_RESERVED = Gauge "larder_memory_reserved_bytes" []
-        "Part of maxmemory withheld from data because resident memory exceeds its target.";
+        "Part of maxmemory withheld from data for clients, or because resident memory exceeds its target.";
     RESIDENT_MEMORY = Gauge "process_resident_memory_bytes" [] "Resident memory of the process.";
     CPU = Counter "process_cpu_seconds_total" [] "User and system CPU time spent by the process.";
     OPEN_FDS = Gauge "process_open_fds" [] "Open file descriptors of the process.";
@@ -72,8 +72,8 @@ catalog! {
     REJECTED = Counter "larder_connections_rejected_total" []
         "Connections rejected because of maxclients or protected mode.";
     CLIENTS_DISCONNECTED = Counter "larder_clients_disconnected_total" ["reason"]
-        "Clients disconnected for exceeding a buffer limit: unread replies (output) or unprocessed requests \
-         (query).";
+        "Clients disconnected for exceeding a buffer limit: unread replies (output), unprocessed requests \
+         (query) or maxmemory-clients (memory).";
     RECEIVED = Counter "larder_network_received_bytes_total" [] "Bytes read from clients.";
     SENT = Counter "larder_network_sent_bytes_total" [] "Bytes written to clients.";
     ERROR_REPLIES = Counter "larder_error_replies_total" [] "Error replies sent.";
@@ -94,7 +94,7 @@ catalog! {
     TRACKING_PREFIXES = Gauge "larder_tracking_prefixes" []
         "Prefixes tracked by clients in broadcasting mode.";
     TRACKING_BYTES = Gauge "larder_tracking_bytes" []
-        "Memory of the invalidation table, not counted towards maxmemory.";
+        "Memory of the invalidation table.";
     SLOWLOG_LENGTH = Gauge "larder_slowlog_length" [] "Entries in the slow log.";
     SNAPSHOTS = Counter "larder_snapshots_total" ["result"] "Attempts to save a snapshot in dir: saved or failed.";
     SNAPSHOT_RUNNING = Gauge "larder_snapshot_running" [] "Whether a snapshot is being saved in dir: 1 or 0.";
@@ -119,7 +119,7 @@ catalog! {
     SCRIPTS_CACHED = Gauge "larder_scripts_cached" [] "Scripts in the script cache.";
     FUNCTIONS = Gauge "larder_functions" [] "Functions in loaded libraries.";
     SCRIPTS_MEMORY = Gauge "larder_scripts_memory_bytes" ["part"]
-        "Memory for scripts and functions, not counted towards maxmemory: Lua interpreters (interpreters) \
+        "Memory for scripts and functions: Lua interpreters (interpreters) \
          and source code (texts).";
     PUBSUB_CHANNELS = Gauge "larder_pubsub_channels" ["kind"]
         "Channels (channel), patterns (pattern) and shard channels (shard) with at least one subscriber.";

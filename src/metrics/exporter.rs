@@ -109,6 +109,7 @@ pub struct MetricsSample {
     pub clients_max: u64,
     /// Blocked by a command, CLIENT PAUSE or a long-running script of their own.
     pub clients_blocked: u64,
+    pub clients_evicted: u64,
     pub slowlog_len: u64,
     pub scripts: ScriptSample,
     pub snapshots: SnapshotSample,
@@ -265,6 +266,7 @@ impl Exporter {
         self.gauge(&catalog::RESIDENT_MEMORY, &[], sample.memory_resident_bytes as f64);
         self.gauge(&catalog::CLIENTS_LIMIT, &[], sample.clients_max as f64);
         self.gauge(&catalog::BLOCKED, &[], sample.clients_blocked as f64);
+        self.counter(&catalog::CLIENTS_DISCONNECTED, &["memory"], sample.clients_evicted);
         self.gauge(&catalog::SLOWLOG_LENGTH, &[], sample.slowlog_len as f64);
         for (metric, number) in [
             (&catalog::TRACKING_CLIENTS, sample.tracking.clients),

@@ -14,6 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::fs::statvfs;
+use rustix::process::Signal;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
@@ -37,6 +38,8 @@ pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> 
     let inside = runtime.enter();
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let (mut hangup, mut upgrade) = (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
+    // The handler stays installed. A write beyond `ulimit -f` then fails instead of ending the process.
+    drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
     drop(inside);
     let hub = Arc::clone(hub);
     thread::Builder::new().name("larder-signals".to_owned()).spawn(move || {

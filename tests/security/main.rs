@@ -1,10 +1,14 @@
 //! Users, TLS, secrets and the bounds on hostile clients, with real processes.
 
 mod bounds;
+mod doubling;
+mod rotation;
+mod scripts;
 mod secrets;
 #[path = "../support/mod.rs"]
 mod support;
 mod tls;
+mod tls_clients;
 mod users;
 
 use std::fs;

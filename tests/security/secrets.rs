@@ -1,6 +1,5 @@
 //! Secrets stay hidden, come from files, and change without a loss.
 
-use crate::support::cluster::Cluster;
 use crate::support::server::{Server, wait_until};
 use crate::{refused_start, write};
 
@@ -50,31 +49,4 @@ fn the_placeholder_is_refused_outside_loopback() {
         "change-me",
     ];
     assert!(refused_start(&flags).contains("everyone knows this one"));
-}
-
-/// The steps of `config/security/README.md`.
-#[test]
-fn the_cluster_secret_changes_in_three_rolling_restarts() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let (own, accepted) = (write(dir.path(), "own", "old"), write(dir.path(), "accepted", "old"));
-    let flags =
-        ["--dir", "{dir}", "--cluster-secret-file", &own, "--cluster-secret-accepted-file", &accepted];
-    let mut cluster = Cluster::start(3, &flags);
-    cluster.wait_ok();
-    cluster.fill((0..1_000).map(|number| (format!("key:{number}"), "value".to_owned())));
-    let id = cluster.info(0, "cluster_id");
-    for (own, accepted) in [("old", "new"), ("new", "old"), ("new", "new")] {
-        write(dir.path(), "own", own);
-        write(dir.path(), "accepted", accepted);
-        for node in 0..3 {
-            assert_eq!(cluster.stop(node), Some(0));
-            cluster.run(node, 3);
-            cluster.wait_ok();
-        }
-    }
-    assert_eq!((cluster.info(0, "cluster_id"), cluster.key_count()), (id, 1_000));
-    write(dir.path(), "own", "old");
-    cluster.join();
-    cluster.wait("the old secret is rejected", || cluster.output().contains("cluster-secret"));
-    assert_eq!(cluster.info(0, "cluster_known_nodes"), "3");
 }

@@ -11,34 +11,48 @@ use crate::support::server::{Server, free_port, wait_until};
 use crate::support::tool;
 use crate::{refused_start, write};
 
+/// Flags of nodes with TLS on all client ports.
+pub const TLS_CLUSTER_FLAGS: [&str; 6] =
+    ["--tls-cluster", "yes", "--gateway-port", "6380", "--cluster-port", "16379"];
+const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+
 /// An authority, and a certificate of it for servers and clients.
-struct Authority {
-    dir: TempDir,
-    files: [String; 3],
+pub struct Authority {
+    pub dir: TempDir,
+    /// Paths of the authority's certificate, of the other one, and of its key.
+    pub files: [String; 3],
 }
 
 impl Authority {
-    fn new() -> Option<Self> {
+    pub fn new() -> Option<Self> {
         if !tool::is_installed("openssl", &["version"]) || !tool::is_installed("redis-cli", &["--version"]) {
             return None;
         }
         let dir = TempDir::new().expect("a folder");
-        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-        for rest in [
-            "-subj /CN=authority -keyout ca.key -out ca",
-            "-subj /CN=node -keyout key -out cert -CA ca -CAkey ca.key -addext basicConstraints=CA:FALSE",
-        ] {
-            let made = tool::run(
-                Command::new("openssl").args(request.split(' ')).args(rest.split(' ')).current_dir(&dir),
-                b"",
-            );
-            assert!(made.status.success(), "{}", made.all());
-        }
         let files = ["ca", "cert", "key"].map(|name| dir.path().join(name).display().to_string());
-        Some(Self { dir, files })
+        let authority = Self { dir, files };
+        authority.openssl(&format!("req -x509 {NEW_KEY} -subj /CN=authority -keyout ca.key -out ca"));
+        let issued = authority.issue("first", "node", 30);
+        issued.iter().zip(&authority.files[1..]).for_each(|(from, to)| fs::rename(from, to).expect("a file"));
+        Some(authority)
     }
 
-    fn server_flags<'a>(&'a self, port: &'a str) -> Vec<&'a str> {
+    fn openssl(&self, line: &str) {
+        let made = tool::run(Command::new("openssl").args(line.split(' ')).current_dir(&self.dir), b"");
+        assert!(made.status.success(), "{}", made.all());
+    }
+
+    /// Signs a certificate that ends after `days`. Returns the paths of `file.cert` and `file.key`.
+    pub fn issue(&self, file: &str, name: &str, days: i32) -> [String; 2] {
+        write(self.dir.path(), "extensions", "basicConstraints=CA:FALSE");
+        self.openssl(&format!("req {NEW_KEY} -subj /CN={name} -keyout {file}.key -out request"));
+        self.openssl(&format!(
+            "x509 -req -in request -CA ca -CAkey ca.key -days {days} -extfile extensions -out {file}.cert"
+        ));
+        ["cert", "key"].map(|kind| format!("{}/{file}.{kind}", self.dir.path().display()))
+    }
+
+    pub fn server_flags<'a>(&'a self, port: &'a str) -> Vec<&'a str> {
         let [ca, cert, key] = &self.files;
         vec!["--tls-port", port, "--tls-ca-cert-file", ca, "--tls-cert-file", cert, "--tls-key-file", key]
     }
@@ -131,11 +145,7 @@ fn certificates_are_replaced_while_a_connection_stays() {
 #[test]
 fn a_cluster_redirects_and_forwards_with_tls() {
     let Some(own) = Authority::new() else { return };
-    let flags = [
-        own.server_flags("6390"),
-        vec!["--tls-cluster", "yes", "--gateway-port", "6380", "--cluster-port", "16379"],
-    ];
-    let cluster = Cluster::start(3, &flags.concat());
+    let cluster = Cluster::start(3, &[&own.server_flags("6390")[..], &TLS_CLUSTER_FLAGS].concat());
     cluster.wait_ok();
     let at = |port| SocketAddr::new(cluster.address(0).ip(), port);
     let redirected = own.cli(Some(&own), at(6390), "SET a 1\nSET b 2\nSET c 3\nSET d 4\n");
@@ -150,4 +160,89 @@ fn a_cluster_redirects_and_forwards_with_tls() {
     );
     let finished = tool::run(status.env("LARDER_TLS_PORT", "6390").env("LARDER_TLS_CLUSTER", "yes"), b"");
     assert!(finished.status.success(), "{}", finished.all());
+}
+
+#[test]
+fn a_certificate_names_the_user() {
+    let Some(own) = Authority::new() else { return };
+    let (server, address) = start(&own);
+    let mut admin = server.connect();
+    admin.check_all("ACL SETUSER node on +acl|whoami => OK\nCONFIG SET requirepass secret => OK");
+    let user = || own.cli(Some(&own), address, "ACL WHOAMI\n");
+    assert!(user().starts_with("NOAUTH"));
+    admin.check("CONFIG SET tls-auth-clients-user CN", "OK");
+    assert_eq!(user(), "node\n");
+    assert!(own.cli(Some(&own), address, "GET a\n").starts_with("NOPERM"));
+    admin.check("ACL SETUSER node off", "OK");
+    let is_logged = || server.output().contains("names no enabled user");
+    wait_until("the denial is logged", || user().starts_with("NOAUTH") && is_logged());
+}
+
+#[test]
+fn an_expired_certificate_is_refused() {
+    let Some(own) = Authority::new() else { return };
+    let (server, address) = start(&own);
+    let [cert, key] = own.issue("expired", "node", -1);
+    let refusal = server.connect().cmd(&["CONFIG", "SET", "tls-cert-file", &cert, "tls-key-file", &key]);
+    assert!(refusal.to_string().contains("the certificate expired at 20"), "{refusal}");
+    assert_eq!(own.cli(Some(&own), address, "PING\n"), "PONG\n");
+    let flags = [&own.server_flags("1")[..], &["--tls-cert-file", &cert, "--tls-key-file", &key]].concat();
+    assert!(refused_start(&flags).contains(&format!("tls-cert-file: {cert}: the certificate expired")));
+}
+
+#[test]
+fn metrics_need_a_certificate_and_probes_do_not() {
+    let Some(own) = Authority::new() else { return };
+    let port = free_port().to_string();
+    let server = Server::start(
+        &[&own.server_flags("0")[..], &["--tls-metrics", "yes", "--metrics-port", &port]].concat(),
+    );
+    wait_until("the port is served", || server.output().contains("https://"));
+    let [ca, cert, key] = &own.files;
+    let get = |path: &str, identity: &[&str]| {
+        let mut command = Command::new("openssl");
+        command.args([
+            "s_client",
+            "-quiet",
+            "-verify_return_error",
+            "-CAfile",
+            ca,
+            "-port",
+            &port,
+            "-host",
+            "127.0.0.1",
+        ]);
+        tool::run(command.args(identity), format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes()).stdout
+    };
+    assert!(get("/metrics", &["-cert", cert, "-key", key]).contains("larder_ready"));
+    assert!(get("/metrics", &[]).starts_with("HTTP/1.1 403") && get("/healthz", &[]).ends_with("alive\n"));
+    let plain = crate::support::http::get(([127, 0, 0, 1], port.parse().expect("a port")).into(), "/metrics");
+    assert!(!plain.is_ok_and(|(_, page)| page.contains("larder_ready")));
+}
+
+#[test]
+fn external_clients_get_a_certificate_of_their_own() {
+    let (Some(own), Some(external)) = (Authority::new(), Authority::new()) else { return };
+    let files =
+        ["--tls-external-cert-file", &external.files[1], "--tls-external-key-file", &external.files[2]];
+    let flags =
+        [&own.server_flags("6390")[..], &TLS_CLUSTER_FLAGS, &files, &["--cluster-external-port", "6391"]];
+    let cluster = Cluster::start(1, &flags.concat());
+    cluster.wait_ok();
+    for (trusted, expected) in [(&own, [true, false]), (&external, [false, true])] {
+        let ping = |port| trusted.cli(Some(&own), SocketAddr::new(cluster.address(0).ip(), port), "PING\n");
+        assert_eq!([6390, 6391].map(|port| ping(port) == "PONG\n"), expected);
+    }
+}
+
+#[test]
+fn all_handshakes_of_a_storm_get_their_turn() {
+    let Some(own) = Authority::new() else { return };
+    let ((_server, address), [ca, cert, key]) = (start(&own), &own.files);
+    // These connections wait for their turn, too, and then fall silent.
+    let _silent: Vec<_> = (0..100).map(|_| std::net::TcpStream::connect(address)).collect();
+    let mut command = Command::new("redis-benchmark");
+    command.args(["--tls", "--cacert", ca, "--cert", cert, "--key", key, "-p", &address.port().to_string()]);
+    let finished = tool::run(command.args(["-c", "200", "-n", "400", "-k", "0", "-q", "PING"]), b"");
+    assert!(finished.stdout.contains("requests per second"), "{}", finished.all());
 }

@@ -32,7 +32,7 @@ fn commands_keys_and_channels_need_permissions() {
         SET log:1 a GET          => -NOPERM No permissions to access a key
         MGET own:1 other         => -NOPERM No permissions to access a key
         COPY shared:1 own:2      => 0
-        SORT own:3 GET other:*   => -NOPERM No permissions to access a key
+        SORT own:3 GET other:*   => -ERR GET option of SORT denied due to insufficient ACL permissions.
         SORT own:3 STORE other   => -NOPERM No permissions to access a key
         SORT own:3               => []
         SELECT 0                 => OK
@@ -184,12 +184,24 @@ fn the_gateway_checks_the_keys_of_other_nodes() {
     let cluster = Cluster::start(3, &["--gateway-port", "6380"]);
     cluster.wait_ok();
     cluster.connect(0).check("ACL SETUSER ann on >pw +@all ~own:*", "OK");
-    let mut ann = Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
+    let [mut ann, mut admin] =
+        [(); 2].map(|()| Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway"));
+    cluster.wait("all nodes have the user", || {
+        (1..3).all(|node| !cluster.connect(node).line("AUTH ann pw").is_error())
+    });
     ann.check("AUTH ann pw", "OK");
     for number in 0..20 {
         ann.check(&format!("SET own:{number} a"), "OK");
         ann.check(&format!("MGET own:{number} other:{number}"), "-NOPERM No permissions to access a key");
-        assert!(ann.line(&format!("EVAL \"return redis.call('flushall')\" 1 own:{number}")).is_error());
+        let script = |key: &str| format!("EVAL \"return redis.pcall('strlen', '{key}')\" 1 own:{number}");
+        let (allowed, denied) = (script(&format!("own:{number}")), script(&format!("{{own:{number}}}")));
+        let error = "-ERR ACL failure in script: No permissions to access a key";
+        ann.check_all(&format!("{allowed} => 1\n{denied} => {error}"));
+        admin.check(&denied, "0");
+        for watch in ["PING".to_owned(), format!("WATCH own:{number}")] {
+            ann.line(&watch);
+            ann.check_all(&format!("MULTI => OK\n{denied} => QUEUED\nEXEC => [{error}]"));
+        }
     }
     for number in 0..6 {
         ann.check_all(&format!("ACL SETUSER ann ~own:* => OK\nMULTI => OK\nSET own:{number} b => QUEUED"));
@@ -197,4 +209,28 @@ fn the_gateway_checks_the_keys_of_other_nodes() {
         assert!(ann.line("EXEC").to_string().contains("NOPERM"));
     }
     ann.check("ACL SETUSER ann -acl", "OK");
+}
+
+#[test]
+fn the_configuration_defines_users() {
+    let flags = "--acl-pubsub-default allchannels --user ann on >hush +@all ~a* --user bob on nopass +ping";
+    let server = Server::start(&flags.split(' ').collect::<Vec<_>>());
+    let mut client = server.connect();
+    client.check_all(
+        r#"ACL USERS => ["ann", "bob", "default"]
+        CONFIG GET user => ["user", "(hidden)"]
+        AUTH ann hush => OK
+        PUBLISH any 1 => 0
+        GET b => -NOPERM No permissions to access a key"#,
+    );
+    let dir = tempfile::tempdir().expect("a folder");
+    let old = write(dir.path(), "redis.conf", "user ann on nopass\nuser bob +nonsense\n");
+    let mut convert = std::process::Command::new(env!("CARGO_BIN_EXE_larder"));
+    let converted = crate::support::tool::run(convert.args(["--import-config", &old]), b"").stdout;
+    let new = write(dir.path(), "larder.toml", &converted);
+    assert!(
+        refused_start(&["--config", &new])
+            .contains("user: line 2: Error in ACL SETUSER modifier '+nonsense'")
+    );
+    assert!(refused_start(&["--config", &new, "--aclfile", &new]).contains("cannot be combined"));
 }

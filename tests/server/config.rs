@@ -42,6 +42,9 @@ fn other_value(param: &Param) -> String {
         }
         // The start reads these files.
         name if name.ends_with("-file") => "LICENSE",
+        "user" => "ann on nopass",
+        "tls-auth-clients-user" => "CN",
+        "acl-pubsub-default" => "allchannels",
         "save" => "60 1 10 100",
         "replicaof" => "redis.example.net 6380",
         _ => "",

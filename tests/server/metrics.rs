@@ -51,6 +51,7 @@ fn sample() -> MetricsSample {
         max_fds: 1024,
         clients_max: 10_000,
         clients_blocked: 6,
+        clients_evicted: 0,
         slowlog_len: 5,
         tracking: TrackingSample { clients: 31, keys: 32, items: 33, prefixes: 34, bytes: 35 },
         scripts: ScriptSample {

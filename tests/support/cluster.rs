@@ -53,6 +53,8 @@ pub struct Cluster {
     clock_skew: Option<ClockSkew>,
     /// The processes are those of Redis Cluster.
     is_redis: bool,
+    /// New connections authenticate with it.
+    pub password: Option<String>,
 }
 
 /// Clocks that differ from node to node.
@@ -135,6 +137,7 @@ impl Cluster {
             foreign_seeds: Vec::new(),
             clock_skew: None,
             is_redis: false,
+            password: None,
         }
     }
 
@@ -335,10 +338,17 @@ impl Cluster {
     /// A connection to a node, opened in the node's network namespace.
     pub fn dial(&self, number: usize) -> io::Result<Client> {
         let address = self.address(number);
-        match &self.network {
+        let mut client = match &self.network {
             Some(network) => network.at(self.nodes[number].place, || Client::connect(address)),
             None => Client::connect(address),
+        }?;
+        if let Some(password) = &self.password {
+            client.try_send_raw(format!("AUTH {password}\r\n").as_bytes())?;
+            if client.try_receive()?.is_error() {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
         }
+        Ok(client)
     }
 
     /// The place of a node on the network.

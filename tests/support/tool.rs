@@ -88,6 +88,24 @@ pub fn run_for(command: &mut Command, input: &[u8], limit: Duration) -> Result<F
     }
 }
 
+/// A program that runs until this value is dropped.
+pub struct Background(pub Child);
+
+impl Background {
+    #[track_caller]
+    pub fn start(command: &mut Command) -> Self {
+        Self(command.spawn().unwrap_or_else(|error| panic!("cannot run {command:?}: {error}")))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // Both fail only if the program has ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 fn feed(child: &mut Child, input: Vec<u8>) -> JoinHandle<()> {
     let pipe = child.stdin.take();
     thread::spawn(move || {

@@ -1,7 +1,5 @@
 //! Decides whether a session may run a request. A user without restrictions costs one comparison.
 
-use std::sync::Arc;
-
 use crate::base::glob;
 use crate::command::core::client_line::client_line;
 use crate::command::core::context::WorkerState;
@@ -21,15 +19,13 @@ use crate::resp::error::Error;
 /// Longest key, channel or user name in ACL LOG.
 const OBJECT_MAX_BYTES: usize = 256;
 
-/// The owner of the keys would run the script with the permissions of the gateway's own user.
-const GATEWAY_SCRIPT: Error = Error::Fixed(
-    "NOPERM The gateway runs scripts only for users with all permissions; connect to the cluster's client port",
-);
-
 /// The reason of a denial, and the position of the denied argument.
 pub type Denied = (DenialReason, usize);
 
-/// Checks that the session has authenticated, and that its user may run the request. `context` is for ACL LOG.
+/// For ACL LOG: the name of the context, and the client's own command, such as EXEC.
+pub type DenialContext<'a> = (&'static str, &'a Command);
+
+/// Checks that the session has authenticated, and that its user may run the request.
 ///
 /// # Errors
 /// NOAUTH or NOPERM.
@@ -38,7 +34,7 @@ pub fn check(
     (hub, worker): (&Hub, &WorkerState),
     session: &mut Session,
     (command, args): (&Command, Args<'_>),
-    context: &'static str,
+    context: DenialContext<'_>,
 ) -> Result<(), Error> {
     if session.login.unrestricted_version == worker.users_version {
         return Ok(());
@@ -51,7 +47,7 @@ fn check_restricted(
     (hub, worker): (&Hub, &WorkerState),
     session: &mut Session,
     (command, args): (&Command, Args<'_>),
-    context: &'static str,
+    context: DenialContext<'_>,
 ) -> Result<(), Error> {
     // A command that waits for its own change of the users was checked before that change.
     if command.spec.has(NO_AUTH) || session.login.proposal.is_some() {
@@ -81,18 +77,55 @@ fn check_restricted(
     {
         return Err(Error::Fixed("NOPERM ACL rules have changed since the commands were queued"));
     }
-    let Some((reason, at)) = denial(user, command, args) else {
-        let is_forwarded = is_gateway && command.spec.script.is_some();
-        return if is_forwarded { Err(GATEWAY_SCRIPT) } else { Ok(()) };
-    };
+    let Some(denied) = denial(user, command, args) else { return Ok(()) };
     let name = user.name.clone();
+    Err(deny((hub, worker), session, (command, args), (&name, denied), context))
+}
+
+/// Checks a command of a script for the user on whose behalf a gateway has sent the script. A user that this node
+/// lacks may do nothing.
+///
+/// # Errors
+/// NOPERM.
+#[inline]
+pub fn check_script_user(
+    (hub, worker): (&Hub, &WorkerState),
+    session: &Session,
+    (command, args): (&Command, Args<'_>),
+    context: DenialContext<'_>,
+) -> Result<(), Error> {
+    let Some(name) = &session.login.script_user else { return Ok(()) };
+    let Some(denied) = denial(&hub.security.users.get(name).unwrap_or_default(), command, args) else {
+        return Ok(());
+    };
+    Err(deny((hub, worker), session, (command, args), (name, denied), context))
+}
+
+/// Records the denial of a request for a user, and returns its error.
+#[cold]
+fn deny(
+    (hub, worker): (&Hub, &WorkerState),
+    session: &Session,
+    (command, args): (&Command, Args<'_>),
+    (name, (reason, at)): (&str, Denied),
+    context: DenialContext<'_>,
+) -> Error {
     let (object, error) = match reason {
+        DenialReason::Key if command.spec.hidden_keys.is_some() && pattern_option(args) == Some(at) => {
+            let option = args[at].to_ascii_uppercase().escape_ascii().to_string();
+            (
+                &args[1],
+                Error::err(format_args!(
+                    "{option} option of SORT denied due to insufficient ACL permissions."
+                )),
+            )
+        }
         DenialReason::Key => (&args[at], Error::Fixed("NOPERM No permissions to access a key")),
         DenialReason::Channel => (&args[at], Error::Fixed("NOPERM No permissions to access a channel")),
-        _ => (command.full_name.as_bytes(), Error::no_permission_for_command(&name, &command.full_name)),
+        _ => (command.full_name.as_bytes(), Error::no_permission_for_command(name, &command.full_name)),
     };
-    record_denial((hub, worker), session, command, (reason, context), (object, name.as_bytes()));
-    Err(error)
+    record_denial((hub, worker), session, context.1, (reason, context.0), (object, name.as_bytes()));
+    error
 }
 
 /// Adds a denial of an object for a user to ACL LOG and to the audit log.
@@ -115,9 +148,11 @@ pub(super) fn record_denial(
     hub.security.denials.record(denial, client, worker.now_ms, hub.config.load().acllog_max_len as usize);
 }
 
-/// Whether the session's user may run a request. It records nothing.
-pub fn is_allowed(session: &Session, command: &Command, args: Args<'_>) -> bool {
-    session.login.user.as_ref().is_none_or(|user: &Arc<User>| denial(user, command, args).is_none())
+/// Whether a script of the session may run a request. It records nothing.
+pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
+    let named =
+        session.login.script_user.as_ref().map(|name| hub.security.users.get(name).unwrap_or_default());
+    session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
 }
 
 /// The most specific reason among those of all selectors; `None` if one of them allows the request.
@@ -141,7 +176,8 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
     spec.accepts(args.len()).then_some(())?;
     // SORT reads keys that its patterns name.
     let has_hidden_keys = spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
-    let mut denied_key = (has_hidden_keys && !selector.has_all_keys(permission::READ)).then_some(1);
+    let is_denied = has_hidden_keys && !selector.has_all_keys(permission::READ);
+    let mut denied_key = is_denied.then(|| pattern_option(args).unwrap_or(1));
     // The handler refuses a request whose other keys cannot be found.
     let _ = keys::for_each_key(spec, args, |at, flags| {
         denied_key = denied_key.or_else(|| (!has_key(selector, &args[at], flags)).then_some(at));
@@ -158,6 +194,12 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
     };
     let end = if kind == ChannelArgs::First { 2 } else { args.len() };
     (1..end).find(|at| !has_channel(&args[*at])).map(|at| (DenialReason::Channel, at))
+}
+
+/// The position of the first option of SORT that has a pattern.
+fn pattern_option(args: Args<'_>) -> Option<usize> {
+    (2..args.len())
+        .find(|at| [&b"by"[..], b"get"].iter().any(|option| args[*at].eq_ignore_ascii_case(option)))
 }
 
 fn has_key(selector: &Selector, key: &[u8], flags: KeyFlags) -> bool {

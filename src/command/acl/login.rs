@@ -31,6 +31,18 @@ pub fn connect(hub: &Hub, session: &mut Session) {
     hub.audit(&session.client, AuditEvent::Connection, "connected");
 }
 
+/// Authenticates the session as the user that its verified certificate names. Without such an enabled user, the
+/// session stays as it is.
+pub fn authenticate_certificate(hub: &Hub, session: &mut Session, name: &str) {
+    let Some(user) = hub.security.users.get(name).filter(|user| user.is_enabled) else {
+        let line = format_args!("the certificate of {} names no enabled user", name.escape_debug());
+        return hub.audit(&session.client, AuditEvent::Denial, line);
+    };
+    set_user(session, user, true);
+    session.client.set(flag::AWAITS_AUTH, false);
+    hub.audit(&session.client, AuditEvent::Authentication, "authenticated by certificate");
+}
+
 fn set_user(session: &mut Session, user: Arc<User>, is_authenticated: bool) {
     session.client.update_labels(|labels| labels.user.clone_from(&user.name));
     session.authenticated = is_authenticated;

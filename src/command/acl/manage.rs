@@ -18,9 +18,10 @@ type Changes = Vec<(String, Option<User>)>;
 
 pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let name = rules::user_name(&args[2]).map_err(Error::err)?;
+    let initial = cx.worker.config().acl_pubsub_default;
     let plan = |users: &UserSources| {
-        let user =
-            rules::apply(name, users.get(name).as_deref(), args.from_index(3).iter()).map_err(Error::err)?;
+        let user = rules::apply(name, users.get(name).as_deref(), args.from_index(3).iter(), initial)
+            .map_err(Error::err)?;
         Ok(vec![(name.to_owned(), Some(user))])
     };
     change(cx, plan)?.inspect(|_| cx.reply.ok());

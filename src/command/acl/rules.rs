@@ -2,6 +2,7 @@
 
 use crate::command::core::registry::{self, Command};
 use crate::command::core::spec::category;
+use crate::config::choices::InitialChannels;
 use crate::hub::security::user::{Selector, User, password_hash, permission};
 
 /// Rules of one command or line. It also bounds the passwords, the selectors and each list of a selector.
@@ -29,7 +30,7 @@ fn is_word(text: &str) -> bool {
     !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
-/// Applies rules to a copy of a user, or to a new user without permissions.
+/// Applies rules to a copy of a user, or to a new user. New and reset users and new selectors begin with `initial`.
 ///
 /// # Errors
 /// The first invalid rule with the reason.
@@ -37,12 +38,13 @@ pub fn apply<'a>(
     name: &str,
     before: Option<&User>,
     words: impl Iterator<Item = &'a [u8]>,
+    initial: InitialChannels,
 ) -> Result<User, String> {
-    let mut user = before.cloned().unwrap_or_else(|| User { name: name.to_owned(), ..User::default() });
+    let mut user = before.cloned().unwrap_or_else(|| new_user(name.to_owned(), initial));
     for rule in join_selectors(words)? {
         let is_password = matches!(rule.first(), Some(b'>' | b'<'));
         let shown = || String::from_utf8_lossy(if is_password { &rule[..1] } else { &rule }).into_owned();
-        apply_to_user(&mut user, &rule)
+        apply_to_user(&mut user, &rule, initial)
             .map_err(|why| format!("Error in ACL SETUSER modifier '{}': {why}", shown()))?;
     }
     Ok(user)
@@ -52,8 +54,17 @@ pub fn apply<'a>(
 ///
 /// # Errors
 /// As for [`apply`].
-pub fn parse(name: &str, rules: &str) -> Result<User, String> {
-    apply(name, None, rules.split_whitespace().map(str::as_bytes))
+pub fn parse(name: &str, rules: &str, initial: InitialChannels) -> Result<User, String> {
+    apply(name, None, rules.split_whitespace().map(str::as_bytes), initial)
+}
+
+fn new_user(name: String, initial: InitialChannels) -> User {
+    User { name, root: new_selector(initial), ..User::default() }
+}
+
+fn new_selector(initial: InitialChannels) -> Selector {
+    let channels = Vec::from_iter((initial == InitialChannels::All).then(|| "*".to_owned()));
+    Selector { channels, ..Selector::default() }
 }
 
 /// Joins the words of each selector to one rule.
@@ -78,7 +89,7 @@ fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u
     }
 }
 
-fn apply_to_user(user: &mut User, rule: &[u8]) -> Result<(), &'static str> {
+fn apply_to_user(user: &mut User, rule: &[u8], initial: InitialChannels) -> Result<(), &'static str> {
     if let [kind @ (b'>' | b'<' | b'#' | b'!'), password @ ..] = rule {
         return apply_password(user, *kind, password);
     }
@@ -91,12 +102,12 @@ fn apply_to_user(user: &mut User, rule: &[u8]) -> Result<(), &'static str> {
         "sanitize-payload" => user.skips_sanitizing = false,
         "skip-sanitize-payload" => user.skips_sanitizing = true,
         "clearselectors" => user.selectors.clear(),
-        "reset" => *user = User { name: std::mem::take(&mut user.name), ..User::default() },
+        "reset" => *user = new_user(std::mem::take(&mut user.name), initial),
         _ => match rule.strip_prefix('(').and_then(|rule| rule.strip_suffix(')')) {
             // The text form could not show where this selector ends.
             Some(rules) if rules.split_whitespace().any(|rule| rule.ends_with(')')) => return Err(SYNTAX),
             Some(rules) => {
-                let mut selector = Selector::default();
+                let mut selector = new_selector(initial);
                 rules.split_whitespace().try_for_each(|rule| apply_to_selector(&mut selector, rule))?;
                 push(&mut user.selectors, selector)?;
             }
@@ -205,11 +216,14 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
         [command].into_iter().chain(table.subcommands(command)).collect()
     } else {
         let (command, argument) = name.rsplit_once('|').filter(|_| allows).ok_or(UNKNOWN)?;
+        // Redis's DEBUG has more subcommands, and its rules may name any.
+        let is_debug = command == "debug";
         let command = table.find_full(command.as_bytes()).ok_or(UNKNOWN)?;
         match (argument, command.parent, command.spec.subcommands) {
             (_, Some(_), _) => return Err("Allowing first-arg of a subcommand is not supported"),
             ("", ..) => return Err(SYNTAX),
             (_, _, []) => selector.first_args.insert((command.id, argument.to_owned())),
+            _ if is_debug => false,
             _ => return Err(UNKNOWN),
         };
         Vec::new()
@@ -233,7 +247,7 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
 mod tests {
     use proptest::prelude::*;
 
-    use super::parse;
+    use super::{InitialChannels, parse};
 
     const WORDS: &[&str] = &[
         "on",
@@ -276,8 +290,8 @@ mod tests {
         #[test]
         fn the_text_form_creates_the_same_user(words in prop::collection::vec(prop::sample::select(WORDS), 0..10)) {
             crate::command::families::table();
-            if let Ok(user) = parse("ann", &words.join(" ")) {
-                prop_assert_eq!(parse("ann", &user.to_string()), Ok(user));
+            if let Ok(user) = parse("ann", &words.join(" "), InitialChannels::None) {
+                prop_assert_eq!(parse("ann", &user.to_string(), InitialChannels::All), Ok(user));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Users from `aclfile`, from `requirepass` and from the slot table.
+//! Users from `aclfile` or `user`, from `requirepass` and from the slot table.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use tracing::error;
 
 use crate::cluster::slot_table::users::AgreedUsers;
 use crate::command::acl::rules;
+use crate::config::choices::InitialChannels;
 use crate::config::file;
 use crate::hub::Hub;
 use crate::hub::clients::signal;
@@ -20,7 +21,7 @@ pub const NO_CALLER: u64 = 0;
 ///
 /// # Errors
 /// The number of the first invalid line, and the reason.
-pub fn parse_file(text: &str) -> Result<UserMap, (usize, String)> {
+pub fn parse_file(text: &str, initial: InitialChannels) -> Result<UserMap, (usize, String)> {
     let mut users = UserMap::new();
     for (number, line) in (1..).zip(text.lines()) {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -30,7 +31,8 @@ pub fn parse_file(text: &str) -> Result<UserMap, (usize, String)> {
             ["user", name, ref words @ ..] => (name, words),
             _ => return Err((number, "the line should start with 'user' and a name".to_owned())),
         };
-        let user = rules::user_name(name.as_bytes()).and_then(|name| rules::parse(name, &words.join(" ")));
+        let user =
+            rules::user_name(name.as_bytes()).and_then(|name| rules::parse(name, &words.join(" "), initial));
         if users.insert(name.to_owned(), Arc::new(user.map_err(|why| (number, why))?)).is_some() {
             return Err((number, format!("Duplicate user '{name}' found")));
         }
@@ -44,7 +46,20 @@ pub fn parse_file(text: &str) -> Result<UserMap, (usize, String)> {
 /// One line with the place of the mistake. The users are unchanged.
 pub fn load_file(hub: &Hub, path: &str, caller: u64) -> Result<(), String> {
     let text = file::contents(Path::new(path))?;
-    let mut local = parse_file(&text).map_err(|(line, why)| format!("{path}:{line}: {why}"))?;
+    set_local(hub, &text, caller).map_err(|(line, why)| format!("{path}:{line}: {why}"))
+}
+
+/// As [`load_file`], for the lines of the parameter `user`.
+///
+/// # Errors
+/// One line with the place of the mistake.
+pub fn load_lines(hub: &Hub, lines: &[String]) -> Result<(), String> {
+    let text: String = lines.iter().map(|line| format!("user {line}\n")).collect();
+    set_local(hub, &text, NO_CALLER).map_err(|(line, why)| format!("user: line {line}: {why}"))
+}
+
+fn set_local(hub: &Hub, text: &str, caller: u64) -> Result<(), (usize, String)> {
+    let mut local = parse_file(text, hub.config.load().acl_pubsub_default)?;
     let default = User::with_all_permissions(hub.config.load().requirepass.expose());
     local.entry(DEFAULT_USER.to_owned()).or_insert(Arc::new(default));
     hub.security.users.change(&hub.clients, caller, |users| users.local = local);
@@ -80,8 +95,8 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
     let user = |(name, text): (&String, &String)| {
         // A later version may know more commands. The user must not get more permissions than intended.
         let report = |why: &String| error!("the user {name} cannot log in at this node: {why}");
-        let parsed =
-            (!text.is_empty()).then(|| rules::parse(name, text).inspect_err(report).unwrap_or_default());
+        let parsed = (!text.is_empty())
+            .then(|| rules::parse(name, text, InitialChannels::None).inspect_err(report).unwrap_or_default());
         (name.clone(), parsed.map(|user| Arc::new(User { name: name.clone(), ..user })))
     };
     let (users, was_open) =

@@ -46,6 +46,8 @@ pub const GATEWAY_SHARES: &str = "larder-gateway-shares";
 /// Announces that a gateway client caches the keys of the next request. The ID of the connection that receives the
 /// invalidations follows.
 pub const GATEWAY_CACHES: &str = "larder-gateway-caches";
+/// Restricts the next scripts of a link to the permissions of the user whose name follows. Without a name, it ends that.
+pub const GATEWAY_USER: &str = "larder-gateway-user";
 
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 const ON_OFF: Arg = Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")]);
@@ -162,7 +164,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .group(CommandGroup::Connection)
         .since("7.0.0")
         .complexity("O(1).")
-        .summary("Sets the client eviction mode. It has no effect, as clients are never evicted.")
+        .summary("Sets whether the connection is exempt from maxmemory-clients.")
         .args(&[ON_OFF])
         .reply(Shape::Ok)
         .finish(),
@@ -283,7 +285,8 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Client types of CLIENT LIST and CLIENT KILL. No client is a `Master` or `Replica`, as there is no replication.
+/// Client types of CLIENT LIST and CLIENT KILL. Replication does not use client connections, so none is a
+/// `Master` or `Replica`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientType {
     Normal,
@@ -523,7 +526,9 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let has = |capability: &str| args.from_index(2).iter().any(|word| word == capability.as_bytes());
-    if has(GATEWAY_ORDER) {
+    if &args[2] == GATEWAY_USER.as_bytes() {
+        cx.session.login.script_user = args.get(3).map(|name| String::from_utf8_lossy(name).into());
+    } else if has(GATEWAY_ORDER) {
         let ordered = cx.session.link_refusals.get_or_insert_default();
         ordered.reset();
         ordered.is_shared = has(GATEWAY_SHARES);

@@ -6,10 +6,13 @@ use crate::base::num::parse_i64;
 use crate::base::version::LARDER_VERSION;
 use crate::command::admin::introspect::help_row;
 use crate::command::core::context::Cx;
+use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
-use crate::command::core::spec::rules::GatewayRule;
+use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Spec, category};
+use crate::hub::Hub;
+use crate::hub::replication::WritePosition;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -33,7 +36,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .group(CommandGroup::Generic)
         .since("3.0.0")
-        .gateway(GatewayRule::ThisNode)
+        .gateway(GatewayRule::AllNodes(NodeMerge::FewestReplicas))
         .complexity("O(1).")
         .summary("Waits until a number of replicas have all writes of the client, and returns how many do.")
         .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")])
@@ -94,19 +97,31 @@ fn time(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replies at once within a transaction or script, and if no node replicates this one. A client of the gateway has
-/// writes on other nodes, so it gets 0.
+/// Replies at once within a transaction or script, and if no node replicates this one.
 ///
 /// Otherwise the connection repeats the command until enough replicas have the writes, or the timeout expires.
 fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let wanted = parse_i64(&args[1]).ok_or(Error::NotAnInteger)?;
+    let mut wanted = parse_i64(&args[1]).ok_or(Error::NotAnInteger)?;
     let timeout_ms = parse_timeout_ms(&args[2])?;
-    if !cx.hub.replication.is_active() || cx.session.via_gateway {
+    if !cx.hub.replication.is_active() {
         cx.reply.integer(0);
         return Ok(());
     }
-    let writes = cx.session.replicated_writes.get_or_insert_default();
-    let copies = writes.copies(&cx.hub.replication, &cx.session.client);
+    let session = &mut *cx.session;
+    let copies = match session.link_refusals.as_mut().filter(|_| !cx.data.keeps_locks) {
+        // A gateway's client may have written over any link. Its WAIT must not block this one for good.
+        Some(link) => {
+            if session.retrying_since_ms == 0 {
+                link.awaited_writes = all_writes(cx.hub);
+            }
+            let in_sync = fewest_in_sync(cx.hub);
+            wanted = wanted.min(in_sync as i64);
+            link.awaited_writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(in_sync))
+        }
+        None => {
+            session.replicated_writes.get_or_insert_default().copies(&cx.hub.replication, &session.client)
+        }
+    };
     let since_ms = &mut cx.session.retrying_since_ms;
     if *since_ms == 0 {
         *since_ms = cx.now_ms.max(1);
@@ -120,6 +135,23 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // After a failover, the writes may be lost, and waiting does not help.
     cx.reply.integer(copies.unwrap_or(0) as i64);
     Ok(())
+}
+
+/// The writes of all clients until now. No lock may be held.
+fn all_writes(hub: &Hub) -> ReplicatedWrites {
+    let mut writes = ReplicatedWrites::default();
+    for shard in 0..hub.keyspace.shards() {
+        let Some(block) = hub.keyspace.lock(shard).log_position() else { continue };
+        writes.add(&hub.replication, WritePosition { slot: None, shard: shard as u8, block });
+    }
+    writes
+}
+
+/// The smallest number of in-sync replicas among the slots of this node.
+fn fewest_in_sync(hub: &Hub) -> usize {
+    let view = hub.cluster.router.view();
+    let ranges = view.table.owned_ranges(view.node_id);
+    ranges.map(|range| view.table.in_sync(range.start).count()).min().unwrap_or(0)
 }
 
 /// Parses a timeout in ms; 0 for none.

@@ -101,6 +101,8 @@ pub struct LinkRefusals {
     is_busy: bool,
     /// Many clients share the link, so no request may block it.
     pub is_shared: bool,
+    /// The writes for which the present WAIT waits.
+    pub awaited_writes: ReplicatedWrites,
 }
 
 impl LinkRefusals {
@@ -130,6 +132,15 @@ impl LinkRefusals {
             *self = Self { is_shared: self.is_shared, ..Self::default() };
         }
     }
+}
+
+/// The writes that the gateway has forwarded since the client's last WAIT.
+#[derive(Clone, Copy, Debug)]
+pub struct ForwardedWrites {
+    /// Version of the slot table at the first of them.
+    pub table_version: u64,
+    /// The lowest and the highest of their slots.
+    pub slots: (u16, u16),
 }
 
 /// State of a client that saves or receives snapshots.
@@ -162,6 +173,8 @@ pub struct Login {
     /// Unix time before which AUTH waits.
     pub next_attempt_ms: u64,
     pub proposal: Option<Box<UserProposal>>,
+    /// On a gateway's link, the user whose permissions also restrict the next scripts.
+    pub script_user: Option<Box<str>>,
 }
 
 /// State of one connection, owned by its task.
@@ -208,6 +221,7 @@ pub struct Session {
     pub caching: CachingState,
     /// Present after the first command on a replicated slot.
     pub replicated_writes: Option<Box<ReplicatedWrites>>,
+    pub forwarded_writes: Option<ForwardedWrites>,
     /// Present after SAVE or REPLCONF.
     pub snapshots: Option<Box<SnapshotSession>>,
     /// The session applies a snapshot or the commands of a primary, so no restriction holds for it.
@@ -242,6 +256,7 @@ impl Session {
             watch_flag: Arc::new(AtomicBool::new(false)),
             caching: CachingState::default(),
             replicated_writes: None,
+            forwarded_writes: None,
             snapshots: None,
             is_import: false,
         }

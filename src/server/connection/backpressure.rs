@@ -18,13 +18,14 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 use tracing::info;
 
-use super::{Connection, NextStep, TurnBudget};
+use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::base::limits::{
     DEADLOCK_MS, DEADLOCK_OUTPUT_BYTES, INPUT_BACKLOG_BYTES, UNAUTHENTICATED_OUTPUT_BYTES,
 };
 use crate::command::core::context::WorkerLocal;
 use crate::config::Config;
 use crate::hub::clients::flag;
+use crate::resp::reply::Reply;
 use crate::server::connection::scratch::Scratch;
 
 /// State of a connection whose client does not read.
@@ -60,6 +61,21 @@ impl Connection {
         }
     }
 
+    /// Bound of the replies while they are written, before `maxmemory-clients` can count them; 0 for none.
+    #[inline]
+    pub(super) fn reply_limit_bytes(&self, config: &Config) -> usize {
+        if self.guard.client.has(flag::NO_EVICT) { 0 } else { config.clients_limit_bytes() as usize }
+    }
+
+    /// Closes the connection without any of its replies, because a part of them is missing.
+    #[cold]
+    pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
+        worker.hub.clients.evict_client(&self.guard.client, reply.pending_bytes());
+        reply.discard();
+        self.pipeline.iter_mut().for_each(|pipeline| pipeline.discard_batch());
+        (self.held, self.state) = (None, ConnectionState::Aborted);
+    }
+
     /// Whether the connection keeps a buffer or a transaction while it waits, or did so the last time.
     #[inline]
     pub(super) fn has_report(&self) -> bool {
@@ -74,6 +90,7 @@ impl Connection {
     #[cold]
     pub(super) fn report(&mut self, worker: &mut WorkerLocal) {
         self.publish_input_size();
+        self.use_certificate(worker);
         let limit_bytes = worker.state.config().clients_limit_bytes();
         let (client, is_in_handshake) = (&self.guard.client, self.stream.is_in_handshake());
         client.set(flag::HANDSHAKE, is_in_handshake);

@@ -18,6 +18,7 @@ mod backpressure;
 mod batching;
 mod blocked_request;
 mod blocking;
+mod certificate;
 mod gateway;
 mod held;
 mod offload;
@@ -47,6 +48,7 @@ use crate::command::core::session::{Closing, Session};
 use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
 use crate::hub::clients::{flag, signal};
 use crate::resp::args::Args;
+use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
 use crate::resp::request::{RequestLimits, Scan, Scanner};
 use crate::server::gateway::{GatewayContext, Pipeline};
@@ -86,6 +88,8 @@ pub struct Connection {
     input_ended: bool,
     /// The client may have a share of `maxmemory-clients`, or be in its TLS handshake.
     must_report: bool,
+    /// The TLS handshake has yet to show whether the client's certificate names a user.
+    awaits_certificate: bool,
     /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
     pause: Option<Pin<Box<Sleep>>>,
     /// Set during a blocking command or an offloaded script.
@@ -131,6 +135,7 @@ impl Connection {
         login::connect(&guard.context.hub, &mut session);
         session.via_gateway = listener_kind == ListenerKind::Gateway;
         session.client.set(flag::GATEWAY, session.via_gateway);
+        session.client.set(flag::NO_EVICT, listener_kind == ListenerKind::Admin);
         session.network = if listener_kind == ListenerKind::External {
             ClientNetwork::External
         } else {
@@ -141,6 +146,7 @@ impl Connection {
 
     fn with_session(guard: ClientGuard, stream: ClientStream, session: Session) -> Self {
         Self {
+            awaits_certificate: stream.is_in_handshake(),
             stream,
             session,
             scanner: Scanner::new(),
@@ -389,10 +395,13 @@ impl Connection {
         let bulk_max = config.proto_max_bulk_len as usize;
         let pause_bytes = self.high_watermark(config);
         let hard_bytes = self.guard.client.output_limit(&config.client_output_buffer_limit).hard_bytes;
+        let limit_bytes = self.reply_limit_bytes(config);
         self.missing_bytes = 0;
+        self.use_certificate(worker);
         let mut unsent = self.unsent.take();
         let start = unsent.as_deref().map(Reply::mark);
         let reply = reply_buffer(&mut unsent, output, self.protocol);
+        reply.set_limit(limit_bytes);
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.begin_batch(&worker.hub, reply, pause_bytes);
         }
@@ -403,6 +412,7 @@ impl Connection {
             && budget.requests > 0
             && self.state == ConnectionState::Open
             && self.blocked.is_none()
+            && !reply.is_truncated()
         {
             if at >= prefetched_until {
                 if worker.state.last_end_ns - started_ns > YIELD_AFTER_NS {
@@ -435,19 +445,34 @@ impl Connection {
                 break;
             }
         }
-        self.scanner.release_excess();
-        self.protocol = reply.proto();
-        if let Some(pipeline) = &mut self.pipeline {
-            pipeline.finish_batch(&worker.hub, reply);
-        }
-        hold(&mut self.held, &mut self.session, start, reply);
-        self.check_output(worker, reply.pending_bytes(), hard_bytes);
+        self.end_execution(worker, reply, start, hard_bytes);
         self.unsent = unsent;
         worker.state.stats.busy_ns.add(worker.state.last_end_ns - started_ns);
         at
     }
 
-    /// Checks after a batch whether its replies may be sent. `reply_bytes` is the size of the unsent ones.
+    /// Ends a batch whose replies begin at `start`.
+    fn end_execution(
+        &mut self,
+        worker: &mut WorkerLocal,
+        reply: &mut Reply,
+        start: Option<OutputMark>,
+        hard_bytes: u64,
+    ) {
+        self.scanner.release_excess();
+        self.protocol = reply.proto();
+        reply.set_limit(0);
+        if reply.is_truncated() {
+            return self.evict_for_reply(worker, reply);
+        }
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.finish_batch(&worker.hub, reply);
+        }
+        hold(&mut self.held, &mut self.session, start, reply);
+        self.check_output(worker, reply.pending_bytes(), hard_bytes);
+    }
+
+    /// Checks whether replies may be sent. `reply_bytes` is the size of the unsent ones.
     fn check_output(&mut self, worker: &mut WorkerLocal, reply_bytes: usize, hard_bytes: u64) {
         // Like Redis, this closes the connection even if the socket could accept the replies.
         if hard_bytes != 0 && exceeds(reply_bytes + self.guard.client.outbox_bytes(), hard_bytes) {

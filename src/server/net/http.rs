@@ -2,7 +2,7 @@
 //!
 //! It has a thread of its own, so that a scrape does not delay clients. One request per connection, few
 //! connections at a time, short headers, no body, and a time limit bound its cost. It is read-only and has no
-//! password, so it listens on loopback by default.
+//! password, so it listens on loopback by default. With `tls-metrics`, a client certificate can protect `/metrics`.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,11 +18,13 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
 use crate::base::limits::{
@@ -30,6 +32,7 @@ use crate::base::limits::{
     HTTP_HEADERS_MAX,
 };
 use crate::config::Config;
+use crate::config::tls::TlsConfigs;
 use crate::hub::security::admission::Admission;
 use crate::server::net::listener::{self, BoundListener};
 
@@ -39,6 +42,17 @@ pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
 /// Checks whether the server accepts requests, or returns the reason in one line. Called for each request to
 /// `/readyz`.
 pub type ReadinessCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// Returns the present certificates. Called for each connection.
+pub type TlsSource = Arc<dyn Fn() -> Option<Arc<TlsConfigs>> + Send + Sync>;
+
+/// The parts of the server that the HTTP port needs.
+#[derive(Clone)]
+pub struct HttpSources {
+    pub metrics: MetricsRenderer,
+    pub readiness: ReadinessCheck,
+    pub tls: TlsSource,
+}
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
@@ -74,22 +88,16 @@ impl HttpServer {
         Ok(bound)
     }
 
-    /// Serves the bound listeners, or returns `None` if there are none. `ready` decides the reply of `/readyz`.
+    /// Serves the bound listeners, or returns `None` if there are none.
     /// On error nothing is running, and the message is a single line.
-    pub fn start(
-        bound: Vec<BoundListener>,
-        page: MetricsRenderer,
-        ready: ReadinessCheck,
-    ) -> Result<Option<Self>, String> {
+    pub fn start(bound: Vec<BoundListener>, sources: HttpSources) -> Result<Option<Self>, String> {
         if bound.is_empty() {
             return Ok(None);
         }
-        Self::spawn(bound, page, ready)
-            .map(Some)
-            .map_err(|error| format!("cannot start the HTTP port: {error}"))
+        Self::spawn(bound, sources).map(Some).map_err(|error| format!("cannot start the HTTP port: {error}"))
     }
 
-    fn spawn(bound: Vec<BoundListener>, page: MetricsRenderer, ready: ReadinessCheck) -> io::Result<Self> {
+    fn spawn(bound: Vec<BoundListener>, sources: HttpSources) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
         let mut local_addrs = Vec::new();
         let mut listeners = Vec::new();
@@ -103,7 +111,7 @@ impl HttpServer {
         let (stop, stopped) = watch::channel(false);
         let thread = thread::Builder::new()
             .name("larder-http".to_owned())
-            .spawn(move || run(&runtime, listeners, &page, &ready, &stopped))?;
+            .spawn(move || run(&runtime, listeners, &sources, &stopped))?;
         Ok(Self { local_addrs, stop, thread: Some(thread) })
     }
 
@@ -127,8 +135,7 @@ impl Drop for HttpServer {
 fn run(
     runtime: &Runtime,
     listeners: Vec<TcpListener>,
-    page: &MetricsRenderer,
-    ready: &ReadinessCheck,
+    sources: &HttpSources,
     stopped: &watch::Receiver<bool>,
 ) {
     runtime.block_on(async {
@@ -136,19 +143,14 @@ fn run(
         for listener in listeners {
             let mut stopped = stopped.clone();
             let shutdown = async move { drop(stopped.wait_for(|stop| *stop).await) };
-            ports.spawn(serve(listener, Arc::clone(page), Arc::clone(ready), shutdown));
+            ports.spawn(serve(listener, sources.clone(), shutdown));
         }
         while ports.join_next().await.is_some() {}
     });
 }
 
 /// Serves a listener until `shutdown` completes, and then cuts its open connections.
-pub async fn serve(
-    listener: TcpListener,
-    page: MetricsRenderer,
-    ready: ReadinessCheck,
-    shutdown: impl Future<Output = ()>,
-) {
+pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Future<Output = ()>) {
     let mut admission = Admission::new(HTTP_CONNECTIONS_MAX);
     // Dropped with all its tasks at the end of this function.
     let mut connections = JoinSet::new();
@@ -162,11 +164,11 @@ pub async fn serve(
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, _)) => {
-                let (page, ready, displaced) = (Arc::clone(&page), Arc::clone(&ready), admission.admit());
+                let (sources, displaced) = (sources.clone(), admission.admit());
                 connections.spawn(async move {
                     tokio::select! {
                         biased;
-                        () = connection(stream, page, ready) => {}
+                        () = connection(stream, sources) => {}
                         _ = displaced => {}
                     }
                 });
@@ -181,41 +183,52 @@ pub async fn serve(
     }
 }
 
-async fn connection(stream: TcpStream, page: MetricsRenderer, ready: ReadinessCheck) {
-    let limit = Duration::from_millis(HTTP_CONNECTION_MAX_MS);
-    let service = service_fn(move |request: Request<Incoming>| {
-        let response = route(request.method(), request.uri().path(), &page, &ready);
-        async move { Ok::<_, Infallible>(response) }
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limit)
-        .max_buf_size(HTTP_HEADER_MAX_BYTES)
-        .max_headers(HTTP_HEADERS_MAX)
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service);
-    match timeout(limit, connection).await {
+async fn connection(stream: TcpStream, sources: HttpSources) {
+    let served = async {
+        let tls =
+            (sources.tls)().and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
+        let Some((config, requires_certificate)) = tls else { return respond(stream, &sources, true).await };
+        let stream = TlsAcceptor::from(config).accept(stream).await?;
+        let may_scrape = !requires_certificate || stream.get_ref().1.peer_certificates().is_some();
+        respond(stream, &sources, may_scrape).await
+    };
+    match timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS), served).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!("HTTP port: {error}"),
         Err(_) => debug!("HTTP port: a connection took longer than {HTTP_CONNECTION_MAX_MS} ms"),
     }
 }
 
-fn route(
-    method: &Method,
-    path: &str,
-    page: &MetricsRenderer,
-    ready: &ReadinessCheck,
-) -> Response<Full<Bytes>> {
+async fn respond(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    sources: &HttpSources,
+    may_scrape: bool,
+) -> io::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| {
+        let response = route(request.method(), request.uri().path(), sources, may_scrape);
+        async move { Ok::<_, Infallible>(response) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS))
+        .max_buf_size(HTTP_HEADER_MAX_BYTES)
+        .max_headers(HTTP_HEADERS_MAX)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    connection.await.map_err(io::Error::other)
+}
+
+fn route(method: &Method, path: &str, sources: &HttpSources, may_scrape: bool) -> Response<Full<Bytes>> {
     if method != Method::GET && method != Method::HEAD {
         let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n".to_owned());
         refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
     match path {
-        "/metrics" => response(StatusCode::OK, EXPOSITION, page()),
+        "/metrics" if may_scrape => response(StatusCode::OK, EXPOSITION, (sources.metrics)()),
+        "/metrics" => response(StatusCode::FORBIDDEN, TEXT, "present a client certificate\n".to_owned()),
         "/healthz" => response(StatusCode::OK, TEXT, "alive\n".to_owned()),
-        "/readyz" => match ready() {
+        "/readyz" => match (sources.readiness)() {
             Ok(()) => response(StatusCode::OK, TEXT, "ready\n".to_owned()),
             Err(reason) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {reason}\n")),
         },
@@ -233,7 +246,7 @@ fn response(status: StatusCode, kind: HeaderValue, body: String) -> Response<Ful
 
 #[cfg(test)]
 mod tests {
-    use super::{HttpServer, MetricsRenderer, ReadinessCheck};
+    use super::{HttpServer, HttpSources, MetricsRenderer, ReadinessCheck};
     use crate::base::limits::HTTP_CONNECTIONS_MAX;
     use crate::config::types::BindAddress;
     use crate::server::net::listener;
@@ -250,7 +263,11 @@ mod tests {
             Arc::new(move || if flag.load(Ordering::Relaxed) { Ok(()) } else { Err("no lease".to_owned()) });
         let local = BindAddress::parse("127.0.0.1").expect("an address");
         let bound = listener::bind_one(local, 0, 16).expect("a free port").expect("loopback exists");
-        let http = HttpServer::spawn(vec![bound], page, ready).expect("a thread");
+        let http = HttpServer::spawn(
+            vec![bound],
+            HttpSources { metrics: page, readiness: ready, tls: Arc::new(|| None) },
+        )
+        .expect("a thread");
         let address = http.local_addrs()[0];
         (http, address)
     }

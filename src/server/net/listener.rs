@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -15,15 +15,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rustix::io::Errno;
+use rustls::ServerConfig;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use crate::base::limits::ACCEPT_BACKOFF_MS;
+use crate::base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX};
 use crate::config::Config;
-use crate::config::tls::ClientAuth;
+use crate::config::choices::ClientAuth;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, NewClient};
@@ -41,6 +42,8 @@ pub enum BoundListener {
     Gateway(std::net::TcpListener, SocketAddr),
     /// For clients outside the cluster's network.
     External(std::net::TcpListener, SocketAddr),
+    /// For operators.
+    Admin(std::net::TcpListener),
     Unix(std::os::unix::net::UnixListener, SocketFile),
 }
 
@@ -64,7 +67,8 @@ impl BoundListener {
             Self::Tcp(listener, _)
             | Self::Tls(listener, _)
             | Self::Gateway(listener, _)
-            | Self::External(listener, _) => listener.try_clone().ok(),
+            | Self::External(listener, _)
+            | Self::Admin(listener) => listener.try_clone().ok(),
             Self::Unix(..) => None,
         }
     }
@@ -127,6 +131,7 @@ fn inherit_or_bind(
 }
 
 /// Binds the ports for TLS, for the gateway and for external clients, if configured, at each address.
+/// The port for operators is on loopback only.
 fn bind_optional_ports(
     config: &Config,
     inherited: &mut Vec<std::net::TcpListener>,
@@ -146,6 +151,9 @@ fn bind_optional_ports(
             bound.push(BoundListener::External(listener, local));
         }
     }
+    let loopback = BindAddress { ip: Ipv4Addr::LOCALHOST.into(), optional: false };
+    let admin = bind_optional_port(inherited, loopback, config.admin_port, config)?;
+    bound.extend(admin.map(|(listener, _)| BoundListener::Admin(listener)));
     Ok(())
 }
 
@@ -274,6 +282,8 @@ pub enum ListenerKind {
     Gateway,
     /// For clients outside the cluster's network.
     External,
+    /// For operators. The limits for the number and the memory of clients do not apply.
+    Admin,
 }
 
 /// The accepting thread's access to one worker.
@@ -292,6 +302,8 @@ pub struct Acceptor {
     backoff_ms: u64,
     listener_kind: ListenerKind,
     uses_tls: bool,
+    /// The clients of `admin-port`, the oldest first.
+    operators: Vec<Arc<Client>>,
 }
 
 impl Acceptor {
@@ -305,6 +317,7 @@ impl Acceptor {
             backoff_ms: *ACCEPT_BACKOFF_MS.start(),
             listener_kind: ListenerKind::Main,
             uses_tls: false,
+            operators: Vec::new(),
         }
     }
 
@@ -315,14 +328,17 @@ impl Acceptor {
             BoundListener::Tcp(..) | BoundListener::Tls(..) | BoundListener::Unix(..) => ListenerKind::Main,
             BoundListener::Gateway(..) => ListenerKind::Gateway,
             BoundListener::External(..) => ListenerKind::External,
+            BoundListener::Admin(..) => ListenerKind::Admin,
         };
-        let follows_cluster = self.listener_kind != ListenerKind::Main && self.hub.config.load().tls_cluster;
+        let follows_cluster = matches!(self.listener_kind, ListenerKind::Gateway | ListenerKind::External)
+            && self.hub.config.load().tls_cluster;
         self.uses_tls = bound.tls_address().is_some() || follows_cluster;
         match bound {
             BoundListener::Tcp(listener, _)
             | BoundListener::Tls(listener, _)
             | BoundListener::Gateway(listener, _)
-            | BoundListener::External(listener, _) => {
+            | BoundListener::External(listener, _)
+            | BoundListener::Admin(listener) => {
                 let listener = TcpListener::from_std(listener)?;
                 loop {
                     let accepted = listener
@@ -364,7 +380,7 @@ impl Acceptor {
 
     async fn admit(&mut self, connection: IncomingConnection) {
         let config = self.hub.config.load();
-        let tls = self.hub.security.tls.read().clone().filter(|_| self.uses_tls);
+        let tls = self.tls_config();
         let needs_certificate = tls.is_some() && config.tls_auth_clients == ClientAuth::Yes;
         let is_open = || !needs_certificate && self.hub.security.users.default_user().is_open();
         if config.protected_mode && !connection.is_local && is_open() {
@@ -381,16 +397,19 @@ impl Acceptor {
             descriptor: connection.socket.as_raw_fd(),
             now_ms: self.hub.clock.wall_ms(),
         };
-        let Some(client) = self.hub.clients.register(new, config.maxclients as usize) else {
+        let is_admin = self.listener_kind == ListenerKind::Admin;
+        let limit = if is_admin { usize::MAX } else { config.maxclients as usize };
+        let Some(client) = self.hub.clients.register(new, limit) else {
             self.count_rejected();
             connection.reject(TOO_MANY_CLIENTS);
             return;
         };
+        if is_admin {
+            self.add_operator(&client);
+        }
         connection.set_options(config.tcp_keepalive);
         let socket = match tls {
-            Some(tls) => {
-                AcceptedSocket::Tls(TlsSocket::new(connection.socket.into(), Arc::clone(&tls.server)))
-            }
+            Some(tls) => AcceptedSocket::Tls(TlsSocket::new(connection.socket.into(), tls)),
             None if connection.is_unix => AcceptedSocket::Unix(connection.socket.into()),
             None => AcceptedSocket::Tcp(connection.socket.into()),
         };
@@ -399,6 +418,22 @@ impl Acceptor {
             Handoff { socket, client, origin: HandoffOrigin::Accepted(self.listener_kind) },
         )
         .await;
+    }
+
+    /// The present TLS configuration of this listener; `None` for plaintext.
+    fn tls_config(&self) -> Option<Arc<ServerConfig>> {
+        let tls = self.hub.security.tls.read().clone()?;
+        let external = tls.external.clone().filter(|_| self.listener_kind == ListenerKind::External);
+        external.or_else(|| tls.server.clone().filter(|_| self.uses_tls))
+    }
+
+    /// Closes the oldest connection of `admin-port` if there are too many, so that a new one always gets in.
+    fn add_operator(&mut self, client: &Arc<Client>) {
+        self.operators.retain(|known| !known.is_killed());
+        if self.operators.len() >= ADMIN_CLIENTS_MAX {
+            self.operators.remove(0).kill();
+        }
+        self.operators.push(Arc::clone(client));
     }
 
     /// Counts a rejected connection. Only the accepting thread writes this counter, so the first worker's can

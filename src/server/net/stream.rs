@@ -6,6 +6,7 @@ use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
+use rustls::pki_types::CertificateDer;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -42,6 +43,12 @@ impl ClientStream {
     /// Whether a TLS handshake has yet to end.
     pub fn is_in_handshake(&self) -> bool {
         matches!(self, Self::Tls(socket) if socket.is_in_handshake())
+    }
+
+    /// The verified certificate of a TLS client.
+    pub fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
+        let Self::Tls(socket) = self else { return None };
+        socket.peer_certificate()
     }
 
     /// Removes the socket from the reactor.

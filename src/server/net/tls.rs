@@ -1,16 +1,36 @@
 //! A client's socket with TLS. The first read performs the handshake, so the limits of a connection cover it, too.
+//!
+//! Handshakes take at most half of a worker's time. They take turns, and the worker serves established connections for
+//! as long as the last turns took.
 
+use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::sleep;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
+
+use crate::base::clock::thread_cpu_ns;
+
+/// Work on handshakes after which they pause. Timers are no finer than this.
+const HANDSHAKE_BURST_NS: u64 = 1_000_000;
+
+thread_local! {
+    /// The turn for a handshake on this thread. Waiters get it in their order.
+    static TURN: Arc<Mutex<()>> = Arc::default();
+    /// Work on handshakes since their last pause.
+    static SPENT_NS: Cell<u64> = const { Cell::new(0) };
+}
 
 /// The TCP socket below TLS. It can move to another thread's reactor while the session stays.
 enum Transport {
@@ -62,8 +82,34 @@ impl AsyncWrite for Transport {
     }
 }
 
+struct Handshake {
+    accept: Accept<Transport>,
+    turn: Option<Pin<Box<dyn Future<Output = OwnedMutexGuard<()>> + Send>>>,
+}
+
+impl Handshake {
+    /// Waits for its turn, and goes as far as the socket allows.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<TlsStream<Transport>>> {
+        let waiting = self.turn.get_or_insert_with(|| Box::pin(TURN.with(Arc::clone).lock_owned()));
+        let turn = ready!(waiting.as_mut().poll(cx));
+        self.turn = None;
+        let started_ns = thread_cpu_ns();
+        let outcome = Pin::new(&mut self.accept).poll(cx);
+        let spent_ns = SPENT_NS.take() + thread_cpu_ns() - started_ns;
+        if spent_ns < HANDSHAKE_BURST_NS {
+            SPENT_NS.set(spent_ns);
+        } else {
+            tokio::spawn(async move {
+                sleep(Duration::from_nanos(spent_ns)).await;
+                drop(turn);
+            });
+        }
+        outcome
+    }
+}
+
 enum Phase {
-    Handshake(Box<Accept<Transport>>),
+    Handshake(Box<Handshake>),
     Established(Box<TlsStream<Transport>>),
     Failed,
 }
@@ -80,7 +126,14 @@ impl std::fmt::Debug for TlsSocket {
 impl TlsSocket {
     /// Wraps an accepted socket that is not registered yet.
     pub fn new(socket: std::net::TcpStream, config: Arc<ServerConfig>) -> Self {
-        Self(Phase::Handshake(Box::new(TlsAcceptor::from(config).accept(Transport::Detached(socket)))))
+        let accept = TlsAcceptor::from(config).accept(Transport::Detached(socket));
+        Self(Phase::Handshake(Box::new(Handshake { accept, turn: None })))
+    }
+
+    /// The verified certificate of the client, after the handshake.
+    pub fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
+        let Phase::Established(stream) = &self.0 else { return None };
+        stream.get_ref().1.peer_certificates()?.first()
     }
 
     pub fn is_in_handshake(&self) -> bool {
@@ -89,7 +142,7 @@ impl TlsSocket {
 
     fn transport(&mut self) -> Option<&mut Transport> {
         match &mut self.0 {
-            Phase::Handshake(handshake) => handshake.get_mut(),
+            Phase::Handshake(handshake) => handshake.accept.get_mut(),
             Phase::Established(stream) => Some(stream.get_mut().0),
             Phase::Failed => None,
         }
@@ -97,6 +150,9 @@ impl TlsSocket {
 
     /// Registers the socket with the reactor of this thread, or removes it from there.
     pub fn set_registered(mut self, is_registered: bool) -> io::Result<Self> {
+        if let Phase::Handshake(handshake) = &mut self.0 {
+            handshake.turn = None;
+        }
         let transport = self.transport().ok_or(io::ErrorKind::NotConnected)?;
         *transport = match (mem::replace(transport, Transport::Closed), is_registered) {
             (Transport::Detached(socket), true) => Transport::Registered(TcpStream::from_std(socket)?),
@@ -112,7 +168,7 @@ impl TlsSocket {
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Pin<&mut (impl AsyncRead + AsyncWrite + Unpin + use<>)>>> {
         if let Phase::Handshake(handshake) = &mut self.0 {
-            let outcome = ready!(Pin::new(handshake).poll(cx));
+            let outcome = ready!(handshake.poll(cx));
             self.0 = Phase::Failed;
             self.0 = Phase::Established(Box::new(outcome?));
         }

@@ -1,5 +1,6 @@
 //! The fuzz targets. Each one reads arbitrary bytes and panics if a guarantee is violated.
 
+mod acl;
 mod blocks;
 mod configuration;
 mod dump;
@@ -11,6 +12,7 @@ mod reply;
 mod request;
 mod scripts;
 mod text;
+mod tls;
 mod voters;
 
 /// The name and the function of a target.
@@ -29,4 +31,6 @@ pub const ALL: &[Target] = &[
     ("rdb_file", rdb_file::run),
     ("replication_stream", replication_stream::run),
     ("scripts", scripts::run),
+    ("acl", acl::run),
+    ("tls", tls::run),
 ];

@@ -70,6 +70,8 @@ pub enum NodeMerge {
     Scan,
     /// As `AllOk`. If this node has the library already, others may load it all the same.
     LoadLibrary,
+    /// The smallest number of replicas among the nodes with slots.
+    FewestReplicas,
 }
 
 /// Whether the reply of a write waits until all in-sync replicas have the write, with `cluster-write-acks auto`.
