@@ -77,6 +77,11 @@ fn warn_if_open(hub: &Hub, config: &Config) {
     if is_reachable && config.port != 0 && hub.security.users.default_user().is_open() {
         warn!("every client that reaches port {} may read and change all keys; set requirepass", config.port);
     }
+    if config.admin_port != 0 && config.port == 0 && hub.security.users.default_user().is_open() {
+        warn!(
+            "admin-port needs no certificate, so every local process may read and change all keys; set requirepass"
+        );
+    }
 }
 
 fn load_users(hub: &Hub) -> Result<(), String> {

@@ -136,13 +136,13 @@ impl SlotSet {
 
 #[cfg(test)]
 mod tests {
-    use super::SlotSet;
+    use super::{SlotSet, UNITS_MAX};
 
     #[test]
     fn ranges_survive_a_round_trip() {
         let ranges = [(0, 0), (2, 63), (65, 128), (191, 16_383)];
         assert_eq!(SlotSet::from_ranges(&ranges).to_ranges(), ranges);
         let invalid = [(16_380, u16::MAX), (9, 3), (20_000, 20_001)];
-        assert_eq!(SlotSet::from_ranges(&invalid).to_ranges(), [(16_380, 16_383)]);
+        assert_eq!(SlotSet::from_ranges(&invalid).to_ranges(), [(16_380, UNITS_MAX as u16 - 1)]);
     }
 }

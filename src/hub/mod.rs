@@ -85,10 +85,12 @@ impl Hub {
     /// Counts the memory that clients share, adjusts the headroom, and warns if an import causes evictions. Call it from one thread, a few times
     /// per second.
     pub fn check_memory(&self) {
-        self.tracking.set_max_bytes(self.config.load().shared_limit_bytes() as usize);
-        self.clients
-            .memory
-            .set_shared_bytes(self.tracking.used_bytes() + self.scripting.cache.bytes() as usize);
+        let share_bytes = self.config.load().shared_limit_bytes();
+        self.tracking.set_max_bytes(share_bytes as usize);
+        // One large script may exceed the share until the next one arrives. Other clients must not be evicted for it.
+        let script_bytes =
+            self.scripting.cache.bytes().min(if share_bytes == 0 { u64::MAX } else { share_bytes });
+        self.clients.memory.set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
         let evicted = self.process.memory_headroom.adjust(&self.keyspace, self.clients.memory.bytes());
         if let Some(warning) = self.process.import_monitor.check(evicted, self.clock.wall_ms()) {
             tracing::warn!("{warning}");

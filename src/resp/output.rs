@@ -58,7 +58,9 @@ impl Output {
     /// Reserves capacity for copied bytes. Beyond the limit it returns false, and the caller leaves them out.
     #[inline]
     pub fn make_room(&mut self, additional_bytes: usize) -> bool {
-        self.copied.capacity() - self.copied.len() >= additional_bytes || self.grow(additional_bytes)
+        // `extend` may have doubled the capacity beyond the limit. No limit wraps around to the largest one.
+        let end = self.copied.capacity().min(self.limit_bytes.wrapping_sub(1));
+        self.copied.len() + additional_bytes <= end || self.grow(additional_bytes)
     }
 
     #[cold]

@@ -80,6 +80,16 @@ impl Reply {
         }
     }
 
+    /// Removes the output since `mark` if it is truncated, and returns whether it was. The output before `mark` must be
+    /// complete.
+    pub fn undo_truncation(&mut self, mark: OutputMark) -> bool {
+        let was_truncated = std::mem::take(&mut self.out.is_truncated);
+        if was_truncated {
+            self.truncate_to(mark);
+        }
+        was_truncated
+    }
+
     /// Drops all pending output with its memory. Earlier marks are invalid.
     #[cold]
     pub fn discard(&mut self) {

@@ -302,7 +302,7 @@ impl HostBridge {
         if self.has_short_hook.replace(true) { Ok(()) } else { self.set_hook(lua, SHORT_HOOK_INSTRUCTIONS) }
     }
 
-    /// Whether the hook needs [`Self::restore_hook`] after a script that has ended by itself.
+    /// Whether the hook needs [`Self::restore_hook`] after a script that was not stopped.
     pub fn has_short_hook(&self) -> bool {
         self.has_short_hook.get()
     }

@@ -133,7 +133,8 @@ fn a_reply_is_bounded_while_it_is_built() {
     let mget = encode(&["MGET"].into_iter().chain(std::iter::repeat_n("a", 100_000)).collect::<Vec<_>>());
     let docs =
         [b"MULTI\r\n".to_vec(), b"INFO\r\nCOMMAND DOCS\r\n".repeat(500), b"SET last 1\r\nEXEC\r\n".to_vec()];
-    for (before, input) in [mget, docs.concat()].iter().enumerate() {
+    let with_misses = encode(&["MGET"].into_iter().chain(["a", "b"].repeat(50_000)).collect::<Vec<_>>());
+    for (before, input) in [mget, with_misses, docs.concat()].iter().enumerate() {
         let mut hostile = server.connect();
         hostile.send_raw(input);
         while let Ok(reply) = hostile.try_receive() {
@@ -145,6 +146,12 @@ fn a_reply_is_bounded_while_it_is_built() {
     let script =
         "local keys = {} for at = 1, 7000 do keys[at] = 'a' end return redis.pcall('mget', unpack(keys))";
     assert!(client.cmd(&["EVAL", script, "0"]).to_string().contains("exceeds lua-memory-limit"));
+    // A script that has written stays on its worker, and a long one without writes moves to another thread.
+    for start in ["redis.call('set', 'c', 1)", "for at = 1, 3e6 do end"] {
+        let repeat = "local function many(a) local t = {} for at = 1, 2000 do t[at] = a end return t end";
+        let script = format!("{start} {repeat} return many(many(many(string.rep('x', 100000))))");
+        assert!(client.cmd(&["EVAL", &script, "0"]).to_string().contains("reply is too large"));
+    }
     assert!(peak_bytes(&server) < before_bytes + 80 * MEGABYTE, "{}", peak_bytes(&server) - before_bytes);
 }
 

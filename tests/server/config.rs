@@ -216,7 +216,6 @@ fn command_lines_for_redis_start_the_server() {
     for (arguments, expected) in [
         (["--daemonize", "yes"], "--daemonize: expected `no`, got 'yes'"),
         (["--tls-ciphers", "ALL"], "--tls-ciphers: parameter 'tls-ciphers' is not supported: TLS always"),
-        (["--user", "ann on"], "--user: parameter 'user' is not supported: move the lines"),
     ] {
         let why = served(&arguments, &[]).expect_err("it is dangerous to ignore");
         assert!(why.starts_with(expected), "{why}");

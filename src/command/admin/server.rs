@@ -109,7 +109,8 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let session = &mut *cx.session;
     let copies = match session.link_refusals.as_mut().filter(|_| !cx.data.keeps_locks) {
-        // A gateway's client may have written over any link. Its WAIT must not block this one for good.
+        // A gateway's client may have written over any link. The in-sync count caps the replicas wanted, so that
+        // WAIT cannot block a pooled link forever.
         Some(link) => {
             if session.retrying_since_ms == 0 {
                 link.awaited_writes = all_writes(cx.hub);

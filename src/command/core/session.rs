@@ -134,13 +134,15 @@ impl LinkRefusals {
     }
 }
 
-/// The writes that the gateway has forwarded since the client's last WAIT.
+/// The writes that the gateway has forwarded for a client, and that its next WAIT covers.
 #[derive(Clone, Copy, Debug)]
 pub struct ForwardedWrites {
     /// Version of the slot table at the first of them.
     pub table_version: u64,
     /// The lowest and the highest of their slots.
     pub slots: (u16, u16),
+    /// A WAIT has followed. The record stays until the next write, because the client may repeat a WAIT that has failed.
+    pub is_awaited: bool,
 }
 
 /// State of a client that saves or receives snapshots.

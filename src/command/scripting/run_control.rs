@@ -67,6 +67,8 @@ pub struct ScriptRun<'a> {
     /// Set at the first checkpoint: from then on SCRIPT KILL can find the script.
     registration: Option<Arc<RunningScript>>,
     has_written: bool,
+    /// Earlier commands of the transaction may have written.
+    is_in_transaction: bool,
     /// Number of the routing view, and version of its slot table, when the script first released its locks.
     released_at: Option<(u64, u64)>,
     /// Elapsed time at which other threads next get the clients that wait for this one.
@@ -89,6 +91,7 @@ impl<'a> ScriptRun<'a> {
             started_ns: cx.worker.last_end_ns,
             registration: None,
             has_written: false,
+            is_in_transaction: cx.data.keeps_locks,
             released_at: None,
             next_release_ns: 0,
             is_restartable,
@@ -103,7 +106,8 @@ impl<'a> ScriptRun<'a> {
         let elapsed_ns = cx.worker.clock.mono_ns().saturating_sub(self.started_ns);
         let run = Arc::clone(self.register(cx));
         let delays_shutdown = cx.hub.shutdown_signal.requested().is_some_and(|mode| {
-            mode == ShutdownMode::Immediate || !self.has_written && elapsed_ns > SHUTDOWN_GRACE_NS
+            let must_complete = self.has_written || self.is_in_transaction;
+            mode == ShutdownMode::Immediate || !must_complete && elapsed_ns > SHUTDOWN_GRACE_NS
         });
         if run.is_killed() || delays_shutdown {
             return Err(ScriptStopReason::Killed);

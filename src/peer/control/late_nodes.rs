@@ -9,7 +9,7 @@ use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::SlotTable;
 use crate::peer::node::Node;
 
-/// The knowledge of a process about the others, during its grace period.
+/// The peers that have come back since this node restarted.
 pub struct LateNodes {
     /// End of the grace period on the boot clock; 0 for a process without a snapshot.
     deadline_ns: u64,
@@ -36,11 +36,13 @@ impl LateNodes {
     }
 
     /// Whether a process without a lease should stay a member. It must have stopped before this one started, and own
-    /// slots that no replica can take over.
+    /// slots that no returned replica can take over.
     pub fn is_awaited(&mut self, node: &Node, table: &SlotTable, process: (NodeId, u64)) -> bool {
+        let has_returned = |id: NodeId| id == node.id() || self.seen.iter().any(|seen| seen.0 == id);
+        let has_successor = |slot: u16| table.in_sync(slot).any(|member| has_returned(member.id));
         let is_awaited = node.clock().boot_ns() < self.deadline_ns
             && !self.seen.contains(&process)
-            && table.owned_ranges(process.0).any(|range| table.in_sync(range.start).next().is_none());
+            && table.owned_ranges(process.0).any(|range| !has_successor(range.start));
         if is_awaited && self.logged.insert(process.0) {
             tracing::warn!(
                 "waiting for node {} to restart, for at most cluster-restart-grace",

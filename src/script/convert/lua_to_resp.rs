@@ -48,6 +48,7 @@ enum WalkKind {
 
 /// Writes `value`. `proto` is the script's choice by `redis.setresp`; `flatten` is the sandbox's function.
 pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function) -> ReplyErrors {
+    let was_complete = !reply.is_truncated();
     let mut writer = LuaReplyWriter {
         start: reply.mark(),
         reply,
@@ -57,6 +58,9 @@ pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function) 
         errors: ReplyErrors::default(),
     };
     writer.run(value);
+    if was_complete && writer.reply.undo_truncation(writer.start) {
+        writer.replace_with_error();
+    }
     writer.errors
 }
 
@@ -81,7 +85,7 @@ impl LuaReplyWriter<'_> {
             if let Some(value) = next.take() {
                 self.tables += usize::from(value.is_table());
                 let is_large = !stack.is_empty() && self.reply.bytes_since(self.start) > REPLY_MAX_BYTES;
-                if is_large || self.tables > TABLES_MAX {
+                if is_large || self.reply.is_truncated() || self.tables > TABLES_MAX {
                     return self.replace_with_error();
                 }
                 if depth >= DEPTH_MAX {

@@ -25,6 +25,8 @@ use crate::base::limits::{
 use crate::command::core::context::WorkerLocal;
 use crate::config::Config;
 use crate::hub::clients::flag;
+use crate::resp::error::Error;
+use crate::resp::output::OutputMark;
 use crate::resp::reply::Reply;
 use crate::server::connection::scratch::Scratch;
 
@@ -46,6 +48,15 @@ impl Backpressure {
         if matches!(self, Self::Blocked(_)) {
             *self = Self::Normal;
         }
+    }
+}
+
+/// Replaces a truncated reply with an error on a link from a gateway, because other clients share that link. `mark` is
+/// the start of the reply, or `None` on any other connection.
+#[inline]
+pub(super) fn keep_link_open(reply: &mut Reply, mark: Option<OutputMark>) {
+    if mark.is_some_and(|mark| reply.undo_truncation(mark)) {
+        reply.error(&Error::Fixed("ERR the command has run, but its reply exceeds maxmemory-clients"));
     }
 }
 

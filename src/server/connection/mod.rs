@@ -518,8 +518,9 @@ impl Connection {
         if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
             return false;
         }
+        let link_mark = self.session.link_refusals.is_some().then(|| reply.mark());
         match (execute(worker, &mut self.session, reply, args), &mut self.pipeline) {
-            (CommandOutcome::Done, None) => {}
+            (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {
                 let args = args.to_owned();
                 hold(&mut self.held, &mut self.session, None, reply);
@@ -551,13 +552,19 @@ impl Connection {
                 return false;
             }
         }
+        self.end_request();
+        true
+    }
+
+    /// Counts an executed request, which may have asked to close the connection.
+    #[inline]
+    fn end_request(&mut self) {
         self.guard.client.commands.add(1);
         match self.session.closing {
             None => {}
             Some(Closing::AfterReply) => self.state = ConnectionState::Closing,
             Some(Closing::Now) => self.state = ConnectionState::Aborted,
         }
-        true
     }
 
     /// Ends a batch: updates CLIENT LIST and writes the replies.

@@ -23,9 +23,11 @@ impl Connection {
         let Some((entry, slot)) = worker.state.waiting_command.take() else { return };
         let waiter = Waiter::for_offload(&self.guard.client);
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
+        let mut own_reply = Reply::new(reply.proto());
+        own_reply.set_limit(self.reply_limit_bytes(worker.state.config()));
         let parked = Box::new(ParkedCommand {
             session: mem::replace(&mut self.session, placeholder),
-            reply: Reply::new(reply.proto()),
+            reply: own_reply,
             args,
             command: entry,
             slot,

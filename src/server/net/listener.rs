@@ -27,7 +27,7 @@ use crate::config::Config;
 use crate::config::choices::ClientAuth;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
-use crate::hub::clients::{Client, NewClient};
+use crate::hub::clients::{Client, NewClient, flag};
 use crate::server::connection::transfer::MovedConnection;
 use crate::server::net::stream::AcceptedSocket;
 use crate::server::net::tls::TlsSocket;
@@ -427,11 +427,13 @@ impl Acceptor {
         external.or_else(|| tls.server.clone().filter(|_| self.uses_tls))
     }
 
-    /// Closes the oldest connection of `admin-port` if there are too many, so that a new one always gets in.
+    /// Closes a connection of `admin-port` if there are too many, so that a new one always gets in. The oldest
+    /// unauthenticated one goes first.
     fn add_operator(&mut self, client: &Arc<Client>) {
         self.operators.retain(|known| !known.is_killed());
         if self.operators.len() >= ADMIN_CLIENTS_MAX {
-            self.operators.remove(0).kill();
+            let unauthenticated = self.operators.iter().position(|known| known.has(flag::AWAITS_AUTH));
+            self.operators.remove(unauthenticated.unwrap_or(0)).kill();
         }
         self.operators.push(Arc::clone(client));
     }

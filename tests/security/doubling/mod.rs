@@ -69,7 +69,8 @@ impl Counter {
         let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", env!("CARGO_BIN_EXE_larder"));
         let path = write(dir.path(), "larder", &script);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("a mode");
-        let flags = "--threads 1 --shards 1 --slowlog-log-slower-than -1 --maxmemory 0 --hash-max-listpack-entries 128";
+        let flags = "--threads 1 --shards 1 --slowlog-log-slower-than -1 --maxmemory 0 --hash-max-listpack-entries 128 \
+                     --hll-sparse-max-bytes 100";
         let flags: Vec<&str> = flags.split(' ').collect();
         Self { server: Server::start_program(&path, &flags), dir, files: 0 }
     }

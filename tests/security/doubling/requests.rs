@@ -4,9 +4,9 @@ use larder::command::core::registry::Command;
 use larder::command::core::spec::CommandGroup;
 use larder::command::core::spec::arg::{Arg, ArgType};
 
-/// Commands with keys whose generated requests are all refused: they need a payload, a script or another server.
+/// Commands with keys whose generated requests are all refused: they need a payload, a script, a policy or another server.
 pub const FAILING: &[&str] =
-    &["restore", "restore-asking", "migrate", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
+    &["restore", "restore-asking", "migrate", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "object|freq"];
 
 /// The keys of a repeated argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +125,10 @@ impl Case {
                 ArgType::PureToken => {}
                 ArgType::OneOf => self.push(&arg.args[0], place, request),
                 ArgType::Block => {
-                    let needed = arg.args.iter().filter(|inner| !inner.optional || inner.name == "count");
+                    let needed = arg
+                        .args
+                        .iter()
+                        .filter(|inner| !inner.optional || inner.name == "count" && inner.token != "LIMIT");
                     needed.for_each(|inner| self.push(inner, place, request));
                 }
                 _ => request.push(self.value(arg, place)),
@@ -146,7 +149,7 @@ impl Case {
             ("cursor" | "start" | "min-idle-time" | "numreplicas" | "index", ArgType::Integer) => "0",
             ("timeout" | "db" | "destination-db" | "bit" | "rank", _) => "1",
             ("milliseconds" | "value", ArgType::Integer) if is_stream || self.is("bit") => "1",
-            ("seconds" | "milliseconds", _) | (_, ArgType::UnixTime) => "99999999999",
+            ("seconds" | "milliseconds", _) | (_, ArgType::UnixTime) => "9999999999",
             ("longitude" | "latitude" | "score" | "weight", _) => "1",
             ("min" | "max", _) if self.is("lex") => {
                 if arg.name == "min" {

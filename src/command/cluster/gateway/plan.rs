@@ -248,6 +248,7 @@ mod tests {
             let Some(policy) = policy.filter(|_| is_merged) else { continue };
             let expected = match rule {
                 GatewayRule::EachSlot(SlotMerge::Sum) | GatewayRule::AllNodes(NodeMerge::Sum) => "agg_sum",
+                GatewayRule::AllNodes(NodeMerge::FewestReplicas) => "agg_min",
                 GatewayRule::AllNodes(NodeMerge::AnyOk) => "one_succeeded",
                 GatewayRule::EachSlot(SlotMerge::AllOk)
                 | GatewayRule::AllNodes(NodeMerge::AllOk | NodeMerge::LoadLibrary) => "all_succeeded",

@@ -3,8 +3,6 @@
 //! A primary cannot know of writes that a failover has lost. So the gateway replies 0 if a written slot has changed its
 //! owner since.
 
-use std::mem::take;
-
 use super::Pipeline;
 use crate::base::slot::SLOT_COUNT;
 use crate::command::core::session::{ForwardedWrites, Session};
@@ -15,24 +13,28 @@ impl Pipeline {
     /// Records the slots of a request that writes.
     pub(super) fn record_write(&self, session: &mut Session, request: &PendingRequest) {
         let table_version = self.view.as_ref().map_or(0, |(_, view)| view.table.version);
+        session.forwarded_writes.take_if(|known| known.is_awaited);
         for part in &request.parts {
             let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| (slot.number(), slot.number()));
-            let known = session.forwarded_writes.get_or_insert(ForwardedWrites { table_version, slots });
+            let first = ForwardedWrites { table_version, slots, is_awaited: false };
+            let known = session.forwarded_writes.get_or_insert(first);
             known.slots = (known.slots.0.min(slots.0), known.slots.1.max(slots.1));
         }
     }
 
-    /// Whether a failover may have lost a write of the client since the last call.
+    /// Whether a failover may have lost a write of the client. Each loss is reported once.
     pub(super) fn take_lost_writes(&mut self, context: &mut GatewayContext<'_>) -> bool {
         let (hub, session) = (&context.worker.hub, &mut *context.session);
         let view = self.current_view(hub);
-        let has_new_owner = |ForwardedWrites { table_version, slots: (first, last) }| {
+        let has_new_owner = |writes: &mut ForwardedWrites| {
+            writes.is_awaited = true;
+            let ForwardedWrites { table_version, slots: (first, last), .. } = *writes;
             let mut ranges = view.table.ranges.iter();
             ranges.any(|range| range.start <= last && first <= range.end && range.epoch > table_version)
         };
         let local = session.replicated_writes.as_mut();
         let is_lost_here =
             local.is_some_and(|writes| writes.copies(&hub.replication, &session.client).is_none());
-        take(&mut session.forwarded_writes).is_some_and(has_new_owner) || is_lost_here
+        session.forwarded_writes.take_if(has_new_owner).is_some() || is_lost_here
     }
 }

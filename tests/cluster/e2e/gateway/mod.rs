@@ -495,3 +495,16 @@ fn early_requests_and_disconnects_do_not_affect_other_clients() {
     assert_eq!(client.reply().to_string(), "OK");
     assert!(client.is_closed_by_server());
 }
+
+#[test]
+fn a_reply_beyond_the_limit_leaves_the_shared_link_open() {
+    let cluster = start(&["--maxmemory-clients", "8mb"]);
+    let mut direct = cluster.connect(1);
+    let key = (0..).map(|number| format!("key:{number}")).find(|key| !direct.cmd(&["GET", key]).is_error());
+    let key = key.expect("a key of this node");
+    direct.check(&format!("SETRANGE {key} 3999 x"), "4000");
+    let mut client = connect(&cluster, 0);
+    let mget: Vec<&str> = ["MGET"].into_iter().chain(std::iter::repeat_n(&*key, 5_000)).collect();
+    assert!(client.cmd(&mget).to_string().contains("its reply exceeds maxmemory-clients"));
+    client.check(&format!("STRLEN {key}"), "4000");
+}
