@@ -10,7 +10,7 @@ import time
 
 from harness import Server, free_port
 
-REQUESTS, ROUNDS = 1_000_000, 5
+REQUESTS, ROUNDS = 1_000_000, 3
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 
 
