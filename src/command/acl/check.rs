@@ -148,7 +148,7 @@ pub(super) fn record_denial(
     hub.security.denials.record(denial, client, worker.now_ms, hub.config.load().acllog_max_len as usize);
 }
 
-/// Whether a script of the session may run a request. It records nothing.
+/// Whether the session's scripts may run a command. A denial does not appear in ACL LOG.
 pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let named =
         session.login.script_user.as_ref().map(|name| hub.security.users.get(name).unwrap_or_default());

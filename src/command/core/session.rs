@@ -137,7 +137,7 @@ impl LinkRefusals {
 /// The writes that the gateway has forwarded for a client, and that its next WAIT covers.
 #[derive(Clone, Copy, Debug)]
 pub struct ForwardedWrites {
-    /// Version of the slot table at the first of them.
+    /// Version of the slot table when the first write was forwarded.
     pub table_version: u64,
     /// The lowest and the highest of their slots.
     pub slots: (u16, u16),

@@ -1,4 +1,4 @@
-//! Requests of any size for a command, made from the arguments in its row, and the data that they need.
+//! Generates requests of a given size from a command's argument specification, and the keys that they need.
 
 use larder::command::core::registry::Command;
 use larder::command::core::spec::CommandGroup;
@@ -13,7 +13,7 @@ pub const FAILING: &[&str] =
 pub enum Keys {
     /// The first one is large, and the others have one element each.
     Distinct,
-    /// All are the same large one.
+    /// Every argument names the same large key.
     Same,
     Absent,
 }

@@ -10,7 +10,7 @@ use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::PendingRequest;
 
 impl Pipeline {
-    /// Records the slots of a request that writes.
+    /// Records the slots of a write, so that WAIT can detect their failover.
     pub(super) fn record_write(&self, session: &mut Session, request: &PendingRequest) {
         let table_version = self.view.as_ref().map_or(0, |(_, view)| view.table.version);
         session.forwarded_writes.take_if(|known| known.is_awaited);
