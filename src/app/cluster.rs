@@ -119,16 +119,16 @@ fn weight(config: &Config) -> u64 {
 
 /// Checks the secret of a node that other machines can reach.
 fn check_secret(config: &Config) -> Result<(), String> {
-    /// The placeholder of many examples.
-    const PUBLIC: &str = "change-me";
+    /// A shorter secret, such as `change-me`, can be guessed from a recorded handshake.
+    const LENGTH_MIN: usize = 16;
     match config.cluster_secret.expose() {
         _ if config.cluster_allow_insecure => Ok(()),
         "" => Err("cluster-secret: required for nodes on other machines; set the same secret on all nodes \
             (or cluster-allow-insecure, if the network is private)"
             .to_owned()),
-        PUBLIC => {
-            Err("cluster-secret: everyone knows this one; `openssl rand -hex 32` makes a good one".to_owned())
-        }
+        secret if secret.len() < LENGTH_MIN => Err(format!(
+            "cluster-secret: must have at least {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one"
+        )),
         _ => Ok(()),
     }
 }

@@ -6,10 +6,11 @@
 //! lock     mutexes without poisoning         geohash      52-bit positions of the GEO commands
 //! slot     hash tag, CRC16, hash slot        glob         patterns of KEYS, SCAN and PSUBSCRIBE
 //! limits   every fixed bound                 version      versions of Redis and Larder
-//! crc64    checksum of DUMP and RDB files
+//! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
 //! ```
 
 pub mod clock;
+pub mod cpu_yield;
 pub mod crc64;
 pub mod geohash;
 pub mod glob;

@@ -22,12 +22,11 @@
 //! - `table_client`: submits slot table changes to the leader, and installs new tables
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `pubsub`, `pubsub_state`: send published messages to other nodes, and receive theirs
+//! - `task_yield`: cooperative yielding during long work
 //! - `dispatch`: handles the requests of other nodes
 //! - `start`: creates a node and starts its tasks
-//! - `cpu_yield`: cooperative yielding during long work
 
 pub mod control;
-mod cpu_yield;
 pub mod dispatch;
 pub mod gossip;
 pub mod leader_hint;
@@ -43,4 +42,5 @@ pub mod rpc;
 pub mod slots;
 pub mod start;
 pub mod table_client;
+mod task_yield;
 pub mod transport;

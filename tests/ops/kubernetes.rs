@@ -171,7 +171,11 @@ fn the_grace_period_covers_the_longest_shutdown() {
 fn program(empty: Option<&str>, arguments: &[&str]) -> tool::Finished {
     let secrets = tempfile::tempdir().expect("a folder");
     for key in SECRET_KEYS {
-        fs::write(secrets.path().join(key), if empty == Some(key) { "" } else { "hush" }).expect("a file");
+        fs::write(
+            secrets.path().join(key),
+            if empty == Some(key) { "" } else { "sixteen or more characters" },
+        )
+        .expect("a file");
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
     command.args(arguments);

@@ -31,6 +31,8 @@ const FILL_PIPELINE: usize = 300;
 const PORT: u16 = 6379;
 /// Peer port on every address.
 pub const PEER_PORT: u16 = 16379;
+/// A `cluster-secret` in the form that the documentation recommends.
+pub const SECRET: &str = "3f9c1e7a5b2d8064c7e1a9f3b5d70286e4c0a8f1d3b597624e8c0a1f7d3b9562";
 /// Metrics port on the loopback address of every network namespace.
 const METRICS_PORT: &str = "9121";
 

@@ -8,6 +8,7 @@
 //! Only one test at a time uses the engine. The image contains the binary under test if that is static, as in
 //! `.ci/run`. Otherwise `docker/build` compiles one, which takes minutes.
 
+use super::cluster::SECRET;
 use super::tool::{self, Finished};
 use std::env;
 use std::fs;
@@ -165,7 +166,7 @@ impl Engine {
 
     /// The same command, but for this engine, and with the secrets that the compose files demand. Clients need no password.
     pub fn at(&self, mut command: Command) -> Command {
-        command.env("LARDER_CLUSTER_SECRET", "of-this-test").env("LARDER_REQUIREPASS", "");
+        command.env("LARDER_CLUSTER_SECRET", SECRET).env("LARDER_REQUIREPASS", "");
         if let Some(host) = &self.host {
             command.env("DOCKER_HOST", host);
         }

@@ -14,13 +14,13 @@ use tokio::time::sleep;
 use crate::base::slot::Slot;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{SlotMigration, SlotTable};
-use crate::peer::cpu_yield::yield_to_others;
 use crate::peer::node::Node;
 use crate::peer::replication::checksum::digest_seed;
 use crate::peer::replication::error::TransferError;
 use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::replication::streams::Process;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
+use crate::peer::task_yield::yield_to_others;
 use crate::store::migration::export::SlotExport;
 use crate::store::migration::send_buffer::SendBuffer;
 

@@ -6,9 +6,9 @@ use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
-use crate::peer::cpu_yield::yield_to_others;
 use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
+use crate::peer::task_yield::yield_to_others;
 use crate::store::index::ScanPosition;
 use crate::store::migration::import::SlotImport;
 

@@ -19,7 +19,7 @@ use crate::base::slot::slot_of;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::tracking::SlotLoss;
-use crate::peer::cpu_yield::yield_to_others;
+use crate::peer::task_yield::yield_to_others;
 
 /// Number of clients in a batch. A worker needs some 300 µs for their reactions.
 const CLIENTS_PER_BATCH: usize = 64;

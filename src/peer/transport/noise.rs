@@ -26,8 +26,8 @@ use super::frame::{
 };
 use super::frame::{fragments, greeting};
 use super::net::PeerStream;
+use crate::base::cpu_yield::yield_cpu;
 use crate::base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
-use crate::peer::cpu_yield::{LONG_FRAGMENT_BYTES, yield_cpu};
 use crate::peer::transport::connections::SendBacklog;
 use crate::peer::transport::peer_error::PeerError;
 
@@ -39,6 +39,8 @@ const HANDSHAKE_BYTES: usize = 32 + TAG_BYTES;
 pub const OPENING_BYTES: usize = GREETING_BYTES + HANDSHAKE_BYTES;
 /// Length of the prefix that holds the length of a frame.
 const LENGTH_BYTES: usize = 2;
+/// The thread yields its CPU after a fragment of this length, whose encryption takes some 50 µs.
+const LONG_FRAGMENT_BYTES: usize = 32 * 1024;
 
 /// Reason that a connection ended.
 #[derive(Debug)]
@@ -104,10 +106,14 @@ impl ClusterSecret {
     }
 }
 
-/// Derives a key from an operator's secret with PBKDF2. It takes about a tenth of a second.
+/// Derives a key from an operator's secret with PBKDF2, which takes 0.1 to 0.6 s. As in WPA2, 64 hexadecimal digits
+/// are a key already, so a node with such a secret starts without this delay.
 pub fn stretch(secret: &str, cluster_name: &str) -> Vec<u8> {
     /// OWASP's recommendation for HMAC-SHA-256.
     const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
+    if secret.len() == 64 && secret.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return secret.into();
+    }
     let (mut key, salt) = (vec![0; 32], format!("larder cluster-secret {cluster_name}"));
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, salt.as_bytes(), secret.as_bytes(), &mut key);
     key
@@ -438,5 +444,17 @@ impl Decryptor {
             self.input = BytesMut::new();
             self.plain = Vec::new();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::stretch;
+
+    #[test]
+    fn only_a_random_key_skips_the_key_derivation() {
+        let key = "0f".repeat(32);
+        assert_eq!(stretch(&key, "larder"), key.as_bytes());
+        assert_eq!(stretch(&key[1..], "larder").len(), 32);
     }
 }

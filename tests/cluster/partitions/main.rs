@@ -27,12 +27,11 @@ use history::{NEVER, Observation};
 use locks::{Grant, LOCKS, LockClients};
 use probe::{KEYS, Request, Watch};
 use support::client::Client;
-use support::cluster::Cluster;
+use support::cluster::{Cluster, SECRET};
 use support::namespaces::{self, LinkFaults, Network};
 
 /// Flags of all nodes. Histories are linearizable only if all replies wait for the replicas.
-const FLAGS: &[&str] =
-    &["--cluster-secret", "of all", "--protected-mode", "no", "--cluster-write-acks", "all"];
+const FLAGS: &[&str] = &["--cluster-secret", SECRET, "--protected-mode", "no", "--cluster-write-acks", "all"];
 /// `cluster-node-timeout`, which is also the length of a lease.
 const LEASE: Duration = Duration::from_millis(2000);
 /// Documented time until all slots are served again after a node was cut off.

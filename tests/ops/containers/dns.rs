@@ -116,7 +116,7 @@ impl<'e> Net<'e> {
         let cluster = [
             ["--env", seeds.as_str()],
             ["--env", "LARDER_CLUSTER_BOOTSTRAP_EXPECT=2"],
-            ["--env", "LARDER_CLUSTER_SECRET=of-this-test"],
+            ["--env", "LARDER_CLUSTER_SECRET"],
         ];
         self.engine.docker(&[&run[..], &six, cluster.as_flattened(), &[IMAGE]].concat());
     }

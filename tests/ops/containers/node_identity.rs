@@ -39,7 +39,7 @@ impl<'e> PersistentNodes<'e> {
         let cluster = [
             ["--env", "LARDER_CLUSTER_SEEDS=larder"],
             ["--env", "LARDER_CLUSTER_BOOTSTRAP_EXPECT=3"],
-            ["--env", "LARDER_CLUSTER_SECRET=of-this-test"],
+            ["--env", "LARDER_CLUSTER_SECRET"],
         ];
         self.engine.docker(&[&run[..], &data, cluster.as_flattened(), &[IMAGE]].concat());
     }

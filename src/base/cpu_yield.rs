@@ -1,4 +1,4 @@
-//! Cooperative yielding of the CPU between steps of long work: migrated keys, and slots that are purged.
+//! Cooperative yielding of the CPU between steps of long work: migrations, purges and snapshots.
 //!
 //! A busy thread may use its time slice of one to three milliseconds, while a worker on the same CPU has a
 //! request to answer. With these pauses the p99.9 latency of clients falls from 3.3 to 1.5 ms during a
@@ -11,8 +11,6 @@ use std::cell::Cell;
 
 use crate::base::clock::system_boot_ns;
 
-/// Fragments from this length on count as a step of their own: encryption takes some 50 µs.
-pub const LONG_FRAGMENT_BYTES: usize = 32 * 1024;
 /// A longer pause was used by other long work, not by requests.
 const LONG_PAUSE_NS: u64 = 1_000_000;
 /// Time without yielding after a long pause: one time slice.
@@ -21,12 +19,6 @@ const NO_YIELD_NS: u64 = 3_000_000;
 thread_local! {
     /// End of the time without yielding.
     static NO_YIELD_UNTIL_NS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// Yields to other threads on this CPU, and then to other tasks on this thread.
-pub async fn yield_to_others() {
-    yield_cpu();
-    tokio::task::yield_now().await;
 }
 
 /// Yields to other threads on this CPU. Costs half a microsecond if no thread waits.
