@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use crate::base::lock::{Mutex, MutexGuard};
-use crate::base::slot::Slot;
+use crate::base::slot::{SLOT_COUNT, Slot};
 use crate::cluster::id::NodeId;
 use crate::hub::clients::{Client, signal};
 use crate::store::key::ShardMap;
@@ -59,8 +59,11 @@ struct ReplicaSet {
 struct ShardProgress {
     /// For each node the last block that it has applied.
     applied: HashMap<NodeId, u64, RandomState>,
-    /// The replicas that count, for each slot that has any, as an index into `sets`.
-    set_of_slot: HashMap<Slot, u16, RandomState>,
+    /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is looked up here, so
+    /// it is a list by the slot's number within the shard. The list is empty until a slot has a replica.
+    set_of_slot: Vec<Option<u16>>,
+    /// Low bits of a slot's number, which select the shard.
+    shard_bits: u32,
     sets: Vec<ReplicaSet>,
     /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.
     departed: HashMap<Slot, u8, RandomState>,
@@ -71,11 +74,13 @@ struct ShardProgress {
 impl Replication {
     /// The state of a node without replicas.
     pub fn new(shard_map: &ShardMap) -> Self {
+        let progress =
+            || ShardProgress { shard_bits: shard_map.shards().ilog2(), ..ShardProgress::default() };
         Self {
             is_active: AtomicBool::new(false),
             failovers: AtomicU32::new(0),
             shard_map: shard_map.clone(),
-            shards: (0..shard_map.shards()).map(|_| Mutex::default()).collect(),
+            shards: (0..shard_map.shards()).map(|_| Mutex::new(progress())).collect(),
             flush_requests: Notify::new(),
         }
     }
@@ -218,7 +223,8 @@ impl Replication {
 
 impl ShardProgress {
     fn replicas(&self, slot: Slot) -> Option<&ReplicaSet> {
-        self.set_of_slot.get(&slot).map(|&index| &self.sets[usize::from(index)])
+        let index = (*self.set_of_slot.get(usize::from(slot.number() >> self.shard_bits))?)?;
+        self.sets.get(usize::from(index))
     }
 
     fn used_sets(&self) -> impl Iterator<Item = &ReplicaSet> {
@@ -226,7 +232,8 @@ impl ShardProgress {
     }
 
     fn set_replicas(&mut self, slot: Slot, nodes: &[NodeId]) {
-        if let Some(index) = self.set_of_slot.remove(&slot) {
+        let number = usize::from(slot.number() >> self.shard_bits);
+        if let Some(index) = self.set_of_slot.get_mut(number).and_then(Option::take) {
             self.sets[usize::from(index)].slots -= 1;
         }
         if nodes.is_empty() {
@@ -235,7 +242,8 @@ impl ShardProgress {
         let index =
             self.sets.iter().position(|set| *set.nodes == *nodes).unwrap_or_else(|| self.add_set(nodes));
         self.sets[index].slots += 1;
-        self.set_of_slot.insert(slot, index as u16);
+        self.set_of_slot.resize(SLOT_COUNT >> self.shard_bits, None);
+        self.set_of_slot[number] = Some(index as u16);
     }
 
     /// Returns the index of a new set. It replaces a free one, so there are never more sets than slots.

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use crate::hub::clients::Client;
 use crate::hub::replication::{Replication, WritePosition};
 
-/// Fewest writes for which the lists are pruned.
-const PRUNED_WRITES_MIN: usize = 64;
+/// Fewest writes for which the lists are pruned. Pruning locks each shard, so it should find several writes there.
+const PRUNED_WRITES_MIN: usize = 256;
 
 /// Writes of a connection while other nodes replicate its slots.
 #[derive(Debug, Default)]

@@ -93,6 +93,8 @@ pub async fn run(node: Arc<Node>) {
         }
         // Leases expire without an event, so rounds also run periodically.
         drop(timeout(Duration::from_millis(TICK_MS), table.changed()).await);
+        // Paused clients wait for the broadcast of a new table, so it precedes the next round.
+        tokio::task::yield_now().await;
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::slot_set::SlotSet;
@@ -71,15 +72,20 @@ impl<'a> HandOver<'a> {
     /// This node serves the slots again.
     pub async fn prepare<'p>(&self, pause: Pause<'p>) -> Result<Pause<'p>, TransferError> {
         let limit = Duration::from_millis(PAUSE_MAX_MS);
-        let prepared = async {
-            for (successor, slots) in &self.successors {
-                let table = self.node.ownership().table().full_version();
-                let request = RpcRequest::PrepareHandOver { slots: slots.to_ranges(), table };
-                match self.node.rpc().call(successor.0, &request, &[], 2 * limit).await?.response {
-                    RpcResponse::Done => {}
-                    other => return Err(other.into()),
+        let table = self.node.ownership().table().full_version();
+        let requests = self.successors.iter().map(|(successor, slots)| {
+            let (to, request) =
+                (successor.0, RpcRequest::PrepareHandOver { slots: slots.to_ranges(), table });
+            async move {
+                match self.node.rpc().call(to, &request, &[], 2 * limit).await?.response {
+                    RpcResponse::Done => Ok(()),
+                    other => Err(TransferError::from(other)),
                 }
             }
+        });
+        let requests: Vec<_> = requests.collect();
+        let prepared = async {
+            try_join_all(requests).await?;
             self.wait_for_replicas().await
         };
         timeout(limit, prepared).await.map_err(|_| TransferError::ReplicaBehind)??;

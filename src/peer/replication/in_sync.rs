@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::ReplicaChange;
 use crate::cluster::slot_table::{MembershipState, SlotTable, TableChange};
-use crate::peer::cpu_yield::yield_to_others;
 use crate::peer::node::Node;
 use crate::peer::replication::copy_batches::CopyBatches;
 use crate::peer::replication::copy_source::FirstCopy;
@@ -29,6 +29,9 @@ use crate::peer::table_client::SubmitError;
 const PERIOD_MS: u64 = 100;
 /// The same for proposals in a large cluster, for each member. All nodes together add replicas 20 times a second.
 const PERIOD_PER_MEMBER_MS: u64 = 50;
+/// Time without a new slot table before the replicas are planned, unless `PERIOD_MS` has passed. A plan takes
+/// milliseconds. New tables come in bursts during hand-overs, whose paused clients would wait for each plan.
+const SETTLE_MS: u64 = 20;
 /// Concurrent first copies from this node.
 const COPIES_MAX: usize = 2;
 
@@ -37,12 +40,7 @@ pub async fn run(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut sets = InSyncSets::new(Arc::clone(&node));
     loop {
-        let table = tables.borrow_and_update().clone();
-        // Paused clients wait for the first step, and for other tasks, but not for the plan.
-        if sets.follow_table(table) {
-            yield_to_others().await;
-            continue;
-        }
+        sets.follow_tables(&mut tables).await;
         sets.step();
         let has_work = sets.table.replicas > 0 || !sets.replicas.is_empty();
         tokio::select! {
@@ -118,6 +116,19 @@ impl InSyncSets {
             proposed_on: 0,
             proposed_ns: 0,
             grace: (0, 0),
+        }
+    }
+
+    /// Follows new slot tables until they have [settled](SETTLE_MS).
+    async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
+        let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
+        loop {
+            let table = tables.borrow_and_update().clone();
+            if !self.follow_table(table) || self.node.clock().mono_ns() >= deadline_ns {
+                return;
+            }
+            // The next round sees whether the table has changed.
+            let _ = timeout(Duration::from_millis(SETTLE_MS), tables.changed()).await;
         }
     }
 

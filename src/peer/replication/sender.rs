@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::peer::cpu_yield::yield_to_others;
 use crate::peer::node::Node;
-use crate::peer::replication::stream::KEEPALIVE_MS;
+use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
 use crate::peer::replication::streams::{Process, UnsealedShards};
 use crate::peer::rpc::message::RpcResponse;
+use crate::peer::task_yield::yield_to_others;
 
 /// Time for which changes gather in a block if no reply waits for them.
 const GATHER_MS: u64 = 1;
@@ -22,6 +22,8 @@ const GATHER_MS: u64 = 1;
 const IDLE_GATHER_MS: u64 = 10;
 /// Time without changes from which the longer pause is used.
 const IDLE_AFTER_MS: u64 = 1_000;
+/// A larger buffer is not kept for the next message.
+const RETAINED_BYTES_MAX: usize = MESSAGE_BYTES / 2;
 /// Timeout of the request that opens a stream.
 const OPEN_TIMEOUT_MS: u64 = 2_000;
 /// Shortest time between two streams.
@@ -57,6 +59,7 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
     let Some(wake) = streams.wake_signal(to) else { return };
     // A later stream to the same process has another signal, and a task of its own.
     let is_current = || streams.wake_signal(to).is_some_and(|current| Arc::ptr_eq(&current, &wake));
+    let mut payload = Vec::new();
     while is_current() {
         let opened_ns = node.clock().mono_ns();
         if !open(&node, to).await {
@@ -64,7 +67,11 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
             continue;
         }
         while is_current() && streams.open_stream(to).is_some() {
-            match streams.next_message(to) {
+            let message = streams.next_message(to, &mut payload);
+            if payload.capacity() > RETAINED_BYTES_MAX {
+                payload = Vec::new();
+            }
+            match message {
                 Some(message) => {
                     if let Err(error) = node.rpc().replicate(to.0, message.into()).await {
                         tracing::debug!("cannot send changes to a replica: {error}");

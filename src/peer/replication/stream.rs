@@ -275,7 +275,7 @@ impl Stream {
         self.in_flight.front().map(|message| message.sent_ns)
     }
 
-    /// The next message, with its number in the stream. `None` if there is nothing to send, or no credit.
+    /// Replaces `payload` with the next message, and returns its number. `None` if there is nothing to send, or no credit.
     /// `sealed` has the next block of each shard. Slots leave the stream if blocks with their changes were
     /// dropped.
     pub fn next_message(
@@ -283,19 +283,20 @@ impl Stream {
         keyspace: &Keyspace,
         sealed: &[u64],
         now_ns: u64,
-    ) -> Option<(u64, Vec<u8>)> {
+        payload: &mut Vec<u8>,
+    ) -> Option<u64> {
         if !self.is_open || self.in_flight_bytes >= self.credit {
             return None;
         }
         let mut message = SentMessage { sent_ns: now_ns, bytes: 0, blocks: Vec::new() };
-        let mut payload = Vec::new();
-        self.continue_long_block(&mut payload, &mut message.blocks);
+        payload.clear();
+        self.continue_long_block(payload, &mut message.blocks);
         let shards = self.shards.len();
         for shard in (self.first_shard..self.first_shard + shards).map(|number| number % shards) {
             if payload.len() >= MESSAGE_BYTES {
                 break;
             }
-            self.add_blocks(keyspace, (shard, sealed[shard]), &mut payload, &mut message.blocks);
+            self.add_blocks(keyspace, (shard, sealed[shard]), payload, &mut message.blocks);
             if !self.is_open {
                 return None;
             }
@@ -321,7 +322,7 @@ impl Stream {
         self.in_flight_bytes += message.bytes;
         self.in_flight.push_back(message);
         self.next_sequence += 1;
-        Some((self.next_sequence - 1, payload))
+        Some(self.next_sequence - 1)
     }
 
     fn add_blocks(
@@ -523,8 +524,8 @@ mod tests {
         /// Sends the next message. The replica receives it, unless it is lost. Returns the length of its
         /// payload.
         fn send(&mut self, is_lost: bool) -> Option<usize> {
-            let sealed = [self.sealed()];
-            let (sequence, payload) = self.stream.next_message(&self.keyspace, &sealed, self.now_ns)?;
+            let (sealed, mut payload) = ([self.sealed()], Vec::new());
+            let sequence = self.stream.next_message(&self.keyspace, &sealed, self.now_ns, &mut payload)?;
             if !is_lost {
                 assert_eq!(sequence, self.messages, "the messages are numbered");
                 self.messages += 1;

@@ -226,7 +226,8 @@ impl ReplicaStreams {
     }
 
     /// The next message for a replica, if there is one. A stream without responses is closed instead.
-    pub fn next_message(&self, to: Process) -> Option<Vec<u8>> {
+    /// `payload` is a buffer that the caller keeps between calls.
+    pub fn next_message(&self, to: Process, payload: &mut Vec<u8>) -> Option<Vec<u8>> {
         let (keyspace, now_ns) = (&self.hub.keyspace, self.hub.clock.mono_ns());
         self.state.lock().note_time(now_ns);
         self.with_stream(to, |(stream, sealed, _)| {
@@ -235,10 +236,10 @@ impl ReplicaStreams {
                 stream.close();
                 return None;
             }
-            let (sequence, payload) = stream.next_message(keyspace, sealed, now_ns)?;
+            let sequence = stream.next_message(keyspace, sealed, now_ns, payload)?;
             let (now_ms, known_missing) = (self.hub.clock.wall_ms(), stream.known_missing);
             let request = RpcRequest::Blocks { stream: stream.number, sequence, now_ms, known_missing };
-            Some(message::encode(&request, &payload))
+            Some(message::encode(&request, payload))
         })?
     }
 

@@ -54,6 +54,7 @@ impl Keyspace {
     pub fn prefetch_batch(&self, db: usize, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
         self.try_peek(db, targets, |db, target, _| {
             db.prefetch_index(target.hashed);
+            db.prefetch_log(target.hashed.slot);
             true
         });
         self.try_peek(db, targets, |db, target, previous| {

@@ -41,6 +41,14 @@ impl Db {
         self.observers.as_mut()?.log.as_deref_mut()
     }
 
+    /// Prefetches the log's state of a slot, which each write reads.
+    #[inline]
+    pub(in crate::store) fn prefetch_log(&self, slot: u32) {
+        if let Some(log) = self.log() {
+            log.prefetch(slot);
+        }
+    }
+
     /// Logs only the new bytes if the string that is about to replace an entry merely extends it.
     /// [`Db::end_patch`] must follow the replacement.
     pub(in crate::store) fn announce_patch(&mut self, key: &Key<'_>, found: Found, new: &[u8]) {

@@ -15,6 +15,7 @@ use ahash::RandomState;
 use bytes::Bytes;
 
 use crate::base::slot::Slot;
+use crate::store::cpu;
 use crate::store::migration::dirty_keys::KEY_OVERHEAD_BYTES;
 use crate::store::migration::wire::Record;
 use crate::store::replication::block::{Block, filtered, put_frame};
@@ -77,6 +78,12 @@ impl ReplicationLog {
     /// Number of the block with the last change of a slot; `None` if the slot is not logged.
     pub(super) fn last_change(&self, slot: u32) -> Option<u64> {
         self.slots.get(slot as usize).copied().filter(|&block| block != NOT_LOGGED)
+    }
+
+    /// Prefetches the [last change](Self::last_change) of a slot.
+    #[inline]
+    pub(super) fn prefetch(&self, slot: u32) {
+        self.slots.get(slot as usize).into_iter().for_each(cpu::prefetch_start);
     }
 
     /// Records that a logged slot changes.
