@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
+use crate::base::cpu_yield::yield_cpu;
 use crate::base::rng::Rng;
 use crate::base::version;
 use crate::cluster::saved_node::SavedNode;
@@ -113,7 +114,7 @@ fn write_keys(
     }
 }
 
-/// Keeps a snapshot below `save-max-rate`.
+/// Keeps a snapshot below `save-max-rate`, and lets workers on the same CPU run between its steps.
 struct Pacer {
     /// The time at which `bytes` are allowed, on the monotonic clock.
     due_ns: u64,
@@ -123,14 +124,18 @@ struct Pacer {
 impl Pacer {
     /// Longest pause after one step, so that a cancelled snapshot ends soon and an open slot closes soon.
     const PAUSE_MAX_NS: u64 = 100_000_000;
+    /// Shortest pause, because the thread may preempt a worker whenever it wakes.
+    const PAUSE_MIN_NS: u64 = 1_000_000;
 
     fn pause(&mut self, hub: &Hub, bytes: u64) {
         let (new_bytes, now_ns) = (bytes - std::mem::replace(&mut self.bytes, bytes), hub.clock.mono_ns());
         let cost_ns = new_bytes.saturating_mul(1_000_000_000).checked_div(hub.config.load().save_max_rate);
         self.due_ns = cost_ns
             .map_or(now_ns, |cost_ns| self.due_ns.max(now_ns.saturating_sub(CATCH_UP_MAX_NS)) + cost_ns);
-        if new_bytes > 0 && self.due_ns > now_ns {
-            thread::sleep(Duration::from_nanos(Self::PAUSE_MAX_NS.min(self.due_ns - now_ns)));
+        match self.due_ns.saturating_sub(now_ns) {
+            _ if new_bytes == 0 => {}
+            0..Self::PAUSE_MIN_NS => yield_cpu(),
+            ahead_ns => thread::sleep(Duration::from_nanos(Self::PAUSE_MAX_NS.min(ahead_ns))),
         }
     }
 }

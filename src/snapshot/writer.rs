@@ -12,8 +12,8 @@ use crate::store::value::rdb::{opcode, put_text};
 const HEADER: &[u8] = b"REDIS0010";
 /// Bytes from which a section ends after the next record. A damaged byte costs the keys of one section.
 const SECTION_BYTES: u64 = 1 << 20;
-/// Bytes of records that are collected for one write.
-const WRITE_BYTES: usize = 256 * 1024;
+/// Bytes of records that are collected for one write. A longer write would delay a worker on the same CPU.
+const WRITE_BYTES: usize = 32 * 1024;
 
 /// A file that is being written.
 #[derive(Debug)]

@@ -118,6 +118,20 @@ fn with_replicas_only_the_difference_is_sent() {
 }
 
 #[test]
+fn the_copies_of_a_node_that_never_returns_are_remade_after_the_grace() {
+    let mut cluster = Cluster::start(3, &["--dir", "{dir}", "--cluster-restart-grace", "1"]);
+    cluster.wait_ok();
+    cluster.fill((0..KEYS).map(|number| (name(number), "0".to_owned())));
+    stop(&mut cluster, 2);
+    cluster.wait("two nodes have a replica of each slot", || {
+        let fields = ["cluster_known_nodes", "cluster_slots_under_replicated", "cluster_replica_lag_ms"];
+        (0..2).all(|node| fields.map(|field| cluster.info(node, field)) == ["2", "0", "0"])
+    });
+    cluster.wait_ok();
+    assert_eq!(cluster_contents(&cluster).len(), KEYS);
+}
+
+#[test]
 fn all_nodes_stop_and_are_one_cluster_with_all_keys_again() {
     for (replicas, at_once) in [("0", true), ("0", false), ("1", true), ("1", false)] {
         let mut cluster = filled(replicas);

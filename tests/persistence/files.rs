@@ -40,6 +40,25 @@ fn redis_loads_and_accepts_our_file() {
     assert!(checked.status.success() && checked.all().contains("Checksum OK"), "{}", checked.all());
 }
 
+/// Files before version 5 have no checksum. Old servers also wrote TTLs in seconds, zipmaps and ziplists.
+#[test]
+fn a_file_in_the_oldest_encodings_is_loaded() {
+    let items: [&[u8]; 6] = [
+        b"REDIS0003\xfe\x00",
+        b"\xfd\x00\xff\xff\x7f\x00\x04text\x01a",
+        b"\xfd\x01\x00\x00\x00\x00\x07expired\x01a",
+        b"\x09\x04hash\x07\x01\x01f\x01\x00v\xff",
+        b"\x0a\x04list\x0e\x0e\x00\x00\x00\x0a\x00\x00\x00\x01\x00\x00\x01a\xff",
+        b"\x03\x04zset\x01\x01m\x031.5\xff",
+    ];
+    let (_dir, dir) = directory();
+    std::fs::write(format!("{dir}/dump.rdb"), items.concat()).expect("a file");
+    let server = start_loaded(&["--dir", &dir]);
+    let mut client = server.connect();
+    client.check_all("DBSIZE => 4\nEXPIRETIME text => 2147483392\nHSTRLEN hash f => 1\nLPOS list a => 0");
+    client.check("ZCOUNT zset 1.5 1.5", "1");
+}
+
 #[test]
 fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
     let (_dir, dir) = directory();

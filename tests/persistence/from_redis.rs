@@ -198,6 +198,22 @@ fn an_import_stops_if_the_target_is_too_small() {
     redis.connect().check("SET still writable", "OK");
 }
 
+#[test]
+fn flushes_and_swaps_of_the_source_are_repeated() {
+    let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
+    let server = Server::start(&["--replicaof", "127.0.0.1", &redis.port()]);
+    let (mut source, mut client) = (redis.connect(), server.connect());
+    wait_for_info(&mut client, "master_link_status", "up");
+    for (round, command) in ["SWAPDB 0 1", "FLUSHDB", "FLUSHALL"].into_iter().enumerate() {
+        pipeline(
+            &mut source,
+            [format!("SET before:{round} 1"), command.to_owned(), format!("SET after:{round} 1")],
+        );
+        wait_until("the last write arrives", || client.line(&format!("EXISTS after:{round}")).integer() == 1);
+        assert_equal(&contents(&mut server.connect(), 2), &contents(&mut redis.connect(), 2));
+    }
+}
+
 /// The target is suspended while the key expires there, as a long lag would do it.
 #[test]
 fn a_key_that_the_source_has_prolonged_in_time_is_not_lost() {

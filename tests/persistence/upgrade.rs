@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::data::{LARDER, assert_equal, contents, fill_all_types, info, larder, wait_for_info};
+use crate::data::{
+    LARDER, assert_equal, contents, fill_all_types, info, larder, start_loaded, wait_for_info,
+};
 use crate::from_redis::cluster_contents;
 use crate::snapshots::directory;
 use crate::support::client::Client;
@@ -58,6 +61,23 @@ fn a_program_that_does_not_run_is_refused() {
     );
     client.check("UPGRADE", "Upgrade requested");
     wait_until("the server refuses again", || !info(&mut client, "upgrade_error").is_empty());
+}
+
+#[test]
+fn keys_reach_the_disk_if_the_new_program_cannot_start() {
+    let (_dir, dir) = directory();
+    let link = format!("{dir}/larder");
+    symlink(LARDER, &link).expect("a link");
+    let server = Server::start_program(&link, &["--metrics-port", "0", "--dir", &dir]);
+    wait_for_info(&mut server.connect(), "loading", "0");
+    server.connect().check("SET key value", "OK");
+    // The program passes the checks, and is gone afterwards.
+    fs::remove_file(&link).expect("the link");
+    let script = format!("printf '#!/bin/sh\\n[ $1 = --version ] || rm $0\\n' >{link} && chmod +x {link}");
+    assert!(Command::new("sh").args(["-c", &script]).status().is_ok_and(|status| status.success()));
+    server.signal("USR2");
+    wait_until("the upgrade fails", || server.output().contains("cannot start the new program"));
+    start_loaded(&["--dir", &dir]).connect().check("STRLEN key", "5");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The steps of a snapshot over one slot of one database, and copy-before-write between them.
 //!
-//! A step encodes about [`STEP_BYTES`] or [`STEP_ENTRIES`], some 100 µs of work. A large collection takes several
+//! A step encodes about [`STEP_BYTES`] or [`STEP_ENTRIES`], which takes 20 to 100 µs. A large collection takes several
 //! steps, in which it must not change. Commands that write it [wait](Db::delays_write). A write that cannot wait, as
 //! in a script, encodes the rest itself.
 
@@ -16,7 +16,8 @@ use crate::store::value::Value;
 use crate::store::value::rdb::{self, Dialect, StepStart};
 
 const STEP_BYTES: usize = 128 * 1024;
-const STEP_ENTRIES: usize = 1024;
+/// A step ends with a bucket of the index, so most steps take one bucket.
+const STEP_ENTRIES: usize = 32;
 /// Leading bytes of an entry that are prefetched.
 const PREFETCH_BYTES: usize = 256;
 
