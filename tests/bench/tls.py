@@ -2,6 +2,7 @@
 
 usage: tls.py PROGRAM...
 """
+import contextlib
 import statistics
 import subprocess
 import sys
@@ -36,14 +37,23 @@ def storm_ms(server, port):
     return statistics.median(times), sorted(times)[len(times) * 99 // 100]
 
 
-with tempfile.TemporaryDirectory() as folder:
-    request = f"openssl req -x509 -newkey rsa:4096 -nodes -subj /CN=larder -out {folder}/cert -keyout {folder}/key"
-    subprocess.run(request.split(), check=True, **QUIET)
-    for program in sys.argv[1:]:
+@contextlib.contextmanager
+def tls_server(program, key):
+    """A server with a new key of this kind, and redis-benchmark's options for its TLS port."""
+    with tempfile.TemporaryDirectory() as folder:
+        request = f"openssl req -x509 -newkey {key} -nodes -subj /CN=larder -out {folder}/cert -keyout {folder}/key"
+        subprocess.run(request.split(), check=True, **QUIET)
         port = free_port()
         flags = f"--tls-port {port} --tls-cert-file {folder}/cert --tls-key-file {folder}/key --tls-auth-clients no".split()
         with Server(program, *flags, *([] if program.endswith("-server") else ["--threads", 1])) as server:
-            plain, tls = f"-p {server.port}", f"-p {port} --tls --insecure"
-            figures = map(statistics.median, zip(*(cpu_ns(server, plain) + cpu_ns(server, tls) for _ in range(ROUNDS))))
-            print(program, "ns in user space and in all: plain {:.0f} and {:.0f}, TLS {:.0f} and {:.0f}".format(*figures))
-            print(program, "PING beside handshakes: median {:.2f} ms, p99 {:.1f} ms".format(*storm_ms(server, tls)), flush=True)
+            yield server, f"-p {port} --tls --insecure"
+
+
+for program in sys.argv[1:]:
+    # Handshakes with this key take less than 1 % of the time.
+    with tls_server(program, "ec -pkeyopt ec_paramgen_curve:P-256") as (server, tls):
+        rounds = (cpu_ns(server, f"-p {server.port}") + cpu_ns(server, tls) for _ in range(ROUNDS))
+        figures = map(statistics.median, zip(*rounds))
+        print(program, "ns in user space and in all: plain {:.0f} and {:.0f}, TLS {:.0f} and {:.0f}".format(*figures))
+    with tls_server(program, "rsa:4096") as (server, tls):
+        print(program, "PING beside handshakes: median {:.2f} ms, p99 {:.1f} ms".format(*storm_ms(server, tls)), flush=True)
