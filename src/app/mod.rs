@@ -52,7 +52,7 @@ use crate::store::keyspace::Keyspace;
 /// The error is one line with the reason why the start failed.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> Result<(), String> {
     let config = store.load();
-    allocator::set_decay();
+    allocator::set_page_release(allocator::PageRelease::Delayed);
     store.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     warn_of_maxmemory(&config);
     let (program, inherited) = (Program::of_this_process(), upgrade::inherit());

@@ -66,13 +66,19 @@ pub fn environment(variables: impl Iterator<Item = (String, String)>) -> Result<
 }
 
 impl Setting {
-    /// The warning for a value that is ignored, because it asks for a feature that the server lacks.
+    /// The warning for a secret in a flag, or for an ignored value that asks for a feature that the server lacks.
     pub fn warning(&self) -> Option<String> {
         match self.param.kind {
             ValueKind::Only { value, why }
                 if !self.param.strict && !self.text.eq_ignore_ascii_case(value) =>
             {
                 Some(format!("{} is ignored, because {why}; remove it", self.place()))
+            }
+            _ if self.param.secret && self.origin.starts_with("--") && !self.text.is_empty() => {
+                Some(format!(
+                    "{} is visible to all users in the process list; use a file or the environment instead",
+                    self.origin
+                ))
             }
             _ => None,
         }

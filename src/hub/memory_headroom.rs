@@ -9,13 +9,16 @@
 //! evictions. The reserve shrinks once the store is full and resident memory is below its target. Without it,
 //! resident memory reaches 1.12 times `maxmemory` with values of mixed sizes.
 //!
-//! The sum of `maxmemory-clients` is reserved in addition, as far as it exceeds `ALLOWANCE_BYTES`.
+//! The memory of clients, functions and Lua interpreters is reserved in addition, beyond `ALLOWANCE_BYTES`. While that part
+//! exceeds the allowance, freed pages return to the system at once. The buffers of evicted clients would otherwise add
+//! a fifth of `maxmemory` for a moment.
 //!
 //! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
 //! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::metrics::allocator::{PageRelease, set_page_release};
 use crate::metrics::process;
 use crate::store::keyspace::Keyspace;
 
@@ -49,6 +52,8 @@ pub struct MemoryHeadroom {
     limit_bytes: AtomicU64,
     /// The part of the reserve for clients.
     client_bytes: AtomicU64,
+    /// Whether that part exceeds the allowance.
+    has_large_clients: AtomicBool,
     /// Evicted keys at the last adjustment.
     evicted: AtomicU64,
 }
@@ -60,6 +65,7 @@ impl MemoryHeadroom {
             baseline_bytes: process::resident_bytes(),
             limit_bytes: AtomicU64::new(0),
             client_bytes: AtomicU64::new(0),
+            has_large_clients: AtomicBool::new(false),
             evicted: AtomicU64::new(0),
         }
     }
@@ -84,7 +90,7 @@ impl MemoryHeadroom {
         let client_bytes =
             client_bytes.saturating_sub(ALLOWANCE_BYTES).max(recent_bytes).min(client_max_bytes);
         let kept_bytes =
-            keyspace.reserved_bytes().saturating_sub(self.client_bytes.swap(client_bytes, Ordering::Relaxed));
+            keyspace.reserved_bytes().saturating_sub(self.set_client_bytes(client_bytes, limit_bytes));
         let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
         let grown_bytes = process::resident_bytes().saturating_sub(self.baseline_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
@@ -95,6 +101,15 @@ impl MemoryHeadroom {
         let next_bytes = next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full);
         keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes);
         evicted
+    }
+
+    /// Replaces the part of the reserve for clients, and returns the earlier one.
+    fn set_client_bytes(&self, bytes: u64, limit_bytes: u64) -> u64 {
+        let is_large = bytes > limit_bytes / ALLOWANCE_DIVISOR;
+        if self.has_large_clients.swap(is_large, Ordering::Relaxed) != is_large {
+            set_page_release(if is_large { PageRelease::Immediate } else { PageRelease::Delayed });
+        }
+        self.client_bytes.swap(bytes, Ordering::Relaxed)
     }
 }
 

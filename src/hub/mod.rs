@@ -91,7 +91,11 @@ impl Hub {
         let script_bytes =
             self.scripting.cache.bytes().min(if share_bytes == 0 { u64::MAX } else { share_bytes });
         self.clients.memory.set_shared_bytes(self.tracking.used_bytes() + script_bytes as usize);
-        let evicted = self.process.memory_headroom.adjust(&self.keyspace, self.clients.memory.bytes());
+        let scripting::Scripting { cache, functions, .. } = &self.scripting;
+        let lua_bytes =
+            cache.interpreter_bytes() + functions.interpreter_bytes() + functions.current().bytes() as u64;
+        let evicted =
+            self.process.memory_headroom.adjust(&self.keyspace, self.clients.memory.bytes() + lua_bytes);
         if let Some(warning) = self.process.import_monitor.check(evicted, self.clock.wall_ms()) {
             tracing::warn!("{warning}");
         }

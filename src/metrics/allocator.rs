@@ -45,8 +45,18 @@ pub fn report() -> String {
 /// mixed sizes, resident memory is 1.11 times the limit; with the compiled-in second it is up to 1.15 times.
 const FREED_PAGES_MS: isize = 100;
 
-/// Applies `FREED_PAGES_MS` at process start.
-pub fn set_decay() {
+/// When freed pages return to the system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageRelease {
+    /// After `FREED_PAGES_MS`, so that the next allocations can reuse them.
+    Delayed,
+    /// At once. Each large allocation then causes page faults.
+    Immediate,
+}
+
+/// Sets when freed pages return to the system, unless `MALLOC_CONF` is set.
+pub fn set_page_release(release: PageRelease) {
+    let decay_ms = if release == PageRelease::Delayed { FREED_PAGES_MS } else { 0 };
     if std::env::var_os("MALLOC_CONF").is_some() {
         return;
     }
@@ -54,7 +64,7 @@ pub fn set_decay() {
     let names = arenas.map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));
     for name in names.chain(["arenas.dirty_decay_ms\0".to_owned()]) {
         // Arenas that do not exist yet refuse the setting and use the default on creation.
-        let _ = Access::<isize>::write(name.name(), FREED_PAGES_MS);
+        let _ = Access::<isize>::write(name.name(), decay_ms);
     }
 }
 
@@ -76,11 +86,11 @@ pub fn purge() -> Result<(), String> {
 mod tests {
     use tikv_jemalloc_ctl::{Access, AsName};
 
-    use super::{FREED_PAGES_MS, bytes, purge, report, set_decay};
+    use super::{FREED_PAGES_MS, PageRelease, bytes, purge, report, set_page_release};
 
     #[test]
     fn jemalloc_answers() {
-        set_decay();
+        set_page_release(PageRelease::Delayed);
         let decay_ms: isize = "arena.0.dirty_decay_ms\0".name().read().expect("the first arena is there");
         assert!(decay_ms == FREED_PAGES_MS || std::env::var_os("MALLOC_CONF").is_some());
         purge().expect("purged");

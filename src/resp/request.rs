@@ -155,6 +155,9 @@ impl Scanner {
         if self.ranges.capacity() > limits::ARGS_RETAINED_MAX && !self.is_inside_request() {
             self.ranges = Vec::new();
         }
+        if self.words.capacity() > limits::INLINE_WORDS_RETAINED_BYTES {
+            self.words = Vec::new();
+        }
     }
 
     #[inline]
@@ -537,6 +540,10 @@ mod tests {
             Scan::Request { consumed_bytes: giant.len() }
         );
         assert_eq!(scanner.args(&giant).len(), 10 * limits::ARGS_RETAINED_MAX);
+        let inline = [&[b'x'; 60_000][..], b"\r\n"].concat();
+        assert_eq!(scanner.scan(&inline, &LIMITS), Scan::Request { consumed_bytes: inline.len() });
+        scanner.release_excess();
+        assert_eq!(scanner.words.capacity(), 0);
     }
 
     fn requests() -> impl Strategy<Value = Vec<Vec<Vec<u8>>>> {

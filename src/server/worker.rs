@@ -25,6 +25,7 @@ use crate::command::core::context::WorkerLocal;
 use crate::command::scripting;
 use crate::hub::Hub;
 use crate::hub::clients::{flag, signal};
+use crate::hub::security::audit::AuditEvent;
 use crate::hub::stats::rates::Throughput;
 use crate::server::connection::Connection;
 use crate::server::connection::scratch::{ClientGuard, WorkerContext};
@@ -156,6 +157,9 @@ impl WorkerContext {
                 && client.has(flag::AWAITS_AUTH | flag::HANDSHAKE)
                 && now_ms > client.connected_ms + auth_ms;
             self.hub.clients.count_memory(client, memory_bytes);
+            if is_late {
+                self.hub.audit(client, AuditEvent::Denial, "did not authenticate within auth-timeout");
+            }
             if is_late || client.has(flag::CLOSING) && idle_ms > CLOSE_LINGER_MS {
                 client.kill();
             } else if timeout_ms > 0 && idle_ms > timeout_ms && !may_be_idle {

@@ -115,6 +115,14 @@ mod tests {
         keyspace
     }
 
+    #[test]
+    fn background_work_skips_a_busy_shard() {
+        let keyspace = filled(ExpiryUpdate::Clear);
+        let _command = keyspace.lock(0);
+        keyspace.maintain(0, NOW_MS, true);
+        assert!(keyspace.removals_unless_busy().is_none());
+    }
+
     /// Number of ticks to expire all keys at one slice a tick, and of pauses among them. Clients take `served_ns`
     /// between two ticks.
     fn rests(served_ns: u64) -> (u32, u32) {

@@ -254,7 +254,7 @@ fn scripts_that_exhaust_memory_or_stack_do_no_harm() {
     client.cmd(&["SET", "large", &"x".repeat(9 << 20)]);
     let reply = eval(&mut client, "return #redis.call('GET', KEYS[1])", &["large"], &[]);
     assert!(
-        reply.starts_with("-ERR The reply to a command of the script exceeds lua-memory-limit"),
+        reply.starts_with("-ERR The reply to a command of the script is too long: raise lua-memory-limit"),
         "{reply}"
     );
 }

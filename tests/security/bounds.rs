@@ -62,9 +62,29 @@ fn a_connection_must_authenticate_in_time_and_guesses_slowly() {
     known.check("AUTH secret", "OK");
     assert!(started.elapsed().as_millis() >= 300);
     assert!(server.output().contains("wrong password for the user default"));
-    known.check("CONFIG SET auth-timeout 1", "OK");
+    known.check("CONFIG SET auth-timeout 1 audit-log yes", "OK");
     assert!(stranger.is_closed_by_server());
+    wait_until("the timeout is logged", || server.output().contains("did not authenticate"));
     known.check("PING", "PONG");
+}
+
+#[test]
+fn guesses_that_must_wait_stay_in_the_socket() {
+    let server = Server::start(&["--threads", "1", "--requirepass", "secret", "--auth-timeout", "0"]);
+    let (mut observer, mut stranger) = (server.connect(), server.connect());
+    observer.check("AUTH secret", "OK");
+    let sending = std::thread::spawn(move || stranger.try_send_raw(&b"AUTH x\r\n".repeat(4 << 20)).is_ok());
+    let mut largest = |name: &str| {
+        let list = observer.line("CLIENT LIST").text();
+        let sizes = list.split_whitespace().filter_map(|field| field.strip_prefix(name));
+        sizes.map(|size| size.parse::<usize>().expect("a number")).max().unwrap_or(0)
+    };
+    wait_until("guesses wait", || largest("qbuf=") > 100);
+    // The one thread serves both clients in turn.
+    let buffered = (0..200).map(|_| largest("qbuf=")).max();
+    assert!(buffered < Some(MEGABYTE), "{buffered:?}");
+    observer.line("CLIENT KILL TYPE normal SKIPME yes");
+    assert!(!sending.join().expect("no panic"), "the server has read everything");
 }
 
 #[test]
@@ -78,7 +98,9 @@ fn short_requests_cannot_ask_for_endless_work() {
     let insert = client.line("EVAL table.insert({},4294967296-200000000,1) 0").to_string();
     assert!(insert.contains("position out of bounds"), "{insert}");
     assert!(client.cmd(&["CLIENT", "SETNAME", &"x".repeat(MEGABYTE)]).is_error());
-    for command in ["KEYS", "SCAN 0 MATCH", "SSCAN set 0 MATCH", "PUBSUB CHANNELS", "PSUBSCRIBE"] {
+    let of_keys = ["KEYS", "SCAN 0 MATCH", "SSCAN set 0 MATCH", "PUBSUB CHANNELS", "PSUBSCRIBE"];
+    let of_names = ["CONFIG GET", "FUNCTION LIST LIBRARYNAME", "COMMAND LIST FILTERBY PATTERN"];
+    for command in of_keys.into_iter().chain(of_names) {
         client.check(&format!("{command} {}", "*".repeat(4_097)), "-ERR pattern is longer than 4096 bytes");
     }
     // Comparing all pairs would take longer than the client waits.
@@ -145,7 +167,7 @@ fn a_reply_is_bounded_while_it_is_built() {
     client.check("GET last", "\"1\"");
     let script =
         "local keys = {} for at = 1, 7000 do keys[at] = 'a' end return redis.pcall('mget', unpack(keys))";
-    assert!(client.cmd(&["EVAL", script, "0"]).to_string().contains("exceeds lua-memory-limit"));
+    assert!(client.cmd(&["EVAL", script, "0"]).to_string().contains("raise lua-memory-limit"));
     // A script that has written stays on its worker, and a long one without writes moves to another thread.
     for start in ["redis.call('set', 'c', 1)", "for at = 1, 3e6 do end"] {
         let repeat = "local function many(a) local t = {} for at = 1, 2000 do t[at] = a end return t end";
@@ -181,6 +203,7 @@ fn the_memory_of_clients_counts_against_maxmemory() {
     let set = encode(&[b"SET".as_slice(), b"key", &vec![b'x'; MEGABYTE]]);
     hostile.send_raw(&[b"MULTI\r\n".to_vec(), set.repeat(40)].concat());
     wait_until("the transaction is reserved", || info(&server, "mem_reserved_bytes") > 40 * MEGABYTE);
+    wait_until("INFO shows it", || info(&server, "mem_clients_normal") > 40 * MEGABYTE);
     drop(hostile);
     wait_until("the reserve is released", || info(&server, "mem_reserved_bytes") < 26 * MEGABYTE);
 }

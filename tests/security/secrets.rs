@@ -13,6 +13,7 @@ fn config_get_hides_secrets() {
     client.check("CONFIG GET requirepass", r#"["requirepass", "(hidden)"]"#);
     client.check("CONFIG SET requirepass (hidden)", "OK");
     server.connect().check("AUTH hush-1", "OK");
+    assert!(server.output().contains("--requirepass is visible") && !server.output().contains("hush"));
 }
 
 #[test]
@@ -48,5 +49,5 @@ fn the_placeholder_is_refused_outside_loopback() {
         "--cluster-secret",
         "change-me",
     ];
-    assert!(refused_start(&flags).contains("everyone knows this one"));
+    assert!(refused_start(&flags).contains("must have at least 16 characters"));
 }

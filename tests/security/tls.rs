@@ -94,9 +94,11 @@ fn clients_need_a_certificate_of_the_authority_if_configured() {
             [Some(&own), None, Some(&foreign)].map(|client| own.cli(client, address, "PING\n") == "PONG\n");
         assert_eq!(served, expected, "{setting}");
     }
+    server.connect().check("CONFIG SET audit-log yes", "OK");
     let mut plain = crate::support::client::Client::connect(address).expect("a connection");
     plain.send_line("SET plain text");
     assert!(plain.try_receive().is_err());
+    wait_until("the failure is logged", || server.output().contains("TLS failed"));
     server.connect().check_all("DBSIZE => 0\nCONFIG SET auth-timeout 1 => OK");
     assert!(crate::support::client::Client::connect(address).expect("a connection").is_closed_by_server());
 }
@@ -188,6 +190,20 @@ fn an_expired_certificate_is_refused() {
     assert_eq!(own.cli(Some(&own), address, "PING\n"), "PONG\n");
     let flags = [&own.server_flags("1")[..], &["--tls-cert-file", &cert, "--tls-key-file", &key]].concat();
     assert!(refused_start(&flags).contains(&format!("tls-cert-file: {cert}: the certificate expired")));
+}
+
+#[test]
+fn a_missing_malformed_or_mismatched_file_ends_the_start() {
+    let Some(own) = Authority::new() else { return };
+    let (text, [_, other_key]) =
+        (crate::write(own.dir.path(), "text", "no PEM"), own.issue("other", "node", 1));
+    for name in ["tls-cert-file", "tls-key-file", "tls-ca-cert-file"] {
+        for path in [text.as_str(), "/missing", other_key.as_str()] {
+            let refusal =
+                refused_start(&[&own.server_flags("1")[..], &[&format!("--{name}"), path]].concat());
+            assert!(refusal.contains(name), "{name} {path}: {refusal}");
+        }
+    }
 }
 
 #[test]

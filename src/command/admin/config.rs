@@ -5,6 +5,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::elements::checked_pattern;
 use crate::command::dispatch::locks;
 use crate::command::dispatch::redact;
 use crate::metrics::workers::Totals;
@@ -69,7 +70,7 @@ const SUBCOMMANDS: &[Spec] = &[
 ];
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let patterns: Vec<&[u8]> = args.from_index(2).iter().collect();
+    let patterns: Vec<&[u8]> = args.from_index(2).iter().map(checked_pattern).collect::<Result<_, _>>()?;
     let found = cx.hub.config.get(&patterns);
     cx.reply.map(found.len());
     for (name, value) in &found {

@@ -14,6 +14,7 @@ use crate::command::core::spec::flags::{FLAG_NAMES, LOADING, NO_MANDATORY_KEYS, 
 use crate::command::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAMES, KeyFlags, KeySpec};
 use crate::command::core::spec::rules::GatewayRule;
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::elements::checked_pattern;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -245,7 +246,7 @@ impl<'a> ListFilter<'a> {
         match kind.to_ascii_lowercase().as_slice() {
             b"module" => Ok(Self::Module),
             b"aclcat" => Ok(Self::Category(category::by_name(value).unwrap_or(0))),
-            b"pattern" => Ok(Self::Pattern(value)),
+            b"pattern" => Ok(Self::Pattern(checked_pattern(value)?)),
             _ => Err(Error::Syntax),
         }
     }

@@ -29,7 +29,8 @@ use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
 const UNKNOWN: Error = Error::Fixed("ERR Unknown Redis command called from script");
 const WRONG_ARITY: Error = Error::Fixed("ERR Wrong number of args calling Redis command from script");
 const READ_ONLY: Error = Error::Fixed("ERR Write commands are not allowed from read-only scripts.");
-const LONG_REPLY: Error = Error::Fixed("ERR The reply to a command of the script exceeds lua-memory-limit");
+const LONG_REPLY: Error =
+    Error::Fixed("ERR The reply to a command of the script is too long: raise lua-memory-limit");
 const NOT_LOCAL: Error = Error::Fixed("ERR Script attempted to access a non local key in a cluster node");
 const CROSS_SLOT: Error =
     Error::Fixed("ERR Script attempted to access keys that do not hash to the same slot");

@@ -347,6 +347,11 @@ impl ClusterHandle {
         self.clients_awaiting_slots.lock().insert(client.id, Arc::clone(client));
     }
 
+    /// Forgets a client that has disconnected, and may have waited for a paused slot.
+    pub fn forget_waiting_client(&self, client: &Client) {
+        self.clients_awaiting_slots.lock().remove(&client.id);
+    }
+
     /// Wakes all clients that wait for a paused slot.
     pub fn wake_waiting_clients(&self) {
         for (_, client) in std::mem::take(&mut *self.clients_awaiting_slots.lock()) {

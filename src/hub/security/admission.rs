@@ -1,14 +1,15 @@
-//! A bound on connections that have not proved anything yet. The oldest one makes room for a new one, so silent
-//! connections cannot keep others out.
+//! A bound on connections that have not proved anything yet. A new one displaces the oldest connection of the address
+//! with the most connections. So neither silent connections nor a flood from one host can keep others out.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
 
 use tokio::sync::oneshot;
 
 /// The admitted connections, oldest first.
 pub struct Admission {
     max: usize,
-    admitted: VecDeque<oneshot::Sender<()>>,
+    admitted: VecDeque<(IpAddr, oneshot::Sender<()>)>,
 }
 
 /// Completes when its connection must close. Dropping it frees the place.
@@ -20,16 +21,25 @@ impl Admission {
     }
 
     /// Admits one more connection.
-    pub fn admit(&mut self) -> Displaced {
+    pub fn admit(&mut self, from: IpAddr) -> Displaced {
         if self.admitted.len() >= self.max {
-            self.admitted.retain(|place| !place.is_closed());
+            self.admitted.retain(|(_, place)| !place.is_closed());
         }
         if self.admitted.len() >= self.max {
-            self.admitted.pop_front();
+            self.displace();
         }
         let (place, displaced) = oneshot::channel();
-        self.admitted.push_back(place);
+        self.admitted.push_back((from, place));
         displaced
+    }
+
+    fn displace(&mut self) {
+        let mut counts: HashMap<IpAddr, usize> = HashMap::new();
+        self.admitted.iter().for_each(|(from, _)| *counts.entry(*from).or_default() += 1);
+        let most = counts.values().max();
+        if let Some(oldest) = self.admitted.iter().position(|(from, _)| counts.get(from) == most) {
+            self.admitted.remove(oldest);
+        }
     }
 }
 
@@ -37,19 +47,29 @@ impl Admission {
 mod tests {
     use tokio::sync::oneshot::error::TryRecvError;
 
-    use super::Admission;
+    use super::{Admission, IpAddr};
+
+    const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
     #[test]
     fn the_oldest_is_displaced_only_if_no_place_is_free() {
         let mut admission = Admission::new(2);
-        let (mut oldest, ended) = (admission.admit(), admission.admit());
+        let (mut oldest, ended) = (admission.admit(HOST), admission.admit(HOST));
         drop(ended);
-        let mut second = admission.admit();
+        let mut second = admission.admit(HOST);
         assert_eq!(oldest.try_recv(), Err(TryRecvError::Empty));
-        let _third = admission.admit();
+        let _third = admission.admit(HOST);
         assert_eq!(
             (oldest.try_recv(), second.try_recv()),
             (Err(TryRecvError::Closed), Err(TryRecvError::Empty))
         );
+    }
+
+    #[test]
+    fn a_flood_displaces_only_the_connections_of_its_address() {
+        let mut admission = Admission::new(4);
+        let mut other = admission.admit([10, 0, 0, 1].into());
+        let _flood: Vec<_> = (0..100).map(|_| admission.admit(HOST)).collect();
+        assert_eq!(other.try_recv(), Err(TryRecvError::Empty));
     }
 }

@@ -584,7 +584,8 @@ impl Tracking {
             return;
         }
         for number in 0..keyspace.shards() {
-            let mut shard = keyspace.lock(number);
+            // The next tick tries again.
+            let Some(mut shard) = keyspace.try_lock(number) else { return };
             if self.clients.load(Ordering::SeqCst) != 0 {
                 return;
             }

@@ -45,7 +45,7 @@ pub async fn serve(inner: Arc<PoolState>, listener: Box<dyn PeerListener>, handl
                     handler.clone(),
                     stream,
                     from,
-                    admission.admit(),
+                    admission.admit(from.ip()),
                 ));
             }
             Err(error) => {

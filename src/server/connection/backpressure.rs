@@ -114,6 +114,23 @@ impl Connection {
         !self.session.authenticated && self.blocked.is_none()
     }
 
+    /// Reads on while a request waits for its retry, to notice when the client leaves.
+    #[cold]
+    pub(super) fn read_while_paused(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        budget: &mut TurnBudget,
+    ) -> NextStep {
+        if self.is_draining() || self.input_ended {
+            NextStep::Close
+        } else if self.is_unauthenticated() {
+            NextStep::Wait
+        } else {
+            self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES)
+        }
+    }
+
     /// Reads on without executing requests, because the client must read its replies first.
     #[cold]
     pub(super) fn read_ahead(

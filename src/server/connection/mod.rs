@@ -38,8 +38,8 @@ use tokio::time::{Sleep, sleep};
 use tracing::{debug, info};
 
 use crate::base::limits::{
-    INPUT_BACKLOG_BYTES, MIGRATION_PAUSE_RETRY_MS, WRITE_SLICES, YIELD_AFTER_NS, YIELD_AFTER_READS,
-    YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES,
+    MIGRATION_PAUSE_RETRY_MS, WRITE_SLICES, YIELD_AFTER_NS, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS,
+    YIELD_AFTER_WRITES,
 };
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl::login;
@@ -47,6 +47,7 @@ use crate::command::core::context::WorkerLocal;
 use crate::command::core::session::{Closing, Session};
 use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
 use crate::hub::clients::{flag, signal};
+use crate::hub::security::audit::AuditEvent;
 use crate::resp::args::Args;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
@@ -233,13 +234,7 @@ impl Connection {
             (ConnectionState::Open, _) => {}
         }
         if self.is_paused(cx) {
-            // Reads on, to notice when the peer leaves.
-            let is_leaving = self.is_draining() || self.input_ended;
-            return if is_leaving {
-                NextStep::Close
-            } else {
-                self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES)
-            };
+            return self.read_while_paused(cx, scratch, budget);
         }
         if self.blocked.is_some() {
             return self.poll_blocked(cx, scratch, budget);
@@ -351,7 +346,11 @@ impl Connection {
                 NextStep::Continue
             }
             Err(error) => {
-                debug!("cannot read from {}: {error}", self.guard.client.peer);
+                let ClientGuard { context, client, .. } = &self.guard;
+                debug!("cannot read from {}: {error}", client.peer);
+                if error.kind() == io::ErrorKind::InvalidData {
+                    context.hub.audit(client, AuditEvent::Denial, format_args!("TLS failed: {error}"));
+                }
                 NextStep::Close
             }
         }

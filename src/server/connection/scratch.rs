@@ -108,6 +108,7 @@ impl Drop for ClientGuard {
             return;
         }
         self.context.hub.clients.unregister(&self.client);
+        self.context.hub.cluster.forget_waiting_client(&self.client);
         self.context.connection_count.fetch_sub(1, Ordering::Relaxed);
         self.context.stats.borrow().connections_closed.add(1);
     }

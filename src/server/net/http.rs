@@ -1,6 +1,7 @@
 //! HTTP port: `/metrics` for Prometheus, `/healthz` and `/readyz` for probes, and an index page.
 //!
-//! It has a thread of its own, so that a scrape does not delay clients. One request per connection, few
+//! It has a thread of its own, so that a scrape does not delay clients. A second thread renders the metrics, because
+//! that waits for the lock of each shard, and probes must not. One request per connection, few
 //! connections at a time, short headers, no body, and a time limit bound its cost. It is read-only and has no
 //! password, so it listens on loopback by default. With `tls-metrics`, a client certificate can protect `/metrics`.
 
@@ -21,8 +22,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::watch;
-use tokio::task::{JoinSet, yield_now};
+use tokio::sync::{Mutex, watch};
+use tokio::task::{JoinSet, spawn_blocking, yield_now};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
@@ -36,7 +37,7 @@ use crate::config::tls::TlsConfigs;
 use crate::hub::security::admission::Admission;
 use crate::server::net::listener::{self, BoundListener};
 
-/// Renders the metrics. The HTTP thread calls it for each request to `/metrics`.
+/// Renders the metrics. Called for each request to `/metrics`, one at a time.
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// Checks whether the server accepts requests, or returns the reason in one line. Called for each request to
@@ -54,6 +55,8 @@ pub struct HttpSources {
     pub tls: TlsSource,
 }
 
+/// The thread that renders the metrics ends after this time without a scrape.
+const RENDERER_IDLE_MAX: Duration = Duration::from_secs(600);
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 /// Content type of the Prometheus text format.
@@ -98,7 +101,12 @@ impl HttpServer {
     }
 
     fn spawn(bound: Vec<BoundListener>, sources: HttpSources) -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
+        let runtime = Builder::new_current_thread()
+            .enable_io()
+            .enable_time()
+            .thread_name("larder-metrics")
+            .thread_keep_alive(RENDERER_IDLE_MAX)
+            .build()?;
         let mut local_addrs = Vec::new();
         let mut listeners = Vec::new();
         for one in bound {
@@ -152,6 +160,7 @@ fn run(
 /// Serves a listener until `shutdown` completes, and then cuts its open connections.
 pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl Future<Output = ()>) {
     let mut admission = Admission::new(HTTP_CONNECTIONS_MAX);
+    let pages = Pages { sources, render_turn: Arc::new(Mutex::new(())) };
     // Dropped with all its tasks at the end of this function.
     let mut connections = JoinSet::new();
     tokio::pin!(shutdown);
@@ -163,12 +172,12 @@ pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl F
         };
         while connections.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, _)) => {
-                let (sources, displaced) = (sources.clone(), admission.admit());
+            Ok((stream, from)) => {
+                let (pages, displaced) = (pages.clone(), admission.admit(from.ip()));
                 connections.spawn(async move {
                     tokio::select! {
                         biased;
-                        () = connection(stream, sources) => {}
+                        () = connection(stream, pages) => {}
                         _ = displaced => {}
                     }
                 });
@@ -183,14 +192,37 @@ pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl F
     }
 }
 
-async fn connection(stream: TcpStream, sources: HttpSources) {
+/// The pages of one listener.
+#[derive(Clone)]
+struct Pages {
+    sources: HttpSources,
+    /// Held until the metrics are rendered, so that abandoned scrapes cannot queue up.
+    render_turn: Arc<Mutex<()>>,
+}
+
+impl Pages {
+    async fn metrics(&self) -> Response<Full<Bytes>> {
+        let (turn, render) =
+            (Arc::clone(&self.render_turn).lock_owned().await, Arc::clone(&self.sources.metrics));
+        let rendered = spawn_blocking(move || {
+            let _turn = turn;
+            render()
+        });
+        match rendered.await {
+            Ok(text) => response(StatusCode::OK, EXPOSITION, text),
+            Err(_) => response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "see the server's log\n".to_owned()),
+        }
+    }
+}
+
+async fn connection(stream: TcpStream, pages: Pages) {
     let served = async {
-        let tls =
-            (sources.tls)().and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
-        let Some((config, requires_certificate)) = tls else { return respond(stream, &sources, true).await };
+        let tls = (pages.sources.tls)()
+            .and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
+        let Some((config, requires_certificate)) = tls else { return respond(stream, &pages, true).await };
         let stream = TlsAcceptor::from(config).accept(stream).await?;
         let may_scrape = !requires_certificate || stream.get_ref().1.peer_certificates().is_some();
-        respond(stream, &sources, may_scrape).await
+        respond(stream, &pages, may_scrape).await
     };
     match timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS), served).await {
         Ok(Ok(())) => {}
@@ -201,12 +233,11 @@ async fn connection(stream: TcpStream, sources: HttpSources) {
 
 async fn respond(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    sources: &HttpSources,
+    pages: &Pages,
     may_scrape: bool,
 ) -> io::Result<()> {
-    let service = service_fn(|request: Request<Incoming>| {
-        let response = route(request.method(), request.uri().path(), sources, may_scrape);
-        async move { Ok::<_, Infallible>(response) }
+    let service = service_fn(|request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(route(request.method(), request.uri().path(), pages, may_scrape).await)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -218,17 +249,17 @@ async fn respond(
     connection.await.map_err(io::Error::other)
 }
 
-fn route(method: &Method, path: &str, sources: &HttpSources, may_scrape: bool) -> Response<Full<Bytes>> {
+async fn route(method: &Method, path: &str, pages: &Pages, may_scrape: bool) -> Response<Full<Bytes>> {
     if method != Method::GET && method != Method::HEAD {
         let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n".to_owned());
         refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
     match path {
-        "/metrics" if may_scrape => response(StatusCode::OK, EXPOSITION, (sources.metrics)()),
+        "/metrics" if may_scrape => pages.metrics().await,
         "/metrics" => response(StatusCode::FORBIDDEN, TEXT, "present a client certificate\n".to_owned()),
         "/healthz" => response(StatusCode::OK, TEXT, "alive\n".to_owned()),
-        "/readyz" => match (sources.readiness)() {
+        "/readyz" => match (pages.sources.readiness)() {
             Ok(()) => response(StatusCode::OK, TEXT, "ready\n".to_owned()),
             Err(reason) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {reason}\n")),
         },
@@ -257,7 +288,10 @@ mod tests {
     use std::time::Duration;
 
     fn started(ready: &Arc<AtomicBool>) -> (HttpServer, SocketAddr) {
-        let page: MetricsRenderer = Arc::new(|| "larder_up 1\n".to_owned());
+        started_with(Arc::new(|| "larder_up 1\n".to_owned()), ready)
+    }
+
+    fn started_with(page: MetricsRenderer, ready: &Arc<AtomicBool>) -> (HttpServer, SocketAddr) {
         let flag = Arc::clone(ready);
         let ready: ReadinessCheck =
             Arc::new(move || if flag.load(Ordering::Relaxed) { Ok(()) } else { Err("no lease".to_owned()) });
@@ -317,6 +351,24 @@ mod tests {
         assert!(head.starts_with("HTTP/1.1 200 ") && !head.contains("larder_up"), "{head}");
         let post = exchange(address, "POST /metrics HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n");
         assert!(post.starts_with("HTTP/1.1 405 ") && post.contains("allow: GET, HEAD"), "{post}");
+    }
+
+    #[test]
+    fn probes_are_answered_while_a_scrape_waits() {
+        let barrier = Arc::new(std::sync::Barrier::new(2));
+        let of_page = Arc::clone(&barrier);
+        let page = Arc::new(move || {
+            of_page.wait();
+            of_page.wait();
+            String::new()
+        });
+        let (_http, address) = started_with(page, &Arc::new(AtomicBool::new(true)));
+        let scrape = std::thread::spawn(move || get(address, "/metrics"));
+        barrier.wait();
+        let probe = std::thread::spawn(move || get(address, "/healthz")).join();
+        barrier.wait();
+        assert!(probe.is_ok_and(|text| text.ends_with("alive\n")));
+        assert!(scrape.join().is_ok_and(|text| text.contains("200 OK")));
     }
 
     #[test]

@@ -130,12 +130,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             entries += db.entries() as u64;
         }
     });
-    let buffers: u64 = hub
-        .clients
-        .list()
-        .iter()
-        .map(|client| client.unsent_bytes() + client.query_bytes.load(Ordering::Relaxed) as u64)
-        .sum();
+    let buffers: u64 = hub.clients.list().iter().map(|client| client.memory_bytes() as u64).sum();
     let config = context.cx.worker.config();
     text.field("used_memory", used);
     text.field("used_memory_human", human(used));

@@ -2,6 +2,7 @@
 
 use crate::base::glob;
 use crate::command::core::context::Cx;
+use crate::command::data::elements::checked_pattern;
 use crate::hub::scripting::functions::{Function, Library};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -13,7 +14,7 @@ const ENGINE: &[u8] = b"LUA";
 /// FUNCTION LIST.
 ///
 /// # Errors
-/// An argument is unknown or repeated.
+/// An argument is unknown or repeated, or the pattern is too long.
 pub fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (mut pattern, mut with_source) = (None, false);
     let mut rest = args.from_index(2).iter();
@@ -21,7 +22,8 @@ pub fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if !with_source && word.eq_ignore_ascii_case(b"withcode") {
             with_source = true;
         } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
-            pattern = Some(rest.next().ok_or(Error::Fixed("ERR library name argument was not given"))?);
+            let name = rest.next().ok_or(Error::Fixed("ERR library name argument was not given"))?;
+            pattern = Some(checked_pattern(name)?);
         } else {
             return Err(Error::err(format_args!("Unknown argument {}", String::from_utf8_lossy(word))));
         }
