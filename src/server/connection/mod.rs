@@ -10,7 +10,7 @@
 //! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, [`YIELD_AFTER_NS`], [`YIELD_AFTER_READS`] reads or
 //!   [`YIELD_AFTER_WRITES`] writes. So a long pipeline does not delay the worker's other clients.
 //! - While more than `client-output-high-watermark` bytes of replies are unsent, no request is executed, and at
-//!   most [`INPUT_BACKLOG_BYTES`] of input are read. `backpressure` relaxes both bounds for a client that sends on
+//!   most `INPUT_BACKLOG_BYTES` of input are read. `backpressure` relaxes both bounds for a client that sends on
 //!   without reading.
 //! - `client-query-buffer-limit` bounds all unprocessed input.
 
