@@ -66,22 +66,24 @@ pub fn environment(variables: impl Iterator<Item = (String, String)>) -> Result<
 }
 
 impl Setting {
-    /// The warning for a secret in a flag, or for an ignored value that asks for a feature that the server lacks.
+    /// The warning for a value that is ignored, or for a secret in a flag.
     pub fn warning(&self) -> Option<String> {
-        match self.param.kind {
-            ValueKind::Only { value, why }
-                if !self.param.strict && !self.text.eq_ignore_ascii_case(value) =>
-            {
-                Some(format!("{} is ignored, because {why}; remove it", self.place()))
-            }
-            _ if self.param.secret && self.origin.starts_with("--") && !self.text.is_empty() => {
-                Some(format!(
-                    "{} is visible to all users in the process list; use a file or the environment instead",
-                    self.origin
-                ))
-            }
-            _ => None,
+        if let Some(why) = self.reason_to_ignore() {
+            return Some(format!("{} is ignored, because {why}; remove it", self.place()));
         }
+        let is_exposed = self.param.secret && self.origin.starts_with("--") && !self.text.is_empty();
+        is_exposed.then(|| {
+            format!(
+                "{} is visible to all users in the process list; use a file or the environment",
+                self.origin
+            )
+        })
+    }
+
+    /// A value is ignored if it asks for a feature that the server lacks.
+    fn reason_to_ignore(&self) -> Option<&'static str> {
+        let ValueKind::Only { value, why } = self.param.kind else { return None };
+        (!self.param.strict && !self.text.eq_ignore_ascii_case(value)).then_some(why)
     }
 
     /// The origin, and the parameter's name unless the origin contains it.
@@ -94,7 +96,7 @@ impl Setting {
 
     /// Stores the value unless it is ignored. The error is one line with the origin and the expected value.
     pub fn store(&self, config: &mut Config) -> Result<(), String> {
-        if self.warning().is_some() {
+        if self.reason_to_ignore().is_some() {
             return Ok(());
         }
         let Self { param, text, .. } = self;

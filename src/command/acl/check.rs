@@ -1,7 +1,6 @@
 //! Decides whether a session may run a request. A user without restrictions costs one comparison.
 
 use crate::base::glob;
-use crate::command::admin::client::GATEWAY_USER;
 use crate::command::core::client_line::client_line;
 use crate::command::core::context::WorkerState;
 use crate::command::core::keys;
@@ -57,8 +56,7 @@ fn check_restricted(
     if !session.authenticated {
         return Err(Error::NoAuth);
     }
-    // This request only narrows the rights of scripts, and a gateway sends the script without waiting for the reply.
-    if command.full_name == "client|capa" && &args[2] == GATEWAY_USER.as_bytes() {
+    if command.spec.needs_no_permission.is_some_and(|is_exempt| is_exempt(args)) {
         return Ok(());
     }
     let login = &mut session.login;

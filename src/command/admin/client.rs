@@ -238,6 +238,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .complexity("O(1).")
         .summary("Announces capabilities of the client. It has no effect for applications.")
         .args(&[Arg::string("capability").multiple()])
+        .needs_no_permission(names_script_user)
         .reply(Shape::Ok)
         .finish(),
     tracking::TRACKING,
@@ -524,9 +525,15 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Such a request only narrows the rights of scripts. It must not fail, because the gateway sends the script without
+/// waiting for the reply.
+fn names_script_user(args: Args<'_>) -> bool {
+    args.get(2) == Some(GATEWAY_USER.as_bytes())
+}
+
 fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let has = |capability: &str| args.from_index(2).iter().any(|word| word == capability.as_bytes());
-    if &args[2] == GATEWAY_USER.as_bytes() {
+    if names_script_user(args) {
         cx.session.login.script_user = args.get(3).map(|name| String::from_utf8_lossy(name).into());
     } else if has(GATEWAY_ORDER) {
         let ordered = cx.session.link_refusals.get_or_insert_default();

@@ -62,6 +62,7 @@ impl SpecBuilder {
                 secret_args: None,
                 channels: None,
                 hidden_keys: None,
+                needs_no_permission: None,
                 for_subscribers: false,
                 all_shards: false,
                 keeps_caching: false,
@@ -212,6 +213,12 @@ impl SpecBuilder {
     /// Sets a function that finds secret arguments. Required if an argument is named `password`.
     pub const fn secret_args(mut self, finder: SecretFinder) -> Self {
         self.spec.secret_args = Some(finder);
+        self
+    }
+
+    /// Sets a function that tells whether every authenticated user may send a request.
+    pub const fn needs_no_permission(mut self, is_exempt: fn(Args<'_>) -> bool) -> Self {
+        self.spec.needs_no_permission = Some(is_exempt);
         self
     }
 
