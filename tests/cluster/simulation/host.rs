@@ -98,8 +98,9 @@ impl Host {
         let name = format!("node-{}", plan.number);
         let dir = plan.is_durable.then(|| {
             let memory = std::path::Path::new("/dev/shm");
-            let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
-            made.expect("a directory")
+            let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
+            // All simulations draw the same random names. After collisions, tempfile would read the seeded generator.
+            TempDir::with_prefix_in(format!("larder-{}-", std::process::id()), parent).expect("a directory")
         });
         let process: Cell = Rc::default();
         let ip = sim.lookup(name.as_str());
