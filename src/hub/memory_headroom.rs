@@ -52,7 +52,7 @@ pub struct MemoryHeadroom {
     limit_bytes: AtomicU64,
     /// The part of the reserve for clients.
     client_bytes: AtomicU64,
-    /// Whether that part exceeds the allowance.
+    /// Whether `client_bytes` exceeds 1/`ALLOWANCE_DIVISOR` of `maxmemory`.
     has_large_clients: AtomicBool,
     /// Evicted keys at the last adjustment.
     evicted: AtomicU64,

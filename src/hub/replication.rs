@@ -62,7 +62,7 @@ struct ShardProgress {
     /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is looked up here, so
     /// it is a list by the slot's number within the shard. The list is empty until a slot has a replica.
     set_of_slot: Vec<Option<u16>>,
-    /// Low bits of a slot's number, which select the shard.
+    /// Number of low bits in a slot's number that select the shard.
     shard_bits: u32,
     sets: Vec<ReplicaSet>,
     /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.

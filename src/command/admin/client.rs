@@ -525,8 +525,8 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Such a request only narrows the rights of scripts. It must not fail, because the gateway sends the script without
-/// waiting for the reply.
+/// Detects a CLIENT CAPA that names the user for a gateway's next scripts. ACL never denies it, because the script would then
+/// run with the permissions of the gateway's connection.
 fn names_script_user(args: Args<'_>) -> bool {
     args.get(2) == Some(GATEWAY_USER.as_bytes())
 }

@@ -1,5 +1,5 @@
-//! A bound on connections that have not proved anything yet. A new one displaces the oldest connection of the address
-//! with the most connections. So neither silent connections nor a flood from one host can keep others out.
+//! This module limits the number of unauthenticated connections. At the limit, the IP address with the most connections loses its
+//! oldest one. So neither idle connections nor a flood from one host can lock other hosts out.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;

@@ -93,7 +93,7 @@ pub async fn run(node: Arc<Node>) {
         }
         // Leases expire without an event, so rounds also run periodically.
         drop(timeout(Duration::from_millis(TICK_MS), table.changed()).await);
-        // Paused clients wait for the broadcast of a new table, so it precedes the next round.
+        // The yield lets `broadcast_table` run first, because paused slots resume only when the new table arrives.
         tokio::task::yield_now().await;
     }
 }

@@ -119,7 +119,7 @@ impl InSyncSets {
         }
     }
 
-    /// Follows new slot tables until they have [settled](SETTLE_MS).
+    /// Applies new slot tables until none has arrived for `SETTLE_MS`, or `PERIOD_MS` has passed.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
         let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
         loop {
