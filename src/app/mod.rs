@@ -57,6 +57,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
     warn_of_maxmemory(&config);
     let (program, inherited) = (Program::of_this_process(), upgrade::inherit());
     let hub = build(store);
+    hub.persistence.status().upgrade = inherited.failure.map(Err);
     let reload = security::start(&hub)?;
     // The request fails if one is pending, or if there is nothing to reload.
     let on_hangup = move || {

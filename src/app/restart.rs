@@ -130,10 +130,13 @@ pub fn end(
                 })
                 .ok()
         });
-    if in_memory.is_none() {
-        // The new program should serve in any case.
-        save_file().unwrap_or_else(|reason| error!("{reason}"));
+    // The next program should serve in any case.
+    let save_or_log = || save_file().unwrap_or_else(|reason| error!("{reason}"));
+    let is_in_memory = in_memory.is_some();
+    if !is_in_memory {
+        save_or_log();
     }
-    let error = program.replace_this_process(in_memory, listeners);
-    save_file().and(Err(format!("cannot start the new program: {error}")))
+    // The running program may reject a configuration that was written for the new one.
+    let on_failure = || is_in_memory.then(save_or_log).unwrap_or_default();
+    Err(format!("cannot restart: {}", program.replace_this_process(in_memory, listeners, on_failure)))
 }

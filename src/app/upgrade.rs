@@ -2,7 +2,7 @@
 //!
 //! The process keeps its id, so a supervisor or a container does not notice. The new program receives the TCP listeners
 //! and a snapshot in memory (memfd) through a socket that is its standard input. Connections close, and new ones wait
-//! in the backlog for the time of the snapshot.
+//! in the backlog for the time of the snapshot. If the new program cannot start, the running one restarts in the same way.
 
 use std::env;
 use std::ffi::OsString;
@@ -13,7 +13,7 @@ use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -33,9 +33,13 @@ use crate::persistence::save::{SaveOptions, write_snapshot};
 
 /// Descriptors that one message can pass on Linux.
 const DESCRIPTORS_MAX: usize = 253;
-/// The byte of the message if its last descriptor is the snapshot.
+/// The first byte of the message if its last descriptor is the snapshot.
 const WITH_SNAPSHOT: u8 = b'S';
 const WITHOUT_SNAPSHOT: u8 = b'-';
+/// Longest message. The reason of a failed upgrade follows its first byte.
+const MESSAGE_BYTES_MAX: usize = 1024;
+/// The running program, even if its file was replaced or deleted.
+const RUNNING_PROGRAM: &str = "/proc/self/exe";
 
 /// The command line that has started this process.
 #[derive(Clone, Debug)]
@@ -49,6 +53,8 @@ pub struct Program {
 pub struct Inherited {
     pub listeners: Vec<TcpListener>,
     pub snapshot: Option<File>,
+    /// The reason why the earlier program has restarted instead of the new one.
+    pub failure: Option<String>,
 }
 
 impl Program {
@@ -120,42 +126,59 @@ impl Program {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Replaces this process by the installed program. Returns only if that fails.
-    pub fn replace_this_process(&self, snapshot: Option<File>, listeners: Vec<TcpListener>) -> io::Error {
+    /// Replaces this process by the installed program, or else by the running one. Returns only if both fail.
+    /// `on_failure` runs between the two attempts.
+    pub fn replace_this_process(
+        &self,
+        snapshot: Option<File>,
+        listeners: Vec<TcpListener>,
+        on_failure: impl FnOnce(),
+    ) -> io::Error {
         let kind = if snapshot.is_some() { WITH_SNAPSHOT } else { WITHOUT_SNAPSHOT };
         let listeners = listeners.iter().map(AsFd::as_fd).take(DESCRIPTORS_MAX - 1);
         let descriptors: Vec<BorrowedFd<'_>> = listeners.chain(snapshot.iter().map(AsFd::as_fd)).collect();
-        match send_descriptors(kind, &descriptors) {
-            Ok(input) => Command::new(&self.path)
+        let execute = |path: &Path, failure: &str| match send_descriptors(
+            &[&[kind], failure.as_bytes()].concat(),
+            &descriptors,
+        ) {
+            Ok(input) => Command::new(path)
+                .arg0(&self.path)
                 .args(&self.arguments)
                 .env(UPGRADE_VARIABLE, LARDER_VERSION)
                 .stdin(input)
                 .exec(),
             Err(error) => error,
-        }
+        };
+        let failure = format!("cannot start {}: {}", self.path.display(), execute(&self.path, ""));
+        tracing::error!("{failure}; restarting the running program instead");
+        on_failure();
+        execute(Path::new(RUNNING_PROGRAM), &failure)
     }
 }
 
-/// Returns a socket from which the descriptors can be received.
-fn send_descriptors(kind: u8, descriptors: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
+/// Returns a socket from which the message and the descriptors can be received.
+fn send_descriptors(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
     let (sender, receiver) = UnixStream::pair()?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     control.push(SendAncillaryMessage::ScmRights(descriptors));
-    sendmsg(sender, &[IoSlice::new(&[kind])], &mut control, SendFlags::empty())?;
+    sendmsg(sender, &[IoSlice::new(message)], &mut control, SendFlags::empty())?;
     Ok(receiver.into())
 }
 
 /// Receives the descriptors of an upgrade. There are none after an ordinary start.
 pub fn inherit() -> Inherited {
-    let (mut space, mut kind) =
-        ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))], [0]);
+    let (mut space, mut message) =
+        ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))], [0; MESSAGE_BYTES_MAX]);
     let (mut control, flags) =
         (RecvAncillaryBuffer::new(&mut space), RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC);
-    if env::var_os(UPGRADE_VARIABLE).is_none()
-        || recvmsg(io::stdin(), &mut [IoSliceMut::new(&mut kind)], &mut control, flags).is_err()
-    {
-        return Inherited::default();
+    let receive = |_| recvmsg(io::stdin(), &mut [IoSliceMut::new(&mut message)], &mut control, flags).ok();
+    let length = env::var_os(UPGRADE_VARIABLE).and_then(receive).map_or(0, |received| received.bytes);
+    let Some((&kind, failure)) = message[..length].split_first() else { return Inherited::default() };
+    let failure = (!failure.is_empty()).then(|| String::from_utf8_lossy(failure).into_owned());
+    if failure.is_some() {
+        // The kernel has named the process "exe". The name matters only to tools such as `pkill`.
+        let _ = std::fs::write("/proc/self/comm", "larder");
     }
     let mut descriptors: Vec<OwnedFd> = Vec::new();
     for message in control.drain() {
@@ -163,8 +186,8 @@ pub fn inherit() -> Inherited {
             descriptors.extend(received);
         }
     }
-    let snapshot = descriptors.pop_if(|_| kind == [WITH_SNAPSHOT]).map(File::from);
-    Inherited { listeners: descriptors.into_iter().map(TcpListener::from).collect(), snapshot }
+    let snapshot = descriptors.pop_if(|_| kind == WITH_SNAPSHOT).map(File::from);
+    Inherited { listeners: descriptors.into_iter().map(TcpListener::from).collect(), snapshot, failure }
 }
 
 /// Writes a snapshot to a file without a name, in memory.

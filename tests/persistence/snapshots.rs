@@ -225,10 +225,19 @@ fn a_failed_snapshot_is_reported_and_harms_no_other() {
         .check("BGSAVE", "-ERR there is no directory for snapshots: start the server with --dir");
 }
 
-/// The server runs in a mount namespace of its own, with a file system of 1 MB.
+/// Writes a script into `dir` that runs a shell line and then the server, in a mount namespace. Returns its path.
+pub fn with_mounts(dir: &str, line: &str) -> String {
+    use std::os::unix::fs::PermissionsExt;
+    let (script, larder) = (format!("{dir}/larder"), crate::data::LARDER);
+    let text = format!("#!/bin/sh\nexec unshare -rm sh -c '{line} && exec \"$0\" \"$@\"' {larder} \"$@\"\n");
+    fs::write(&script, text).expect("a file");
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("a mode");
+    script
+}
+
+/// The server has a file system of 1 MB.
 #[test]
 fn a_full_or_read_only_disk_is_reported() {
-    use std::os::unix::fs::PermissionsExt;
     if !tool::is_installed("unshare", &["-rm", "true"]) {
         return;
     }
@@ -239,16 +248,8 @@ fn a_full_or_read_only_disk_is_reported() {
         ("ro", "unlimited", "Read-only file system"),
         ("rw", "1000", "File too large"),
     ] {
-        let script = format!("{dir}/larder");
-        let line = format!(
-            "mkdir -p {dir}/disk && mount -t tmpfs -o {options} none {dir}/disk && ulimit -f {blocks} && exec \"$0\" \"$@\""
-        );
-        fs::write(
-            &script,
-            format!("#!/bin/sh\nexec unshare -rm sh -c '{line}' {} \"$@\"\n", crate::data::LARDER),
-        )
-        .expect("a file");
-        fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("a mode");
+        let mount = format!("mkdir -p {dir}/disk && mount -t tmpfs -o {options} none {dir}/disk");
+        let script = with_mounts(&dir, &format!("{mount} && ulimit -f {blocks}"));
         let server =
             Server::start_program(&script, &["--dir", &format!("{dir}/disk"), "--metrics-port", "0"]);
         let mut client = server.connect();

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::data::{
-    LARDER, assert_equal, contents, fill_all_types, info, larder, start_loaded, wait_for_info,
+    LARDER, assert_equal, contents, fill_all_types, fill_strings, info, larder, wait_for_info,
 };
 use crate::from_redis::cluster_contents;
-use crate::snapshots::directory;
+use crate::snapshots::{directory, with_mounts};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::server::{Server, SetOnDrop, wait_until};
+use crate::support::tool;
 
 #[test]
 fn an_upgrade_keeps_process_keys_and_port_without_a_disk() {
@@ -64,7 +65,7 @@ fn a_program_that_does_not_run_is_refused() {
 }
 
 #[test]
-fn keys_reach_the_disk_if_the_new_program_cannot_start() {
+fn the_running_program_restarts_if_the_new_one_cannot_start() {
     let (_dir, dir) = directory();
     let link = format!("{dir}/larder");
     symlink(LARDER, &link).expect("a link");
@@ -75,9 +76,37 @@ fn keys_reach_the_disk_if_the_new_program_cannot_start() {
     fs::remove_file(&link).expect("the link");
     let script = format!("printf '#!/bin/sh\\n[ $1 = --version ] || rm $0\\n' >{link} && chmod +x {link}");
     assert!(Command::new("sh").args(["-c", &script]).status().is_ok_and(|status| status.success()));
-    server.signal("USR2");
-    wait_until("the upgrade fails", || server.output().contains("cannot start the new program"));
-    start_loaded(&["--dir", &dir]).connect().check("STRLEN key", "5");
+    let output = larder(server.address(), &["upgrade"]).all();
+    assert!(output.contains(&format!("no upgrade: cannot start {link}")), "{output}");
+    let mut client = server.connect();
+    wait_for_info(&mut client, "loading", "0");
+    client.check("STRLEN key", "5");
+    assert_eq!(info(&mut client, "process_id"), server.pid().to_string());
+    assert!(fs::exists(format!("{dir}/dump.rdb")).is_ok_and(|exists| exists));
+}
+
+/// The server runs in a mount namespace of its own, in which `/proc/meminfo` shows 100 KB of free memory.
+#[test]
+fn an_upgrade_without_free_memory_needs_the_disk() {
+    if !tool::is_installed("unshare", &["-rm", "true"]) {
+        return;
+    }
+    let (_dir, dir) = directory();
+    fs::write(format!("{dir}/meminfo"), "MemTotal: 1000000 kB\nMemAvailable: 100 kB\n").expect("a file");
+    let program = with_mounts(&dir, &format!("mount --bind {dir}/meminfo /proc/meminfo"));
+    let upgrade = |flags: &[&str]| {
+        let server = Server::start_program(&program, &[&["--metrics-port", "0"], flags].concat());
+        fill_strings(&mut server.connect(), 10_000, 'v');
+        let output = larder(server.address(), &["upgrade"]).all();
+        server.connect().check("DBSIZE", "10000");
+        output + &server.output()
+    };
+    let refused = upgrade(&[]);
+    assert!(refused.contains("no upgrade: the snapshot needs up to"), "{refused}");
+    assert!(refused.contains("free some memory, or restart the server with --dir"), "{refused}");
+    let done = upgrade(&["--dir", &dir]);
+    assert!(done.contains("so it goes through the disk") && done.contains("with 10000 keys"), "{done}");
+    assert!(fs::exists(format!("{dir}/dump.rdb")).is_ok_and(|exists| exists));
 }
 
 #[test]
