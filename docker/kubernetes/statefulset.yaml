@@ -93,6 +93,8 @@ spec:
             # Files follow a change of the Secret, and a node refuses to start with an empty one.
             - name: LARDER_CLUSTER_SECRET_FILE
               value: /secrets/cluster-secret
+            - name: LARDER_CLUSTER_SECRET_ACCEPTED_FILE
+              value: /secrets/cluster-secret-accepted
             - name: LARDER_REQUIREPASS_FILE
               value: /secrets/requirepass
             # A node that is stopped gives its keys to the others for so long at most; see

@@ -9,13 +9,13 @@ use std::thread;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
+use crate::app::cluster_secret;
 use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use crate::base::rng::Rng;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::ClientAddress;
 use crate::config::Config;
-use crate::config::secret::Secret;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::peer::control::advertised_address;
@@ -25,7 +25,6 @@ use crate::peer::node::Node;
 use crate::peer::raft::WriteMode;
 use crate::peer::start::{NodeConfig, start as start_node};
 use crate::peer::transport::net::TcpNet;
-use crate::peer::transport::noise::stretch;
 
 /// Default `cluster-port` minus `port`, as in Redis.
 const PEER_PORT_OFFSET: u16 = 10_000;
@@ -75,9 +74,11 @@ pub fn start(
             if settings.detects_address {
                 settings.set_ip(detect_own_ip(&settings).await);
             }
+            let listen = settings.listen.clone();
             match start_node(Arc::clone(&hub), settings, Arc::new(TcpNet), Rng::from_entropy()).await {
                 Ok(node) => {
                     follow_maxmemory(&hub, &node);
+                    cluster_secret::follow_files(&node, listen);
                     drop(report.send(Ok(())));
                     // The node serves its last connections. No task runs after that, so state and keys stay as they are.
                     let _ = clients_gone.await;
@@ -117,22 +118,6 @@ fn weight(config: &Config) -> u64 {
     }
 }
 
-/// Checks the secret of a node that other machines can reach.
-fn check_secret(config: &Config) -> Result<(), String> {
-    /// A shorter secret, such as `change-me`, can be guessed from a recorded handshake.
-    const LENGTH_MIN: usize = 16;
-    match config.cluster_secret.expose() {
-        _ if config.cluster_allow_insecure => Ok(()),
-        "" => Err("cluster-secret: required for nodes on other machines; set the same secret on all nodes \
-            (or cluster-allow-insecure, if the network is private)"
-            .to_owned()),
-        secret if secret.len() < LENGTH_MIN => Err(format!(
-            "cluster-secret: must have at least {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one"
-        )),
-        _ => Ok(()),
-    }
-}
-
 fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, String> {
     let client_port = clients.first().map_or(config.port, SocketAddr::port);
     let port = match config.cluster_port {
@@ -145,12 +130,7 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, Strin
     };
     check_texts(config)?;
     let listen = listen_addresses(config, clients, port)?;
-    if !listen.iter().all(|address| address.ip().is_loopback()) {
-        check_secret(config)?;
-    }
-    let key = |secret: &Secret| {
-        Some(secret.expose()).filter(|text| !text.is_empty()).map(|text| stretch(text, &config.cluster_name))
-    };
+    let (cluster_secret, accepted_secret) = cluster_secret::keys(config, &listen)?;
     let known = announced_ips(config, clients, &listen)?;
     let (peer_ip, client_ip) = known.unwrap_or((Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()));
     let announced = |configured: u16, own: u16| if configured == 0 { own } else { configured };
@@ -161,8 +141,8 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, Strin
     Ok(NodeConfig {
         saved: None,
         cluster_name: config.cluster_name.clone(),
-        cluster_secret: key(&config.cluster_secret).unwrap_or_default(),
-        accepted_secret: key(&config.cluster_secret_accepted),
+        cluster_secret,
+        accepted_secret,
         seeds: config.cluster_seeds.clone(),
         expected_nodes: config.cluster_bootstrap_expect as usize,
         node_timeout_ms: config.cluster_node_timeout,

@@ -1,6 +1,7 @@
 //! Composes the server from its modules and runs it.
 //!
 //! - [`cluster`]: starts the cluster node
+//! - `cluster_secret`: checks the secrets of the cluster, and reloads them
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
 //! - `security`: loads users and certificates, and reloads them
 //! - `restart`: loads the snapshot at the start, and saves it at the end
@@ -9,6 +10,7 @@
 
 mod background;
 pub mod cluster;
+mod cluster_secret;
 pub mod metrics_endpoint;
 mod restart;
 mod security;

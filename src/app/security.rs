@@ -13,7 +13,7 @@ use crate::config::tls::{TlsConfigs, TlsFiles};
 use crate::hub::Hub;
 
 /// Time between two looks at the files. Their contents are compared, because a mounted secret changes by a link.
-const CHECK: Duration = Duration::from_secs(1);
+pub(super) const FILE_CHECK: Duration = Duration::from_secs(1);
 
 /// Applies CONFIG SET to the default user and to TLS.
 pub fn follow_config(hub: &Arc<Hub>) {
@@ -57,7 +57,7 @@ pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
     }
     let (weak, mut last_errors) = (Arc::downgrade(hub), Vec::new());
     let run = move || {
-        while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(CHECK) {
+        while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(FILE_CHECK) {
             let Some(hub) = Weak::upgrade(&weak) else { return };
             let users = if request.is_ok() { load_users(&hub) } else { Ok(()) };
             let results = [reload_certificates(&hub), hub.config.reload_passwords(), users];

@@ -255,11 +255,11 @@ parameters! {
         cluster_name: String = Param::plain("cluster-name", "larder");
         /// Secret shared by all nodes; encrypts and authenticates the connections between them.
         cluster_secret: Secret = Param::plain("cluster-secret", "").secret();
-        /// File with the value of `cluster-secret`, which is read at the start; empty for none.
+        /// File with the value of `cluster-secret`, which is read again when it changes; empty for none.
         cluster_secret_file: String = Param::plain("cluster-secret-file", "");
         /// A second secret that this node accepts from others while the secret is being changed; empty for none.
         cluster_secret_accepted: Secret = Param::plain("cluster-secret-accepted", "").secret();
-        /// File with the value of `cluster-secret-accepted`, which is read at the start; empty for none.
+        /// File with the value of `cluster-secret-accepted`, which is read again when it changes; empty for none.
         cluster_secret_accepted_file: String = Param::plain("cluster-secret-accepted-file", "");
         /// Allow connections between nodes without `cluster-secret` on addresses other than loopback.
         cluster_allow_insecure: bool = Param::plain("cluster-allow-insecure", "no");

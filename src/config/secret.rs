@@ -96,7 +96,7 @@ impl Value for Lines {
 }
 
 impl Config {
-    /// Reads the files of the secrets that can change at run time.
+    /// Reads the files of `requirepass` and `masterauth`.
     ///
     /// # Errors
     /// A file is unreadable or empty.
@@ -110,9 +110,18 @@ impl Config {
     /// # Errors
     /// A file is unreadable or empty.
     pub fn read_secret_files(&mut self) -> Result<(), String> {
-        self.cluster_secret.read(&self.cluster_secret_file)?;
-        self.cluster_secret_accepted.read(&self.cluster_secret_accepted_file)?;
+        self.read_cluster_secret_files()?;
         self.read_password_files()
+    }
+
+    /// Reads the files of `cluster-secret` and `cluster-secret-accepted`.
+    ///
+    /// # Errors
+    /// A file is unreadable or empty.
+    pub fn read_cluster_secret_files(&mut self) -> Result<(), String> {
+        // A rotation writes the files in the other order, so an old secret is never read with a later accepted one.
+        self.cluster_secret_accepted.read(&self.cluster_secret_accepted_file)?;
+        self.cluster_secret.read(&self.cluster_secret_file)
     }
 
     /// User and password of the gateway at other nodes; `None` if they need none.

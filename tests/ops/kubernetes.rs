@@ -18,7 +18,7 @@ const FOLDER: &str = "kubernetes";
 const RELEASES: [&str; 2] = ["1.30.0", "1.34.0"];
 /// The folder of the Secret in the container, and its files.
 const SECRETS: &str = "/secrets";
-const SECRET_KEYS: [&str; 2] = ["cluster-secret", "requirepass"];
+const SECRET_KEYS: [&str; 3] = ["cluster-secret", "cluster-secret-accepted", "requirepass"];
 /// Seconds between the longest shutdown and the end of the grace period.
 const RESERVE_S: i64 = 10;
 
@@ -218,7 +218,7 @@ fn the_program_accepts_the_environment() {
 }
 
 #[test]
-fn a_node_demands_both_secrets_and_no_manifest_overwrites_them() {
+fn a_node_demands_its_secrets_and_no_manifest_overwrites_them() {
     let kinds: Vec<Value> =
         manifests().iter().flat_map(|file| documents(&name(file))).map(|one| one["kind"].clone()).collect();
     assert!(!kinds.contains(&Value::from("Secret")));

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::Stdio;
 
 use crate::support::cluster::Cluster;
@@ -58,19 +59,53 @@ fn no_client_sees_an_error_and_no_key_is_lost() {
     });
     settle(&cluster);
 
-    for (own, accepted) in [("old", "new"), ("new", "old"), ("new", "new")] {
-        write(dir, "own", own);
-        write(dir, "accepted", accepted);
+    change_files(&cluster, dir, &mut settle);
+    for (own, accepted) in [("new", "newer"), ("newer", "new"), ("newer", "newer")] {
         for node in 0..3 {
             assert_eq!(cluster.stop(node), Some(0));
-            cluster.run(node, 3);
+            let files = [("own", own), ("accepted", accepted)]
+                .map(|(name, text)| write(dir, &format!("{name}-{text}"), text));
+            cluster.run_with_flags(
+                node,
+                3,
+                &["--cluster-secret-file", &files[0], "--cluster-secret-accepted-file", &files[1]],
+            );
             cluster.wait_ok();
         }
         settle(&cluster);
     }
     assert_eq!(cluster.info(0, "cluster_id"), id);
-    write(dir, "own", "old");
     cluster.join();
-    cluster.wait("the old secret is rejected", || cluster.output().contains("cluster-secret"));
+    cluster.wait("the old secret is rejected", || cluster.output().contains("different cluster-secret"));
     assert_eq!(cluster.info(0, "cluster_known_nodes"), "3");
+}
+
+/// Changes the cluster's secret from "old" to "new" without a restart.
+fn change_files(cluster: &Cluster, dir: &Path, settle: &mut impl FnMut(&Cluster)) {
+    let steps = [("accepted", "new"), ("own", "new"), ("accepted", "old"), ("accepted", "new")];
+    for (before, (file, secret)) in steps.into_iter().enumerate() {
+        write(dir, file, secret);
+        cluster.wait("all nodes have read the file", || {
+            cluster.output().matches("loaded a new cluster secret").count() == 3 * (before + 1)
+        });
+        settle(cluster);
+    }
+}
+
+#[test]
+fn a_node_that_keeps_a_revoked_secret_loses_its_connections() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let [own, accepted, kept] = ["own", "accepted", "kept"].map(|name| write(dir.path(), name, "old"));
+    let mut cluster =
+        Cluster::start(3, &["--cluster-secret-file", &own, "--cluster-secret-accepted-file", &accepted]);
+    cluster.wait_ok();
+    cluster.join_with(&["--cluster-secret-file", &kept, "--cluster-secret-accepted-file", &kept]);
+    cluster.wait_ok();
+    write(dir.path(), "own", "new");
+    cluster.wait("a secret that no node accepts is refused", || {
+        cluster.output().matches("other nodes would reject the new secret").count() == 3
+    });
+    write(dir.path(), "own", "old");
+    change_files(&cluster, dir.path(), &mut |_| ());
+    cluster.wait("the last node is removed", || cluster.info(0, "cluster_known_nodes") == "3");
 }

@@ -1,5 +1,6 @@
 //! Secrets stay hidden, come from files, and change without a loss.
 
+use crate::support::cluster::SECRET;
 use crate::support::server::{Server, wait_until};
 use crate::{refused_start, write};
 
@@ -50,4 +51,6 @@ fn the_placeholder_is_refused_outside_loopback() {
         "change-me",
     ];
     assert!(refused_start(&flags).contains("must have at least 16 characters"));
+    let accepted = [&flags[..7], &[SECRET, "--cluster-secret-accepted", "change-me"]].concat();
+    assert!(refused_start(&accepted).contains("cluster-secret-accepted: must have at least 16"));
 }

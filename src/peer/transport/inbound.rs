@@ -72,7 +72,12 @@ async fn handle_connection(
             greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
             _ = displaced => return Err(PeerError::TooManyConnections.into()),
         };
-        session.run(&inner, handler).await
+        let key = session.sender.key();
+        tokio::select! {
+            biased;
+            end = inner.wait_for_revocation(|secret| secret.accepts(&key)) => Err(end),
+            end = session.run(&inner, handler) => end,
+        }
     };
     let end = tokio::select! {
         Err(end) = serving => end,
@@ -96,8 +101,9 @@ async fn accept_handshake(
     inner: &Arc<PoolState>,
     stream: Box<dyn PeerStream>,
 ) -> Result<InboundConnection, DisconnectReason> {
+    let secret = inner.secret.borrow().clone();
     let (mut sender, mut receiver) =
-        noise::respond(stream, &inner.secret, inner.traffic(LinkClass::Control)).await?;
+        noise::respond(stream, &secret, inner.traffic(LinkClass::Control)).await?;
     let message = receiver.receive().await?;
     if message.kind != MessageKind::Hello {
         return Err(PeerError::Malformed.into());

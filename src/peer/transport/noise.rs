@@ -41,6 +41,8 @@ pub const OPENING_BYTES: usize = GREETING_BYTES + HANDSHAKE_BYTES;
 const LENGTH_BYTES: usize = 2;
 /// The thread yields its CPU after a fragment of this length, whose encryption takes some 50 µs.
 const LONG_FRAGMENT_BYTES: usize = 32 * 1024;
+/// A replication message of up to this length has no changes, so its link is idle.
+const KEEPALIVE_BYTES_MAX: usize = 40;
 
 /// Reason that a connection ended.
 #[derive(Debug)]
@@ -50,6 +52,8 @@ pub enum DisconnectReason {
     Closed,
     /// This node closed the connection because it was idle.
     Idle,
+    /// This node closed the connection because its `cluster-secret` has changed.
+    SecretChanged,
     Io(io::Error),
 }
 
@@ -71,17 +75,21 @@ impl fmt::Display for DisconnectReason {
             Self::PeerError(error) => error.fmt(f),
             Self::Closed => f.write_str("closed by the peer"),
             Self::Idle => f.write_str("idle"),
+            Self::SecretChanged => f.write_str("cluster-secret has changed"),
             Self::Io(error) => error.fmt(f),
         }
     }
 }
+
+/// The key with which a connection was authenticated.
+pub type SharedKey = [u8; 32];
 
 /// Keys that the nodes of a cluster share, derived from `cluster-secret` and `cluster-name`. The type has no
 /// text form, so that it cannot reach a log.
 #[derive(Clone)]
 pub struct ClusterSecret {
     /// The first one is sent. The others are only accepted.
-    psks: Vec<[u8; 32]>,
+    psks: Vec<SharedKey>,
     greeting: [u8; GREETING_BYTES],
 }
 
@@ -100,7 +108,17 @@ impl ClusterSecret {
         }
     }
 
-    fn handshake(&self, psk: &[u8; 32], is_initiator: bool) -> Result<HandshakeState, snow::Error> {
+    /// Whether this node opens its connections with a key.
+    pub fn sends(&self, key: &SharedKey) -> bool {
+        self.psks[0] == *key
+    }
+
+    /// Whether other nodes may connect with a key.
+    pub fn accepts(&self, key: &SharedKey) -> bool {
+        self.psks.contains(key)
+    }
+
+    fn handshake(&self, psk: &SharedKey, is_initiator: bool) -> Result<HandshakeState, snow::Error> {
         let builder = Builder::new(PATTERN.parse()?).psk(0, psk)?.prologue(&self.greeting)?;
         if is_initiator { builder.build_initiator() } else { builder.build_responder() }
     }
@@ -166,7 +184,7 @@ pub async fn initiate(
         other => other,
     })?;
     noise.read_message(&answer, &mut []).map_err(|_| PeerError::WrongSecret)?;
-    into_halves(stream, noise, class, traffic)
+    into_halves(stream, (noise, secret.psks[0]), class, traffic)
 }
 
 /// Performs the handshake on an accepted connection. The first message then tells its link class.
@@ -185,14 +203,14 @@ pub async fn respond(
     // Rejected peers get the greeting, too, so that they can report the reason.
     stream.write_all(&secret.greeting).await?;
     checked?;
-    let mut attempts = secret.psks.iter().filter_map(|psk| secret.handshake(psk, false).ok());
-    let accepted =
-        attempts.find_map(|mut noise| noise.read_message(&request, &mut []).is_ok().then_some(noise));
-    let mut noise = accepted.ok_or(PeerError::WrongSecret)?;
+    let mut attempts = secret.psks.iter().filter_map(|psk| Some((secret.handshake(psk, false).ok()?, *psk)));
+    let accepted = attempts
+        .find_map(|(mut noise, key)| noise.read_message(&request, &mut []).is_ok().then_some((noise, key)));
+    let (mut noise, key) = accepted.ok_or(PeerError::WrongSecret)?;
     let mut answer = [0; HANDSHAKE_BYTES];
     noise.write_message(&[], &mut answer).map_err(|_| PeerError::Malformed)?;
     stream.write_all(&answer).await?;
-    into_halves(stream, noise, LinkClass::Control, traffic)
+    into_halves(stream, (noise, key), LinkClass::Control, traffic)
 }
 
 async fn read_greeting(stream: &mut Box<dyn PeerStream>) -> Result<[u8; GREETING_BYTES], DisconnectReason> {
@@ -217,7 +235,7 @@ async fn read_exact(stream: &mut Box<dyn PeerStream>, into: &mut [u8]) -> Result
 
 fn into_halves(
     stream: Box<dyn PeerStream>,
-    noise: HandshakeState,
+    (noise, key): (HandshakeState, SharedKey),
     class: LinkClass,
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {
@@ -228,6 +246,9 @@ fn into_halves(
         encryptor: Encryptor::new(noise.clone()),
         traffic: traffic.clone(),
         backlog: Arc::default(),
+        class,
+        keeps_buffers: false,
+        key,
     };
     let receiver = EncryptedReceiver {
         read,
@@ -244,12 +265,17 @@ pub struct EncryptedSender<W> {
     encryptor: Encryptor,
     traffic: Arc<Traffic>,
     backlog: Arc<SendBacklog>,
+    class: LinkClass,
+    /// Changes for a replica arrive every few milliseconds, and new buffers would cause page faults each time.
+    keeps_buffers: bool,
+    key: SharedKey,
 }
 
 impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     /// Encrypts a message, and writes whenever [`PEER_WRITE_BYTES`] are buffered. A future that is dropped
     /// half-way makes the connection unusable.
     pub async fn send(&mut self, kind: MessageKind, id: u32, body: &[u8]) -> Result<(), DisconnectReason> {
+        self.keeps_buffers = self.class == LinkClass::Replication && body.len() > KEEPALIVE_BYTES_MAX;
         for (header, part) in fragments(kind, id, body) {
             self.encryptor.encrypt(header, part)?;
             if part.len() >= LONG_FRAGMENT_BYTES {
@@ -261,6 +287,11 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
         }
         self.note_backlog();
         Ok(())
+    }
+
+    /// The key with which the connection was authenticated.
+    pub fn key(&self) -> SharedKey {
+        self.key
     }
 
     /// Counters of the bytes that wait to be sent.
@@ -289,7 +320,10 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
         self.write.write_all(&self.encryptor.encrypted).await?;
         self.write.flush().await?;
         self.traffic.sent.fetch_add(self.encryptor.encrypted.len() as u64, Ordering::Relaxed);
-        self.encryptor.shrink();
+        self.encryptor.encrypted.clear();
+        if !self.keeps_buffers {
+            self.encryptor.shrink();
+        }
         self.note_backlog();
         Ok(())
     }
@@ -307,9 +341,8 @@ impl Encryptor {
         Self { noise, nonce: 0, plain: Vec::new(), encrypted: Vec::new() }
     }
 
-    /// Clears the buffer, and frees the memory that a long message needed.
+    /// Frees the memory that a long message needed.
     fn shrink(&mut self) {
-        self.encrypted.clear();
         if self.encrypted.capacity() > PEER_LONG_READ_BYTES {
             self.encrypted = Vec::new();
             self.plain = Vec::new();

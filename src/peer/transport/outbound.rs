@@ -84,7 +84,7 @@ async fn connect_while_needed(
         };
         if let DisconnectReason::PeerError(error) = end {
             inner.peer_errors.record(error, key.0);
-        } else if matches!(end, DisconnectReason::Idle) {
+        } else if matches!(end, DisconnectReason::Idle | DisconnectReason::SecretChanged) {
             continue;
         }
         debug!(to = %key.0, class = ?key.1, "connection ended: {end}");
@@ -144,7 +144,8 @@ async fn dial(
     (to, class): OutboundKey,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
     let stream = inner.net.connect(to).await?;
-    let halves = noise::initiate(stream, &inner.secret, class, inner.traffic(class)).await?;
+    let secret = inner.secret.borrow().clone();
+    let halves = noise::initiate(stream, &secret, class, inner.traffic(class)).await?;
     let (mut sender, mut receiver) = halves;
     let mut identity = inner.identity.clone();
     let hello = identity.borrow_and_update().hello(class, to).encode();
@@ -197,7 +198,7 @@ impl OutboundConnection<'_> {
         };
         let has_received = self.receiver.has_received();
         let has_lasted = AtomicBool::new(false);
-        let peer_id = self.peer.node_id;
+        let (peer_id, key) = (self.peer.node_id, self.sender.key());
         let sending = OutboundWriter {
             shared: &shared,
             peer_id,
@@ -209,6 +210,7 @@ impl OutboundConnection<'_> {
             Err(end) = sending.run(first, queue, self.identity.clone()) => end,
             Err(end) = receive(self.receiver, &shared, self.inner, self.peer) => end,
             end = monitor_liveness(&shared, &has_received, &has_lasted) => end,
+            end = self.inner.wait_for_revocation(|secret| secret.sends(&key)) => end,
         };
         for (_, reply) in shared.pending.lock().drain() {
             let _ = reply.send(Err(LinkError::Lost));

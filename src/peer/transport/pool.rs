@@ -27,7 +27,7 @@ use crate::base::clock::Clock;
 use crate::base::limits::{PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use crate::cluster::id::NodeId;
 use crate::peer::transport::connections::PeerConnectionState;
-use crate::peer::transport::noise::Traffic;
+use crate::peer::transport::noise::{ClusterSecret, Traffic};
 use crate::peer::transport::peer_error::PeerErrorCounters;
 use crate::peer::transport::{inbound, outbound};
 
@@ -76,6 +76,12 @@ impl ConnectionPool {
         clock: Clock,
     ) -> Self {
         Self { inner: Arc::new(PoolState::new(net, identity, secrets, clock)) }
+    }
+
+    /// Replaces the secrets. Connections that they no longer allow end, and this node opens its own ones again.
+    pub fn set_secrets(&self, secrets: (&[u8], Option<&[u8]>)) {
+        let secret = ClusterSecret::new(secrets, &self.inner.identity.borrow().cluster_name);
+        self.inner.secret.send_replace(secret);
     }
 
     /// Sends a request and waits for its reply. `timeout` includes the time to connect.

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch}
 use super::connections::ConnectionRegistry;
 use super::frame::{LinkClass, MessageKind, PROTOCOL_MINOR, PeerHello};
 use super::net::{BoxFuture, Net};
-use super::noise::{ClusterSecret, Traffic};
+use super::noise::{ClusterSecret, DisconnectReason, Traffic};
 use super::peer_error::{PeerError, PeerErrorCounters};
 use crate::base::clock::Clock;
 use crate::base::lock::Mutex;
@@ -112,7 +112,7 @@ pub trait RequestHandler: Send + Sync + 'static {
 pub struct PoolState {
     pub net: Arc<dyn Net>,
     pub identity: watch::Receiver<Identity>,
-    pub secret: ClusterSecret,
+    pub secret: watch::Sender<ClusterSecret>,
     pub peer_errors: PeerErrorCounters,
     control: Arc<Traffic>,
     bulk: Arc<Traffic>,
@@ -145,7 +145,7 @@ impl PoolState {
         Self {
             net,
             identity,
-            secret,
+            secret: watch::Sender::new(secret),
             peer_errors: PeerErrorCounters::new(clock.clone()),
             control: Arc::default(),
             bulk: Arc::default(),
@@ -157,6 +157,13 @@ impl PoolState {
             clock,
             closed: watch::Sender::new(false),
         }
+    }
+
+    /// Returns when the secrets no longer allow a connection.
+    pub async fn wait_for_revocation(&self, is_allowed: impl Fn(&ClusterSecret) -> bool) -> DisconnectReason {
+        // The sender lives as long as this state.
+        let _ = self.secret.subscribe().wait_for(|secret| !is_allowed(secret)).await;
+        DisconnectReason::SecretChanged
     }
 
     /// Counters of the bytes on connections of `class`.

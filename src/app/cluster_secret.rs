@@ -1,0 +1,104 @@
+//! Checks `cluster-secret` and `cluster-secret-accepted`, derives their keys, and reloads their files.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread;
+
+use tracing::{error, info, warn};
+
+use crate::app::security::FILE_CHECK;
+use crate::config::Config;
+use crate::config::secret::Secret;
+use crate::peer::node::Node;
+use crate::peer::transport::noise::stretch;
+
+/// A shorter secret, such as `change-me`, can be guessed from a recorded handshake.
+const LENGTH_MIN: usize = 16;
+
+/// The node's own key, which is empty without a secret, and another one that it accepts.
+type Keys = (Vec<u8>, Option<Vec<u8>>);
+
+/// Derives the keys of a node that listens at these addresses. Each may take half a second.
+///
+/// # Errors
+/// Other machines can reach the node, and a secret is missing or short.
+pub fn keys(config: &Config, listen: &[SocketAddr]) -> Result<Keys, String> {
+    if !config.cluster_allow_insecure && !listen.iter().all(|address| address.ip().is_loopback()) {
+        check(config)?;
+    }
+    let key = |secret: &Secret| {
+        Some(secret.expose()).filter(|text| !text.is_empty()).map(|text| stretch(text, &config.cluster_name))
+    };
+    Ok((key(&config.cluster_secret).unwrap_or_default(), key(&config.cluster_secret_accepted)))
+}
+
+fn check(config: &Config) -> Result<(), String> {
+    if config.cluster_secret.expose().is_empty() {
+        return Err(
+            "cluster-secret: required for nodes on other machines; set the same secret on all nodes \
+            (or cluster-allow-insecure, if the network is private)"
+                .to_owned(),
+        );
+    }
+    let secrets = [
+        ("cluster-secret", &config.cluster_secret),
+        ("cluster-secret-accepted", &config.cluster_secret_accepted),
+    ];
+    match secrets.iter().find(|(_, secret)| (1..LENGTH_MIN).contains(&secret.expose().len())) {
+        Some((name, _)) => Err(format!(
+            "{name}: must have at least {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Starts a thread that gives the node new secrets from their files, if it has any. The thread ends with the node.
+pub fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
+    let (mut config, node) = (Config::clone(&node.hub().config.load()), Arc::downgrade(node));
+    if config.cluster_secret_file.is_empty() && config.cluster_secret_accepted_file.is_empty() {
+        return;
+    }
+    let mut last_error = None;
+    let run = move || {
+        while node.strong_count() > 0 {
+            thread::sleep(FILE_CHECK);
+            let result = reload(&mut config, &listen);
+            if let (Ok(Some((own, accepted))), Some(node)) = (&result, node.upgrade()) {
+                node.rpc().pool().set_secrets((own, accepted.as_deref()));
+                info!("loaded a new cluster secret from its file");
+            }
+            let error = result.err();
+            if let Some(why) = error.as_ref().filter(|_| error != last_error) {
+                error!("{why}; the previous contents stay in use");
+            }
+            last_error = error;
+        }
+    };
+    if let Err(error) = thread::Builder::new().name("larder-secret".to_owned()).spawn(run) {
+        error!("cannot start a thread: {error}; a new cluster-secret needs a restart");
+    }
+}
+
+/// Reads the files into `config`. Returns the keys if a secret has changed.
+fn reload(config: &mut Config, listen: &[SocketAddr]) -> Result<Option<Keys>, String> {
+    let mut new = config.clone();
+    new.read_cluster_secret_files()?;
+    if new == *config {
+        return Ok(None);
+    }
+    let is_replaced = new.cluster_secret != config.cluster_secret;
+    if is_replaced && new.cluster_secret.expose() != config.cluster_secret_accepted.expose() {
+        return Err("cluster-secret-file: other nodes would reject the new secret; restore the old one, and first write the \
+            new one into cluster-secret-accepted-file on all nodes"
+            .to_owned());
+    }
+    let mut effective = new.clone();
+    // Two files do not change at once. Other nodes may still send the previous secret while both have the new one.
+    if is_replaced && new.cluster_secret.expose() == new.cluster_secret_accepted.expose() {
+        warn!("the previous cluster-secret stays accepted until cluster-secret-accepted-file changes");
+        effective.cluster_secret_accepted = config.cluster_secret.clone();
+    }
+    let keys = keys(&effective, listen)?;
+    *config = new;
+    Ok(Some(keys))
+}
