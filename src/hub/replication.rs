@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use crate::base::lock::{Mutex, MutexGuard};
-use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
 use crate::hub::clients::{Client, signal};
 use crate::store::key::ShardMap;
@@ -55,15 +55,14 @@ struct ReplicaSet {
 }
 
 /// Progress of all replicas in one shard.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ShardProgress {
     /// For each node the last block that it has applied.
     applied: HashMap<NodeId, u64, RandomState>,
     /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is looked up here, so
     /// it is a list by the slot's number within the shard. The list is empty until a slot has a replica.
     set_of_slot: Vec<Option<u16>>,
-    /// Number of low bits in a slot's number that select the shard.
-    shard_bits: u32,
+    shard_map: ShardMap,
     sets: Vec<ReplicaSet>,
     /// Number of replicas that slots had when they left this node. WAIT may still ask for their writes.
     departed: HashMap<Slot, u8, RandomState>,
@@ -74,8 +73,14 @@ struct ShardProgress {
 impl Replication {
     /// The state of a node without replicas.
     pub fn new(shard_map: &ShardMap) -> Self {
-        let progress =
-            || ShardProgress { shard_bits: shard_map.shards().ilog2(), ..ShardProgress::default() };
+        let progress = || ShardProgress {
+            applied: HashMap::default(),
+            set_of_slot: Vec::new(),
+            shard_map: shard_map.clone(),
+            sets: Vec::new(),
+            departed: HashMap::default(),
+            waiting: HashMap::default(),
+        };
         Self {
             is_active: AtomicBool::new(false),
             failovers: AtomicU32::new(0),
@@ -223,7 +228,7 @@ impl Replication {
 
 impl ShardProgress {
     fn replicas(&self, slot: Slot) -> Option<&ReplicaSet> {
-        let index = (*self.set_of_slot.get(usize::from(slot.number() >> self.shard_bits))?)?;
+        let index = (*self.set_of_slot.get(self.shard_map.slot_in_shard(slot) as usize)?)?;
         self.sets.get(usize::from(index))
     }
 
@@ -232,7 +237,7 @@ impl ShardProgress {
     }
 
     fn set_replicas(&mut self, slot: Slot, nodes: &[NodeId]) {
-        let number = usize::from(slot.number() >> self.shard_bits);
+        let number = self.shard_map.slot_in_shard(slot) as usize;
         if let Some(index) = self.set_of_slot.get_mut(number).and_then(Option::take) {
             self.sets[usize::from(index)].slots -= 1;
         }
@@ -242,7 +247,7 @@ impl ShardProgress {
         let index =
             self.sets.iter().position(|set| *set.nodes == *nodes).unwrap_or_else(|| self.add_set(nodes));
         self.sets[index].slots += 1;
-        self.set_of_slot.resize(SLOT_COUNT >> self.shard_bits, None);
+        self.set_of_slot.resize(self.shard_map.slots_per_shard(), None);
         self.set_of_slot[number] = Some(index as u16);
     }
 

@@ -24,7 +24,7 @@ pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     }
 }
 
-#[cold]
+#[inline(never)]
 fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if cx.must_retry || cx.must_offload || cx.pending_wait.is_some() {
         return;

@@ -1,6 +1,6 @@
 //! Sender: seals the logs of changed shards, and sends their blocks to each replica.
 //!
-//! One task seals, and one task for each replica sends. Writes gather in a block for a millisecond, or until a
+//! One task seals, and one task for each replica sends. Writes gather in a block for `GATHER_MS`, or until a
 //! reply waits for them. While a message is written to its connection, further blocks gather for the next one.
 //! A replica without credit gets no blocks. They stay in the log, which is bounded, and writes never wait for
 //! it.
@@ -16,14 +16,15 @@ use crate::peer::replication::streams::{Process, UnsealedShards};
 use crate::peer::rpc::message::RpcResponse;
 use crate::peer::task_yield::yield_to_others;
 
-/// Time for which changes gather in a block if no reply waits for them.
-const GATHER_MS: u64 = 1;
+/// Time for which changes gather in a block if no reply waits for them. Each round has a fixed cost: with 1 ms, the primary
+/// needs 5 % more CPU time for a write.
+const GATHER_MS: u64 = 3;
 /// The same after a time without changes.
 const IDLE_GATHER_MS: u64 = 10;
 /// Time without changes from which the longer pause is used.
 const IDLE_AFTER_MS: u64 = 1_000;
-/// A larger buffer is not kept for the next message.
-const RETAINED_BYTES_MAX: usize = MESSAGE_BYTES / 2;
+/// A larger buffer is not kept for the next message. Each page of a new one would cause a fault.
+const RETAINED_BYTES_MAX: usize = 4 * MESSAGE_BYTES;
 /// Timeout of the request that opens a stream.
 const OPEN_TIMEOUT_MS: u64 = 2_000;
 /// Shortest time between two streams.
@@ -68,7 +69,8 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
         }
         while is_current() && streams.open_stream(to).is_some() {
             let message = streams.next_message(to, &mut payload);
-            if payload.capacity() > RETAINED_BYTES_MAX {
+            let is_keepalive = message.is_some() && payload.is_empty();
+            if is_keepalive || payload.capacity() > RETAINED_BYTES_MAX {
                 payload = Vec::new();
             }
             match message {

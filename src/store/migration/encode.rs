@@ -107,6 +107,7 @@ impl Db {
     }
 
     /// The value of an entry that has no object, and the entry's metadata with the format of the value.
+    #[inline]
     pub(in crate::store) fn inline_value(
         &self,
         handle: Handle,
@@ -124,6 +125,7 @@ impl Db {
     }
 
     /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.
+    #[inline]
     pub(in crate::store) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
         let (bytes, expires_at_ms) = (self.arena.slot(handle), self.handle_expires_at_ms(handle));
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {

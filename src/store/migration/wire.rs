@@ -257,6 +257,7 @@ impl<'a> Record<'a> {
 }
 
 impl EntryMeta {
+    #[inline]
     fn encode_into(&self, out: &mut Vec<u8>) {
         let expiry = if self.expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
         let queue = (self.queue as u8) << QUEUE_SHIFT;

@@ -158,7 +158,7 @@ impl Observers {
     }
 
     /// Notifies all observers of a change. Returns whether memory usage may have changed.
-    #[cold]
+    #[inline]
     pub(super) fn notify(&mut self, change: &Change<'_>) -> bool {
         if change.edit == Edit::Unwatched {
             return self.notify_except_watchers(change);

@@ -60,10 +60,11 @@ pub(super) fn filtered(records: &[u8], is_kept: impl Fn(u32) -> bool) -> Option<
 
 /// Appends a frame with the records that `encode` appends. Returns false, and appends nothing, if they are too
 /// long for a frame.
+#[inline]
 pub(super) fn put_frame(slot: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
     let start = out.len();
-    out.extend_from_slice(&(slot as u16).to_le_bytes());
-    out.extend_from_slice(&[0; size_of::<u32>()]);
+    let [slot_low, slot_high] = (slot as u16).to_le_bytes();
+    out.extend_from_slice(&[slot_low, slot_high, 0, 0, 0, 0]);
     let records = out.len();
     encode(out);
     let length = u32::try_from(out.len() - records);

@@ -67,10 +67,11 @@ impl Db {
 
     /// Adds a change of a logged slot to the log.
     pub(in crate::store) fn log_change(&mut self, change: &Change<'_>) {
-        self.has_changed = true;
         if self.log().is_some_and(ReplicationLog::is_full) {
             self.drop_log_blocks();
         }
+        // The release of the lock reports a block's first change to the sender, and publishes any growth of the log.
+        let unchanged_bytes = self.log().filter(|log| !log.is_open_block_empty()).map(ReplicationLog::bytes);
         let is_recorded = change.key.len() <= INLINE_KEY_MAX && self.record_change(change);
         if let Some(log) = self.log_mut() {
             log.mark_changed(change.slot);
@@ -78,6 +79,7 @@ impl Db {
                 log.list(change.key);
             }
         }
+        self.has_changed |= unchanged_bytes != self.log().map(ReplicationLog::bytes);
     }
 
     /// Encodes a change, unless its key is listed anyway. Returns false if the key must be listed.
@@ -147,6 +149,7 @@ impl Db {
         is_put
     }
 
+    #[inline]
     fn encode_entry(&self, key: &[u8], handle: Handle, out: &mut Vec<u8>) {
         // At time 0 no entry has expired.
         let entry = self.entry_meta(handle, 0).and_then(|meta| self.inline_value(handle, meta));

@@ -80,10 +80,11 @@ impl ReplicationLog {
         self.slots.get(slot as usize).copied().filter(|&block| block != NOT_LOGGED)
     }
 
-    /// Prefetches the [last change](Self::last_change) of a slot.
+    /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
     #[inline]
     pub(super) fn prefetch(&self, slot: u32) {
         self.slots.get(slot as usize).into_iter().for_each(cpu::prefetch_start);
+        self.records.last().into_iter().for_each(cpu::prefetch_start);
     }
 
     /// Records that a logged slot changes.

@@ -155,7 +155,8 @@ fn set_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
 /// Whether SET has a condition or returns the old value, as a lock or a swap needs.
 fn has_condition_or_get(args: Args<'_>) -> bool {
     const WORDS: [&[u8]; 4] = [b"nx", b"xx", b"ifeq", b"get"];
-    args.from_index(3).iter().any(|word| WORDS.iter().any(|option| word.eq_ignore_ascii_case(option)))
+    args.len() > 3
+        && args.from_index(3).iter().any(|word| WORDS.iter().any(|option| word.eq_ignore_ascii_case(option)))
 }
 
 /// Parses the number of an expiration option and returns it as a Unix timestamp in ms.
