@@ -24,6 +24,8 @@ const PERIOD_MS: u64 = 1_000;
 /// Bounds of one comparison: about 2 ms of CPU time on each node.
 const SLOTS_MAX: usize = 128;
 const KEYS_MAX: usize = 8_192;
+/// A longer entry counts as several keys.
+const KEY_BYTES: usize = 512;
 /// Time in which the replica applies the last changes.
 const SETTLE_MS: u64 = 20;
 const RESPONSE_TIMEOUT_MS: u64 = 30_000;
@@ -49,7 +51,10 @@ fn next_slots(node: &Node, left: &SlotSet) -> SlotSet {
     let fits = |slot: &Slot| {
         let (before, shard) = (keys, keyspace.try_lock(keyspace.shard_map().shard_of(*slot)));
         let number = keyspace.shard_map().slot_in_shard(*slot);
-        keys += shard.map_or(0, |mut shard| shard.db(MIGRATION_DB).slot_entries(number));
+        keys += shard.map_or(0, |mut shard| {
+            let db = shard.db(MIGRATION_DB);
+            db.slot_entries(number).max(db.slot_bytes(number) / KEY_BYTES)
+        });
         before < KEYS_MAX
     };
     left.iter().take(SLOTS_MAX).take_while(fits).collect()

@@ -8,8 +8,8 @@ use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::replication::streams::LOCK_WAIT;
 use crate::peer::task_yield::yield_to_others;
-use crate::store::index::ScanPosition;
 use crate::store::migration::dirty_keys::MIGRATION_DB;
+use crate::store::replication::digest::SlotChecksum;
 use crate::store::value::digest::of_bytes;
 
 /// Seed of the digests that a primary asks for. It differs between processes, so no collision lasts.
@@ -28,20 +28,17 @@ pub async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
 
 async fn checksum(hub: &Hub, slot: Slot, seed: u64) -> u64 {
     let shard_map = hub.keyspace.shard_map();
-    let (mut sum, mut next) = (0, Some(ScanPosition::default()));
-    while let Some(from) = next {
-        let at = (shard_map.slot_in_shard(slot), from);
-        let step = hub
-            .keyspace
-            .try_lock(shard_map.shard_of(slot))
-            .map(|mut shard| shard.db(MIGRATION_DB).checksum_step(at, seed, hub.clock.wall_ms(), &mut sum));
-        match step {
-            Some(position) => next = position,
-            None => sleep(LOCK_WAIT).await,
+    let mut checksum = SlotChecksum::new(shard_map.slot_in_shard(slot), seed);
+    while !checksum.is_complete() {
+        let shard = hub.keyspace.try_lock(shard_map.shard_of(slot));
+        let step =
+            shard.map(|mut shard| shard.db(MIGRATION_DB).checksum_step(&mut checksum, hub.clock.wall_ms()));
+        if step.is_none() {
+            sleep(LOCK_WAIT).await;
         }
-        if sum != 0 || next.is_some() {
+        if checksum.sum != 0 || !checksum.is_complete() {
             yield_to_others().await;
         }
     }
-    sum
+    checksum.sum
 }

@@ -28,6 +28,11 @@ impl Db {
         self.index.reusable_bytes() + self.arena.touched_bytes().saturating_sub(self.arena.live_bytes())
     }
 
+    /// Memory of a slot (numbered within the shard) in bytes, estimated from the mean entry.
+    pub fn slot_bytes(&self, slot: u32) -> usize {
+        (self.used_bytes() - self.reusable_bytes()) / self.index.entries().max(1) * self.index.slot_len(slot)
+    }
+
     /// Whether defragmenting the index would release memory.
     pub fn index_is_sparse(&self) -> bool {
         self.index.is_sparse()

@@ -40,10 +40,7 @@ impl Keyspace {
 
     /// Memory of a slot in bytes, estimated from the mean entry of its shard.
     pub fn slot_bytes(&self, slot: Slot) -> u64 {
-        self.with_slot(slot, |db, number| {
-            let mean = (db.used_bytes() - db.reusable_bytes()) / db.index.entries().max(1);
-            (mean * db.index.slot_len(number)) as u64
-        })
+        self.with_slot(slot, |db, number| db.slot_bytes(number) as u64)
     }
 
     /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its shard's lock.

@@ -1,15 +1,16 @@
 //! Digests of entries, by which a primary and a replica compare their copies of a slot.
 //!
 //! A digest covers the key, the value, and whether the key has a TTL. The TTL itself differs between nodes by the
-//! transmission time. A large value or a stream counts only by type and length, which bounds the time under the lock.
+//! transmission time. The checksum of a slot reads a large value or a stream in several steps, which bounds the time under
+//! the lock.
 
 use crate::store::db::{Db, Found};
 use crate::store::entry::INLINE_KEY_MAX;
 use crate::store::index::ScanPosition;
 use crate::store::value::ValueRef;
-use crate::store::value::digest::{content_bytes, of_bytes, of_value};
+use crate::store::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
 
-/// Largest value whose content is compared: about 100 µs.
+/// Largest value whose content is read in one step: about 100 µs.
 const CONTENT_BYTES_MAX: usize = 256 * 1024;
 const ELEMENTS_MAX: usize = 2048;
 /// Approximate entries of one step.
@@ -25,6 +26,33 @@ pub(in crate::store) enum EntryDigest {
     Exact(u64),
     /// Entries with the same digest may still differ.
     Partial(u64),
+    /// It covers only the type and the length of the value, which is the second field.
+    WithoutContent(u64, usize),
+}
+
+/// The checksum of a slot, while it is computed.
+#[derive(Debug)]
+pub struct SlotChecksum {
+    /// Numbered within the shard.
+    slot: u32,
+    seed: u64,
+    /// `None` after the last entry.
+    next: Option<ScanPosition>,
+    /// Keys of the last step whose content has yet to be read.
+    large: Vec<(Vec<u8>, StepwiseDigest)>,
+    pub sum: u64,
+}
+
+impl SlotChecksum {
+    /// Begins with the first entry of a slot, which is numbered within its shard.
+    pub fn new(slot: u32, seed: u64) -> Self {
+        Self { slot, seed, next: Some(ScanPosition::default()), large: Vec::new(), sum: 0 }
+    }
+
+    /// Whether `sum` covers all entries.
+    pub fn is_complete(&self) -> bool {
+        self.next.is_none() && self.large.is_empty()
+    }
 }
 
 impl Db {
@@ -54,27 +82,39 @@ impl Db {
             &key[..key.len().min(INLINE_KEY_MAX)],
         );
         let has_field_ttls = matches!(value, ValueRef::Hash(hash) if hash.next_expiry_ms().is_some());
-        let is_exact = has_content && !has_field_ttls && key.len() <= INLINE_KEY_MAX;
-        Some(if is_exact { EntryDigest::Exact(digest) } else { EntryDigest::Partial(digest) })
+        Some(match has_content {
+            _ if key.len() > INLINE_KEY_MAX => EntryDigest::Partial(digest),
+            false => EntryDigest::WithoutContent(digest, length),
+            true if has_field_ttls => EntryDigest::Partial(digest),
+            true => EntryDigest::Exact(digest),
+        })
     }
 
-    /// Adds the digests of some entries of a slot (numbered within the shard) to `sum`. Returns the next position,
-    /// or `None` at the slot's end.
-    pub fn checksum_step(
-        &self,
-        (slot, from): (u32, ScanPosition),
-        seed: u64,
-        now_ms: u64,
-        sum: &mut u64,
-    ) -> Option<ScanPosition> {
+    /// Adds some entries of a slot to its checksum, or a part of a large value.
+    pub fn checksum_step(&self, checksum: &mut SlotChecksum, now_ms: u64) {
+        let SlotChecksum { slot, seed, next, large, sum } = checksum;
+        if let Some((name, mut digest)) = large.pop() {
+            let found = self.peek(&self.shard_map.key(&name));
+            match found.is_some_and(|found| digest.add_part(self.value(found), now_ms)) {
+                true => large.push((name, digest)),
+                false => *sum = sum.wrapping_add(digest.sum),
+            }
+            return;
+        }
         let mut handles = Vec::new();
-        let next = self.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
-        let entries = handles.into_iter().filter_map(|handle| self.find_by_handle(handle));
-        for digest in entries.filter_map(|(_, found)| self.entry_digest(found, seed, now_ms)) {
-            let (EntryDigest::Exact(digest) | EntryDigest::Partial(digest)) = digest;
+        *next = next.and_then(|from| self.index.scan(*slot, from, ENTRIES_PER_STEP, &mut handles));
+        for handle in handles {
+            let found = self.find_by_handle(handle);
+            let digest = match found.and_then(|(_, found)| self.entry_digest(found, *seed, now_ms)) {
+                None => continue,
+                Some(EntryDigest::Exact(digest) | EntryDigest::Partial(digest)) => digest,
+                Some(EntryDigest::WithoutContent(digest, length)) => {
+                    large.push((self.key_of(handle).to_vec(), StepwiseDigest::new(digest, length)));
+                    digest
+                }
+            };
             *sum = sum.wrapping_add(digest);
         }
-        next
     }
 
     /// Lists some entries of an outdated copy of a slot for its primary, and removes those without an exact digest.

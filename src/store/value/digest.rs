@@ -4,6 +4,15 @@ use siphasher::sip::SipHasher13;
 
 use crate::store::value::ValueRef;
 use crate::store::value::listpack::Element;
+use crate::store::value::stream::cursor::Direction;
+use crate::store::value::stream::id::StreamId;
+
+/// Bytes that one part of a large value reads: about 100 µs. Of a single longer element, only this many count.
+const PART_BYTES: usize = 128 * 1024;
+/// Cost of an element beyond its bytes.
+const ELEMENT_COST_BYTES: usize = 128;
+/// Elements that a part takes from a hash table at a time.
+const SCANNED_ELEMENTS: usize = 16;
 
 /// Digest of some bytes. `seed` selects the hash function, and `context` is an earlier digest to continue.
 pub fn of_bytes(seed: u64, context: u64, bytes: &[u8]) -> u64 {
@@ -35,7 +44,7 @@ fn for_each_element(value: ValueRef<'_>, now_ms: u64, mut visit: impl FnMut(u64,
         ValueRef::Str(bytes) => visit(0, bytes, &[]),
         ValueRef::List(list) => (0..).zip(list.iter()).for_each(|(index, element)| single(index, element)),
         ValueRef::Set(set) => set.iter().for_each(|member| single(0, member)),
-        ValueRef::SortedSet(set) => set.iter().for_each(|(member, score)| single(score.to_bits(), member)),
+        ValueRef::SortedSet(set) => set.iter().for_each(|(member, score)| single(score_bits(score), member)),
         ValueRef::Hash(hash) => hash.for_each(now_ms, |field, value| {
             field.with_bytes(|field| value.with_bytes(|value| visit(0, field, value)));
         }),
@@ -44,5 +53,110 @@ fn for_each_element(value: ValueRef<'_>, now_ms: u64, mut visit: impl FnMut(u64,
                 visit(id.ms, &id.seq.to_le_bytes(), node.as_pack().bytes());
             }
         }
+    }
+}
+
+/// The bits of a score. Some encodings store -0 as 0.
+fn score_bits(score: f64) -> u64 {
+    (score + 0.0).to_bits()
+}
+
+/// Digest of a value that is too large for one hold of a lock. It is meaningless if the value changes between two parts.
+#[derive(Debug)]
+pub struct StepwiseDigest {
+    seed: u64,
+    /// Offset, rank or SCAN cursor of the next part.
+    next: u64,
+    /// Length of the value at the start. The digest ends there, even if clients append faster than it reads.
+    length: u64,
+    /// The next entry of a stream.
+    next_id: StreamId,
+    /// Cost of the present part.
+    bytes: usize,
+    /// The digest of the parts so far. It does not depend on their bounds.
+    pub sum: u64,
+}
+
+impl StepwiseDigest {
+    /// `seed` selects the hash function. `length` is the number of elements, or of bytes in a string.
+    pub fn new(seed: u64, length: usize) -> Self {
+        Self { seed, next: 0, length: length as u64, next_id: StreamId::MIN, bytes: 0, sum: 0 }
+    }
+
+    /// Adds the next part of the value. Returns whether more parts follow.
+    pub fn add_part(&mut self, value: ValueRef<'_>, now_ms: u64) -> bool {
+        let from = self.next as usize;
+        self.bytes = 0;
+        match value {
+            ValueRef::Str(bytes) => {
+                let part = bytes.get(from..).unwrap_or_default();
+                self.add(self.next, Element::Bytes(&part[..part.len().min(PART_BYTES)]));
+                self.next += PART_BYTES as u64;
+                self.next < self.length
+            }
+            ValueRef::List(list) => {
+                from < list.len() && self.add_ranked(list.iter_from(from).map(|element| (element, 0.0)))
+            }
+            ValueRef::SortedSet(set) => {
+                from < set.len() && self.add_ranked(set.range(from, usize::MAX, false))
+            }
+            ValueRef::Set(set) => self.add_scanned(|digest| {
+                set.scan(digest.next, SCANNED_ELEMENTS, |member| digest.add(0, member))
+            }),
+            ValueRef::Hash(hash) => self.add_scanned(|digest| {
+                hash.scan(digest.next, SCANNED_ELEMENTS, now_ms, |field, value| {
+                    digest.add_pair(0, field, value)
+                })
+            }),
+            ValueRef::Stream(stream) => {
+                let mut entries = stream.entries().cursor(self.next_id, StreamId::MAX, Direction::Forward);
+                while let Some(id) = entries.next_id() {
+                    if self.bytes >= PART_BYTES {
+                        self.next_id = id;
+                        return self.next < self.length;
+                    }
+                    self.next += 1;
+                    let context = of_bytes(self.seed, 0, &id.to_bytes());
+                    while let Some((field, value)) = entries.pair() {
+                        self.add_pair(context, field, value);
+                    }
+                }
+                false
+            }
+        }
+    }
+
+    fn add_ranked<'a>(&mut self, mut elements: impl Iterator<Item = (Element<'a>, f64)>) -> bool {
+        elements.any(|(element, score)| {
+            self.add(self.next ^ score_bits(score), element);
+            self.next += 1;
+            self.bytes >= PART_BYTES
+        }) && self.next < self.length
+    }
+
+    fn add_scanned(&mut self, scan: impl Fn(&mut Self) -> u64) -> bool {
+        loop {
+            self.next = scan(self);
+            if self.next == 0 || self.bytes >= PART_BYTES {
+                return self.next != 0;
+            }
+        }
+    }
+
+    fn add_pair(&mut self, context: u64, field: Element<'_>, value: Element<'_>) {
+        let context = self.of_element(context, field);
+        self.add(context, value);
+    }
+
+    fn add(&mut self, context: u64, element: Element<'_>) {
+        self.sum = self.of_element(context, element).wrapping_add(self.sum);
+    }
+
+    fn of_element(&mut self, context: u64, element: Element<'_>) -> u64 {
+        element.with_bytes(|bytes| {
+            let read = &bytes[..bytes.len().min(PART_BYTES)];
+            self.bytes += read.len() + ELEMENT_COST_BYTES;
+            of_bytes(self.seed ^ bytes.len() as u64, context, read)
+        })
     }
 }
