@@ -21,7 +21,7 @@ pub mod in_sync;
 mod migrations;
 pub mod replica_plan;
 mod restart;
-pub mod users;
+pub mod settings;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -251,7 +251,7 @@ pub enum TableChange {
     /// that incarnation.
     Resume { member: Member, predecessor: u64 },
     /// Changes ACL users.
-    SetUsers(users::UserChanges),
+    SetUsers(settings::SettingChanges),
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -273,7 +273,7 @@ pub enum ChangeError {
     Outdated,
     /// No other member can take the slots, or the change would end the old copy of another member.
     Indispensable,
-    TooManyUsers,
+    SettingsTooLarge,
 }
 
 impl fmt::Display for ChangeError {
@@ -287,7 +287,7 @@ impl fmt::Display for ChangeError {
             Self::NotMigratable => "the slots cannot be migrated between these nodes",
             Self::UnknownMigration => "the slot migration has ended",
             Self::InvalidSlots => "the slot ranges are not ascending",
-            Self::TooManyUsers => "the rules of all users would exceed 64 KB",
+            Self::SettingsTooLarge => "the settings of this kind would exceed 64 KB",
             Self::Outdated => "the slot table has changed",
             Self::Indispensable => "no other node is active, or this one stands in for an absent node",
         })
@@ -323,7 +323,8 @@ pub struct SlotTable {
     pub absent: Vec<AbsentMember>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
-    pub users: users::AgreedUsers,
+    /// Rules of ACL users, with hashes in place of passwords.
+    pub users: settings::AgreedSettings,
 }
 
 impl SlotTable {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cluster::slot_table::ChangeError;
-use crate::cluster::slot_table::users::UserChanges;
+use crate::cluster::slot_table::settings::SettingChanges;
 use crate::command::acl::{rules, sources};
 use crate::command::core::context::Cx;
 use crate::command::core::session::Closing;
@@ -108,7 +108,10 @@ fn propose(
         };
         let rules: Vec<_> = plan(&users)?.into_iter().map(text).collect();
         let count = rules.len();
-        let outcome = cx.hub.cluster.request(AdminRequest::SetUsers(Arc::new(UserChanges { rules, known })));
+        let outcome = cx
+            .hub
+            .cluster
+            .request(AdminRequest::SetUsers(Arc::new(SettingChanges { entries: rules, known })));
         cx.session.login.proposal = Some(Box::new((AdminOutcome(outcome.map_err(Error::err)?), count)));
     }
     cx.must_retry = true;

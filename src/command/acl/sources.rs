@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tracing::error;
 
-use crate::cluster::slot_table::users::AgreedUsers;
+use crate::cluster::slot_table::settings::AgreedSettings;
 use crate::command::acl::rules;
 use crate::config::choices::InitialChannels;
 use crate::config::file;
@@ -86,8 +86,8 @@ pub fn set_default_password(hub: &Hub, password: &str) {
     });
 }
 
-/// Takes over the users of a new slot table.
-pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
+/// Takes over the users of a new slot table. Empty rules hide a user that this node has in its `aclfile`.
+pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
     let known = hub.security.users.read(|users| users.agreed_version);
     if known == Some(agreed.version) {
         return;
@@ -100,7 +100,7 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
         (name.clone(), parsed.map(|user| Arc::new(User { name: name.clone(), ..user })))
     };
     let (users, was_open) =
-        (agreed.rules.iter().map(user).collect(), hub.security.users.default_user().is_open());
+        (agreed.entries.iter().map(user).collect(), hub.security.users.default_user().is_open());
     hub.security.users.change(&hub.clients, NO_CALLER, |sources| {
         (sources.agreed, sources.agreed_version) = (users, Some(agreed.version));
     });

@@ -156,7 +156,7 @@ pub enum AdminRequest {
     /// Sets the number of replicas of each slot.
     SetReplicas(u8),
     /// Changes ACL users. The node has the result when the request ends.
-    SetUsers(Arc<crate::cluster::slot_table::users::UserChanges>),
+    SetUsers(Arc<SettingChanges>),
 }
 
 impl fmt::Display for AdminRequest {

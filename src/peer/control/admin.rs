@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::cluster::slot_table::users::UserChanges;
+use crate::cluster::slot_table::settings::SettingChanges;
 use crate::cluster::slot_table::{ChangeError, TableChange};
 use crate::hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
 use crate::peer::control::{drain, recovery, restart};
@@ -44,7 +44,7 @@ async fn set_replicas(node: &Node, replicas: u8) -> Result<(), AdminError> {
 }
 
 /// Changes users. Unless no leader answers, this node then has a table from after the decision.
-async fn set_users(node: &Node, changes: &UserChanges) -> Result<(), AdminError> {
+async fn set_users(node: &Node, changes: &SettingChanges) -> Result<(), AdminError> {
     match node.tables().submit(TableChange::SetUsers(changes.clone())).await {
         Ok(version) => node.tables().wait_for_version(version).await,
         Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
