@@ -1,18 +1,29 @@
 //! Nodes restart with their snapshots: one at a time or all together. No key is lost, and no outdated value returns.
 
 use std::fs;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use larder::base::rng::Rng;
+use larder::config::Config;
+use larder::config::store::ConfigStore;
+use larder::config::types::BindAddress;
+use larder::hub::shutdown_signal::ShutdownMode;
+use larder::server::Server;
 
-use crate::data::{assert_equal, rounds};
+use crate::data::{assert_equal, larder, rounds};
 use crate::from_redis::cluster_contents;
+use crate::history::{NEVER, Observation, violations};
 use crate::support::cluster::{Cluster, ClusterClient};
 use crate::support::frame::Frame;
 use crate::support::server::SetOnDrop;
 
 const KEYS: usize = 3_000;
+/// Further keys, which several clients write. Many stay untouched while their node is away.
+const SHARED_KEYS: u64 = 1_000;
 
 fn name(number: usize) -> String {
     format!("key:{number}")
@@ -62,10 +73,42 @@ fn write_and_check(
     values
 }
 
+/// One of several clients that overwrite, delete and read the same keys. Returns its history.
+fn contend(mut client: ClusterClient, id: u64, began: Instant, is_over: &AtomicBool) -> Vec<Observation> {
+    let (mut history, mut rng) = (Vec::new(), Rng::seeded(id));
+    while !is_over.load(Ordering::Relaxed) {
+        let (key, value) = (rng.below(SHARED_KEYS) as usize, (history.len() as u64) << 8 | id);
+        let (name, text, sent_ns) =
+            (format!("shared:{key}"), value.to_string(), began.elapsed().as_nanos() as u64);
+        let (written, reply) = match rng.below(8) {
+            0 => (Some(None), client.try_cmd(&["DEL", &name])),
+            1 | 2 => (Some(Some(value)), client.try_cmd(&["SET", &name, &text])),
+            _ => (None, client.try_cmd(&["GET", &name])),
+        };
+        let reply = reply.filter(|reply| !reply.is_error());
+        let answered_ns = reply.as_ref().map_or(NEVER, |_| began.elapsed().as_nanos() as u64);
+        let read = |reply: Frame| (reply != Frame::Null).then(|| reply.text().parse().expect("a number"));
+        let node = match client.answered_by {
+            Some(SocketAddr::V4(node)) => usize::from(node.ip().octets()[3]),
+            _ => 0,
+        };
+        if let Some(value) = written.or_else(|| reply.map(read)) {
+            history.push(Observation { key, node, wrote: written.is_some(), value, sent_ns, answered_ns });
+        }
+        // The pause bounds the history of a long run.
+        thread::sleep(Duration::from_micros(500));
+    }
+    history
+}
+
 fn restart_under_load(replicas: &str) -> Cluster {
     let (mut cluster, operations, is_over) = (filled(replicas), AtomicU64::new(0), AtomicBool::new(false));
-    let client = cluster.client();
+    let (client, began) = (cluster.client(), Instant::now());
     let values = thread::scope(|scope| {
+        let contenders = [1, 2].map(|id| {
+            let (client, is_over) = (cluster.client(), &is_over);
+            scope.spawn(move || contend(client, id, began, is_over))
+        });
         let writer = scope.spawn(|| write_and_check(client, replicas == "0", &operations, &is_over));
         let end = SetOnDrop(&is_over);
         for node in (0..3).cycle().take(rounds(3)).take_while(|_| !writer.is_finished()) {
@@ -78,6 +121,9 @@ fn restart_under_load(replicas: &str) -> Cluster {
             cluster.wait_ok();
         }
         drop(end);
+        let history = contenders.map(|client| client.join().expect("a history")).concat();
+        println!("the history has {} operations", history.len());
+        assert_eq!(violations(&history).first(), None, "{}", cluster.output());
         writer.join().unwrap_or_else(|_| panic!("{}", cluster.output()))
     });
     let mut client = cluster.client();
@@ -200,11 +246,11 @@ fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
             if number % 2 == 0 { &["DEL", &key] } else { &["SET", &key, "brief", "PX", "2000"] };
         assert!(!client.cmd(command).is_error());
     }
-    let expired = std::time::Instant::now() + std::time::Duration::from_millis(2_100);
+    let expired = Instant::now() + Duration::from_millis(2_100);
     drop(client);
     (0..2).for_each(|node| cluster.signal(node, "TERM"));
     (0..2).for_each(|node| assert_eq!(cluster.wait_exit(node), Some(0)));
-    cluster.wait("the keys expire", || std::time::Instant::now() > expired);
+    cluster.wait("the keys expire", || Instant::now() > expired);
     (0..3).for_each(|node| cluster.run(node, 3));
     cluster.wait_ok();
     let mut client = cluster.client();
@@ -228,4 +274,34 @@ fn the_first_nodes_wait_for_a_late_one() {
     cluster.run(late, 3);
     cluster.wait_ok();
     assert_equal(&cluster_contents(&cluster), &expected);
+}
+
+/// A real load is too short to be observed. So a server in this process takes the node's address, with a set progress.
+#[test]
+fn the_status_shows_the_progress_of_a_restart() {
+    let mut cluster = filled("1");
+    stop(&mut cluster, 2);
+    let (address, status) =
+        (cluster.address(2), |node| larder(cluster.address(node), &["cluster", "status"]).all());
+    cluster.wait("the node is expected back", || {
+        status(0).contains(&format!("at {address} is not reachable yet"))
+    });
+
+    let bind = vec![BindAddress { ip: address.ip(), optional: false }];
+    let config =
+        Config { bind, port: address.port(), cluster_enabled: true, threads: 1, ..Config::default() };
+    let hub = larder::app::build(Arc::new(ConfigStore::new(config.clone(), None)));
+    hub.persistence.begin_load(1_000, hub.clock.wall_ms());
+    hub.persistence.status().load.loaded_bytes = 250;
+    let server = Server::start(Arc::clone(&hub), &config, Vec::new()).expect("a server");
+    for text in [status(0), status(2)] {
+        assert!(text.contains("is loading the snapshot: 25 %, about ") && text.contains(" s left"), "{text}");
+    }
+    hub.shutdown_signal.request(ShutdownMode::Graceful, "the test");
+    drop(server.wait());
+
+    cluster.run(2, 3);
+    cluster.wait_ok();
+    let text = larder(cluster.address(0), &["cluster", "status"]).all();
+    assert!(!text.contains("restart "), "{text}");
 }

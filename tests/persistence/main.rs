@@ -7,6 +7,9 @@ mod cluster;
 mod data;
 mod files;
 mod from_redis;
+#[expect(dead_code, reason = "the tests with partitions use the other checks")]
+#[path = "../cluster/partitions/history.rs"]
+mod history;
 mod snapshots;
 #[path = "../support/mod.rs"]
 mod support;

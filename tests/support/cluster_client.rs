@@ -19,6 +19,8 @@ pub struct ClusterClient {
     pub moved: u64,
     /// Nodes that did not answer, or answered CLUSTERDOWN, with the reason.
     pub failures: Vec<String>,
+    /// The node that has sent the last reply with data.
+    pub answered_by: Option<SocketAddr>,
     reply_limit: Duration,
 }
 
@@ -31,6 +33,7 @@ impl ClusterClient {
             slots: HashMap::new(),
             moved: 0,
             failures: Vec::new(),
+            answered_by: None,
             reply_limit: REPLY_LIMIT,
         }
     }
@@ -79,7 +82,10 @@ impl ClusterClient {
                     self.slots.remove(&slot);
                     return None;
                 }
-                _ => return Some(reply),
+                _ => {
+                    self.answered_by = Some(to);
+                    return Some(reply);
+                }
             }
         }
         panic!("{words:?} is redirected in circles");

@@ -71,6 +71,8 @@ pub struct ClusterReport {
     pub info: Fields,
     /// Each node with its report, or the reason why there is none.
     pub nodes: Vec<(NodeEntry, Result<NodeReport, String>)>,
+    /// Nodes that have left for a restart, each with its progress in words.
+    pub restarting: Vec<(NodeEntry, String)>,
 }
 
 impl ClusterReport {
@@ -80,7 +82,7 @@ impl ClusterReport {
         let info = cluster_info(&mut connection)?;
         let seen = parse_nodes(&connection.call_text(&["CLUSTER", "NODES"])?);
         let mut own = Some(query(&mut connection));
-        let mut report = Self { info, nodes: Vec::with_capacity(seen.len()) };
+        let mut report = Self { info, ..Self::default() };
         for chunk in seen.chunks(CONCURRENT_NODES_MAX) {
             let answers: Vec<Option<Result<NodeReport, String>>> = thread::scope(|scope| {
                 let queries: Vec<_> = chunk
@@ -96,6 +98,21 @@ impl ClusterReport {
             }
         }
         Ok(report)
+    }
+
+    /// Asks the nodes that have left for a restart for their progress.
+    pub fn query_restarting(&mut self, target: &ServerTarget) {
+        let nodes = self.field("cluster_restarting_nodes").split(' ').filter_map(|node| node.split_once('@'));
+        let progress = |(id, address): (&str, &str)| {
+            let node = NodeEntry { id: id.to_owned(), address: address.to_owned(), ..NodeEntry::default() };
+            let info = connect(target, &node).and_then(|mut connection| cluster_info(&mut connection));
+            (node, info.map_or_else(|why| format!("not reachable yet: {why}"), |info| node_state(&info)))
+        };
+        self.restarting = thread::scope(|scope| {
+            let queries: Vec<_> =
+                nodes.take(CONCURRENT_NODES_MAX).map(|node| scope.spawn(move || progress(node))).collect();
+            queries.into_iter().filter_map(|query| query.join().ok()).collect()
+        });
     }
 
     /// A field of the contacted node's CLUSTER INFO; empty if it is missing.
@@ -191,10 +208,25 @@ impl ClusterReport {
     }
 }
 
+/// The state of a node with its reason, from the node's CLUSTER INFO.
+pub fn node_state(info: &Fields) -> String {
+    let field = |name: &str| info.get(name).map_or("", String::as_str);
+    match (field("cluster_node_state"), field("cluster_node_state_reason")) {
+        (state, "") => state.to_owned(),
+        // A node has no state in the cluster before it has loaded its snapshot.
+        ("standalone", progress) => progress.to_owned(),
+        (state, reason) => format!("{state}: {reason}"),
+    }
+}
+
 fn query_node(target: &ServerTarget, node: &NodeEntry) -> Result<NodeReport, String> {
+    query(&mut connect(target, node)?)
+}
+
+fn connect(target: &ServerTarget, node: &NodeEntry) -> Result<ServerConnection, String> {
     let (host, port) = node.address.rsplit_once(':').unwrap_or((&node.address, ""));
     let port = port.parse().map_err(|_| format!("'{}' is not an address", node.address))?;
-    query(&mut ServerConnection::open(&target.at(host, port))?)
+    ServerConnection::open(&target.at(host, port))
 }
 
 /// Fields of CLUSTER INFO and INFO cluster. Only INFO has values with colons, since clients split CLUSTER INFO at
@@ -295,8 +327,11 @@ mod tests {
         let info = |text: &str| crate::remote::connection::fields_of(text);
         let good = "cluster_state:ok\r\ncluster_table_version:4\r\ncluster_migrations_active:0\r\ncluster_slots_misplaced:0\r\n";
         let node_report = |text: &str| Ok(NodeReport { info: info(text), ..NodeReport::default() });
-        let mut report =
-            ClusterReport { info: info(good), nodes: vec![(NodeEntry::default(), node_report(good))] };
+        let mut report = ClusterReport {
+            info: info(good),
+            nodes: vec![(NodeEntry::default(), node_report(good))],
+            restarting: Vec::new(),
+        };
         assert_eq!(report.first_problem(1), None);
         assert!(report.first_problem(2).is_some_and(|why| why.contains("1 of 2 nodes")));
         assert_eq!(report.nodes_with_same_table(), 1);

@@ -60,8 +60,11 @@ impl ClusterCommand {
 
     fn execute(&self) -> Result<String, String> {
         match &self.task {
-            ClusterTask::Status { json: true } => Ok(render::json(&ClusterReport::collect(&self.target)?)),
-            ClusterTask::Status { json: false } => Ok(render::text(&ClusterReport::collect(&self.target)?)),
+            ClusterTask::Status { json } => {
+                let mut report = ClusterReport::collect(&self.target)?;
+                report.query_restarting(&self.target);
+                Ok(if *json { render::json(&report) } else { render::text(&report) })
+            }
             ClusterTask::Drain { node, force } => self.drain(node, *force),
             ClusterTask::Undrain { node } => self.undrain(node.as_deref()),
             ClusterTask::Recover => self.recover(),

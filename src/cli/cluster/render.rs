@@ -1,7 +1,7 @@
 //! Output of `larder cluster status`: text and JSON.
 
 use crate::base::slot::SLOT_COUNT;
-use crate::cli::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport};
+use crate::cli::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport, node_state};
 use crate::cluster::forecast::Shortfall;
 use std::fmt::Write;
 use std::ops::Range;
@@ -19,11 +19,7 @@ pub fn text(report: &ClusterReport) -> String {
         let _ = writeln!(text, "{name:<8} {value}");
     };
     line("cluster", format!("{} ({})", field("cluster_name"), field("cluster_id")));
-    let why = match field("cluster_node_state_reason") {
-        "" => String::new(),
-        why => format!(": {why}"),
-    };
-    line("state", format!("{}, this node is {}{why}", field("cluster_state"), field("cluster_node_state")));
+    line("state", format!("{}, this node is {}", field("cluster_state"), node_state(&report.info)));
     line(
         "table",
         format!("version {}, generation {}", field("cluster_table_version"), field("cluster_generation")),
@@ -51,6 +47,9 @@ pub fn text(report: &ClusterReport) -> String {
     if report.has_replicas() {
         let (wanted, lacking) = (field("cluster_replicas"), field("cluster_slots_under_replicated"));
         line("replicas", format!("{wanted} of each slot, {lacking} slots have fewer in sync"));
+    }
+    for (node, progress) in &report.restarting {
+        line("restart", format!("{} at {} is {progress}", short(&node.id), node.address));
     }
     if let Some((node, shortfall)) = largest_shortfall(report) {
         line("memory", format!("if {} leaves, {shortfall}", short(&node.id)));
@@ -111,7 +110,7 @@ fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
             field("cluster_table_version").to_owned(),
             role(report, node).to_owned(),
             match node_report {
-                Ok(_) => field("cluster_node_state").to_owned(),
+                Ok(node_report) => node_state(&node_report.info),
                 Err(why) => why.clone(),
             },
         ]);
@@ -211,6 +210,7 @@ pub fn json(report: &ClusterReport) -> String {
     cluster.number("nodes_with_same_table", Some(report.nodes_with_same_table() as u64));
     cluster
         .list("nodes", report.nodes.iter().map(|(node, node_report)| node_json(report, node, node_report)));
+    cluster.list("restarting", report.restarting.iter().map(restart_json));
     cluster.list("migrations", report.migrations().map(migration_json));
     cluster.finish() + "\n"
 }
@@ -235,6 +235,14 @@ fn node_json(report: &ClusterReport, node: &NodeEntry, node_report: &Result<Node
     object.text("state", field("cluster_state").unwrap_or_default());
     object.text("node_state", field("cluster_node_state").unwrap_or_default());
     object.text("error", node_report.as_ref().err().map_or("", String::as_str));
+    object.finish()
+}
+
+fn restart_json((node, progress): &(NodeEntry, String)) -> String {
+    let mut object = JsonObject::default();
+    object.text("id", &node.id);
+    object.text("address", &node.address);
+    object.text("progress", progress);
     object.finish()
 }
 

@@ -17,7 +17,9 @@ use crate::base::lock::{Mutex, RwLock};
 use crate::cluster::forecast::NodeMemory;
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::cluster::routing::{RoutingView, SlotRouter};
-use crate::cluster::slot_table::ChangeError;
+use crate::cluster::slot_table::absent::AbsentMember;
+use crate::cluster::slot_table::settings::SettingChanges;
+use crate::cluster::slot_table::{ChangeError, ClientAddress, SlotTable};
 use crate::hub::clients::{Client, signal};
 use crate::hub::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::metrics::histogram::{Distribution, Histogram};
@@ -235,6 +237,16 @@ struct Rebalance {
     idle_since_ms: Option<u64>,
 }
 
+/// A node that has announced a restart and has not returned.
+#[derive(Clone, Debug)]
+pub struct RestartingNode {
+    pub id: NodeId,
+    /// Its address before the restart.
+    pub address: ClientAddress,
+    /// Unix time at which its `cluster-restart-grace` ends.
+    until_ms: u64,
+}
+
 /// The cluster, as the layers above see it.
 #[derive(Debug)]
 pub struct ClusterHandle {
@@ -251,6 +263,7 @@ pub struct ClusterHandle {
     status: RwLock<Arc<NodeStatus>>,
     has_received_share: AtomicBool,
     rebalance: Mutex<Option<Rebalance>>,
+    restarting: Mutex<Vec<RestartingNode>>,
     /// Clients whose command waits for a paused slot, by id.
     clients_awaiting_slots: Mutex<HashMap<u64, Arc<Client>>>,
     request_sender: mpsc::Sender<PendingAdminRequest>,
@@ -271,6 +284,7 @@ impl ClusterHandle {
             status: RwLock::default(),
             has_received_share: AtomicBool::new(false),
             rebalance: Mutex::default(),
+            restarting: Mutex::default(),
             clients_awaiting_slots: Mutex::default(),
             request_sender,
             request_receiver: Mutex::new(Some(request_receiver)),
@@ -322,6 +336,25 @@ impl ClusterHandle {
                 *rebalance = Some(Rebalance { first: Arc::clone(view), started_ms: now_ms, idle_since_ms });
             }
         }
+    }
+
+    /// Remembers the addresses of members that have left for a restart, because the new slot table omits them.
+    pub fn record_restarts(&self, before: &SlotTable, table: &SlotTable, now_ms: u64) {
+        let mut restarting = self.restarting.lock();
+        let with_address = |&AbsentMember { id, grace_ms, .. }: &AbsentMember| match before.member(id) {
+            Some(member) => Some(RestartingNode {
+                id,
+                address: member.client_address.clone(),
+                until_ms: now_ms + u64::from(grace_ms),
+            }),
+            None => restarting.iter().find(|node| node.id == id).cloned(),
+        };
+        *restarting = table.restarting().filter_map(with_address).collect();
+    }
+
+    /// Nodes within their `cluster-restart-grace`. Later, another program may have the address.
+    pub fn restarting(&self, now_ms: u64) -> Vec<RestartingNode> {
+        self.restarting.lock().iter().filter(|node| now_ms < node.until_ms).cloned().collect()
     }
 
     /// Slot table at the start of the current or last rebalance, and the Unix time of the start in ms.

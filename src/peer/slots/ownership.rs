@@ -155,6 +155,7 @@ impl SlotOwnership {
         router.install_view(Arc::clone(&view));
         self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
         let before = std::mem::replace(&mut state.view, view);
+        self.hub.cluster.record_restarts(&before.table, &table, self.hub.clock.wall_ms());
         self.carry_copies_over(&mut state, &before.table, &lost, &stale);
         self.end_needless_records(&mut state);
         router.serve(&self.acquire(&mut state));

@@ -289,7 +289,13 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let (state, reason) = vitals.state(left_ns > 0);
     text.field("cluster_node_state", state.name());
     // The complete text, whereas CLUSTER INFO must omit the colons.
-    text.field("cluster_node_state_reason", reason);
+    let loading = context.cx.hub.persistence.load_progress(context.cx.now_ms);
+    text.field("cluster_node_state_reason", loading.as_deref().unwrap_or(reason));
+    let restarting = cluster.restarting(context.cx.now_ms).into_iter().map(|node| {
+        let (host, port) = node.address.endpoint_for(context.cx.session.network);
+        format!("{}@{host}:{port}", node.id)
+    });
+    text.field("cluster_restarting_nodes", restarting.collect::<Vec<_>>().join(" "));
     text.field("cluster_members", view.table.members.len());
     text.field("cluster_members_alive", reachable_member_count(&view.table, &vitals));
     text.field("cluster_table_version", view.table.version);
