@@ -106,6 +106,8 @@ pub struct SaveStatus {
     /// Number of changes since the server's start that the last snapshot has.
     pub saved_changes: u64,
     pub file_bytes: u64,
+    /// CPU time of the last snapshot's longest step, for which it held a shard's lock; 0 after one at full speed.
+    pub longest_step_ns: u64,
     /// FLUSHALL has run since the last snapshot began.
     pub is_flushed: bool,
 }

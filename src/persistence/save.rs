@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
+use crate::base::clock::thread_cpu_ns;
 use crate::base::cpu_yield::yield_cpu;
 use crate::base::rng::Rng;
 use crate::base::version;
@@ -85,6 +86,7 @@ fn write_keys(
     let (mut walk, mut slots, router) =
         (SnapshotWalk::new(&hub.keyspace), SlotSet::default(), &hub.cluster.router);
     let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
+    let mut longest_step_ns = 0;
     loop {
         let now_ms = hub.clock.wall_ms();
         // The removal of an expired key may have to be recorded for another node's old copy, so a node keeps them.
@@ -94,12 +96,18 @@ fn write_keys(
             let is_wanted = options.node.map_or_else(is_served, |(_, wanted)| wanted.contains(slot));
             is_wanted.then(|| slots.insert(slot)).is_some()
         };
+        // The system call is too slow for a snapshot at full speed.
+        let began_ns = (options.pace == SavePace::Background).then(thread_cpu_ns);
         let step = walk.step(time, is_wanted, records).map_err(|_| {
             let reason = "clients flushed or rewrote the keys of a slot while it was saved";
             io::Error::new(io::ErrorKind::Interrupted, reason)
         })?;
+        longest_step_ns = longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
         match step {
-            WalkStep::Done => return Ok(slots),
+            WalkStep::Done => {
+                hub.persistence.status().save.longest_step_ns = longest_step_ns;
+                return Ok(slots);
+            }
             WalkStep::Reserved => thread::sleep(WAIT),
             WalkStep::InRecord => writer.records(records)?,
             WalkStep::InSlot | WalkStep::AfterSlot => {

@@ -48,6 +48,7 @@ pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>
         text.field("loading_loaded_perc", format_args!("{:.2}", load.percent()));
         text.field("loading_eta_seconds", load.eta_seconds(now_ms));
     }
+    text.field("rdb_last_bgsave_longest_step_us", save.longest_step_ns / 1000);
     text.field("rdb_last_load_keys_skipped", load.skipped_keys);
     text.field("rdb_last_load_sections_damaged", load.damaged_sections);
     if let Some(reason) = save.error {
