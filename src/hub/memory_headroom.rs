@@ -9,15 +9,16 @@
 //! evictions. The reserve shrinks once the store is full and resident memory is below its target. Without it,
 //! resident memory reaches 1.12 times `maxmemory` with values of mixed sizes.
 //!
-//! The memory of clients, functions and Lua interpreters is reserved in addition, beyond `ALLOWANCE_BYTES`. While that part
-//! exceeds the allowance, freed pages return to the system at once. The buffers of evicted clients would otherwise add
-//! a fifth of `maxmemory` for a moment.
+//! The memory of clients, functions and Lua interpreters is reserved in addition, beyond `ALLOWANCE_BYTES`. This part
+//! grows as soon as a client reports more, and shrinks slowly. While it exceeds the allowance, freed pages return to the
+//! system at once. The buffers of evicted clients would otherwise add a fifth of `maxmemory` for a moment.
 //!
 //! The two parts never exceed 1/`RESERVED_MAX_DIVISOR` and 1/`CLIENTS_MAX_DIVISOR` of `maxmemory`. The reserve is 0 for
 //! limits below `LIMIT_MIN_BYTES`. The store ignores it unless its policy may evict any key, so it never causes a rejected write.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::base::lock::Mutex;
 use crate::metrics::allocator::{PageRelease, set_page_release};
 use crate::metrics::process;
 use crate::store::keyspace::Keyspace;
@@ -48,14 +49,18 @@ const RELEASE_DIVISOR: u64 = 16;
 #[derive(Debug)]
 pub struct MemoryHeadroom {
     baseline_bytes: u64,
-    /// `maxmemory` at the last adjustment.
-    limit_bytes: AtomicU64,
-    /// The part of the reserve for clients.
+    /// The part of the reserve for clients. It changes under the lock of `last`.
     client_bytes: AtomicU64,
-    /// Whether `client_bytes` exceeds 1/`ALLOWANCE_DIVISOR` of `maxmemory`.
-    has_large_clients: AtomicBool,
-    /// Evicted keys at the last adjustment.
-    evicted: AtomicU64,
+    last: Mutex<LastAdjustment>,
+}
+
+#[derive(Debug, Default)]
+struct LastAdjustment {
+    limit_bytes: u64,
+    /// Evicted keys since the start.
+    evicted: u64,
+    /// Whether freed pages return to the system at once.
+    releases_at_once: bool,
 }
 
 impl MemoryHeadroom {
@@ -63,10 +68,8 @@ impl MemoryHeadroom {
     pub fn with_current_baseline() -> Self {
         Self {
             baseline_bytes: process::resident_bytes(),
-            limit_bytes: AtomicU64::new(0),
             client_bytes: AtomicU64::new(0),
-            has_large_clients: AtomicBool::new(false),
-            evicted: AtomicU64::new(0),
+            last: Mutex::default(),
         }
     }
 
@@ -81,36 +84,62 @@ impl MemoryHeadroom {
     pub fn adjust(&self, keyspace: &Keyspace, client_bytes: u64) -> u64 {
         let Some(removals) = keyspace.removals_unless_busy() else { return 0 };
         keyspace.balance_roles();
-        let limit_bytes = keyspace.limit_bytes();
-        let is_new = self.limit_bytes.swap(limit_bytes, Ordering::Relaxed) != limit_bytes;
-        let client_max_bytes =
-            if limit_bytes < LIMIT_MIN_BYTES { 0 } else { limit_bytes / CLIENTS_MAX_DIVISOR };
+        let (mut last, limit_bytes) = (self.last.lock(), keyspace.limit_bytes());
+        let is_new = std::mem::replace(&mut last.limit_bytes, limit_bytes) != limit_bytes;
         let recent_bytes = self.client_bytes.load(Ordering::Relaxed);
-        let recent_bytes = recent_bytes - recent_bytes.div_ceil(CLIENTS_RELEASE_DIVISOR);
-        let client_bytes =
-            client_bytes.saturating_sub(ALLOWANCE_BYTES).max(recent_bytes).min(client_max_bytes);
-        let kept_bytes =
-            keyspace.reserved_bytes().saturating_sub(self.set_client_bytes(client_bytes, limit_bytes));
+        let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);
+        let client_bytes = needed_bytes
+            .max(recent_bytes - recent_bytes.div_ceil(CLIENTS_RELEASE_DIVISOR))
+            .min(client_reserve_bytes(u64::MAX, limit_bytes));
+        self.set_client_bytes(&mut last, client_bytes);
+        let kept_bytes = keyspace.reserved_bytes().saturating_sub(recent_bytes);
         let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
-        let grown_bytes = process::resident_bytes().saturating_sub(self.baseline_bytes);
+        // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
+        let grown_bytes =
+            process::resident_bytes().saturating_sub(self.baseline_bytes) + (client_bytes - needed_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
-        let total = removals.evicted;
-        let evicted = total.saturating_sub(self.evicted.swap(total, Ordering::Relaxed));
+        let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
+        if evicted > 0 {
+            keyspace.set_rebalanced(false);
+        }
         let is_full = evicted > 0 || free_bytes < limit_bytes / FULL_DIVISOR;
         let next_bytes = next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full);
         keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes);
         evicted
     }
 
-    /// Replaces the part of the reserve for clients, and returns the earlier one.
-    fn set_client_bytes(&self, bytes: u64, limit_bytes: u64) -> u64 {
-        let is_large = bytes > limit_bytes / ALLOWANCE_DIVISOR;
-        if self.has_large_clients.swap(is_large, Ordering::Relaxed) != is_large {
+    /// Raises the reserve for clients between two adjustments, in which their buffers can grow by all of
+    /// `maxmemory-clients`. Returns whether clients have a reserve.
+    pub fn reserve_for_clients(&self, keyspace: &Keyspace, client_bytes: u64) -> bool {
+        let limit_bytes = keyspace.limit_bytes();
+        let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);
+        if needed_bytes > self.client_bytes.load(Ordering::Relaxed)
+            && let Some(mut last) = self.last.try_lock().filter(|last| last.limit_bytes == limit_bytes)
+        {
+            let kept_bytes =
+                keyspace.reserved_bytes().saturating_sub(self.client_bytes.load(Ordering::Relaxed));
+            self.set_client_bytes(&mut last, needed_bytes);
+            keyspace.reserve_bytes(limit_bytes, kept_bytes + needed_bytes);
+        }
+        needed_bytes > 0 && keyspace.reserved_bytes() > 0
+    }
+
+    fn set_client_bytes(&self, last: &mut LastAdjustment, bytes: u64) {
+        let is_large = bytes > last.limit_bytes / ALLOWANCE_DIVISOR;
+        if std::mem::replace(&mut last.releases_at_once, is_large) != is_large {
             set_page_release(if is_large { PageRelease::Immediate } else { PageRelease::Delayed });
         }
-        self.client_bytes.swap(bytes, Ordering::Relaxed)
+        self.client_bytes.store(bytes, Ordering::Relaxed);
     }
+}
+
+/// The reserve for clients with this much memory. It is 1.5 times the excess over `ALLOWANCE_BYTES`, because
+/// a buffer that grows is copied.
+fn client_reserve_bytes(client_bytes: u64, limit_bytes: u64) -> u64 {
+    let max_bytes = if limit_bytes < LIMIT_MIN_BYTES { 0 } else { limit_bytes / CLIENTS_MAX_DIVISOR };
+    let excess_bytes = client_bytes.saturating_sub(ALLOWANCE_BYTES);
+    excess_bytes.saturating_add(excess_bytes / 2).min(max_bytes)
 }
 
 /// The next reserve, from the present one, the growth of resident memory since the start, and whether the store is

@@ -91,6 +91,45 @@ def silent_connections():
         print(f"120 silent connections before each probe: {answered} of 7 were answered")
 
 
+def guesses():
+    with Server(PROGRAM, password="secret") as server:
+        client, count, end = Client(server.port), 0, time.monotonic() + 3
+        client.socket.sendall(encode("AUTH", "guess") * 1000)
+        while time.monotonic() < end:
+            count += client.read().startswith(b"-WRONGPASS")
+        print(f"wrong passwords of one connection in 3 s: {count}")
+
+
+def inline_words():
+    with Server(PROGRAM) as server:
+        before, clients = server.status_bytes("VmRSS"), [Client(server.port) for _ in range(500)]
+        for client in clients:
+            client.socket.sendall(b"PING" + b" a" * 32_000 + b"\r\n")
+            client.read()
+        print(f"a line of 32,000 words leaves {(server.status_bytes('VmRSS') - before) // 500 // 1024} KB with its connection")
+
+
+def long_command():
+    """The clients are spread over two threads, and only the first one's thread runs the long command."""
+    with Server(PROGRAM, "--threads", 2) as server:
+        slow, *others = [server.connect() for _ in range(7)]
+        slow.call("SADD", "tiny", "x")
+        waits = [0] * len(others)
+        def ping(number):
+            while not is_over.is_set():
+                began = time.monotonic()
+                others[number].call("PING")
+                waits[number] = max(waits[number], time.monotonic() - began)
+                time.sleep(0.005)
+        is_over, threads = threading.Event(), [threading.Thread(target=ping, args=(number,)) for number in range(6)]
+        list(map(threading.Thread.start, threads))
+        slow.socket.sendall(encode("SRANDMEMBER", "tiny", -9_000_000))
+        slow.socket.recv(1)
+        is_over.set()
+        list(map(threading.Thread.join, threads))
+        print("longest PING of six other clients beside a long command, in ms:", *sorted(round(wait * 1e3) for wait in waits))
+
+
 def write_data(server, random, _):
     client = server.connect()
     for _ in range(200):
@@ -139,4 +178,5 @@ if SECONDS:
     mixed_load()
 else:
     single_attacks()
-    silent_connections()
+    for attack in (silent_connections, guesses, inline_words, long_command):
+        attack()

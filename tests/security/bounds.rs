@@ -209,6 +209,17 @@ fn the_memory_of_clients_counts_against_maxmemory() {
 }
 
 #[test]
+fn the_memory_of_functions_counts_against_maxmemory() {
+    let server = Server::start(&["--maxmemory", "200mb"]);
+    let code = "local kept = {} redis.register_function('grow', function() \
+                for at = 1, 40 do kept[at] = string.rep('x', 1000000 + at) end return 1 end)";
+    let mut client = server.connect();
+    client.cmd(&["FUNCTION", "LOAD", &format!("#!lua name=large\n{code}")]);
+    client.check("FCALL grow 0", "1");
+    wait_until("the interpreter is reserved", || info(&server, "mem_reserved_bytes") > 40 * MEGABYTE);
+}
+
+#[test]
 fn an_operator_is_always_admitted() {
     let port = free_port();
     let server = Server::start(&["--admin-port", &port.to_string()]);

@@ -140,6 +140,7 @@ impl SlotOwnership {
             router.end_lease();
         }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.0));
+        self.hub.keyspace.set_rebalanced(table.replicas > 0);
         self.drop_flushed_copies(&mut state);
         let (lost, stale) = self.revoke(&mut state, &view);
         self.stop_serving(&lost);

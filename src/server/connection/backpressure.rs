@@ -105,7 +105,7 @@ impl Connection {
         let limit_bytes = worker.state.config().clients_limit_bytes();
         let (client, is_in_handshake) = (&self.guard.client, self.stream.is_in_handshake());
         client.set(flag::HANDSHAKE, is_in_handshake);
-        self.must_report = worker.hub.clients.count_memory(client, limit_bytes) || is_in_handshake;
+        self.must_report = worker.hub.count_client_memory(client, limit_bytes) || is_in_handshake;
     }
 
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.

@@ -11,6 +11,10 @@ pub(in crate::store) struct Roles {
     pub(super) has_copies: AtomicBool,
     /// Whether the followed slots are fuller than the node's own.
     pub(super) spares_own: AtomicBool,
+    /// Whether the node has enough keys of its own to make room for the changes of its primaries.
+    pub(super) has_own_keys: AtomicBool,
+    /// Whether no key was evicted since the slots of the cluster last changed.
+    pub(super) is_rebalanced: AtomicBool,
     /// Bytes that replicas ask this node to free.
     pub(super) pressure: AtomicI64,
     /// Unix time of the first refused copy, and of the last one.

@@ -17,7 +17,8 @@
 //! cache are usually full, and slots must not stay without replicas for good. So a node that has refused copies
 //! for some minutes evicts its own keys for them.
 //!
-//! Within the excess only writes cause evictions. So a full cluster keeps all keys while its nodes are replaced.
+//! After a change of the slot table, writes may use the excess, too, until the first eviction. So a full cluster keeps all
+//! keys while its nodes are replaced, unless the data grows.
 
 use std::sync::atomic::Ordering;
 
@@ -27,6 +28,8 @@ use crate::store::shard::Shard;
 
 /// The excess that a node with copies tolerates: the limit divided by this.
 const TOLERATED_SHARE: i64 = 64;
+/// A node has few keys of its own if its copies have this many times more.
+const OWN_SHARE_MIN: u64 = 8;
 /// Time for which copies are refused before they displace keys.
 const CROWDED_MAX_MS: u64 = 5 * 60 * 1000;
 /// Time without a refused copy after which this time starts again.
@@ -77,7 +80,17 @@ impl Keyspace {
             }
         }
         self.roles.has_copies.store(copies.slots > 0, Ordering::Relaxed);
+        self.roles.has_own_keys.store(own.entries > copies.entries / OWN_SHARE_MIN, Ordering::Relaxed);
         self.roles.spares_own.store(own.is_below(copies), Ordering::Relaxed);
+    }
+
+    /// Begins or ends the time after a change of the slot table in which writes may use the excess.
+    pub fn set_rebalanced(&self, is_rebalanced: bool) {
+        self.roles.is_rebalanced.store(is_rebalanced, Ordering::Relaxed);
+    }
+
+    fn is_rebalanced(&self) -> bool {
+        self.roles.is_rebalanced.load(Ordering::Relaxed)
     }
 
     /// Whether this node may receive new copies of about `bytes`. They may use the tolerated excess if the whole
@@ -100,7 +113,8 @@ impl Keyspace {
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
     /// of its primaries, at least ten times per second while there are any.
     pub fn pressure_bytes(&self) -> u64 {
-        let is_asking = self.roles.spares_own.load(Ordering::Relaxed);
+        let is_patient = self.is_rebalanced() && self.roles.has_own_keys.load(Ordering::Relaxed);
+        let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !is_patient;
         if is_asking { self.excess_bytes().max(0).cast_unsigned() } else { 0 }
     }
 
@@ -116,12 +130,17 @@ impl Keyspace {
 
     /// The excess up to which clients' writes evict nothing.
     pub(in crate::store) fn tolerated_bytes(&self) -> i64 {
-        if self.roles.spares_own.load(Ordering::Relaxed) && self.evicts() { self.excess_max() } else { 0 }
+        let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed) || self.is_rebalanced();
+        if is_tolerant && self.evicts() { self.excess_max() } else { 0 }
     }
 
     /// The excess up to which changes from other nodes evict nothing.
     pub(in crate::store) fn tolerated_import_bytes(&self) -> i64 {
-        if self.roles.has_copies.load(Ordering::Relaxed) { self.excess_max() } else { 0 }
+        if self.roles.has_copies.load(Ordering::Relaxed) || self.is_rebalanced() {
+            self.excess_max()
+        } else {
+            0
+        }
     }
 
     fn excess_max(&self) -> i64 {
