@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::node::Node;
 use super::pubsub_state::DedupFilter;
 use super::raft::ProposeError;
+use crate::base::cpu_yield::suspend_yielding;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{TableChange, TableVersion};
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
@@ -158,6 +159,9 @@ async fn relay_proposal(node: &Arc<Node>, change: TableChange) -> RpcResponse {
 }
 
 async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
+    if matches!(change, TableChange::HandOver { .. } | TableChange::CommitMigration { .. }) {
+        suspend_yielding();
+    }
     // Only an operator may start a recovery, and only at the node itself. Bootstrap is allowed while there is
     // no cluster: the voters of an unfinished bootstrap belong to the node that all others have promised.
     if matches!(change, TableChange::Recover { .. }) {

@@ -2,7 +2,7 @@
 //! Cluster if redis-server is installed.
 //!
 //! `cargo bench --bench cluster [-- form|fail|drain|cost|move|hold|large|redis] [-- --rounds N] [-- --keys N] [--
-//! --replicas N] [-- --nodes N] [-- --members N] [-- --blocked N] [-- --watching N]`
+//! --replicas N] [-- --nodes N] [-- --members N] [-- --blocked N] [-- --watching N] [-- --rate N]`
 //!
 //! All processes run on loopback. The output shows medians and maxima, which depend on the other load of the machine.
 
@@ -91,7 +91,7 @@ fn main() {
         grow(number("--keys", 1_000_000));
     }
     if wanted("hold") {
-        hold(rounds, number("--keys", 1_000_000));
+        hold(rounds, number("--keys", 1_000_000), number("--rate", 20_000));
     }
     if wanted("large") {
         large(number("--members", 5_000_000), number("--blocked", 10_000), number("--watching", 1_000));

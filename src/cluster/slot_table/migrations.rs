@@ -18,6 +18,16 @@ impl SlotTable {
         self.migrations.iter().any(|migration| migration.id == id)
     }
 
+    /// Whether slots are about to pause and go to a replica, by a migration or because their owner drains.
+    pub fn has_hand_over(&self) -> bool {
+        let is_hand_over = |migration: &SlotMigration| {
+            self.in_sync(migration.start).any(|replica| replica.id == migration.target)
+        };
+        let mut draining = self.members.iter().filter(|member| member.state == MembershipState::Draining);
+        self.migrations.iter().any(is_hand_over)
+            || draining.any(|member| self.owned_slots(member.id).intersects(&self.slots_with_successor()))
+    }
+
     pub(super) fn start_migration(
         &mut self,
         start: u16,

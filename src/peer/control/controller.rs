@@ -95,6 +95,7 @@ pub async fn run(node: Arc<Node>) {
         drop(timeout(Duration::from_millis(TICK_MS), table.changed()).await);
         // The yield lets `broadcast_table` run first, because paused slots resume only when the new table arrives.
         tokio::task::yield_now().await;
+        node.ownership().wait_for_hand_overs().await;
     }
 }
 

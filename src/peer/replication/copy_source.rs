@@ -180,6 +180,9 @@ impl<'a> FirstCopy<'a> {
         let (keyspace, clock) = (&self.node.hub().keyspace, self.node.clock());
         let mut left = self.export.changes_left(keyspace);
         while self.export.is_scanning() || left > 0 {
+            if self.export.is_scanning() && self.migration.is_none() {
+                self.node.ownership().wait_for_hand_overs().await;
+            }
             let now_ms = clock.wall_ms();
             if self.export.is_scanning() {
                 self.export.scan_step(keyspace, now_ms, &mut self.send_buffer);

@@ -119,12 +119,13 @@ impl InSyncSets {
         }
     }
 
-    /// Applies new slot tables until none has arrived for `SETTLE_MS`, or `PERIOD_MS` has passed.
+    /// Applies new slot tables until none has arrived for `SETTLE_MS` and no hand-over is expected, or `PERIOD_MS` has passed.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
         let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
         loop {
             let table = tables.borrow_and_update().clone();
-            if !self.follow_table(table) || self.node.clock().mono_ns() >= deadline_ns {
+            let is_busy = self.follow_table(table) || self.node.ownership().hand_over_wait_ns() > 0;
+            if !is_busy || self.node.clock().mono_ns() >= deadline_ns {
                 return;
             }
             // The next round sees whether the table has changed.

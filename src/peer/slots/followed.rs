@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use crate::base::cpu_yield::suspend_yielding;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{MembershipState, SlotTable};
@@ -214,6 +215,7 @@ impl SlotOwnership {
         if !has_copies() || !slots.is_subset(&expected_slots(&self.table(), self.process.0)) {
             return false;
         }
+        suspend_yielding();
         let mut state = self.state.lock();
         state.copies.arriving = state.copies.arriving.union(slots);
         self.publish_copies(&mut state);

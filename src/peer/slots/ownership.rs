@@ -18,6 +18,7 @@
 //! One lock guards all changes. It is never held across an await, and is taken before the lock of any shard.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{Notify, watch};
 
@@ -47,6 +48,8 @@ pub struct SlotOwnership {
     table: watch::Sender<Arc<SlotTable>>,
     pub(super) has_dirty_slots: Notify,
     loss_notifier: Arc<SlotLossNotifier>,
+    /// Time until which background work waits for hand-overs, on the monotonic clock.
+    pub(super) hand_over_until_ns: AtomicU64,
 }
 
 /// Conditions of the slots. Each is a set of its own, not a state per slot. A migration pauses, resumes and ends
@@ -109,6 +112,7 @@ impl SlotOwnership {
             table: watch::Sender::new(Arc::default()),
             has_dirty_slots: Notify::new(),
             loss_notifier: Arc::default(),
+            hand_over_until_ns: AtomicU64::new(0),
         }
     }
 
@@ -165,6 +169,7 @@ impl SlotOwnership {
         if !state.dirty.is_empty() {
             self.has_dirty_slots.notify_one();
         }
+        self.note_hand_overs(&table);
         self.table.send_replace(table);
         drop(state);
         self.hub.cluster.wake_waiting_clients();

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::VALUE_BYTES;
 use super::support::cluster::{Cluster, ClusterClient};
+use super::support::frame::Frame;
 
 /// Number of clients that read and write throughout, one request at a time.
 const CLIENTS: usize = 8;
@@ -29,8 +30,17 @@ impl Held {
     }
 }
 
-/// Adds a fourth node and drains it, `rounds` times.
-pub fn hold(rounds: usize, keys: usize) {
+/// The results of one client.
+#[derive(Default)]
+struct Requests {
+    latencies: Vec<Duration>,
+    misses: usize,
+    failures: usize,
+}
+
+/// Adds a fourth node and drains it, `rounds` times. The clients send `rate` requests a second in all, or as many as
+/// they can for 0.
+pub fn hold(rounds: usize, keys: usize, rate: usize) {
     let mut cluster = super::start(3, &["--maxmemory", "2gb"]);
     cluster.wait_ok();
     super::fill(&cluster, keys, &"v".repeat(VALUE_BYTES));
@@ -38,29 +48,30 @@ pub fn hold(rounds: usize, keys: usize) {
     let load: Vec<_> = (0..CLIENTS)
         .map(|number| {
             let (stop, client) = (Arc::clone(&stop), cluster.client());
-            thread::spawn(move || read_and_write(client, &stop, number, keys))
+            thread::spawn(move || read_and_write(client, &stop, (number, keys), rate))
         })
         .collect();
-    let mut held = Vec::new();
+    let (mut held, began) = (Vec::new(), Instant::now());
     for _ in 0..rounds {
         let node = cluster.join();
-        cluster.wait("the new node has its share", || {
+        wait_gently(&cluster, "the new node has its share", || {
             cluster.info(node, "cluster_state") == "ok" && cluster.nodes_agree()
         });
         cluster.connect(node).check("CLUSTER DRAIN", "OK");
-        cluster.wait("the node has left", || cluster.info(node, "cluster_node_state") == "left");
+        wait_gently(&cluster, "the node has left", || cluster.info(node, "cluster_node_state") == "left");
         held.push(Held::of(&cluster, node));
         // A drained node still redirects clients.
         cluster.stop(node);
+        wait_gently(&cluster, "the copies are remade", || cluster.nodes_agree());
         cluster.wait_ok();
     }
     stop.store(true, Ordering::Relaxed);
     let mut took: Vec<Duration> = Vec::new();
-    let mut failures = 0;
+    let (mut misses, mut failures, seconds) = (0, 0, began.elapsed().as_secs_f64());
     for client in load {
-        let (some, failed) = client.join().expect("the load ends");
-        took.extend(some);
-        failures += failed;
+        let requests = client.join().expect("the load ends");
+        took.extend(requests.latencies);
+        (misses, failures) = (misses + requests.misses, failures + requests.failures);
     }
     took.sort();
     held.extend((0..3).map(|number| Held::of(&cluster, number)));
@@ -76,32 +87,42 @@ pub fn hold(rounds: usize, keys: usize) {
         took.get((took.len().saturating_sub(1) as f64 * share) as usize).copied().unwrap_or_default()
     };
     println!(
-        "{} requests of {CLIENTS} clients: p99 {:.1?}, p99.9 {:.1?}, worst {:.1?}; {failures} reached a node that had left (these \
+        "{:.0} requests/s of {CLIENTS} clients: {misses} misses, p99 {:.1?}, p99.9 {:.1?}, worst {:.1?}; {failures} reached a node that had left (these \
          clients learn slot by slot, others ask for the whole table)",
-        took.len(),
+        took.len() as f64 / seconds,
         quantile(0.99),
         quantile(0.999),
         quantile(1.0)
     );
 }
 
-/// The latencies of all requests and the number of failed ones.
+/// Checks a condition rarely, because CLUSTER INFO makes a node compute the placement for each new slot table.
+fn wait_gently(cluster: &Cluster, what: &str, condition: impl Fn() -> bool) {
+    cluster.wait(what, || {
+        thread::sleep(Duration::from_millis(500));
+        condition()
+    });
+}
+
 fn read_and_write(
     mut client: ClusterClient,
     stop: &AtomicBool,
-    number: usize,
-    keys: usize,
-) -> (Vec<Duration>, usize) {
-    let value = "w".repeat(VALUE_BYTES);
-    let (mut took, mut at) = (Vec::new(), number * 1_000);
+    (number, keys): (usize, usize),
+    rate: usize,
+) -> Requests {
+    let (value, first) = ("w".repeat(VALUE_BYTES), Instant::now());
+    let interval = Duration::from_secs(CLIENTS as u64).checked_div(rate as u32).unwrap_or_default();
+    let (mut requests, mut at) = (Requests::default(), number * 1_000);
     while !stop.load(Ordering::Relaxed) {
+        thread::sleep((interval * requests.latencies.len() as u32).saturating_sub(first.elapsed()));
         at = (at + 7919) % keys;
         let (key, began) = (format!("key:{at}"), Instant::now());
-        match at % 4 {
+        let reply = match at % 4 {
             0 => client.cmd(&["SET", &key, &value]),
             _ => client.cmd(&["GET", &key]),
         };
-        took.push(began.elapsed());
+        requests.latencies.push(began.elapsed());
+        requests.misses += usize::from(reply == Frame::Null);
     }
-    (took, client.failures.len())
+    Requests { failures: client.failures.len(), ..requests }
 }
