@@ -15,9 +15,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use crate::callers::python;
 use crate::exclusive_turn;
 use crate::load::Load;
-use crate::other_languages::python;
 use crate::support::cluster::Cluster;
 use crate::support::server::Server;
 use crate::support::tool;

@@ -3,6 +3,8 @@
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 mod availability;
+mod callers;
+mod full_caches;
 mod load;
 mod other_languages;
 mod rust;

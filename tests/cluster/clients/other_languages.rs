@@ -6,9 +6,9 @@
 //! skipped.
 
 use std::collections::HashSet;
-use std::env;
 use std::process::Command;
 
+use crate::callers::{self, has_node, has_python};
 use crate::load::Load;
 use crate::shared_turn;
 use crate::support::cluster::Cluster;
@@ -16,18 +16,6 @@ use crate::support::tool;
 
 /// Keys that redis-cli writes. The scripts write one key for each of the 16384 slots.
 const KEYS: usize = 10_000;
-
-pub fn python() -> String {
-    env::var("LARDER_TEST_PYTHON").unwrap_or_else(|_| "python3".to_owned())
-}
-
-fn has_python() -> bool {
-    tool::is_installed(&python(), &["-c", "import redis.asyncio"])
-}
-
-fn has_node() -> bool {
-    tool::is_installed("node", &["-e", "require('redis'); require('ioredis')"])
-}
 
 fn has_php() -> bool {
     tool::is_installed("php", &["-r", "exit(class_exists('RedisCluster') ? 0 : 1);"])
@@ -42,14 +30,8 @@ fn cluster_of(nodes: usize) -> Cluster {
     cluster
 }
 
-/// Runs a client's script. All scripts take the client's name, an address, a protocol, a mode and the number
-/// of nodes.
 fn script(cluster: &Cluster, client: [&str; 3], protocol: &str, mode: &str) -> Command {
-    let [program, file, kind] = client;
-    let mut command = Command::new(if program == "python" { python() } else { program.to_owned() });
-    let path = format!("{}/tests/cluster/clients/{file}", env!("CARGO_MANIFEST_DIR"));
-    command.args([&path, kind, &cluster.address(0).to_string(), protocol, mode, &cluster.len().to_string()]);
-    command
+    callers::script((cluster.address(0), cluster.len()), client, protocol, mode)
 }
 
 /// The output of a program that must succeed.

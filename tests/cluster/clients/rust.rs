@@ -10,6 +10,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::callers::{SLOTS, load_blocking, one_key_per_slot, redis_rs, value};
 use crate::shared_turn;
 use crate::support::cluster::Cluster;
 use fred::interfaces::{ClientLike, KeysInterface};
@@ -24,8 +25,6 @@ use tokio::task::JoinSet;
 
 /// Cluster sizes that every client is tested against.
 const SIZES: [usize; 2] = [3, 5];
-/// Number of slots in a cluster.
-const SLOTS: usize = 16384;
 /// Keys in one batch.
 const BATCH: usize = 512;
 /// Connections that fred tries for one command.
@@ -40,37 +39,10 @@ const NOTICE_LIMIT: Duration = Duration::from_secs(10);
 /// Reads of each key from a client's cache.
 const READS: usize = 20;
 
-/// A key for each slot.
-fn one_key_per_slot() -> Vec<String> {
-    let mut found = vec![String::new(); SLOTS];
-    let mut missing = SLOTS;
-    for number in 0.. {
-        let key = format!("k{number}");
-        let place = &mut found[usize::from(larder::base::slot::slot_of(key.as_bytes()).number())];
-        if place.is_empty() {
-            *place = key;
-            missing -= 1;
-        }
-        if missing == 0 {
-            break;
-        }
-    }
-    found
-}
-
-fn value(key: &str) -> String {
-    format!("v{key}")
-}
-
 fn cluster_of(nodes: usize) -> Cluster {
     let cluster = Cluster::start(nodes, &[]);
     cluster.wait_ok();
     cluster
-}
-
-fn redis_rs(address: SocketAddr, protocol: ProtocolVersion) -> ClusterClient {
-    let builder = ClusterClient::builder(vec![format!("redis://{address}")]);
-    builder.use_protocol(protocol).build().expect("a client")
 }
 
 fn fred_client(address: SocketAddr, version: RespVersion) -> fred::clients::Client {
@@ -274,26 +246,6 @@ fn fred_works_with_all_slots() {
             client.quit().await.expect("the end");
         });
         assert_eq!(cluster.key_count(), SLOTS as i64);
-    }
-}
-
-/// As [`load`], with the blocking client of redis-rs.
-fn load_blocking(address: SocketAddr, filled: Sender<()>, is_over: &AtomicBool) {
-    let keys = one_key_per_slot();
-    let mut link = redis_rs(address, ProtocolVersion::RESP3).get_connection().expect("a connection");
-    for key in &keys {
-        link.set::<_, _, ()>(key, value(key)).expect("an answer");
-    }
-    filled.send(()).expect("the test waits");
-    let mut number = 0;
-    while !is_over.load(Ordering::Relaxed) {
-        number = (number + 7919) % SLOTS;
-        let key = &keys[number];
-        assert_eq!(link.get::<_, Option<String>>(key).expect("an answer"), Some(value(key)));
-        link.set::<_, _, ()>(key, value(key)).expect("an answer");
-    }
-    for key in &keys {
-        assert_eq!(link.get::<_, Option<String>>(key).expect("an answer"), Some(value(key)));
     }
 }
 

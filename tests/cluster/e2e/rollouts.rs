@@ -37,6 +37,14 @@ fn a_node_is_ready_with_its_share() {
     cluster.wait("the new node is ready", || readiness(&cluster, joined).0);
     let owned: usize = cluster.info(joined, "cluster_slots_owned").parse().expect("a number");
     assert!(owned >= 5461, "ready with {owned} slots");
+    assert_eq!(cluster.info(joined, "cluster_slots_under_replicated"), "0");
+    let status = larder(&cluster, joined, &["status"]).stdout;
+    let row = |part: &str| status.lines().rfind(|line| line.contains(part)).unwrap_or_default().split("  ");
+    let cells = |part: &str| row(part).map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>();
+    let (names, own) = (cells("address"), cells("*"));
+    let cell = |name: &str| own[names.iter().position(|other| *other == name).expect("a column")];
+    assert!(cell("copies").parse::<usize>().is_ok() && cell("lag").ends_with(" s"), "{status}");
+    assert!(status.contains("1 of each slot, 0 slots have fewer in sync"), "{status}");
 
     // All slots of a leaving node are about to arrive at the others, which stay ready.
     cluster.signal(0, "TERM");
@@ -115,6 +123,7 @@ fn replace_full_nodes(count: usize, flags: &[&str]) {
         cluster.relocate(number, 100 + number);
         cluster.run(number, count);
         cluster.wait("the new node is ready", || readiness(&cluster, number).0);
+        assert_eq!(cluster.info(number, "cluster_slots_under_replicated"), "0");
         println!("node {number} of {count} was replaced in {:.1?}", began.elapsed());
     }
     cluster.wait_ok();

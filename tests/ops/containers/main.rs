@@ -4,12 +4,17 @@
 //! an engine the tests are skipped (see `support/docker.rs`).
 
 mod bootstrap;
+#[path = "../../cluster/clients/callers.rs"]
+mod callers;
 mod dns;
 mod external_clients;
 mod faults;
 mod image;
 #[path = "../kubernetes.rs"]
 mod kubernetes;
+#[expect(dead_code, reason = "only the tests of clients have several phases")]
+#[path = "../../cluster/clients/load.rs"]
+mod load;
 mod node_identity;
 mod nodes;
 mod readme;

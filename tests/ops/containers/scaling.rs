@@ -1,11 +1,11 @@
 //! The number of nodes changes while clients work, without any error for them.
 
+use super::callers::python;
 use super::nodes::{addresses, ask, form_one_cluster};
 use super::support::docker::{Project, path, with_engine};
 use super::support::frame::Frame;
 use super::support::tool;
 use std::collections::HashMap;
-use std::env;
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -88,7 +88,7 @@ fn scale(project: &Project<'_>, nodes: usize) {
 
 #[test]
 fn clients_see_no_error_during_scaling() {
-    let python = env::var("LARDER_TEST_PYTHON").unwrap_or_else(|_| "python3".to_owned());
+    let python = python();
     if !tool::is_installed(&python, &["-c", "import redis"]) {
         return;
     }

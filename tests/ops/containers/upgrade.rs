@@ -1,5 +1,6 @@
 //! `docker/upgrade` replaces all nodes one by one. It loses no key, and stops if keys will not fit.
 
+use super::callers::under_load;
 use super::nodes::{addresses, ask, form_one_cluster};
 use super::support::cluster::ClusterClient;
 use super::support::docker::{Engine, IMAGE, Project, path, with_engine};
@@ -85,9 +86,11 @@ fn an_upgrade_of_full_nodes_keeps_all_keys() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("compose.yml");
         let project = full_cluster(engine, &file, 1);
-        let keys = steady("the number of keys", || key_count(&project));
-        let done = upgrade(&project, &file, "16mb");
-        assert!(done.status.success(), "{}", done.all());
-        assert_eq!(steady("the number of keys", || key_count(&project)), keys, "{}", done.all());
+        under_load(addresses(&project)[0], || {
+            let keys = steady("the number of keys", || key_count(&project));
+            let done = upgrade(&project, &file, "16mb");
+            assert!(done.status.success(), "{}", done.all());
+            assert_eq!(steady("the number of keys", || key_count(&project)), keys, "{}", done.all());
+        });
     });
 }
