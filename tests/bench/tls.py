@@ -11,7 +11,7 @@ import time
 
 from harness import Server, free_port
 
-REQUESTS, ROUNDS = 1_000_000, 3
+REQUESTS, ROUNDS = 500_000, 11
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 
 
@@ -52,7 +52,8 @@ def tls_server(program, key):
 for program in sys.argv[1:]:
     # Handshakes with this key take less than 1 % of the time.
     with tls_server(program, "ec -pkeyopt ec_paramgen_curve:P-256") as (server, tls):
-        rounds = (cpu_ns(server, f"-p {server.port}") + cpu_ns(server, tls) for _ in range(ROUNDS))
+        rounds = [cpu_ns(server, f"-p {server.port}") + cpu_ns(server, tls) for _ in range(ROUNDS)]
+        print(program, "ratio in user space in each round:", *sorted(f"{times[2] / times[0]:.2f}" for times in rounds))
         figures = map(statistics.median, zip(*rounds))
         print(program, "ns in user space and in all: plain {:.0f} and {:.0f}, TLS {:.0f} and {:.0f}".format(*figures))
     with tls_server(program, "rsa:4096") as (server, tls):

@@ -151,6 +151,22 @@ fn the_audit_log_names_client_and_user_but_no_secret() {
 }
 
 #[test]
+fn the_audit_log_has_logins_and_cluster_changes_as_json() {
+    let cluster = Cluster::start(1, &["--audit-log", "yes", "--logformat", "json"]);
+    cluster.wait_ok();
+    cluster
+        .connect(0)
+        .check_all("ACL SETUSER ann on >pw +@all => OK\nAUTH ann pw => OK\nCLUSTER SET-REPLICAS 2 => OK");
+    for event in ["audit: authenticated", "audit: ran CLUSTER SET-REPLICAS 2"] {
+        cluster.wait(event, || cluster.output().contains(event));
+        let output = cluster.output();
+        let line = output.lines().find(|line| line.contains(event)).unwrap_or_default();
+        assert!(serde_json::from_str::<serde_json::Value>(line).is_ok(), "{line}");
+        assert!(line.contains(r#""user":"ann""#) && line.contains(r#""client":"127."#), "{line}");
+    }
+}
+
+#[test]
 fn users_exist_at_all_nodes_and_survive_a_restart_of_all() {
     let mut cluster = Cluster::start(3, &["--dir", "{dir}"]);
     cluster.wait_ok();

@@ -3,6 +3,7 @@
 //! The requests come from the command table, so a new command is covered. Everything doubles at once: repeated
 //! arguments, counts, strings and the stored data.
 
+mod prepared;
 mod requests;
 
 use std::fs;
@@ -79,8 +80,12 @@ impl Counter {
     fn count(&mut self, case: &Case, size: usize) -> (u64, bool) {
         let mut client = self.server.connect().hello3();
         exchange(&mut client, &case.setup(size));
+        self.count_requests(client, &[case.request(size)])
+    }
+
+    fn count_requests<A: AsRef<[u8]>>(&mut self, mut client: Client, requests: &[Vec<A>]) -> (u64, bool) {
         client.line("TIME");
-        let has_succeeded = exchange(&mut client, &[case.request(size)]);
+        let has_succeeded = exchange(&mut client, requests);
         client.line("LOLWUT");
         self.files += 1;
         let path = self.dir.path().join(format!("out.{}", self.files));
@@ -93,13 +98,17 @@ impl Counter {
 }
 
 /// Sends requests and reads all replies. Returns whether none is an error.
-fn exchange(client: &mut Client, requests: &[Vec<String>]) -> bool {
+fn exchange<A: AsRef<[u8]>>(client: &mut Client, requests: &[Vec<A>]) -> bool {
     let bytes: Vec<u8> = requests.iter().flat_map(|request| encode(request)).collect();
     client.send_raw(&[bytes, encode(&["ECHO", "the end"])].concat());
     let replies = std::iter::repeat_with(|| client.receive());
     let errors =
         replies.take_while(|reply| reply.to_string() != "\"the end\"").filter(|reply| reply.is_error());
     errors.count() == 0
+}
+
+fn is_linear(small: u64, large: u64) -> bool {
+    large as f64 <= (small + NOISE) as f64 * GROWTH_MAX
 }
 
 fn is_measured(command: &&Command) -> bool {
@@ -121,13 +130,24 @@ fn no_command_is_quadratic() {
         for case in Case::all_of(command) {
             let [(small, is_ok), (large, _)] = [SIZE, 2 * SIZE].map(|size| counter.count(&case, size));
             has_succeeded |= is_ok && case.keys != Keys::Absent;
-            if large as f64 > (small + NOISE) as f64 * GROWTH_MAX {
+            if !is_linear(small, large) {
                 faults.push(format!("{:?} with {:?} keys: {small} and {large}", case.request(2), case.keys));
             }
         }
         // An error costs little, so it would hide the cost of a command on data.
         if !has_succeeded && command.spec.has_keys() && !requests::FAILING.contains(&&*command.full_name) {
             faults.push(format!("no request succeeds, such as {:?}", Case::all_of(command)[0].request(2)));
+        }
+    }
+    for (name, prepare) in prepared::all() {
+        let [(small, is_ok), (large, _)] = [SIZE, 2 * SIZE].map(|size| {
+            let mut client = counter.server.connect().hello3();
+            client.check("FLUSHALL", "OK");
+            let requests = prepare(&mut client, size);
+            counter.count_requests(client, &requests)
+        });
+        if !is_ok || !is_linear(small, large) {
+            faults.push(format!("{name}: {small} and {large}, succeeded: {is_ok}"));
         }
     }
     assert!(faults.is_empty(), "{faults:#?}");

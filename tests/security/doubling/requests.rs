@@ -5,6 +5,7 @@ use larder::command::core::spec::CommandGroup;
 use larder::command::core::spec::arg::{Arg, ArgType};
 
 /// Commands with keys whose generated requests are all refused: they need a payload, a script, a policy or another server.
+/// [`super::prepared`] has requests for most of them.
 pub const FAILING: &[&str] =
     &["restore", "restore-asking", "migrate", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "object|freq"];
 
