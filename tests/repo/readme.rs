@@ -336,12 +336,12 @@ fn names_in_builds_exist() {
     assert_eq!(missing("LARDER_NO=1 cargo test --test no_such tests/no", &sources).len(), 3);
 }
 
-/// A free client port whose cluster port, 10000 above it, is free too.
+/// A free client port whose cluster port, 10000 above it, is free too. Both are below 32768, where Linux assigns no
+/// port by itself: another socket could take one before the script does.
 fn port_pair(taken: &BTreeMap<&str, u16>) -> u16 {
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     (0..1000)
-        .map(|_| free_port())
-        .map(|port| if port > 45_000 { port - 20_000 } else { port })
+        .map(|_| 12_000 + free_port() % 10_000)
         .find(|port| taken.values().all(|other| other != port) && is_free(*port) && is_free(port + 10_000))
         .unwrap_or_else(|| panic!("no free ports"))
 }

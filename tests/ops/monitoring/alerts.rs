@@ -305,8 +305,9 @@ fn leader(cluster: &Cluster, among: &[usize]) -> usize {
 }
 
 /// Adds a node and waits until slots migrate to it. Some megabytes of large values make the migration last.
-/// Many small keys would take longer to write.
+/// Many small keys would take longer to write. With replicas, a migration copies nothing and ends at once.
 fn start_migration(cluster: &mut Cluster) {
+    cluster.connect(0).check("CLUSTER SET-REPLICAS 0", "OK");
     let mut client = cluster.client();
     let value = "x".repeat(1 << 20);
     for index in 0..240 {
