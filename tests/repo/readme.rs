@@ -336,8 +336,8 @@ fn names_in_builds_exist() {
     assert_eq!(missing("LARDER_NO=1 cargo test --test no_such tests/no", &sources).len(), 3);
 }
 
-/// A free client port whose cluster port, 10000 above it, is free too. Both are below 32768, where Linux assigns no
-/// port by itself: another socket could take one before the script does.
+/// A free client port whose cluster port, 10000 above it, is free too. Both are below the ephemeral range, in which
+/// another socket could take one before the script does.
 fn port_pair(taken: &BTreeMap<&str, u16>) -> u16 {
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     (0..1000)
