@@ -24,7 +24,7 @@ type Keys = (Vec<u8>, Option<Vec<u8>>);
 /// Other machines can reach the node, and a secret is missing or short.
 pub fn keys(config: &Config, listen: &[SocketAddr]) -> Result<Keys, String> {
     if !config.cluster_allow_insecure && !listen.iter().all(|address| address.ip().is_loopback()) {
-        check(config)?;
+        check_lengths(config)?;
     }
     let key = |secret: &Secret| {
         Some(secret.expose()).filter(|text| !text.is_empty()).map(|text| stretch(text, &config.cluster_name))
@@ -32,7 +32,7 @@ pub fn keys(config: &Config, listen: &[SocketAddr]) -> Result<Keys, String> {
     Ok((key(&config.cluster_secret).unwrap_or_default(), key(&config.cluster_secret_accepted)))
 }
 
-fn check(config: &Config) -> Result<(), String> {
+fn check_lengths(config: &Config) -> Result<(), String> {
     if config.cluster_secret.expose().is_empty() {
         return Err(
             "cluster-secret: required for nodes on other machines; set the same secret on all nodes \

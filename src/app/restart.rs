@@ -130,13 +130,13 @@ pub fn end(
                 })
                 .ok()
         });
-    // The next program should serve in any case.
+    // A failed save must not prevent the restart.
     let save_or_log = || save_file().unwrap_or_else(|reason| error!("{reason}"));
     let is_in_memory = in_memory.is_some();
     if !is_in_memory {
         save_or_log();
     }
-    // The running program may reject a configuration that was written for the new one.
+    // The old binary may reject the new configuration and exit, which would lose the snapshot in memory.
     let on_failure = || is_in_memory.then(save_or_log).unwrap_or_default();
     Err(format!("cannot restart: {}", program.replace_this_process(in_memory, listeners, on_failure)))
 }

@@ -74,7 +74,12 @@ fn write_and_check(
 }
 
 /// One of several clients that overwrite, delete and read the same keys. Returns its history.
-fn contend(mut client: ClusterClient, id: u64, began: Instant, is_over: &AtomicBool) -> Vec<Observation> {
+fn record_history(
+    mut client: ClusterClient,
+    id: u64,
+    began: Instant,
+    is_over: &AtomicBool,
+) -> Vec<Observation> {
     let (mut history, mut rng) = (Vec::new(), Rng::seeded(id));
     while !is_over.load(Ordering::Relaxed) {
         let (key, value) = (rng.below(SHARED_KEYS) as usize, (history.len() as u64) << 8 | id);
@@ -107,7 +112,7 @@ fn restart_under_load(replicas: &str) -> Cluster {
     let values = thread::scope(|scope| {
         let contenders = [1, 2].map(|id| {
             let (client, is_over) = (cluster.client(), &is_over);
-            scope.spawn(move || contend(client, id, began, is_over))
+            scope.spawn(move || record_history(client, id, began, is_over))
         });
         let writer = scope.spawn(|| write_and_check(client, replicas == "0", &operations, &is_over));
         let end = SetOnDrop(&is_over);

@@ -12,7 +12,7 @@ use super::ChangeError;
 /// Names and texts of one kind. Each version of the table carries them to each node.
 pub const SETTINGS_MAX_BYTES: usize = 64 * 1024;
 
-/// The settings of one kind.
+/// One group of replicated settings, such as the ACL users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgreedSettings {
     /// Version of the table that has changed them last.
@@ -21,7 +21,7 @@ pub struct AgreedSettings {
     pub entries: BTreeMap<String, String>,
 }
 
-/// New texts for some settings of one kind.
+/// A compare-and-set update of some entries in one group of settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChanges {
     /// `None` removes the entry.

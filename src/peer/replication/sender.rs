@@ -1,6 +1,6 @@
 //! Sender: seals the logs of changed shards, and sends their blocks to each replica.
 //!
-//! One task seals, and one task for each replica sends. Writes gather in a block for `GATHER_MS`, or until a
+//! One task closes blocks, and each replica has a task that sends them. Writes are batched for `GATHER_MS`, or until a
 //! reply waits for them. While a message is written to its connection, further blocks gather for the next one.
 //! A replica without credit gets no blocks. They stay in the log, which is bounded, and writes never wait for
 //! it.
@@ -16,8 +16,8 @@ use crate::peer::replication::streams::{Process, UnsealedShards};
 use crate::peer::rpc::message::RpcResponse;
 use crate::peer::task_yield::yield_to_others;
 
-/// Time for which changes gather in a block if no reply waits for them. Each round has a fixed cost: with 1 ms, the primary
-/// needs 5 % more CPU time for a write.
+/// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
+/// over more writes, but a crash loses more of them.
 const GATHER_MS: u64 = 3;
 /// The same after a time without changes.
 const IDLE_GATHER_MS: u64 = 10;

@@ -113,8 +113,8 @@ impl Keyspace {
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
     /// of its primaries, at least ten times per second while there are any.
     pub fn pressure_bytes(&self) -> u64 {
-        let is_patient = self.is_rebalanced() && self.roles.has_own_keys.load(Ordering::Relaxed);
-        let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !is_patient;
+        let can_evict_own = self.is_rebalanced() && self.roles.has_own_keys.load(Ordering::Relaxed);
+        let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !can_evict_own;
         if is_asking { self.excess_bytes().max(0).cast_unsigned() } else { 0 }
     }
 

@@ -26,7 +26,7 @@ pub(in crate::store) enum EntryDigest {
     Exact(u64),
     /// Entries with the same digest may still differ.
     Partial(u64),
-    /// It covers only the type and the length of the value, which is the second field.
+    /// The digest and the length of a large value. The digest omits the content, which takes several steps to read.
     WithoutContent(u64, usize),
 }
 

@@ -95,15 +95,15 @@ impl StepwiseDigest {
                 self.next < self.length
             }
             ValueRef::List(list) => {
-                from < list.len() && self.add_ranked(list.iter_from(from).map(|element| (element, 0.0)))
+                from < list.len() && self.add_by_rank(list.iter_from(from).map(|element| (element, 0.0)))
             }
             ValueRef::SortedSet(set) => {
-                from < set.len() && self.add_ranked(set.range(from, usize::MAX, false))
+                from < set.len() && self.add_by_rank(set.range(from, usize::MAX, false))
             }
-            ValueRef::Set(set) => self.add_scanned(|digest| {
+            ValueRef::Set(set) => self.add_by_scan(|digest| {
                 set.scan(digest.next, SCANNED_ELEMENTS, |member| digest.add(0, member))
             }),
-            ValueRef::Hash(hash) => self.add_scanned(|digest| {
+            ValueRef::Hash(hash) => self.add_by_scan(|digest| {
                 hash.scan(digest.next, SCANNED_ELEMENTS, now_ms, |field, value| {
                     digest.add_pair(0, field, value)
                 })
@@ -126,7 +126,7 @@ impl StepwiseDigest {
         }
     }
 
-    fn add_ranked<'a>(&mut self, mut elements: impl Iterator<Item = (Element<'a>, f64)>) -> bool {
+    fn add_by_rank<'a>(&mut self, mut elements: impl Iterator<Item = (Element<'a>, f64)>) -> bool {
         elements.any(|(element, score)| {
             self.add(self.next ^ score_bits(score), element);
             self.next += 1;
@@ -134,7 +134,7 @@ impl StepwiseDigest {
         }) && self.next < self.length
     }
 
-    fn add_scanned(&mut self, scan: impl Fn(&mut Self) -> u64) -> bool {
+    fn add_by_scan(&mut self, scan: impl Fn(&mut Self) -> u64) -> bool {
         loop {
             self.next = scan(self);
             if self.next == 0 || self.bytes >= PART_BYTES {
@@ -144,15 +144,15 @@ impl StepwiseDigest {
     }
 
     fn add_pair(&mut self, context: u64, field: Element<'_>, value: Element<'_>) {
-        let context = self.of_element(context, field);
+        let context = self.hash_element(context, field);
         self.add(context, value);
     }
 
     fn add(&mut self, context: u64, element: Element<'_>) {
-        self.sum = self.of_element(context, element).wrapping_add(self.sum);
+        self.sum = self.hash_element(context, element).wrapping_add(self.sum);
     }
 
-    fn of_element(&mut self, context: u64, element: Element<'_>) -> u64 {
+    fn hash_element(&mut self, context: u64, element: Element<'_>) -> u64 {
         element.with_bytes(|bytes| {
             let read = &bytes[..bytes.len().min(PART_BYTES)];
             self.bytes += read.len() + ELEMENT_COST_BYTES;

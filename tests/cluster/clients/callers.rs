@@ -76,8 +76,8 @@ pub fn load_blocking(address: SocketAddr, filled: Sender<()>, is_over: &AtomicBo
     }
 }
 
-/// The command for a client's script, against a node of a cluster with some `nodes`. `client` is the interpreter, the file
-/// and the client's name.
+/// Builds the command that runs a client's script against `address`. `nodes` is the size of the cluster. `client` has the
+/// interpreter, the script's file and the library's name.
 pub fn script(
     (address, nodes): (SocketAddr, usize),
     client: [&str; 3],
