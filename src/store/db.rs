@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX};
+use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Queue};
 use super::expiry::ExpiryIndex;
 use super::index::{EntryLocation, Index, KeyHash};
 use super::key::{Key, ShardMap};
@@ -194,7 +194,13 @@ impl Db {
     /// Records an access: frequency and access clock.
     #[inline]
     pub fn touch(&mut self, found: Found, now_ms: u64) {
-        entry::touch(self.arena.slot_mut(self.handle(found)), access_clock(now_ms));
+        let handle = self.handle(found);
+        let slot = self.arena.slot_mut(handle);
+        let is_first = entry::frequency(slot) == 0 && entry::queue(slot) != Queue::Main;
+        entry::touch(slot, access_clock(now_ms));
+        if is_first && self.observers.is_some() {
+            self.log_first_access(handle);
+        }
     }
 
     /// The string that an entry holds; empty if the value has another type.

@@ -116,10 +116,18 @@ impl Db {
         let queue = entry::queue(self.arena.slot(handle));
         match (self.is_handle_evictable(handle), queue) {
             (true, Queue::None) => self.queues.push(&mut self.arena, new_queue, handle, bytes),
-            (false, Queue::Small | Queue::Main) => self.queues.remove(&mut self.arena, handle, bytes),
+            (false, Queue::Small | Queue::Main) => self.dequeue(handle, bytes),
             _ => return,
         }
         self.has_changed = true;
+    }
+
+    /// Removes an entry that is no longer evictable from its queue. An entry of the main queue keeps a frequency, so it
+    /// returns there when its slot returns to this node.
+    fn dequeue(&mut self, handle: Handle, bytes: usize) {
+        let slot = self.arena.slot_mut(handle);
+        entry::set_frequency(slot, entry::frequency(slot).max(u8::from(entry::queue(slot) == Queue::Main)));
+        self.queues.remove(&mut self.arena, handle, bytes);
     }
 
     /// The next victim of the S3-FIFO queues. Entries that a changed policy no longer evicts leave the queues
@@ -138,8 +146,7 @@ impl Db {
             if self.is_handle_evictable(handle) {
                 return Some(handle);
             }
-            let bytes = self.footprint(handle);
-            self.queues.remove(&mut self.arena, handle, bytes);
+            self.dequeue(handle, self.footprint(handle));
             if !slice.count_examined() {
                 return None;
             }

@@ -405,7 +405,7 @@ impl SlotImport {
                 }
                 ImportedChange::Absent => db.put_imported(&key, None, now_ms).map(|()| true),
                 ImportedChange::Patch { offset, bytes } => db.patch_imported(&key, offset, bytes, now_ms),
-                ImportedChange::Expiry(expires_at_ms) => db.set_imported_expiry(&key, expires_at_ms),
+                ImportedChange::Expiry(expires_at_ms) => db.set_imported_expiry(&key, expires_at_ms, now_ms),
             }?;
             if !is_applied {
                 self.lost_keys.push(key.bytes.into());
@@ -517,18 +517,22 @@ impl Db {
         Ok(true)
     }
 
-    /// Sets the expiration of an imported entry. Returns false if the key does not exist. Fails unless the slot is
-    /// hidden.
+    /// Counts an access to an imported entry, and sets its expiration. Returns false if the key does not exist. Fails
+    /// unless the slot is hidden.
     fn set_imported_expiry(
         &mut self,
         key: &Key<'_>,
         expires_at_ms: Option<u64>,
+        now_ms: u64,
     ) -> Result<bool, ImportError> {
         if !self.is_hidden(key.hashed.slot) {
             return Err(ImportError::UnexpectedSlot(key.slot));
         }
         let Some(found) = self.peek(key) else { return Ok(false) };
-        self.set_expiry(key, found, expires_at_ms)?;
+        self.touch(found, now_ms);
+        if self.expires_at_ms(found) != expires_at_ms {
+            self.set_expiry(key, found, expires_at_ms)?;
+        }
         Ok(true)
     }
 

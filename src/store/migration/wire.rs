@@ -8,7 +8,7 @@
 //!   4 first   metadata · slot (2 bytes) · key bytes · value bytes · part bytes · part
 //!   5 part    part bytes · part
 //!   6 patch   key bytes · key · offset · bytes · new bytes   the string has these bytes from the offset on
-//!   7 expiry  key bytes · key · expiration (0: none)         the key has a new expiration
+//!   7 expiry  key bytes · key · expiration (0: none)         the key was accessed, and has this expiration
 //! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bits 6–7 are 0)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
 //!           the first and 2 for the last · 36 changed elements of one)
@@ -145,7 +145,7 @@ pub enum Record<'a> {
     Part { part: &'a [u8] },
     /// A string has these bytes from `offset` on, and may become longer.
     Patch { key: &'a [u8], offset: usize, bytes: &'a [u8] },
-    /// A key has another expiration, or none. Time 0 is none.
+    /// A key was accessed, and has this expiration or none. Time 0 is none.
     Expiry { key: &'a [u8], expires_at_ms: Option<u64> },
 }
 

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use crate::base::slot::slot_of;
 use crate::store::db::{Db, Found};
 use crate::store::entry::{self, EntryKind, INLINE_KEY_MAX};
 use crate::store::key::Key;
@@ -82,6 +83,22 @@ impl Db {
         self.has_changed |= unchanged_bytes != self.log().map(ReplicationLog::bytes);
     }
 
+    /// Tells the replicas that a new entry was accessed. Otherwise a promoted replica would evict the keys that clients
+    /// only read as early as those that they never read. This costs one record for each inserted key at most.
+    ///
+    /// The slot does not count as changed, so no reply waits for the record.
+    #[inline(never)]
+    pub(in crate::store) fn log_first_access(&mut self, handle: Handle) {
+        let Some(log) = self.log().filter(|log| !log.is_full()) else { return };
+        let key = self.key_of(handle);
+        let slot = self.shard_map.slot_in_shard(slot_of(key));
+        // A listed key is sent with its access statistics, and the replica may not have it before.
+        if key.len() <= INLINE_KEY_MAX && log.has_slot(slot) && !log.lists(key) {
+            self.has_changed = true;
+            self.put_records(slot, |db, out| db.encode_expiry(db.key_of(handle), handle, out));
+        }
+    }
+
     /// Encodes a change, unless its key is listed anyway. Returns false if the key must be listed.
     fn record_change(&mut self, change: &Change<'_>) -> bool {
         let &Change { slot, key, edit, .. } = change;
@@ -94,8 +111,7 @@ impl Db {
             Edit::Elements | Edit::Unwatched if self.has_log_tracker(handle) => true,
             // The replica has the key, unless it is listed as a whole.
             Edit::Expiry if self.has_log_tracker(handle) || !self.is_listed(key) => {
-                let expires_at_ms = self.handle_expires_at_ms(handle);
-                self.put_records(slot, |_, out| Record::Expiry { key, expires_at_ms }.encode_into(out))
+                self.put_records(slot, |db, out| db.encode_expiry(key, handle, out))
             }
             Edit::Range(offset, length) if self.is_patched(handle, length) => {
                 self.is_listed(key)
@@ -156,6 +172,10 @@ impl Db {
         if let Some((meta, value)) = entry {
             Record::Entry { meta, key, value }.encode_into(out);
         }
+    }
+
+    fn encode_expiry(&self, key: &[u8], handle: Handle, out: &mut Vec<u8>) {
+        Record::Expiry { key, expires_at_ms: self.handle_expires_at_ms(handle) }.encode_into(out);
     }
 
     fn encode_patches(

@@ -205,3 +205,35 @@ fn a_node_that_restarts_at_once_never_answers_from_its_empty_memory() {
         check(&cluster, &mut client, victim + 1);
     }
 }
+
+/// Clients write a key once and then only read it. Its replica must know that, or the next writes evict it.
+#[test]
+fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
+    const HOT_KEYS: usize = 600;
+    const BATCH_KEYS: usize = 1_000;
+    let mut cluster = Cluster::start(3, &["--maxmemory", "16mb", "--cluster-node-timeout", "5000"]);
+    cluster.wait_ok();
+    let value = "v".repeat(2_000);
+    let write = |cluster: &Cluster, name: &str, count: usize| {
+        let mut client = cluster.client();
+        (0..count).for_each(|number| drop(client.cmd(&["SET", &format!("{name}:{number}"), &value])));
+    };
+    let count_hot = |cluster: &Cluster, command: &str| {
+        let mut client = cluster.client();
+        let replies = (0..HOT_KEYS).map(|number| client.cmd(&[command, &format!("hot:{number}")]));
+        replies.filter(|reply| !matches!(reply, Frame::Null | Frame::Integer(0))).count()
+    };
+    write(&cluster, "hot", HOT_KEYS);
+    for batch in 0..12 {
+        count_hot(&cluster, "GET");
+        write(&cluster, &format!("before:{batch}"), BATCH_KEYS);
+    }
+    // EXISTS counts as no access.
+    let before = count_hot(&cluster, "EXISTS");
+    assert_eq!(cluster.stop(2), Some(0));
+    write(&cluster, "after", 8 * BATCH_KEYS);
+    let after = count_hot(&cluster, "EXISTS");
+    println!("measured: {before} of {HOT_KEYS} hot keys before the promotion, {after} after it");
+    // A third of them were on the stopped node.
+    assert!(after >= HOT_KEYS * 9 / 10);
+}
