@@ -4,8 +4,9 @@
 //! key that only the old copy has, the key must not come back. [`crate::store::migration::removals`] has the
 //! details.
 //!
-//! Other commands leave the old copy as it is. LPOP and EXPIRE reply that an absent key has not changed, so queues and
-//! sessions survive the absence. In a script, each command counts separately.
+//! Key specs do not tell GETDEL from LPOP, or a past expiration from a future one. So these handlers record the key
+//! themselves. Pops and new TTLs leave the old copy as it is, so queues and sessions survive the absence. In a script,
+//! each command counts separately.
 
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
@@ -29,16 +30,11 @@ pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 
 #[cold]
 fn record_absent_keys(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
-    let Cx { data, now_ms, .. } = cx;
     // A command whose keys are unknown has written none.
     let _ = keys::for_each_key(command.spec, args, |at, flags| {
-        let Some(bytes) = args.get(at).filter(|_| deletes(command, flags)) else { return };
-        let key = data.key(bytes);
-        data.for_each_locked(|number, shard| {
-            if number == key.shard {
-                shard.note_missed_delete(&key, *now_ms);
-            }
-        });
+        if let Some(bytes) = args.get(at).filter(|_| deletes(command, flags)) {
+            cx.data.note_missed_delete(&cx.data.key(bytes));
+        }
     });
 }
 

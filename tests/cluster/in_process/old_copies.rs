@@ -122,6 +122,38 @@ impl Scene {
 }
 
 #[test]
+fn keys_that_clients_invalidate_without_del_do_not_return() {
+    let mut scene = Scene::new();
+    let (string, hash) = ("SET @ old", "HSET @ field old");
+    let cases = [
+        (string, "GETDEL @", 0),
+        (string, "EXPIRE @ 0", 0),
+        (string, "PEXPIREAT @ 1", 0),
+        (string, "GETEX @ PXAT 1", 0),
+        (hash, "HGETDEL @ FIELDS 1 field", 0),
+        (hash, "HEXPIRE @ 0 FIELDS 1 field", 0),
+        (hash, "HGETEX @ PXAT 1 FIELDS 1 field", 0),
+        (string, "EXPIRE @ 600", 1),
+        (string, "GETEX @ EX 600", 1),
+        (hash, "HEXPIRE @ 600 FIELDS 1 field", 1),
+        ("RPUSH @ old", "LPOP @", 1),
+    ];
+    let keys: Vec<String> = (0..cases.len()).map(|number| scene.key(&number.to_string())).collect();
+    for (key, (create, ..)) in keys.iter().zip(cases) {
+        assert!(!scene.own.client.line(&create.replace('@', key)).is_error());
+    }
+    scene.declare_dead();
+    for (key, (_, line, _)) in keys.iter().zip(cases) {
+        assert!(!scene.other.client.line(&line.replace('@', key)).is_error(), "{line}");
+    }
+    scene.change(&TableChange::Join(scene.own.member(0)));
+    scene.return_slot();
+    for (key, (_, line, exists)) in keys.iter().zip(cases) {
+        assert_eq!(scene.own.client.cmd(&["EXISTS", key]).integer(), exists, "{line}");
+    }
+}
+
+#[test]
 fn a_returned_node_has_all_keys_that_were_not_changed() {
     let mut scene = Scene::new();
     scene.declare_dead();

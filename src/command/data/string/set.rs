@@ -370,6 +370,8 @@ fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         db.remove(key.hashed, found);
         cx.data.notify(EventClass::Generic, "del", key.bytes);
         cx.data.dirty += 1;
+    } else {
+        cx.data.note_missed_delete(&key);
     }
     Ok(())
 }
@@ -394,11 +396,16 @@ fn parse_getex(words: Args<'_>) -> Result<Expiration<'_>, Error> {
 fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let expiration = parse_getex(args.from_index(2))?;
     let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let Some(found) = get_string(cx, &key)? else {
+        if let Expiration::Time(unit, number) = expiration
+            && parse_expires_at_ms(unit, number, now_ms, "getex").is_ok_and(|at_ms| at_ms <= now_ms)
+        {
+            cx.data.note_missed_delete(&key);
+        }
         cx.reply.null();
         return Ok(());
     };
-    let now_ms = cx.now_ms;
     let db = cx.data.db(&key);
     let expires_at_ms = match expiration {
         Expiration::Time(unit, number) => Some(parse_expires_at_ms(unit, number, now_ms, "getex")?),
