@@ -2,6 +2,7 @@
 //! gossip, and check the replies for a given table, lease and state.
 
 mod administration;
+mod blocked_clients;
 mod checksums;
 mod commands;
 mod flush_during_migration;

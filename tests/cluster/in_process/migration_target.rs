@@ -25,7 +25,8 @@ const NOW_MS: u64 = 1_790_000_000_000;
 /// More keys than the target applies without yielding.
 const KEYS: usize = 2_000;
 
-fn hub() -> Arc<Hub> {
+/// The state of a cluster node with a manual clock.
+pub fn hub() -> Arc<Hub> {
     let config = Config { cluster_enabled: true, threads: 1, ..Config::default() };
     app::build_with(Arc::new(ConfigStore::new(config, None)), Clock::manual(NOW_MS), Rng::seeded(1))
 }
