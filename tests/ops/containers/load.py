@@ -105,8 +105,9 @@ def main():
     errors = [worker.error for worker in workers if worker.error]
     operations = sum(worker.operations for worker in workers)
     longest_ms = max(worker.longest for worker in workers) * 1000
-    print(f"{operations} operations, the longest {longest_ms:.0f} ms, errors: {errors or 'none'}", flush=True)
-    sys.exit(1 if errors else 0)
+    print(f"{operations} operations, the longest {longest_ms:.0f} ms", flush=True)
+    assert not errors, errors
+    print("redis-py: ok", flush=True)
 
 
 main()

@@ -1,59 +1,20 @@
 //! The number of nodes changes while clients work, without any error for them.
 
 use super::callers::python;
+use super::load::Load;
 use super::nodes::{addresses, ask, form_one_cluster};
 use super::support::docker::{Project, path, with_engine};
 use super::support::frame::Frame;
 use super::support::tool;
 use std::collections::HashMap;
-use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Command;
 use std::time::Instant;
 
 /// Number of keys that the client writes, one for each slot.
 const KEYS: i64 = 16_384;
 /// Largest share of a node, relative to an even distribution.
 const UNEVEN_MAX: f64 = 1.01;
-
-/// The process of `load.py`. It is killed with this value.
-struct Load {
-    child: Child,
-    output: BufReader<ChildStdout>,
-}
-
-impl Load {
-    fn start(python: &str, address: SocketAddr) -> Load {
-        let mut command = Command::new(python);
-        command.arg(path("tests/ops/containers/load.py")).arg(address.to_string());
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the client runs");
-        let output = BufReader::new(child.stdout.take().expect("standard output is a pipe"));
-        let mut load = Load { child, output };
-        let mut line = String::new();
-        load.output.read_line(&mut line).expect("valid UTF-8");
-        assert_eq!(line.trim_end(), "filled");
-        load
-    }
-
-    /// Ends the load. The client then checks all its keys.
-    fn finish(mut self) {
-        drop(self.child.stdin.take());
-        let mut text = String::new();
-        self.output.read_to_string(&mut text).expect("valid UTF-8");
-        let status = self.child.wait().expect("the process ends");
-        println!("measured: the client: {}", text.trim_end());
-        assert!(status.success(), "{status}: {text}");
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        // Both fail only if the process has ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
 
 /// The number of slots of each host, according to CLUSTER SLOTS of one node.
 fn shares(address: SocketAddr) -> HashMap<String, i64> {
@@ -95,7 +56,10 @@ fn clients_see_no_error_during_scaling() {
     with_engine("scaling::clients_see_no_error_during_scaling", |engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
         scale(&project, 5);
-        let load = Load::start(&python, addresses(&project)[0]);
+        let mut command = Command::new(&python);
+        command.arg(path("tests/ops/containers/load.py")).arg(addresses(&project)[0].to_string());
+        let mut load = Load::start("measured: the client", &mut command);
+        load.wait_for("filled");
         scale(&project, 8);
         scale(&project, 5);
         load.finish();
