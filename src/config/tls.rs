@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -9,7 +10,9 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
+};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
@@ -81,15 +84,24 @@ impl Identity {
     }
 
     /// Checks only the server's own certificate. Clients may not need an expired one further up the chain.
-    fn check_expiry(&self, now_ms: u64) -> Result<(), String> {
-        let parsed = Certificate::from_der(&self.certificate.certificates()?[0]).ok();
-        let end = parsed.map(|parsed| parsed.tbs_certificate().validity().not_after);
-        match end.filter(|end| end.to_unix_duration().as_secs() < now_ms / 1000) {
-            Some(end) => {
-                Err(self.certificate.error(format_args!("the certificate expired at {end}; renew it")))
-            }
-            None => Ok(()),
-        }
+    fn check_dates(&self, now_ms: u64) -> Result<(), String> {
+        check_dates(&self.certificate.certificates()?[0], now_ms).map_err(|why| self.certificate.error(why))
+    }
+}
+
+/// Checks that a certificate is valid at this Unix time. Malformed ones pass, as rustls has the better error.
+fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), String> {
+    /// The clock of a certificate's issuer may be ahead by this much.
+    const CLOCK_SKEW_SECONDS: u64 = 60;
+    let Ok(parsed) = Certificate::from_der(certificate) else { return Ok(()) };
+    let validity = parsed.tbs_certificate().validity();
+    let (start, end, now) = (validity.not_before, validity.not_after, now_ms / 1000);
+    if end.to_unix_duration().as_secs() < now {
+        Err(format!("the certificate expired at {end}; renew it"))
+    } else if start.to_unix_duration().as_secs() > now + CLOCK_SKEW_SECONDS {
+        Err(format!("the certificate is not valid before {start}; check this machine's clock"))
+    } else {
+        Ok(())
     }
 }
 
@@ -132,17 +144,19 @@ impl TlsConfigs {
         }
         let (files, auth) = (TlsFiles::read(config)?, config.tls_auth_clients);
         let server = |is_wanted: bool, identity: &Identity, auth| {
-            let load = || identity.check_expiry(now_ms).and_then(|()| files.server_config(identity, auth));
+            let load = || identity.check_dates(now_ms).and_then(|()| files.server_config(identity, auth));
             is_wanted.then(load).transpose()
         };
         let probe_auth = if auth == ClientAuth::No { auth } else { ClientAuth::Optional };
-        Ok(Some(Arc::new(Self {
+        let configs = Self {
             server: server(config.tls_port != 0, &files.own, auth)?,
             external: server(!config.tls_external_cert_file.is_empty(), &files.external, auth)?,
             metrics: server(config.tls_metrics, &files.own, probe_auth)?,
             client: config.tls_cluster.then(|| files.client_config()).transpose()?,
             files,
-        })))
+        };
+        configs.files.check_authorities(now_ms, config.tls_cluster)?;
+        Ok(Some(Arc::new(configs)))
     }
 }
 
@@ -167,6 +181,36 @@ impl TlsFiles {
     /// Whether clients must present a certificate.
     pub fn requires_certificate(&self) -> bool {
         self.client_auth == ClientAuth::Yes
+    }
+
+    /// Checks that one of the CAs is valid, which rustls does not. With `is_cluster`, other nodes with these CAs must
+    /// accept this node.
+    fn check_authorities(&self, now_ms: u64, is_cluster: bool) -> Result<(), String> {
+        if self.authorities.path.is_empty() {
+            return Ok(());
+        }
+        let roots = self.authorities.certificates()?;
+        let dates = roots.iter().map(|root| check_dates(root, now_ms)).reduce(Result::or);
+        dates.transpose().map_err(|why| self.authorities.error(why))?;
+        if !is_cluster || self.own.certificate.path.is_empty() {
+            return Ok(());
+        }
+        let (chain, file) = (self.own.certificate.certificates()?, &self.own.certificate);
+        let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
+        match self.node_verifier()?.verify(&chain[0], &chain[1..], now) {
+            // Its dates have been checked with a tolerance.
+            Ok(()) | Err(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. })) => {
+                Ok(())
+            }
+            Err(why) => Err(file.error(format_args!(
+                "other nodes would reject it ({why}); with tls-cluster, a CA of {} must sign it",
+                self.authorities.path
+            ))),
+        }
+    }
+
+    fn node_verifier(&self) -> Result<NodeVerifier, String> {
+        Ok(NodeVerifier { roots: self.roots()?, provider: provider() })
     }
 
     fn roots(&self) -> Result<RootCertStore, String> {
@@ -198,7 +242,7 @@ impl TlsFiles {
     /// # Errors
     /// One line with the parameter at fault.
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, String> {
-        let verifier = Arc::new(NodeVerifier { roots: self.roots()?, provider: provider() });
+        let verifier = Arc::new(self.node_verifier()?);
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let builder =
             builder.map_err(|why| why.to_string())?.dangerous().with_custom_certificate_verifier(verifier);
@@ -219,6 +263,19 @@ struct NodeVerifier {
     provider: Arc<CryptoProvider>,
 }
 
+impl NodeVerifier {
+    fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let (parsed, algorithms) =
+            (ParsedCertificate::try_from(certificate)?, self.provider.signature_verification_algorithms);
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)
+    }
+}
+
 impl ServerCertVerifier for NodeVerifier {
     fn verify_server_cert(
         &self,
@@ -228,10 +285,7 @@ impl ServerCertVerifier for NodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let (parsed, algorithms) =
-            (ParsedCertificate::try_from(certificate)?, self.provider.signature_verification_algorithms);
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)?;
-        Ok(ServerCertVerified::assertion())
+        self.verify(certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -4,6 +4,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
+use larder::base::clock::Clock;
+use larder::config::Config;
+use larder::config::tls::TlsConfigs;
 use tempfile::TempDir;
 
 use crate::support::cluster::Cluster;
@@ -190,6 +193,26 @@ fn an_expired_certificate_is_refused() {
     assert_eq!(own.cli(Some(&own), address, "PING\n"), "PONG\n");
     let flags = [&own.server_flags("1")[..], &["--tls-cert-file", &cert, "--tls-key-file", &key]].concat();
     assert!(refused_start(&flags).contains(&format!("tls-cert-file: {cert}: the certificate expired")));
+}
+
+#[test]
+fn certificates_that_clients_or_nodes_would_reject_are_refused() {
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+    let (Some(own), Some(foreign)) = (Authority::new(), Authority::new()) else { return };
+    // The authority is valid for 30 days.
+    let [tls_cert_file, tls_key_file] = own.issue("long", "node", 100);
+    let tls_ca_cert_file = own.files[0].clone();
+    let config = Config { tls_port: 1, tls_cert_file, tls_key_file, tls_ca_cert_file, ..Config::default() };
+    let now_ms = Clock::system().wall_ms();
+    let refusal = |config: &Config, at_ms| TlsConfigs::load(config, at_ms).err().unwrap_or_default();
+    assert!(refusal(&config, now_ms - DAY_MS).contains("long.cert: the certificate is not valid before"));
+    assert!(refusal(&config, now_ms + 40 * DAY_MS).contains("/ca: the certificate expired"));
+
+    let node = Config { tls_cluster: true, ..config };
+    // The issuer's clock may be a little ahead.
+    assert_eq!([now_ms, now_ms - 10_000].map(|at_ms| refusal(&node, at_ms)), ["", ""]);
+    let node = Config { tls_ca_cert_file: foreign.files[0].clone(), ..node };
+    assert!(refusal(&node, now_ms).contains("long.cert: other nodes would reject it"));
 }
 
 #[test]
