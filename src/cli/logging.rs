@@ -6,6 +6,7 @@
 use crate::base::lock::RwLock;
 use crate::config::choices::{LogFormat, LogLevel};
 use crate::config::{Config, store::ChangeListener};
+use crate::hub::security::audit;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -158,6 +159,6 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::OFF),
         LogLevel::Nothing => (LevelFilter::OFF, LevelFilter::OFF),
     };
-    let filter = Targets::new().with_default(ours);
+    let filter = Targets::new().with_default(ours).with_target(audit::LOG_TARGET, LevelFilter::INFO);
     NOISY_LIBRARIES.iter().fold(filter, |filter, library| filter.with_target(*library, theirs))
 }

@@ -12,9 +12,11 @@
 //! - `blocking`: runs the commands of blocked clients again.
 //! - `invalidation`: messages of client-side caching.
 //! - `prefetch`: loads the keys of pipelined requests into the CPU cache.
-//! - `redact`: hides passwords from MONITOR and SLOWLOG.
+//! - `audit`: writes administrative commands to the audit log.
+//! - `redact`: hides passwords from MONITOR, SLOWLOG and the audit log.
 
 pub mod acks;
+pub mod audit;
 pub mod blocking;
 pub mod checks;
 pub mod execute;

@@ -34,13 +34,13 @@ pub fn migrate(args: Args<'_>, at: usize) -> bool {
     is_preceded_by(args, at, b"auth", 1..=1, 6) || is_preceded_by(args, at, b"auth2", 1..=2, 6)
 }
 
-/// CONFIG SET: the values of secret parameters.
+/// CONFIG SET: the values of secret parameters, and of unknown ones, which may be misspelled secret ones.
 pub fn config_set(args: Args<'_>, at: usize) -> bool {
     if at < 3 || at.is_multiple_of(2) {
         return false;
     }
     let name = String::from_utf8_lossy(&args[at - 1]);
-    param::find(&name).is_some_and(|param| param.secret)
+    param::find(&name).is_none_or(|param| param.secret)
 }
 
 /// Returns whether `word` is one of the arguments `distances` before `at`, but not before position `first`.

@@ -8,22 +8,16 @@ use crate::command::admin::{latency, monitor, slowlog};
 use crate::command::core::context::{Cx, Data, WorkerLocal};
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
-use crate::command::core::spec::category;
 use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::command::core::spec::rules::MultiRule;
-use crate::command::dispatch::{invalidation, locks, redact, route, wait};
+use crate::command::dispatch::{audit, invalidation, locks, wait};
 use crate::config::Config;
 use crate::hub::Hub;
 use crate::hub::clients::OutputBufferLimit;
-use crate::hub::security::audit::AuditEvent;
 use crate::metrics::workers::WorkerStats;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
-
-/// Arguments of a command in the audit log, and the bytes of each.
-const AUDIT_ARGS_MAX: usize = 32;
-const AUDIT_ARG_MAX_BYTES: usize = 128;
 
 /// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,9 +197,7 @@ fn finish(
         feed_monitors(cx, command, args);
     }
     let has_failed = result.is_err();
-    if command.spec.categories & category::DANGEROUS != 0 {
-        audit(cx, command, args, has_failed);
-    }
+    audit::record(cx, command, args, has_failed);
     if let Err(error) = result {
         cx.hub.stats.errors.count(error.code());
         cx.worker.stats.error_replies.add(1);
@@ -225,21 +217,6 @@ fn finish(
     cx.session.client.last_command.store(command.id as u32, Ordering::Relaxed);
     slowlog::record(cx, command, args, took_ns);
     latency::record(cx, command, took_ns);
-}
-
-/// Writes an administrative command or a flush to the audit log.
-#[cold]
-fn audit(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
-    if !cx.worker.config().audit_log || !(command.spec.has(ADMIN) || route::changes_all_keys(command)) {
-        return;
-    }
-    let word = |(at, arg): (usize, &[u8])| match redact::is_secret(command.spec, args, at) {
-        true => redact::REDACTED.to_owned(),
-        false => arg[..arg.len().min(AUDIT_ARG_MAX_BYTES)].escape_ascii().to_string(),
-    };
-    let words: Vec<String> = args.iter().enumerate().take(AUDIT_ARGS_MAX).map(word).collect();
-    let outcome = if has_failed { "failed to run" } else { "ran" };
-    cx.hub.audit(&cx.session.client, AuditEvent::Command, format_args!("{outcome} {}", words.join(" ")));
 }
 
 /// Monitors use the limit for replicas, because normal clients have none by default.

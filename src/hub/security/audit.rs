@@ -9,6 +9,8 @@ use tracing::{info, warn};
 use crate::base::lock::Mutex;
 use crate::hub::clients::Client;
 
+/// Target of the lines with `audit-log`. `loglevel` does not apply to it.
+pub const LOG_TARGET: &str = "audit";
 /// Lines per second and kind with `audit-log`.
 const LINES_PER_SECOND: u64 = 100;
 
@@ -67,10 +69,12 @@ impl AuditLog {
         let max = if is_enabled { LINES_PER_SECOND } else { 1 };
         let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else { return };
         let (address, user) = (&client.peer, client.labels().user);
-        if event == AuditEvent::Denial {
-            warn!(client = %address, %user, omitted, "audit: {text}");
-        } else {
-            info!(client = %address, %user, omitted, "audit: {text}");
+        match (is_enabled, event) {
+            (false, _) => warn!(client = %address, %user, omitted, "audit: {text}"),
+            (_, AuditEvent::Denial) => {
+                warn!(target: LOG_TARGET, client = %address, %user, omitted, "audit: {text}")
+            }
+            _ => info!(target: LOG_TARGET, client = %address, %user, omitted, "audit: {text}"),
         }
     }
 }
