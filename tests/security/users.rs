@@ -151,6 +151,28 @@ fn the_audit_log_names_client_and_user_but_no_secret() {
 }
 
 #[test]
+fn the_audit_log_cannot_be_silenced_unnoticed() {
+    let server = Server::start(&["--audit-log", "yes"]);
+    let mut client = server.connect();
+    let logged = [
+        "CONFIG SET loglevel nothing",
+        "FLUSHALL",
+        "SCRIPT FLUSH",
+        "FUNCTION FLUSH",
+        "ACL SETUSER eve on nopass ~* +@all",
+    ];
+    logged.iter().for_each(|line| client.check(line, "OK"));
+    for line in ["ACL SETUSER eve on hush-1", "CONFIG SET requirepas hush-2"] {
+        assert!(client.line(line).is_error());
+    }
+    client.check("CONFIG SET audit-log no", "OK");
+    wait_until("the end is logged", || server.output().contains("ran CONFIG SET audit-log no"));
+    let output = server.output();
+    assert!(logged.iter().all(|line| output.contains(&format!("ran {line}"))), "{output}");
+    assert!(output.contains("failed to run CONFIG SET") && !output.contains("hush"), "{output}");
+}
+
+#[test]
 fn the_audit_log_has_logins_and_cluster_changes_as_json() {
     let cluster = Cluster::start(1, &["--audit-log", "yes", "--logformat", "json"]);
     cluster.wait_ok();
@@ -244,6 +266,36 @@ fn a_script_keeps_its_user_although_the_link_may_not_announce_one() {
         assert!(reply.is_error(), "{reply}");
     }
     assert_eq!(cluster.key_count(), 0);
+}
+
+#[test]
+fn a_client_that_waits_through_the_gateway_loses_its_permissions() {
+    const CLIENTS: usize = 12;
+    let cluster = Cluster::start(2, &["--gateway-port", "6380"]);
+    cluster.wait_ok();
+    let gateway = || Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
+    let mut admin = cluster.connect(0);
+    admin.check("ACL SETUSER ann on >pw +@all ~queue:*", "OK");
+    let wait = |number: usize| {
+        let mut ann = gateway();
+        ann.check("AUTH ann pw", "OK");
+        ann.send_line(&format!("BLPOP queue:{number} 0"));
+        ann
+    };
+    let mut waiting: Vec<Client> = (0..CLIENTS).map(wait).collect();
+    let is_remote = |number: &usize| admin.line(&format!("EXISTS queue:{number}")).is_error();
+    let remote: Vec<usize> = (0..CLIENTS).filter(is_remote).collect();
+    assert!(!remote.is_empty());
+    for (node, count) in [(0, CLIENTS), (1, remote.len())] {
+        let blocked = format!("blocked_clients:{count}\r");
+        cluster.wait("all wait", || cluster.connect(node).line("INFO clients").text().contains(&blocked));
+    }
+    admin.check("ACL SETUSER ann resetkeys", "OK");
+    for number in remote {
+        waiting[number].expect("-NOPERM No permissions to access a key");
+        gateway().check_all(&format!("RPUSH queue:{number} job => 1\nLLEN queue:{number} => 1"));
+        waiting[number].check("PING", "PONG");
+    }
 }
 
 #[test]

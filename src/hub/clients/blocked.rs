@@ -242,6 +242,12 @@ impl BlockedClients {
         waiter
     }
 
+    /// Wakes the clients that wait for no key of this node, so that they check their permissions again.
+    pub fn wake_remote(&self) {
+        let remote = self.by_client.iter().filter(|waiter| waiter.keys.is_empty());
+        remote.for_each(|waiter| waiter.client.signal(signal::RESUME));
+    }
+
     /// Removes a client from all queues.
     pub fn remove(&self, waiter: &Waiter) {
         for key in &waiter.keys {

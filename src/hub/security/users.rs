@@ -84,6 +84,7 @@ impl Users {
         let after = sources.all();
         self.version.fetch_add(1, Ordering::Release);
         drop(sources);
+        clients.blocked.wake_remote();
         let keeps_channels = |name: &String| match (before.get(name), after.get(name)) {
             (Some(before), Some(after)) => after.keeps_channels_of(before),
             (before, _) => before.is_none(),

@@ -14,12 +14,16 @@ use std::sync::atomic::Ordering;
 
 use crate::base::num::parse_u64;
 use crate::base::slot::Slot;
+use crate::command::acl;
 use crate::command::cluster::gateway::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::clients::blocked::{UnblockReason, WaitState, Waiter};
+use crate::resp::error::Error;
 use crate::resp::reply::Proto;
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
+use crate::server::gateway::context::GatewayContext;
+use crate::server::gateway::pending::{PartState, PendingRequest};
 use crate::server::gateway::pool::UpstreamPool;
 use crate::server::gateway::upstream::{Purpose, Upstream};
 
@@ -86,6 +90,8 @@ pub struct RemoteBlock {
     unblock_request: Option<Rc<UpstreamCall>>,
     /// The other node did not know the blocked client yet, so CLIENT UNBLOCK is repeated later.
     unblock_was_early: bool,
+    /// Error for a client whose user has lost the permission for the command.
+    denial: Option<Error>,
 }
 
 impl Drop for RemoteBlock {
@@ -109,6 +115,7 @@ impl RemoteBlock {
             unblock_reason: None,
             unblock_request: None,
             unblock_was_early: false,
+            denial: None,
         }
     }
 
@@ -144,6 +151,29 @@ impl RemoteBlock {
             |(at, request): (usize, Vec<u8>)| (at, dedicated.upstream.send(notifier, &request, 1));
         self.last_id_requests = self.command.last_id_requests().into_iter().map(send_request).collect();
         dedicated.upstream.send(notifier, &self.command.request(now_ms), 1)
+    }
+
+    /// Ends the wait if the client's user may no longer run the command. The other node knows only the gateway's user.
+    pub fn check_permission(&mut self, context: &mut GatewayContext<'_>) {
+        if self.denial.is_some() {
+            return;
+        }
+        context.worker.refresh_now();
+        let (worker, command) = ((&*context.worker.hub, &context.worker.state), self.command.command());
+        let request = (command, self.command.args());
+        self.denial = acl::check::check(worker, context.session, request, ("toplevel", command)).err();
+        if self.denial.is_some() {
+            self.unblock_reason = Some("ERROR");
+        }
+    }
+
+    /// Replaces the reply of a finished request by NOPERM, if a lost permission has ended the wait.
+    pub fn report_denial(&self, request: &mut PendingRequest) {
+        if let (Some(error), [part]) = (&self.denial, &mut request.parts[..])
+            && part.reply().is_some_and(|reply| reply.starts_with(b"-UNBLOCKED "))
+        {
+            part.state = PartState::Done(format!("-{error}\r\n").into_bytes());
+        }
     }
 
     /// Forwards CLIENT UNBLOCK. Returns whether it must be repeated later, when `fired` is set.

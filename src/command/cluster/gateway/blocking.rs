@@ -64,6 +64,10 @@ impl RemoteBlockingCommand {
         self.command
     }
 
+    pub fn args(&self) -> Args<'_> {
+        self.args.as_args()
+    }
+
     /// Returns whether the command may write when it unblocks.
     pub fn writes(&self) -> bool {
         may_have_effects(self.command)

@@ -515,16 +515,19 @@ impl Pipeline {
             if !front.collect_replies() {
                 break;
             }
-            let Some(done) = self.pending.pop_front() else { break };
+            let Some(mut done) = self.pending.pop_front() else { break };
+            self.remote_block.iter().for_each(|remote_block| remote_block.report_denial(&mut done));
             self.deferred_bytes -= done.deferred_output.pending_bytes();
             done.write_reply(&mut context.worker.state.rng, out);
             self.stalled = self.barrier;
         }
         if let (Some(remote_block), Some(dedicated), false) =
             (&mut self.remote_block, &mut self.dedicated, self.pending.is_empty())
-            && remote_block.forward_unblock(dedicated, context.upstreams, &self.notifier, fired)
         {
-            self.schedule_retry();
+            remote_block.check_permission(context);
+            if remote_block.forward_unblock(dedicated, context.upstreams, &self.notifier, fired) {
+                self.schedule_retry();
+            }
         }
         if self.pending.is_empty() {
             self.barrier = false;
