@@ -9,6 +9,7 @@ use tracing::{error, info, warn};
 
 use crate::command::acl::sources::{self, NO_CALLER};
 use crate::config::Config;
+use crate::config::choices::CertificateUser;
 use crate::config::tls::{TlsConfigs, TlsFiles};
 use crate::hub::Hub;
 
@@ -80,6 +81,13 @@ fn warn_if_open(hub: &Hub, config: &Config) {
     let has_remote_links = config.gateway_port != 0 && !config.cluster_secret.expose().is_empty();
     if has_remote_links && !config.tls_cluster {
         warn!("the gateway sends passwords and values to other nodes without encryption; set tls-cluster");
+    }
+    if config.tls_auth_clients_user == CertificateUser::CommonName
+        && hub.security.users.default_user().is_open()
+    {
+        warn!(
+            "clients with a certificate may also act as the user default, which needs no password; set requirepass"
+        );
     }
     if config.admin_port != 0 && config.port == 0 && hub.security.users.default_user().is_open() {
         warn!(

@@ -1,6 +1,7 @@
 //! Secrets stay hidden, come from files, and change without a loss.
 
-use crate::support::cluster::SECRET;
+use crate::support::client::Client;
+use crate::support::cluster::{Cluster, SECRET};
 use crate::support::server::{Server, wait_until};
 use crate::{refused_start, write};
 
@@ -36,6 +37,40 @@ fn a_password_follows_its_file() {
     });
     assert!(["PING", "AUTH hush-1"].iter().all(|line| server.connect().line(line).is_error()));
     client.check("PING", "PONG");
+}
+
+#[test]
+fn an_overridden_requirepass_is_reported() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(&["--aclfile", &write(dir.path(), "users", ""), "--requirepass", "old"]);
+    let mut client = server.connect();
+    client.check_all("AUTH old => OK\nACL SAVE => OK\nCONFIG SET requirepass new => OK");
+    wait_until("the saved password is reported", || server.output().contains("run ACL SAVE"));
+    assert!(!server.output().contains("has no effect"));
+    client.check("ACL LOAD", "OK");
+    wait_until("the file is named", || server.output().contains("has no effect, because aclfile"));
+
+    let cluster = Cluster::start(1, &[]);
+    cluster.wait_ok();
+    cluster.connect(0).check_all("ACL SETUSER default on => OK\nCONFIG SET requirepass new => OK");
+    cluster.wait("the cluster is named", || cluster.output().contains("has no effect, because the cluster"));
+}
+
+#[test]
+fn the_gateway_follows_masterauth_file() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = write(dir.path(), "password", "old");
+    let flags = ["--gateway-port", "6380", "--masteruser", "link", "--masterauth-file", &path];
+    let cluster = Cluster::start(2, &flags);
+    cluster.wait_ok();
+    cluster.connect(0).check("ACL SETUSER link on >new +@all ~*", "OK");
+    let reaches_all = || {
+        let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
+        (0..20).all(|number| !client.line(&format!("SET key:{number} value")).is_error())
+    };
+    assert!(!reaches_all());
+    write(dir.path(), "password", "new");
+    cluster.wait("the gateway logs in with the new password", reaches_all);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::cluster::slot_table::settings::AgreedSettings;
 use crate::command::acl::rules;
@@ -63,6 +63,7 @@ fn set_local(hub: &Hub, text: &str, caller: u64) -> Result<(), (usize, String)> 
     let default = User::with_all_permissions(hub.config.load().requirepass.expose());
     local.entry(DEFAULT_USER.to_owned()).or_insert(Arc::new(default));
     hub.security.users.change(&hub.clients, caller, |users| users.local = local);
+    warn_if_requirepass_is_overridden(hub);
     Ok(())
 }
 
@@ -84,6 +85,29 @@ pub fn set_default_password(hub: &Hub, password: &str) {
             *user = Arc::new(User::clone(user).with_password(password));
         }
     });
+    warn_if_requirepass_is_overridden(hub);
+    let config = hub.config.load();
+    let saved = file::contents(Path::new(&config.aclfile)).ok();
+    let saved = saved.and_then(|text| parse_file(&text, config.acl_pubsub_default).ok());
+    if saved.is_some_and(|users| users.contains_key(DEFAULT_USER)) {
+        warn!(
+            "aclfile defines the user default, so its old password returns with the next load; run ACL SAVE"
+        );
+    }
+}
+
+/// Warns if the user `default` has other passwords than `requirepass`, or needs none.
+fn warn_if_requirepass_is_overridden(hub: &Hub) {
+    let (config, user) = (hub.config.load(), hub.security.users.default_user());
+    let password = config.requirepass.expose();
+    if password.is_empty() || !user.is_enabled || !user.is_open() && user.accepts(password.as_bytes()) {
+        return;
+    }
+    let is_agreed = hub.security.users.read(|users| users.agreed.contains_key(DEFAULT_USER));
+    let source = if is_agreed { "the cluster" } else { "aclfile or the parameter user" };
+    warn!(
+        "requirepass has no effect, because {source} defines the user default; set the password with ACL SETUSER default"
+    );
 }
 
 /// Takes over the users of a new slot table. Empty rules hide a user that this node has in its `aclfile`.
@@ -104,6 +128,7 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
     hub.security.users.change(&hub.clients, NO_CALLER, |sources| {
         (sources.agreed, sources.agreed_version) = (users, Some(agreed.version));
     });
+    warn_if_requirepass_is_overridden(hub);
     if known.is_none() && was_open && !hub.security.users.default_user().is_open() {
         // These clients have connected before this node knew that they need a password.
         hub.clients.signal_all(signal::KILL);
