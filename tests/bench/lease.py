@@ -3,7 +3,7 @@
 
     cargo install --locked --path . && python3 tests/bench/lease.py "$(command -v larder)"
 
-The load is a pipeline of GET and SET. Only the instructions of the process count, as those of the kernel are the same.
+The load is a pipeline of GET and SET, and then one of SET alone. Only the instructions of the process count, as those of the kernel are the same.
 A cluster node also has background tasks. Their cost is measured without load for the same time and subtracted. The
 results do not depend on the other load of the machine.
 """
@@ -49,15 +49,15 @@ def encode(*words):
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
-def batches():
-    """Pipelines with ten GETs per SET, each with the length of its replies."""
+def batches(gets):
+    """Pipelines with this many GETs per SET, each with the length of its replies."""
     random.seed(1)
     made = []
     for _ in range(200):
         sent, length = b"", 0
         for _ in range(PIPELINE):
             key = b"key:%06d" % random.randrange(KEYS)
-            if random.randrange(11) == 0:
+            if random.randrange(gets + 1) == 0:
                 sent, length = sent + encode(b"SET", key, VALUE), length + 5
             else:
                 sent, length = sent + encode(b"GET", key), length + 8 + len(VALUE)
@@ -92,8 +92,8 @@ class Node:
         self.socket.sendall(encode(*words))
         return self.socket.recv(1 << 16)
 
-    def load(self, count):
-        made = batches()
+    def load(self, count, gets):
+        made = batches(gets)
         for number in range(count):
             sent, length = made[number % len(made)]
             self.socket.sendall(sent)
@@ -119,12 +119,12 @@ class Node:
         sys.exit(f"valgrind wrote no counts to {self.folder}")
 
 
-def measure(program, address, flags):
+def measure(program, address, flags, gets):
     """The instructions per command, and per second without load."""
     node = Node(program, address, flags)
     try:
-        node.load(200)
-        busy, took = node.count("load", lambda: node.load(BATCHES))
+        node.load(200, gets)
+        busy, took = node.count("load", lambda: node.load(BATCHES, gets))
         rest, slept = node.count("rest", lambda: time.sleep(max(took, 2)))
         return (busy - rest * took / slept) / (BATCHES * PIPELINE), rest / slept
     finally:
@@ -134,12 +134,13 @@ def measure(program, address, flags):
 
 def main():
     program = os.path.abspath(sys.argv[1])
-    cluster = ["--cluster-enabled", "yes", "--cluster-bootstrap-expect", "1"]
-    off, off_rest = measure(program, "127.9.7.1", [])
-    on, on_rest = measure(program, "127.9.7.2", cluster)
-    print(f"without a cluster: {off:.0f} instructions a command, {off_rest / 1e6:.2f} million a second at rest")
-    print(f"as a cluster's only node: {on:.0f} instructions a command, {on_rest / 1e6:.2f} million a second at rest")
-    print(f"ratio: {on / off:.4f}")
+    cluster = ["--cluster-enabled", "yes", "--cluster-bootstrap-expect", "1", "--cluster-replicas", "0"]
+    for gets in (10, 0):
+        off, off_rest = measure(program, "127.9.7.1", [], gets)
+        on, on_rest = measure(program, "127.9.7.2", cluster, gets)
+        print(f"{gets} GETs for each SET, ratio: {on / off:.4f}")
+        print(f"  without a cluster: {off:.0f} instructions a command, {off_rest / 1e6:.2f} million a second at rest")
+        print(f"  as a cluster's only node: {on:.0f} instructions a command, {on_rest / 1e6:.2f} million a second at rest")
 
 
 if __name__ == "__main__":

@@ -3,6 +3,8 @@
 usage: tls.py PROGRAM...
 """
 import contextlib
+import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -11,16 +13,40 @@ import time
 
 from harness import Server, free_port
 
-REQUESTS, ROUNDS = 500_000, 11
+# The kernel samples the time in user space, so a result needs thousands of its ticks.
+TURNS, TURN_SECONDS = 100, 0.1
+SERVER_CORE, LOAD_CORE = min(os.sched_getaffinity(0)), max(os.sched_getaffinity(0))
+LOAD = "-d 100 -r 1000000 -P 16"
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 
 
-def cpu_ns(server, port):
-    """In user space and in all, for a request in a pipeline of 16."""
-    before = server.cpu_times()
-    subprocess.run(f"redis-benchmark {port} -t set,get -d 100 -r 1000000 -P 16 -n {REQUESTS}".split(), check=True, **QUIET)
-    user, kernel = ((after - earlier) * 1e9 / (2 * REQUESTS) for after, earlier in zip(server.cpu_times(), before))
-    return user, user + kernel
+@contextlib.contextmanager
+def stopped_load(port, command):
+    """A redis-benchmark that has finished its handshakes, and runs only after SIGCONT."""
+    words = f"taskset -c {LOAD_CORE} redis-benchmark {port} {LOAD} -t {command} -n 100000000".split()
+    with subprocess.Popen(words, **QUIET) as load:
+        try:
+            time.sleep(1)
+            load.send_signal(signal.SIGSTOP)
+            yield load
+        finally:
+            load.kill()
+
+
+def cpu_ns(servers, ports):
+    """For each server, the time of a request in user space and in all. Short turns even out the machine's speed."""
+    with contextlib.ExitStack() as stack:
+        for server in servers:
+            subprocess.run(f"redis-benchmark -p {server.port} {LOAD} -t set -n 2000000".split(), check=True, **QUIET)
+        loads = [stack.enter_context(stopped_load(port, command)) for command in ("set", "get") for port in ports]
+        counters = lambda server: [*server.cpu_times(), int(server.info("total_commands_processed"))]
+        before = [counters(server) for server in servers]
+        for load in loads * TURNS:
+            load.send_signal(signal.SIGCONT)
+            time.sleep(TURN_SECONDS)
+            load.send_signal(signal.SIGSTOP)
+        spent = [[now - then for now, then in zip(counters(server), earlier)] for server, earlier in zip(servers, before)]
+    return [(user * 1e9 / requests, (user + kernel) * 1e9 / requests) for user, kernel, requests in spent]
 
 
 def storm_ms(server, port):
@@ -46,15 +72,15 @@ def tls_server(program, key):
         port = free_port()
         flags = f"--tls-port {port} --tls-cert-file {folder}/cert --tls-key-file {folder}/key --tls-auth-clients no".split()
         with Server(program, *flags, *([] if program.endswith("-server") else ["--threads", 1])) as server:
+            for thread in os.listdir(f"/proc/{server.process.pid}/task"):
+                os.sched_setaffinity(int(thread), [SERVER_CORE])
             yield server, f"-p {port} --tls --insecure"
 
 
 for program in sys.argv[1:]:
-    # Handshakes with this key take less than 1 % of the time.
-    with tls_server(program, "ec -pkeyopt ec_paramgen_curve:P-256") as (server, tls):
-        rounds = [cpu_ns(server, f"-p {server.port}") + cpu_ns(server, tls) for _ in range(ROUNDS)]
-        print(program, "ratio in user space in each round:", *sorted(f"{times[2] / times[0]:.2f}" for times in rounds))
-        figures = map(statistics.median, zip(*rounds))
-        print(program, "ns in user space and in all: plain {:.0f} and {:.0f}, TLS {:.0f} and {:.0f}".format(*figures))
+    with tls_server(program, "rsa:2048") as (plain, _), tls_server(program, "rsa:2048") as (encrypted, tls):
+        (user, total), (tls_user, tls_total) = cpu_ns([plain, encrypted], [f"-p {plain.port}", tls])
+        print(program, f"ns in user space: plain {user:.0f}, TLS {tls_user:.0f}, ratio {tls_user / user:.2f}")
+        print(program, f"ns with the kernel's part: plain {total:.0f}, TLS {tls_total:.0f}")
     with tls_server(program, "rsa:4096") as (server, tls):
         print(program, "PING beside handshakes: median {:.2f} ms, p99 {:.1f} ms".format(*storm_ms(server, tls)), flush=True)
