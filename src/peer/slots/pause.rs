@@ -37,8 +37,10 @@ impl<'a> Pause<'a> {
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
         let hub = &self.ownership.hub;
-        hub.cluster.record_pause(hub.clock.mono_ns().saturating_sub(self.began_ns));
+        let pause_ns = hub.clock.mono_ns().saturating_sub(self.began_ns);
+        hub.cluster.record_pause(pause_ns);
         self.ownership.resume(self.slots);
+        tracing::debug!("paused {} slots for {} us", self.slots.len(), pause_ns / 1_000);
     }
 }
 

@@ -14,22 +14,6 @@ use super::support::frame::Frame;
 /// Number of clients that read and write throughout, one request at a time.
 const CLIENTS: usize = 8;
 
-/// The measurements of one node.
-struct Held {
-    times: u64,
-    p99_us: u64,
-    most_us: u64,
-}
-
-impl Held {
-    fn of(cluster: &Cluster, number: usize) -> Held {
-        let figure = |name: &str| {
-            cluster.info(number, &format!("cluster_stats_migration_pauses{name}")).parse().unwrap_or(0)
-        };
-        Held { times: figure(""), p99_us: figure("_p99_us"), most_us: figure("_max_us") }
-    }
-}
-
 /// The results of one client.
 #[derive(Default)]
 struct Requests {
@@ -41,7 +25,7 @@ struct Requests {
 /// Adds a fourth node and drains it, `rounds` times. The clients send `rate` requests a second in all, or as many as
 /// they can for 0.
 pub fn hold(rounds: usize, keys: usize, rate: usize) {
-    let mut cluster = super::start(3, &["--maxmemory", "2gb"]);
+    let mut cluster = super::start(3, &["--maxmemory", "2gb", "--loglevel", "verbose"]);
     cluster.wait_ok();
     super::fill(&cluster, keys, &"v".repeat(VALUE_BYTES));
     let stop = Arc::new(AtomicBool::new(false));
@@ -51,7 +35,7 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
             thread::spawn(move || read_and_write(client, &stop, (number, keys), rate))
         })
         .collect();
-    let (mut held, began) = (Vec::new(), Instant::now());
+    let began = Instant::now();
     for _ in 0..rounds {
         let node = cluster.join();
         wait_gently(&cluster, "the new node has its share", || {
@@ -59,7 +43,6 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
         });
         cluster.connect(node).check("CLUSTER DRAIN", "OK");
         wait_gently(&cluster, "the node has left", || cluster.info(node, "cluster_node_state") == "left");
-        held.push(Held::of(&cluster, node));
         // A drained node still redirects clients.
         cluster.stop(node);
         wait_gently(&cluster, "the copies are remade", || cluster.nodes_agree());
@@ -73,27 +56,32 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
         took.extend(requests.latencies);
         (misses, failures) = (misses + requests.misses, failures + requests.failures);
     }
-    took.sort();
-    held.extend((0..3).map(|number| Held::of(&cluster, number)));
-    let worst = |of: fn(&Held) -> u64| held.iter().map(of).max().unwrap_or(0) as f64 / 1000.0;
+    let pauses = pauses(&cluster);
     println!(
-        "{rounds} joins and drains under load, {keys} keys: slots were held {} times, p99 of the node with the longest \
-         {:.1} ms, {:.1} ms at most",
-        held.iter().map(|held| held.times).sum::<u64>(),
-        worst(|held| held.p99_us),
-        worst(|held| held.most_us)
+        "{rounds} joins and drains under load, {keys} keys: {} pauses, {}",
+        pauses.len(),
+        quantiles(pauses, &[0.5, 0.9, 0.99])
     );
-    let quantile = |share: f64| {
-        took.get((took.len().saturating_sub(1) as f64 * share) as usize).copied().unwrap_or_default()
-    };
     println!(
-        "{:.0} requests/s of {CLIENTS} clients: {misses} misses, p99 {:.1?}, p99.9 {:.1?}, worst {:.1?}; {failures} reached a node that had left (these \
+        "{:.0} requests/s of {CLIENTS} clients: {misses} misses, {}; {failures} reached a node that had left (these \
          clients learn slot by slot, others ask for the whole table)",
         took.len() as f64 / seconds,
-        quantile(0.99),
-        quantile(0.999),
-        quantile(1.0)
+        quantiles(took, &[0.99, 0.999])
     );
+}
+
+/// The pauses of all nodes, from their logs. A single node has too few for a 99th percentile.
+fn pauses(cluster: &Cluster) -> Vec<Duration> {
+    let micros = |line: &str| line.split_once(" slots for ")?.1.strip_suffix(" us")?.parse().ok();
+    cluster.output().lines().filter_map(micros).map(Duration::from_micros).collect()
+}
+
+fn quantiles(mut times: Vec<Duration>, shares: &[f64]) -> String {
+    times.sort();
+    let at = |share: f64| times[((times.len() as f64 * share).ceil() as usize).clamp(1, times.len()) - 1];
+    let named: String =
+        shares.iter().map(|share| format!("p{} {:.1?}, ", share * 100.0, at(*share))).collect();
+    format!("{named}worst {:.1?}", at(1.0))
 }
 
 /// Checks a condition rarely, because CLUSTER INFO makes a node compute the placement for each new slot table.
