@@ -416,6 +416,7 @@ impl Keyspace {
         let expire = may_remove && !is_reserved && self.active_expire.load(Ordering::Relaxed);
         let (mut removals, mut housekeeping) = (false, false);
         let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);
+        let rebuilds_queues = is_tight || !self.roles.are_changing(now_ms);
         for db in guard.dbs_mut() {
             if db.follows_any() {
                 let delay_ms = self.roles.note_copies();
@@ -427,7 +428,7 @@ impl Keyspace {
                 removals |= db.expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
                 removals |= db.expire_fields(now_ms, FIELDS_PER_SLICE);
             }
-            housekeeping |= db.rebuild_queues_slice();
+            housekeeping |= rebuilds_queues && db.rebuild_queues_slice();
         }
         // During mass removals, most entries that defragmentation would move are about to be removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();

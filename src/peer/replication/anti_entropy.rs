@@ -100,7 +100,7 @@ async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap
     let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
         return BTreeMap::new();
     };
-    let own = checksums(node.hub(), slots, seed).await;
+    let own = checksums(node.hub(), node.ownership(), slots, seed).await;
     let (after, attached) = (last_changes(node, slots), streams.slots(replica));
     let difference = |(index, (slot, theirs)): (usize, (Slot, u64))| {
         let is_at_rest = attached.contains(slot) && before[index].is_some() && before[index] == after[index];

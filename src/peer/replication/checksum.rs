@@ -7,6 +7,7 @@ use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::replication::streams::LOCK_WAIT;
+use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::yield_to_others;
 use crate::store::migration::dirty_keys::MIGRATION_DB;
 use crate::store::replication::digest::SlotChecksum;
@@ -18,9 +19,10 @@ pub fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
 }
 
 /// The checksum of each slot. It is meaningless for a slot that changes during the call.
-pub async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
+pub async fn checksums(hub: &Hub, ownership: &SlotOwnership, slots: &SlotSet, seed: u64) -> Vec<u64> {
     let mut sums = Vec::new();
     for slot in slots.iter().collect::<Vec<Slot>>() {
+        ownership.wait_for_hand_overs().await;
         sums.push(checksum(hub, slot, seed).await);
     }
     sums

@@ -385,6 +385,8 @@ async fn copy_slots(node: &Node, to: Process, slots: SlotSet) -> Result<(), Tran
     let mut copy = FirstCopy::begin(node, to, slots, None).await?;
     // The log may keep up even if the rounds do not shrink.
     copy.send_rounds().await?;
+    // The stream holds the changes of all slots during the join, and a hand-over needs them.
+    node.ownership().wait_for_hand_overs().await;
     copy.join().await
 }
 

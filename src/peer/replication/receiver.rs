@@ -174,7 +174,8 @@ impl ReplicaReceiver {
             }
             RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.0, slots),
             RpcRequest::Checksums { slots, seed } => {
-                Ok(RpcResponse::Checksums(checksums(&self.hub, &SlotSet::from_ranges(slots), *seed).await))
+                let slots = SlotSet::from_ranges(slots);
+                Ok(RpcResponse::Checksums(checksums(&self.hub, &self.ownership, &slots, *seed).await))
             }
             _ => return RpcResponse::Malformed,
         };

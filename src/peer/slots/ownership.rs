@@ -145,6 +145,7 @@ impl SlotOwnership {
         }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.0));
         self.hub.keyspace.set_rebalanced(table.replicas > 0);
+        self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
         self.drop_flushed_copies(&mut state);
         let (lost, stale) = self.revoke(&mut state, &view);
         self.stop_serving(&lost);

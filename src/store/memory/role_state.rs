@@ -2,6 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
+/// Time without a new slot table after which a rebalance has probably ended.
+const SETTLE_MS: u64 = 500;
+
 /// The state; see the module. Without followed slots and replicas, it stays at its default.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Roles {
@@ -15,6 +18,8 @@ pub(in crate::store) struct Roles {
     pub(super) has_own_keys: AtomicBool,
     /// Whether no key was evicted since the slots of the cluster last changed.
     pub(super) is_rebalanced: AtomicBool,
+    /// Unix time of the last change of the slot table.
+    pub(super) table_changed_ms: AtomicU64,
     /// Bytes that replicas ask this node to free.
     pub(super) pressure: AtomicI64,
     /// Unix time of the first refused copy, and of the last one.
@@ -23,6 +28,12 @@ pub(in crate::store) struct Roles {
 }
 
 impl Roles {
+    /// Whether further slots may change their role soon. Each change starts the rebuild of the eviction queues anew.
+    pub(in crate::store) fn are_changing(&self, now_ms: u64) -> bool {
+        let changed_ms = self.table_changed_ms.load(Ordering::Relaxed);
+        changed_ms != 0 && now_ms.abs_diff(changed_ms) < SETTLE_MS
+    }
+
     /// Notes that a shard has followed slots. Returns the delay of their expiry.
     pub(in crate::store) fn note_copies(&self) -> u64 {
         if !self.has_copies.load(Ordering::Relaxed) {

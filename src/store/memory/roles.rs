@@ -84,6 +84,11 @@ impl Keyspace {
         self.roles.spares_own.store(own.is_below(copies), Ordering::Relaxed);
     }
 
+    /// Notes a new slot table at this Unix time.
+    pub fn note_table_change(&self, now_ms: u64) {
+        self.roles.table_changed_ms.store(now_ms, Ordering::Relaxed);
+    }
+
     /// Begins or ends the time after a change of the slot table in which writes may use the excess.
     pub fn set_rebalanced(&self, is_rebalanced: bool) {
         self.roles.is_rebalanced.store(is_rebalanced, Ordering::Relaxed);
