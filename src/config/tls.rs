@@ -10,14 +10,15 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
-};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use crate::config::choices::ClientAuth;
 use crate::config::{Config, file};
+
+/// The clock of a certificate's issuer may be ahead by this much.
+const CLOCK_SKEW_SECONDS: u64 = 60;
 
 /// The common name of a certificate's subject, if it has one.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
@@ -91,8 +92,6 @@ impl Identity {
 
 /// Checks that a certificate is valid at this Unix time. Malformed ones pass, as rustls has the better error.
 fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), String> {
-    /// The clock of a certificate's issuer may be ahead by this much.
-    const CLOCK_SKEW_SECONDS: u64 = 60;
     let Ok(parsed) = Certificate::from_der(certificate) else { return Ok(()) };
     let validity = parsed.tbs_certificate().validity();
     let (start, end, now) = (validity.not_before, validity.not_after, now_ms / 1000);
@@ -183,10 +182,10 @@ impl TlsFiles {
         self.client_auth == ClientAuth::Yes
     }
 
-    /// Checks that one of the CAs is valid, which rustls does not. With `is_cluster`, other nodes with these CAs must
-    /// accept this node.
+    /// Checks that at least one CA is within its validity period, because rustls ignores these dates. With `is_cluster`,
+    /// other nodes with the same CAs must accept this node.
     fn check_authorities(&self, now_ms: u64, is_cluster: bool) -> Result<(), String> {
-        if self.authorities.path.is_empty() {
+        if self.authorities.path.is_empty() || self.client_auth == ClientAuth::No && !is_cluster {
             return Ok(());
         }
         let roots = self.authorities.certificates()?;
@@ -195,18 +194,18 @@ impl TlsFiles {
         if !is_cluster || self.own.certificate.path.is_empty() {
             return Ok(());
         }
-        let (chain, file) = (self.own.certificate.certificates()?, &self.own.certificate);
-        let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
-        match self.node_verifier()?.verify(&chain[0], &chain[1..], now) {
-            // Its dates have been checked with a tolerance.
-            Ok(()) | Err(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. })) => {
-                Ok(())
-            }
-            Err(why) => Err(file.error(format_args!(
-                "other nodes would reject it ({why}); with tls-cluster, a CA of {} must sign it",
-                self.authorities.path
-            ))),
-        }
+        let (file, verifier) = (&self.own.certificate, self.node_verifier()?);
+        let chain = file.certificates()?;
+        let verify = |ahead_seconds: u64| {
+            let time = UnixTime::since_unix_epoch(Duration::from_secs(now_ms / 1000 + ahead_seconds));
+            verifier.verify(&chain[0], &chain[1..], time)
+        };
+        verify(0).or_else(|_| verify(CLOCK_SKEW_SECONDS)).map_err(|why| {
+            let authorities = &self.authorities.path;
+            file.error(format_args!(
+                "other nodes would reject it ({why}); a CA of {authorities} must sign it"
+            ))
+        })
     }
 
     fn node_verifier(&self) -> Result<NodeVerifier, String> {

@@ -54,6 +54,8 @@ fn an_overridden_requirepass_is_reported() {
     cluster.wait_ok();
     cluster.connect(0).check_all("ACL SETUSER default on => OK\nCONFIG SET requirepass new => OK");
     cluster.wait("the cluster is named", || cluster.output().contains("has no effect, because the cluster"));
+    cluster.connect(0).check_all("ACL SETUSER default >new >newer => OK\nCONFIG SET requirepass newer => OK");
+    cluster.wait("the old password is reported", || cluster.output().contains("remove the old one"));
 }
 
 #[test]

@@ -165,6 +165,8 @@ fn the_audit_log_cannot_be_silenced_unnoticed() {
     for line in ["ACL SETUSER eve on hush-1", "CONFIG SET requirepas hush-2"] {
         assert!(client.line(line).is_error());
     }
+    // These commands exhaust the rate limit.
+    (0..300).for_each(|_| client.check("CONFIG RESETSTAT", "OK"));
     client.check("CONFIG SET audit-log no", "OK");
     wait_until("the end is logged", || server.output().contains("ran CONFIG SET audit-log no"));
     let output = server.output();

@@ -86,25 +86,42 @@ pub fn set_default_password(hub: &Hub, password: &str) {
         }
     });
     warn_if_requirepass_is_overridden(hub);
-    let config = hub.config.load();
+    warn_if_old_password_remains(hub);
+}
+
+/// Warns if a change of `requirepass` has not revoked the earlier passwords for good.
+fn warn_if_old_password_remains(hub: &Hub) {
+    let (config, user) = (hub.config.load(), hub.security.users.default_user());
+    if is_default_agreed(hub) {
+        if user.passwords.len() > 1 {
+            warn!(
+                "the cluster's user default has several passwords; remove the old one with ACL SETUSER default <OLD"
+            );
+        }
+        return;
+    }
     let saved = file::contents(Path::new(&config.aclfile)).ok();
-    let saved = saved.and_then(|text| parse_file(&text, config.acl_pubsub_default).ok());
-    if saved.is_some_and(|users| users.contains_key(DEFAULT_USER)) {
+    let saved =
+        saved.and_then(|text| parse_file(&text, config.acl_pubsub_default).ok()?.remove(DEFAULT_USER));
+    if saved.is_some_and(|saved| saved.passwords != user.passwords) {
         warn!(
-            "aclfile defines the user default, so its old password returns with the next load; run ACL SAVE"
+            "aclfile has the old password of the user default, which returns with the next load; run ACL SAVE"
         );
     }
 }
 
-/// Warns if the user `default` has other passwords than `requirepass`, or needs none.
+fn is_default_agreed(hub: &Hub) -> bool {
+    hub.security.users.read(|users| users.agreed.contains_key(DEFAULT_USER))
+}
+
+/// Warns if the user `default` rejects `requirepass` or needs no password.
 fn warn_if_requirepass_is_overridden(hub: &Hub) {
     let (config, user) = (hub.config.load(), hub.security.users.default_user());
     let password = config.requirepass.expose();
     if password.is_empty() || !user.is_enabled || !user.is_open() && user.accepts(password.as_bytes()) {
         return;
     }
-    let is_agreed = hub.security.users.read(|users| users.agreed.contains_key(DEFAULT_USER));
-    let source = if is_agreed { "the cluster" } else { "aclfile or the parameter user" };
+    let source = if is_default_agreed(hub) { "the cluster" } else { "aclfile or the parameter user" };
     warn!(
         "requirepass has no effect, because {source} defines the user default; set the password with ACL SETUSER default"
     );

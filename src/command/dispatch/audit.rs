@@ -23,12 +23,14 @@ pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bo
 #[cold]
 fn record_if_covered(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
     let name = command.full_name.as_str();
-    // The command that ends the audit log is its last line.
-    let is_enabled = cx.worker.config().audit_log
-        || name == "config|set" && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"audit-log"));
-    if !is_enabled
-        || !(command.spec.has(ADMIN) || route::changes_all_keys(command) || name.ends_with("|flush"))
-    {
+    let event = if cx.worker.config().audit_log {
+        AuditEvent::Command
+    } else if name == "config|set" && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"audit-log")) {
+        AuditEvent::End
+    } else {
+        return;
+    };
+    if !(command.spec.has(ADMIN) || route::changes_all_keys(command) || name.ends_with("|flush")) {
         return;
     }
     // The rules of a failed ACL SETUSER may include a password without its prefix.
@@ -41,5 +43,5 @@ fn record_if_covered(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_fai
         };
     let words: Vec<String> = args.iter().enumerate().take(AUDIT_ARGS_MAX).map(word).collect();
     let line = format!("{} {}", if has_failed { "failed to run" } else { "ran" }, words.join(" "));
-    cx.hub.security.audit.record(true, cx.now_ms, &cx.session.client, AuditEvent::Command, line);
+    cx.hub.security.audit.record(true, cx.now_ms, &cx.session.client, event, line);
 }

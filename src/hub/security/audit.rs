@@ -23,6 +23,8 @@ pub enum AuditEvent {
     Denial,
     /// An administrative command or a flush.
     Command,
+    /// A command that leaves `audit-log` off.
+    End,
 }
 
 /// The lines of one kind in the current second.
@@ -50,7 +52,7 @@ impl RateLimit {
 
 /// The rate limits, by [`AuditEvent`].
 #[derive(Default)]
-pub struct AuditLog([Mutex<RateLimit>; 4]);
+pub struct AuditLog([Mutex<RateLimit>; 5]);
 
 impl AuditLog {
     /// Logs an event. `is_enabled` is the value of `audit-log`. The text must have no secrets and no control

@@ -167,12 +167,17 @@ impl RemoteBlock {
         }
     }
 
+    /// The final state of the request if the user has lost the permission. The command must not be sent again then.
+    pub fn denied_state(&self) -> Option<PartState> {
+        self.denial.as_ref().map(|error| PartState::Done(format!("-{error}\r\n").into_bytes()))
+    }
+
     /// Replaces the reply of a finished request by NOPERM, if a lost permission has ended the wait.
     pub fn report_denial(&self, request: &mut PendingRequest) {
-        if let (Some(error), [part]) = (&self.denial, &mut request.parts[..])
+        if let (Some(denied), [part]) = (self.denied_state(), &mut request.parts[..])
             && part.reply().is_some_and(|reply| reply.starts_with(b"-UNBLOCKED "))
         {
-            part.state = PartState::Done(format!("-{error}\r\n").into_bytes());
+            part.state = denied;
         }
     }
 

@@ -216,7 +216,9 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     let value = "v".repeat(2_000);
     let write = |cluster: &Cluster, name: &str, count: usize| {
         let mut client = cluster.client();
-        (0..count).for_each(|number| drop(client.cmd(&["SET", &format!("{name}:{number}"), &value])));
+        for number in 0..count {
+            assert_eq!(client.cmd(&["SET", &format!("{name}:{number}"), &value]).text(), "OK");
+        }
     };
     let count_hot = |cluster: &Cluster, command: &str| {
         let mut client = cluster.client();
@@ -231,7 +233,9 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     // EXISTS counts as no access.
     let before = count_hot(&cluster, "EXISTS");
     assert_eq!(cluster.stop(2), Some(0));
+    let kept = cluster.key_count();
     write(&cluster, "after", 8 * BATCH_KEYS);
+    assert!(cluster.key_count() < kept + 4 * BATCH_KEYS as i64, "most of these writes have evicted a key");
     let after = count_hot(&cluster, "EXISTS");
     println!("measured: {before} of {HOT_KEYS} hot keys before the promotion, {after} after it");
     // A third of them were on the stopped node.

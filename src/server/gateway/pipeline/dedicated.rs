@@ -132,6 +132,10 @@ impl Pipeline {
         part: &mut RequestPart,
     ) {
         let (Some(remote_block), Some(slot)) = (&mut self.remote_block, part.slot()) else { return };
+        if let Some(denied) = remote_block.denied_state() {
+            part.state = denied;
+            return;
+        }
         let known = self.dedicated.take().filter(|dedicated| dedicated.matches(address, proto));
         let dedicated = known.unwrap_or_else(|| {
             Box::new(DedicatedUpstream::open(context.upstreams, &self.notifier, address, proto))

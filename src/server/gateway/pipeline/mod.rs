@@ -508,6 +508,7 @@ impl Pipeline {
             self.timer = None;
             self.stalled = false;
         }
+        self.remote_block.iter_mut().for_each(|remote_block| remote_block.check_permission(context));
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
             self.retry_or_fail(context, out.proto(), fired);
         }
@@ -523,11 +524,9 @@ impl Pipeline {
         }
         if let (Some(remote_block), Some(dedicated), false) =
             (&mut self.remote_block, &mut self.dedicated, self.pending.is_empty())
+            && remote_block.forward_unblock(dedicated, context.upstreams, &self.notifier, fired)
         {
-            remote_block.check_permission(context);
-            if remote_block.forward_unblock(dedicated, context.upstreams, &self.notifier, fired) {
-                self.schedule_retry();
-            }
+            self.schedule_retry();
         }
         if self.pending.is_empty() {
             self.barrier = false;
