@@ -11,7 +11,10 @@
 //! [units](crate::base::slot::UNITS_MAX), whose records name their keys like all others. The changes of a long block are split into several parts, at any byte. A
 //! replica joins the parts of a shard until one ends the unit, and then applies all their changes.
 
+use std::collections::VecDeque;
 use std::iter::from_fn;
+
+use bytes::Bytes;
 
 use crate::base::slot::Slot;
 
@@ -59,6 +62,36 @@ impl<'a> BlockPart<'a> {
     }
 }
 
+/// A block that needs several messages.
+#[derive(Debug)]
+pub struct LongBlock {
+    pub shard: u8,
+    pub number: u64,
+    pub ends_unit: bool,
+    /// The unsent changes. Long records are shared with the log.
+    pub pieces: VecDeque<Bytes>,
+}
+
+impl LongBlock {
+    /// Appends a part with up to `room` bytes of changes. Returns whether it is the last one.
+    pub fn put_next_part(&mut self, room: usize, out: &mut Vec<u8>) -> bool {
+        let start = out.len() + PART_HEAD_BYTES;
+        out.resize(start, 0);
+        while let Some(piece) = self.pieces.front_mut() {
+            out.extend_from_slice(&piece.split_to(piece.len().min(start + room - out.len())));
+            if !piece.is_empty() {
+                break;
+            }
+            self.pieces.pop_front();
+        }
+        let (shard, number, is_last) = (self.shard, self.number, self.pieces.is_empty());
+        let head =
+            BlockPart { shard, ends_unit: is_last && self.ends_unit, number, changes: &out[start..] }.head();
+        out[start - PART_HEAD_BYTES..start].copy_from_slice(&head);
+        is_last
+    }
+}
+
 /// The parts of a payload. The last item is `None` if the payload is malformed.
 pub fn parts(payload: &[u8]) -> impl Iterator<Item = Option<BlockPart<'_>>> {
     split_all(payload, BlockPart::split_first)
@@ -66,9 +99,14 @@ pub fn parts(payload: &[u8]) -> impl Iterator<Item = Option<BlockPart<'_>>> {
 
 /// Appends a change of a slot.
 pub fn put_change(slot: Slot, records: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(&slot.number().to_le_bytes());
-    out.extend_from_slice(&(records.len() as u32).to_le_bytes());
+    put_change_head(slot, records.len(), out);
     out.extend_from_slice(records);
+}
+
+/// Appends the start of a change. Its records must follow.
+pub fn put_change_head(slot: Slot, records_bytes: usize, out: &mut Vec<u8>) {
+    out.extend_from_slice(&slot.number().to_le_bytes());
+    out.extend_from_slice(&(records_bytes as u32).to_le_bytes());
 }
 
 /// The changes of a unit, each with its slot and records. The last item is `None` if they are malformed.

@@ -7,11 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::base::slot::Slot;
 use crate::cluster::slot_set::SlotSet;
-use crate::peer::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
+use crate::peer::replication::blocks::{BlockPart, LongBlock, PART_HEAD_BYTES, put_change, put_change_head};
 use crate::store::keyspace::Keyspace;
 use crate::store::replication::block::Block;
 
@@ -86,16 +84,6 @@ struct SentMessage {
     bytes: usize,
     /// Blocks that the replica has applied after this message: shards and numbers.
     blocks: Vec<(u8, u64)>,
-}
-
-/// A block that is longer than a message.
-#[derive(Debug)]
-struct LongBlock {
-    shard: u8,
-    number: u64,
-    ends_unit: bool,
-    changes: Bytes,
-    sent: usize,
 }
 
 impl Stream {
@@ -365,16 +353,22 @@ impl Stream {
     ) {
         let start = payload.len() + PART_HEAD_BYTES;
         payload.resize(start, 0);
+        let mut pieces = VecDeque::new();
         for (number, records) in block.changes() {
             let slot = keyspace.shard_map().slot_at(shard, number);
-            if let Some(slot) = slot.filter(|slot| self.slots.contains(*slot)) {
+            let Some(slot) = slot.filter(|slot| self.slots.contains(*slot)) else { continue };
+            if records.len() <= MESSAGE_BYTES {
                 put_change(slot, records, payload);
+            } else {
+                // A copy of 500 MB would keep this thread from renewing the lease.
+                put_change_head(slot, records.len(), payload);
+                pieces.extend([payload.split_off(start).into(), block.records.slice_ref(records)]);
             }
         }
         let (number, ends_unit) = (block.number, block.ends_unit);
         let position = &mut self.shards[shard];
         position.next = number + 1;
-        if payload.len() == start && !(ends_unit && position.is_unit_open) {
+        if pieces.is_empty() && payload.len() == start && !(ends_unit && position.is_unit_open) {
             payload.truncate(start - PART_HEAD_BYTES);
             if !position.is_unit_open && ends_unit {
                 ends.push((shard as u8, number));
@@ -383,10 +377,10 @@ impl Stream {
         }
         position.is_unit_open = !ends_unit;
         let shard = shard as u8;
-        if payload.len() - start > MESSAGE_BYTES {
-            let changes = payload.split_off(start).into();
+        if !pieces.is_empty() || payload.len() - start > MESSAGE_BYTES {
+            pieces.push_back(payload.split_off(start).into());
             payload.truncate(start - PART_HEAD_BYTES);
-            self.long_block = Some(LongBlock { shard, number, ends_unit, changes, sent: 0 });
+            self.long_block = Some(LongBlock { shard, number, ends_unit, pieces });
             return self.continue_long_block(payload, ends);
         }
         let head = BlockPart { shard, ends_unit, number, changes: &payload[start..] }.head();
@@ -400,16 +394,8 @@ impl Stream {
     fn continue_long_block(&mut self, payload: &mut Vec<u8>, ends: &mut Vec<(u8, u64)>) {
         let Some(block) = &mut self.long_block else { return };
         let room = MESSAGE_BYTES.saturating_sub(payload.len());
-        let end = block.changes.len().min(block.sent + room);
-        let is_last = end == block.changes.len();
-        let ends_unit = is_last && block.ends_unit;
-        let (shard, number, changes) = (block.shard, block.number, &block.changes[block.sent..end]);
-        BlockPart { shard, ends_unit, number, changes }.encode_into(payload);
-        block.sent = end;
-        if ends_unit {
-            ends.push((shard, number));
-        }
-        if is_last {
+        if block.put_next_part(room, payload) {
+            ends.extend(block.ends_unit.then_some((block.shard, block.number)));
             self.long_block = None;
         }
     }
