@@ -14,6 +14,7 @@ const REMOVALS: &[&str] = &[
     // The key does not exist.
     "DEL KEY",
     "UNLINK other KEY",
+    "GETDEL KEY",
     "SET KEY v XX",
     "LREM KEY 0 a",
     "HDEL KEY f",
@@ -40,7 +41,6 @@ const REMOVALS: &[&str] = &[
 /// Commands that delete nothing, or leave KEY present.
 const OTHERS: &[&str] = &[
     "GET KEY",
-    "GETDEL KEY",
     "GETEX KEY PERSIST",
     "EXPIRE KEY 10",
     "LPOP KEY",

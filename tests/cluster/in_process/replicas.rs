@@ -35,7 +35,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::migration_target::copy_slot;
 use crate::nodes;
-use crate::support::server::free_port;
+use crate::support::server::{free_port, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -306,7 +306,8 @@ fn a_long_command_does_not_block_the_replication() {
     let unsealed = streams.seal(1);
     assert_eq!(unsealed, UnsealedShards { unfinished: 0, reserved: 1 }, "it is sealed later");
     drop(command);
-    assert_eq!(streams.seal(unsealed.reserved), UnsealedShards::default());
+    // The node's maintenance may hold the lock for a moment, too.
+    wait_until("the shard is sealed", || streams.seal(unsealed.reserved) == UnsealedShards::default());
 }
 
 /// A primary and its replica without a network. The test writes the slot table and copies a slot.
