@@ -7,6 +7,9 @@ use larder::config::Config;
 use larder::config::tls::{TlsConfigs, common_name};
 use rustls::{ServerConfig, ServerConnection};
 
+/// A time at which the certificate is valid.
+const NOW_MS: u64 = 1_798_243_200_000;
+
 /// A self-signed certificate with its key, for this target only.
 const IDENTITY: &str = include_str!("../seeds/tls/identity.pem");
 
@@ -16,7 +19,7 @@ static SERVER: LazyLock<Arc<ServerConfig>> = LazyLock::new(|| {
     let [tls_cert_file, tls_key_file, tls_ca_cert_file] = [(); 3].map(|()| path.display().to_string());
     let loaded = TlsConfigs::load(
         &Config { tls_port: 1, tls_cert_file, tls_key_file, tls_ca_cert_file, ..Config::default() },
-        0,
+        NOW_MS,
     );
     fs::remove_file(path).expect("a file");
     loaded.expect("valid files").and_then(|tls| tls.server.clone()).expect("a configuration")
