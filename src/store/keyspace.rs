@@ -416,7 +416,7 @@ impl Keyspace {
         let expire = may_remove && !is_reserved && self.active_expire.load(Ordering::Relaxed);
         let (mut removals, mut housekeeping) = (false, false);
         let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);
-        let rebuilds_queues = is_tight || !self.roles.are_changing(now_ms);
+        let rebuilds_queues = is_tight || !self.roles.is_table_changing(now_ms);
         for db in guard.dbs_mut() {
             if db.follows_any() {
                 let delay_ms = self.roles.note_copies();

@@ -271,7 +271,7 @@ fn a_script_keeps_its_user_although_the_link_may_not_announce_one() {
 }
 
 #[test]
-fn a_client_that_waits_through_the_gateway_loses_its_permissions() {
+fn revoking_a_permission_unblocks_gateway_clients() {
     const CLIENTS: usize = 12;
     let cluster = Cluster::start(2, &["--gateway-port", "6380"]);
     cluster.wait_ok();

@@ -92,7 +92,7 @@ pub fn set_default_password(hub: &Hub, password: &str) {
 /// Warns if a change of `requirepass` has not revoked the earlier passwords for good.
 fn warn_if_old_password_remains(hub: &Hub) {
     let (config, user) = (hub.config.load(), hub.security.users.default_user());
-    if is_default_agreed(hub) {
+    if cluster_defines_default_user(hub) {
         if user.passwords.len() > 1 {
             warn!(
                 "the cluster's user default has several passwords; remove the old one with ACL SETUSER default <OLD"
@@ -110,7 +110,7 @@ fn warn_if_old_password_remains(hub: &Hub) {
     }
 }
 
-fn is_default_agreed(hub: &Hub) -> bool {
+fn cluster_defines_default_user(hub: &Hub) -> bool {
     hub.security.users.read(|users| users.agreed.contains_key(DEFAULT_USER))
 }
 
@@ -121,7 +121,8 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
     if password.is_empty() || !user.is_enabled || !user.is_open() && user.accepts(password.as_bytes()) {
         return;
     }
-    let source = if is_default_agreed(hub) { "the cluster" } else { "aclfile or the parameter user" };
+    let source =
+        if cluster_defines_default_user(hub) { "the cluster" } else { "aclfile or the parameter user" };
     warn!(
         "requirepass has no effect, because {source} defines the user default; set the password with ACL SETUSER default"
     );

@@ -16,12 +16,12 @@ const AUDIT_ARG_MAX_BYTES: usize = 128;
 #[inline]
 pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
     if command.spec.categories & (category::DANGEROUS | category::SCRIPTING) != 0 {
-        record_if_covered(cx, command, args, has_failed);
+        record_if_audited(cx, command, args, has_failed);
     }
 }
 
 #[cold]
-fn record_if_covered(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
+fn record_if_audited(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
     let name = command.full_name.as_str();
     let event = if cx.worker.config().audit_log {
         AuditEvent::Command

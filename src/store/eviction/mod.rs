@@ -122,8 +122,8 @@ impl Db {
         self.has_changed = true;
     }
 
-    /// Removes an entry that is no longer evictable from its queue. An entry of the main queue keeps a frequency, so it
-    /// returns there when its slot returns to this node.
+    /// Removes an entry that is no longer evictable from its queue. An entry of the main queue gets a frequency of at
+    /// least 1, which puts it back there if it becomes evictable again.
     fn dequeue(&mut self, handle: Handle, bytes: usize) {
         let slot = self.arena.slot_mut(handle);
         entry::set_frequency(slot, entry::frequency(slot).max(u8::from(entry::queue(slot) == Queue::Main)));

@@ -28,8 +28,9 @@ pub(in crate::store) struct Roles {
 }
 
 impl Roles {
-    /// Whether further slots may change their role soon. Each change restarts the rebuild of the eviction queues.
-    pub(in crate::store) fn are_changing(&self, now_ms: u64) -> bool {
+    /// Whether the slot table has just changed. The eviction queues are rebuilt later then, because the next change would
+    /// restart that work.
+    pub(in crate::store) fn is_table_changing(&self, now_ms: u64) -> bool {
         let changed_ms = self.table_changed_ms.load(Ordering::Relaxed);
         changed_ms != 0 && now_ms.abs_diff(changed_ms) < SETTLE_MS
     }

@@ -83,16 +83,16 @@ impl Db {
         self.has_changed |= unchanged_bytes != self.log().map(ReplicationLog::bytes);
     }
 
-    /// Tells the replicas that a new entry was accessed. Otherwise a promoted replica would evict the keys that clients
-    /// only read as early as those that they never read. This costs one record for each inserted key at most.
+    /// Replicates the first access to an entry. Replicas see no reads, so a promoted one would otherwise evict hot keys
+    /// as if they were cold. This costs at most one record for each inserted key.
     ///
-    /// The slot does not count as changed, so no reply waits for the record.
+    /// The record is not a write, so no reply waits for its acknowledgement.
     #[inline(never)]
     pub(in crate::store) fn log_first_access(&mut self, handle: Handle) {
         let Some(log) = self.log().filter(|log| !log.is_full()) else { return };
         let key = self.key_of(handle);
         let slot = self.shard_map.slot_in_shard(slot_of(key));
-        // A listed key is sent with its access statistics, and the replica may not have it before.
+        // A key that is encoded at the end of the block needs no record: it includes its access statistics.
         if key.len() <= INLINE_KEY_MAX && log.has_slot(slot) && !log.lists(key) {
             self.has_changed = true;
             self.put_records(slot, |db, out| db.encode_expiry(db.key_of(handle), handle, out));

@@ -230,7 +230,7 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
         count_hot(&cluster, "GET");
         write(&cluster, &format!("before:{batch}"), BATCH_KEYS);
     }
-    // EXISTS counts as no access.
+    // EXISTS does not change the access statistics.
     let before = count_hot(&cluster, "EXISTS");
     assert_eq!(cluster.stop(2), Some(0));
     let kept = cluster.key_count();

@@ -306,7 +306,7 @@ fn a_long_command_does_not_block_the_replication() {
     let unsealed = streams.seal(1);
     assert_eq!(unsealed, UnsealedShards { unfinished: 0, reserved: 1 }, "it is sealed later");
     drop(command);
-    // The node's maintenance may hold the lock for a moment, too.
+    // Background expiry may hold the shard's lock for a moment, too.
     wait_until("the shard is sealed", || streams.seal(unsealed.reserved) == UnsealedShards::default());
 }
 
