@@ -1,9 +1,37 @@
-//! Cooperative yielding in long tasks of the cluster's thread.
+//! Cooperative scheduling on the cluster's thread. It renews the node's lease, so no task may block it for long.
+
+use std::panic::resume_unwind;
+use std::time::Duration;
+
+use tokio::time::sleep;
 
 use crate::base::cpu_yield::yield_cpu;
+use crate::store::keyspace::Keyspace;
+
+/// Longest wait for the lock of a shard. A command may hold it for longer than a lease.
+pub const LOCK_WAIT: Duration = Duration::from_millis(1);
 
 /// Yields to other threads on this CPU, and then to other tasks on this thread.
 pub async fn yield_to_others() {
     yield_cpu();
     tokio::task::yield_now().await;
+}
+
+/// Waits while long commands hold the locks of these shards, given as bits, without blocking the thread.
+pub async fn wait_for_shards(keyspace: &Keyspace, shards: u64) {
+    for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
+        while keyspace.try_lock_for(shard, LOCK_WAIT).is_none() {
+            sleep(LOCK_WAIT).await;
+        }
+    }
+}
+
+/// Runs `work` on another thread, and waits for its result. A panic continues in the caller.
+pub async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> R {
+    match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
+        Ok(result) => result,
+        Err(Ok(panic)) => resume_unwind(panic),
+        // The runtime is shutting down, and drops this task.
+        Err(Err(_)) => std::future::pending().await,
+    }
 }

@@ -244,6 +244,7 @@ fn large(members: usize, blocked: usize, watching: usize) {
     let source = (0..2).find(|number| !cluster.connect(*number).cmd(&["GET", "{large}small"]).is_error());
     let source = source.expect("one of them owns the slot");
     fill_large(cluster.connect(source), members);
+    cluster.wait_ok();
     let mut waiting = Waiting::start(cluster.address(source), blocked);
     let mut watchers = Watchers::start(&cluster, source, watching);
     let all = format!("blocked_clients:{}\r\n", blocked + watching);
@@ -283,20 +284,25 @@ fn large(members: usize, blocked: usize, watching: usize) {
         source_peak.saturating_sub(before[0]) >> 20,
         target_peak.saturating_sub(rss(&cluster, 1 - source)) >> 20
     );
+    println!("{} leases expired", cluster.output().matches("lease expired").count());
 }
 
 /// Writes the long string and the sorted set. Prints their sizes.
+///
+/// APPEND reallocates the string at a replica, and RENAME sends the whole sorted set there.
 fn fill_large(mut client: Client, members: usize) {
     client.cmd(&["SETRANGE", "{large}string", &(LONG_BYTES - 1).to_string(), "x"]);
+    client.cmd(&["APPEND", "{large}string", "y"]);
     let mut added = 0;
     while added < members {
         let upto = members.min(added + MEMBERS_A_COMMAND);
         let pairs = (added..upto).flat_map(|number| [number.to_string(), format!("member:{number:010}")]);
         let words: Vec<String> =
-            ["ZADD".to_owned(), "{large}ranks".to_owned()].into_iter().chain(pairs).collect();
+            ["ZADD".to_owned(), "{large}draft".to_owned()].into_iter().chain(pairs).collect();
         client.cmd(&words);
         added = upto;
     }
+    client.cmd(&["RENAME", "{large}draft", "{large}ranks"]);
     let bytes = client.cmd(&["MEMORY", "USAGE", "{large}ranks"]).integer();
     println!("a string of {} MB and a sorted set of {members} members, {} MB", LONG_BYTES >> 20, bytes >> 20);
 }

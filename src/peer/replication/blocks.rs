@@ -8,11 +8,13 @@
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
 //! [`crate::store::migration::wire`]. The field for the slot has room for the other
-//! [units](crate::base::slot::UNITS_MAX), whose records name their keys like all others. The changes of a long block are split into several parts, at any byte. A
-//! replica joins the parts of a shard until one ends the unit, and then applies all their changes.
+//! [units](crate::base::slot::UNITS_MAX), whose records name their keys like all others.
+//!
+//! The changes of a long block are split into several parts. A replica accepts a split at any byte. It joins the parts of
+//! a shard until one ends the unit, and then applies all their changes.
 
-use std::collections::VecDeque;
 use std::iter::from_fn;
+use std::mem::replace;
 
 use bytes::Bytes;
 
@@ -22,6 +24,8 @@ use crate::base::slot::Slot;
 pub const PART_HEAD_BYTES: usize = 14;
 /// Length of a change without its records.
 const CHANGE_HEAD_BYTES: usize = 6;
+/// Length from which a chunk of a [`PartialUnit`] ends with its last whole change.
+const CHUNK_BYTES: usize = 128 * 1024;
 
 /// A part of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,33 +66,40 @@ impl<'a> BlockPart<'a> {
     }
 }
 
-/// A block that needs several messages.
-#[derive(Debug)]
-pub struct LongBlock {
-    pub shard: u8,
-    pub number: u64,
-    pub ends_unit: bool,
-    /// The unsent changes. Long records are shared with the log.
-    pub pieces: VecDeque<Bytes>,
+/// The changes of a unit that arrives in several parts. They are kept in chunks, because one growing buffer would be
+/// copied as a whole.
+#[derive(Debug, Default)]
+pub struct PartialUnit {
+    /// Each has whole changes only.
+    chunks: Vec<Bytes>,
+    rest: Vec<u8>,
+    bytes: usize,
 }
 
-impl LongBlock {
-    /// Appends a part with up to `room` bytes of changes. Returns whether it is the last one.
-    pub fn put_next_part(&mut self, room: usize, out: &mut Vec<u8>) -> bool {
-        let start = out.len() + PART_HEAD_BYTES;
-        out.resize(start, 0);
-        while let Some(piece) = self.pieces.front_mut() {
-            out.extend_from_slice(&piece.split_to(piece.len().min(start + room - out.len())));
-            if !piece.is_empty() {
-                break;
+impl PartialUnit {
+    /// Length of all changes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Appends the changes of a part.
+    pub fn push(&mut self, part: &[u8]) {
+        self.bytes += part.len();
+        self.rest.extend_from_slice(part);
+        if self.rest.len() >= CHUNK_BYTES {
+            let whole =
+                changes(&self.rest).flatten().map(|(_, records)| CHANGE_HEAD_BYTES + records.len()).sum();
+            if whole > 0 {
+                let behind = self.rest.split_off(whole);
+                self.chunks.push(replace(&mut self.rest, behind).into_boxed_slice().into());
             }
-            self.pieces.pop_front();
         }
-        let (shard, number, is_last) = (self.shard, self.number, self.pieces.is_empty());
-        let head =
-            BlockPart { shard, ends_unit: is_last && self.ends_unit, number, changes: &out[start..] }.head();
-        out[start - PART_HEAD_BYTES..start].copy_from_slice(&head);
-        is_last
+    }
+
+    /// The changes in chunks. Only the last one can be malformed.
+    pub fn into_chunks(mut self) -> Vec<Bytes> {
+        self.chunks.extend((!self.rest.is_empty()).then(|| self.rest.into()));
+        self.chunks
     }
 }
 
@@ -99,14 +110,9 @@ pub fn parts(payload: &[u8]) -> impl Iterator<Item = Option<BlockPart<'_>>> {
 
 /// Appends a change of a slot.
 pub fn put_change(slot: Slot, records: &[u8], out: &mut Vec<u8>) {
-    put_change_head(slot, records.len(), out);
-    out.extend_from_slice(records);
-}
-
-/// Appends the start of a change. Its records must follow.
-pub fn put_change_head(slot: Slot, records_bytes: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&slot.number().to_le_bytes());
-    out.extend_from_slice(&(records_bytes as u32).to_le_bytes());
+    out.extend_from_slice(&(records.len() as u32).to_le_bytes());
+    out.extend_from_slice(records);
 }
 
 /// The changes of a unit, each with its slot and records. The last item is `None` if they are malformed.
@@ -145,7 +151,7 @@ fn split_all<'a, T>(
 
 #[cfg(test)]
 mod tests {
-    use super::{BlockPart, changes, parts, put_change};
+    use super::{BlockPart, CHUNK_BYTES, PartialUnit, changes, parts, put_change};
     use crate::base::slot::Slot;
 
     #[test]
@@ -173,5 +179,24 @@ mod tests {
             assert_eq!(is_whole, ends.contains(&length), "cut to {length} bytes");
         }
         assert_eq!(changes(&[0, 0x40, 0, 0, 0, 0]).collect::<Vec<_>>(), [None], "slot 16,384");
+    }
+
+    #[test]
+    fn a_unit_is_kept_in_short_chunks_of_whole_changes() {
+        let mut sent = Vec::new();
+        for number in 0..2_000 {
+            let slot = Slot::new(number).expect("a slot");
+            put_change(slot, &vec![number as u8; usize::from(number)], &mut sent);
+        }
+        for part_bytes in [7, 1_000, CHUNK_BYTES + 1] {
+            let mut unit = PartialUnit::default();
+            sent.chunks(part_bytes).for_each(|part| unit.push(part));
+            assert_eq!(unit.bytes(), sent.len());
+            let chunks = unit.into_chunks();
+            assert!(chunks.concat() == sent);
+            for chunk in chunks {
+                assert!(chunk.len() < 2 * CHUNK_BYTES && changes(&chunk).all(|change| change.is_some()));
+            }
+        }
     }
 }

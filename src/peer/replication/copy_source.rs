@@ -20,7 +20,7 @@ use crate::peer::replication::error::TransferError;
 use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::replication::streams::Process;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
-use crate::peer::task_yield::yield_to_others;
+use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::migration::export::SlotExport;
 use crate::store::migration::send_buffer::SendBuffer;
 
@@ -178,11 +178,14 @@ impl<'a> FirstCopy<'a> {
     /// Sends the rest of the scan, and the keys that changed before this round.
     async fn send_round(&mut self) -> Result<(), TransferError> {
         let (keyspace, clock) = (&self.node.hub().keyspace, self.node.clock());
+        let shards = keyspace.shard_map().shards_of(self.slots.iter());
+        wait_for_shards(keyspace, shards).await;
         let mut left = self.export.changes_left(keyspace);
         while self.export.is_scanning() || left > 0 {
             if self.export.is_scanning() && self.migration.is_none() {
                 self.node.ownership().wait_for_hand_overs().await;
             }
+            wait_for_shards(keyspace, shards).await;
             let now_ms = clock.wall_ms();
             if self.export.is_scanning() {
                 self.export.scan_step(keyspace, now_ms, &mut self.send_buffer);

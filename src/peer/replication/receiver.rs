@@ -12,26 +12,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
 use crate::base::lock::Mutex;
-use crate::base::slot::{Slot, slot_of};
+use crate::base::slot::slot_of;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::migration::progress::ProgressRegistry;
-use crate::peer::replication::blocks::{self, BlockPart};
+use crate::peer::replication::blocks::{self, BlockPart, PartialUnit};
 use crate::peer::replication::checksum::checksums;
 use crate::peer::replication::copy_target::IncomingCopy;
 use crate::peer::replication::stream::MESSAGE_BYTES;
-use crate::peer::replication::streams::{LOCK_WAIT, Process};
+use crate::peer::replication::streams::Process;
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::peer::slots::followed::CopiesOf;
 use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::task_yield::yield_to_others;
+use crate::peer::task_yield::{run_blocking, wait_for_shards, yield_to_others};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::peer_error::PeerError;
 use crate::store::migration::import::{ImportError, SlotImport};
@@ -105,7 +105,7 @@ struct Copies {
     /// For each shard of the primary, the last applied block.
     applied: BTreeMap<u8, u64>,
     /// Changes of units that are incomplete, by shard.
-    units: BTreeMap<u8, Vec<u8>>,
+    units: BTreeMap<u8, PartialUnit>,
     /// Lost keys of which the primary may not know yet.
     missing: Vec<Vec<u8>>,
     /// Number of the first of these keys within the stream, from 0.
@@ -442,19 +442,21 @@ impl ReplicaReceiver {
         for part in blocks::parts(&message.payload) {
             let BlockPart { shard, ends_unit, number, changes } = part.ok_or(Some(PeerError::Undecodable))?;
             let begun = copies.units.remove(&shard);
-            if begun.as_ref().map_or(0, Vec::len) + changes.len() > UNIT_MAX_BYTES {
+            if begun.as_ref().map_or(0, PartialUnit::bytes) + changes.len() > UNIT_MAX_BYTES {
                 return Err(Some(PeerError::ReplicationOverload));
             }
             match begun {
-                None if ends_unit => self.apply_unit(copies, from, changes).await?,
+                None if ends_unit => {
+                    self.apply_unit(copies, from, &mut [message.payload.slice_ref(changes)]).await?
+                }
                 begun => {
                     let mut unit = begun.unwrap_or_default();
-                    unit.extend_from_slice(changes);
+                    unit.push(changes);
                     if !ends_unit {
                         copies.units.insert(shard, unit);
                         continue;
                     }
-                    self.apply_unit(copies, from, &unit).await?;
+                    self.apply_unit(copies, from, &mut unit.into_chunks()).await?;
                 }
             }
             copies.applied.insert(shard, number);
@@ -463,57 +465,59 @@ impl ReplicaReceiver {
         self.update_slots(copies, from)
     }
 
-    /// Waits while long commands of clients hold the locks of a unit's shards, without blocking the thread.
-    async fn wait_for_shards(&self, unit: &[u8]) {
+    /// Applies a unit: all of it, or none if it has changes of foreign slots. Each chunk is freed once it is applied.
+    async fn apply_unit(&self, copies: &mut Copies, from: NodeId, unit: &mut [Bytes]) -> Result<(), Refusal> {
         let keyspace = &self.hub.keyspace;
-        let shard_of = |(slot, _): (Slot, _)| keyspace.shard_map().shard_of(slot);
-        let mut free = None;
-        for shard in blocks::changes(unit).flatten().map(shard_of) {
-            while free != Some(shard) {
-                if keyspace.try_lock_for(shard, LOCK_WAIT).is_some() {
-                    free = Some(shard);
-                } else {
-                    sleep(LOCK_WAIT).await;
-                }
-            }
-        }
-    }
-
-    /// Applies a unit: all of it, or none if it has changes of foreign slots.
-    async fn apply_unit(&self, copies: &mut Copies, from: NodeId, unit: &[u8]) -> Result<(), Refusal> {
-        self.wait_for_shards(unit).await;
+        let changed = unit.iter().flat_map(|chunk| blocks::changes(chunk)).map(|change| Some(change?.0));
+        let slots: SlotSet = changed.collect::<Option<_>>().ok_or(Some(PeerError::Undecodable))?;
+        wait_for_shards(keyspace, keyspace.shard_map().shards_of(slots.iter())).await;
         // The slots may have a new owner since the last unit of the same message.
         self.update_slots(copies, from)?;
-        let mut records = Vec::with_capacity(unit.len());
-        for change in blocks::changes(unit) {
-            let (slot, change) = change.ok_or(Some(PeerError::Undecodable))?;
-            if !copies.present.complete.contains(slot) {
-                // The primary may not know yet that the slot has a new owner.
-                return Err(Some(PeerError::ForeignSlot).filter(|_| !copies.promised.contains(slot)));
-            }
-            records.extend_from_slice(change);
+        if let Some(slot) = slots.iter().find(|slot| !copies.present.complete.contains(*slot)) {
+            // The primary may not know yet that the slot has a new owner.
+            return Err(Some(PeerError::ForeignSlot).filter(|_| !copies.promised.contains(slot)));
         }
-        let slots = || SlotSet::from_iter(blocks::changes(unit).flatten().map(|(slot, _): (Slot, _)| slot));
-        // Clients that read from this replica must not see a part of the unit.
-        let in_unit = (!SlotImport::is_one_step(&self.hub.keyspace, &records))
-            .then(|| UnitInProgress::begin(&self.ownership, slots()));
-        let (mut rest, mut steps, mut result) = (&records[..], 0, Ok(()));
-        while !rest.is_empty() && result.is_ok() {
+        let (is_split, mut in_unit) = (unit.len() > 1, None);
+        for chunk in unit.iter_mut().map(std::mem::take) {
+            let mut records = Vec::with_capacity(chunk.len());
+            blocks::changes(&chunk).flatten().for_each(|(_, change)| records.extend_from_slice(change));
+            if in_unit.is_some() {
+                yield_to_others().await;
+            } else if is_split || !SlotImport::is_one_step(keyspace, &records) {
+                // Clients that read from this replica must not see a part of the unit.
+                in_unit = Some(UnitInProgress::begin(&self.ownership, slots.clone()));
+            }
+            if let Err(error) = self.apply_records(&mut copies.import, records.into()).await {
+                self.ownership.discard_copies(&slots);
+                return Err(refusal(error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies records in steps. Long steps run on another thread.
+    async fn apply_records(&self, import: &mut SlotImport, mut records: Bytes) -> Result<(), ImportError> {
+        let mut steps = 0;
+        while !records.is_empty() {
             if steps == STEPS_PER_TURN {
                 yield_to_others().await;
                 steps = 0;
             }
             steps += 1;
-            match copies.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()) {
-                Ok(done) => rest = &rest[done.min(rest.len())..],
-                Err(error) => result = Err(refusal(error)),
-            }
+            let now_ms = self.hub.clock.wall_ms();
+            let done = if import.is_long_step(&records) {
+                let (hub, mut moved, records) =
+                    (Arc::clone(&self.hub), std::mem::take(import), records.clone());
+                let result;
+                (result, *import) =
+                    run_blocking(move || (moved.apply(&hub.keyspace, &records, now_ms), moved)).await;
+                result
+            } else {
+                import.apply(&self.hub.keyspace, &records, now_ms)
+            }?;
+            records.advance(done.min(records.len()));
         }
-        if result.is_err() {
-            self.ownership.discard_copies(&slots());
-        }
-        drop(in_unit);
-        result
+        Ok(())
     }
 }
 

@@ -14,7 +14,8 @@ use crate::peer::node::Node;
 use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
 use crate::peer::replication::streams::{Process, UnsealedShards};
 use crate::peer::rpc::message::RpcResponse;
-use crate::peer::task_yield::yield_to_others;
+use crate::peer::task_yield::{run_blocking, yield_to_others};
+use crate::store::keyspace::Keyspace;
 
 /// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
 /// over more writes, but a crash loses more of them.
@@ -49,8 +50,26 @@ pub async fn seal_blocks(node: Arc<Node>) {
         if changed != 0 {
             changed_ns = hub.clock.mono_ns();
         }
-        unsealed = streams.seal(changed | unsealed.unfinished | unsealed.reserved);
+        unsealed = streams.seal(changed | unsealed.all());
+        if unsealed.long != 0 {
+            let hub = Arc::clone(hub);
+            run_blocking(move || seal_units(&hub.keyspace, unsealed.long)).await;
+            unsealed = streams.seal(unsealed.all());
+        }
         yield_to_others().await;
+    }
+}
+
+/// Seals these shards, given as bits, up to the end of a unit. A script that reserves a shard interrupts that.
+fn seal_units(keyspace: &Keyspace, shards: u64) {
+    for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
+        loop {
+            let mut guard = keyspace.lock(shard);
+            let is_reserved = keyspace.reserved_shards() >> shard & 1 != 0;
+            if is_reserved || guard.seal().is_none_or(|block| block.ends_unit) {
+                break;
+            }
+        }
     }
 }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use crate::base::slot::Slot;
 use crate::cluster::slot_set::SlotSet;
-use crate::peer::replication::blocks::{BlockPart, LongBlock, PART_HEAD_BYTES, put_change, put_change_head};
+use crate::peer::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
 use crate::store::keyspace::Keyspace;
-use crate::store::replication::block::Block;
+use crate::store::replication::block::BlockReader;
 
 /// Approximate length of a message. Longer blocks are split.
 pub const MESSAGE_BYTES: usize = 256 * 1024;
@@ -45,7 +45,8 @@ pub struct Stream {
     next_sequence: u64,
     /// Number of lost keys that the replica has reported in this stream.
     pub known_missing: u64,
-    long_block: Option<LongBlock>,
+    /// A block that continues in the next message, and its shard.
+    split_block: Option<(usize, BlockReader)>,
     /// The shard with which the next message begins.
     first_shard: usize,
     /// Last time at which the replica had everything or made progress, on the monotonic clock.
@@ -103,7 +104,7 @@ impl Stream {
             credit: 0,
             next_sequence: 0,
             known_missing: 0,
-            long_block: None,
+            split_block: None,
             first_shard: 0,
             progress_ns: now_ns,
             is_excused: false,
@@ -119,7 +120,7 @@ impl Stream {
         (self.is_open, self.opening) = (false, 0);
         self.in_flight.clear();
         self.in_flight_bytes = 0;
-        self.long_block = None;
+        self.split_block = None;
     }
 
     /// Opens a stream with this number. The replica has copies of these slots, and has applied these blocks.
@@ -278,7 +279,9 @@ impl Stream {
         }
         let mut message = SentMessage { sent_ns: now_ns, bytes: 0, blocks: Vec::new() };
         payload.clear();
-        self.continue_long_block(payload, &mut message.blocks);
+        if let Some((shard, reader)) = self.split_block.take() {
+            self.add_block(keyspace, shard, reader, payload, &mut message.blocks);
+        }
         let shards = self.shards.len();
         for shard in (self.first_shard..self.first_shard + shards).map(|number| number % shards) {
             if payload.len() >= MESSAGE_BYTES {
@@ -335,69 +338,43 @@ impl Stream {
             self.remove_slots(keyspace, &SlotSet::all());
             return self.close();
         };
-        for block in blocks.iter().take_while(|block| block.number < end) {
+        for block in blocks.into_iter().take_while(|block| block.number < end) {
             if payload.len() >= MESSAGE_BYTES {
                 return;
             }
-            self.add_block(keyspace, shard, block, payload, ends);
+            self.add_block(keyspace, shard, BlockReader::new(block), payload, ends);
         }
     }
 
+    /// Adds the rest of a block, or as much as fills the message.
     fn add_block(
         &mut self,
         keyspace: &Keyspace,
         shard: usize,
-        block: &Block,
+        mut reader: BlockReader,
         payload: &mut Vec<u8>,
         ends: &mut Vec<(u8, u64)>,
     ) {
         let start = payload.len() + PART_HEAD_BYTES;
         payload.resize(start, 0);
-        let mut pieces = VecDeque::new();
-        for (number, records) in block.changes() {
-            let slot = keyspace.shard_map().slot_at(shard, number);
-            let Some(slot) = slot.filter(|slot| self.slots.contains(*slot)) else { continue };
-            if records.len() <= MESSAGE_BYTES {
-                put_change(slot, records, payload);
-            } else {
-                // A copy of 500 MB would keep this thread from renewing the lease.
-                put_change_head(slot, records.len(), payload);
-                pieces.extend([payload.split_off(start).into(), block.records.slice_ref(records)]);
-            }
-        }
-        let (number, ends_unit) = (block.number, block.ends_unit);
+        let select =
+            |slot| keyspace.shard_map().slot_at(shard, slot).filter(|slot| self.slots.contains(*slot));
+        let is_complete = reader.read(select, |slot, record| {
+            put_change(slot, record, payload);
+            payload.len() < MESSAGE_BYTES
+        });
+        let (number, ends_unit) = (reader.block().number, is_complete && reader.block().ends_unit);
+        self.split_block = (!is_complete).then_some((shard, reader));
         let position = &mut self.shards[shard];
         position.next = number + 1;
-        if pieces.is_empty() && payload.len() == start && !(ends_unit && position.is_unit_open) {
+        if payload.len() > start || ends_unit && position.is_unit_open {
+            position.is_unit_open = !ends_unit;
+            let head = BlockPart { shard: shard as u8, ends_unit, number, changes: &payload[start..] }.head();
+            payload[start - PART_HEAD_BYTES..start].copy_from_slice(&head);
+        } else {
             payload.truncate(start - PART_HEAD_BYTES);
-            if !position.is_unit_open && ends_unit {
-                ends.push((shard as u8, number));
-            }
-            return;
         }
-        position.is_unit_open = !ends_unit;
-        let shard = shard as u8;
-        if !pieces.is_empty() || payload.len() - start > MESSAGE_BYTES {
-            pieces.push_back(payload.split_off(start).into());
-            payload.truncate(start - PART_HEAD_BYTES);
-            self.long_block = Some(LongBlock { shard, number, ends_unit, pieces });
-            return self.continue_long_block(payload, ends);
-        }
-        let head = BlockPart { shard, ends_unit, number, changes: &payload[start..] }.head();
-        payload[start - PART_HEAD_BYTES..start].copy_from_slice(&head);
-        if ends_unit {
-            ends.push((shard, number));
-        }
-    }
-
-    /// Adds the next part of a long block.
-    fn continue_long_block(&mut self, payload: &mut Vec<u8>, ends: &mut Vec<(u8, u64)>) {
-        let Some(block) = &mut self.long_block else { return };
-        let room = MESSAGE_BYTES.saturating_sub(payload.len());
-        if block.put_next_part(room, payload) {
-            ends.extend(block.ends_unit.then_some((block.shard, block.number)));
-            self.long_block = None;
-        }
+        ends.extend(ends_unit.then_some((shard as u8, number)));
     }
 
     /// Records that the replica has applied the first `messages` messages of this stream.

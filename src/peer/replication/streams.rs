@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
@@ -15,6 +14,7 @@ use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
+use crate::peer::task_yield::LOCK_WAIT;
 
 /// A stream without a response for this long is opened again, because messages were lost.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
@@ -24,11 +24,16 @@ const LAG_PER_STALL: u64 = 4;
 /// Time between two steps from which this node counts as suspended. While slots are logged, it seals them several
 /// times in it.
 const SUSPENDED_MS: u64 = 100;
-/// Longest wait for the lock of a shard. A command may hold it for longer than a lease, which this thread renews.
-pub const LOCK_WAIT: Duration = Duration::from_millis(1);
 
 /// Id and incarnation of a node.
 pub type Process = (NodeId, u64);
+
+impl UnsealedShards {
+    /// All these shards.
+    pub fn all(self) -> u64 {
+        self.unfinished | self.reserved | self.long
+    }
+}
 
 /// The streams of this node; see the module.
 pub struct ReplicaStreams {
@@ -81,6 +86,8 @@ pub struct UnsealedShards {
     pub unfinished: u64,
     /// Shards that a script has reserved, or that a long command has locked.
     pub reserved: u64,
+    /// Shards that may take long to seal. Seal them on another thread, and then pass them again.
+    pub long: u64,
 }
 
 impl ReplicaStreams {
@@ -307,13 +314,13 @@ impl ReplicaStreams {
                 unsealed.reserved |= 1 << shard;
                 continue;
             };
-            let block = guard.seal();
-            if block.as_ref().is_some_and(|block| !block.ends_unit) {
+            if guard.has_long_seal() {
+                unsealed.long |= 1 << shard;
+            } else if guard.seal().is_some_and(|block| !block.ends_unit) {
                 unsealed.unfinished |= 1 << shard;
             }
-            // The log may also have dropped its changes.
-            let end = block.map_or_else(|| guard.log_position(), |block| Some(block.number));
-            let end = end.map_or(0, |number| number + 1);
+            // Another thread may have sealed blocks, and the log may have dropped its changes.
+            let end = guard.open_block();
             if end > sealed[shard] {
                 (sealed[shard], has_changes) = (end, true);
             }

@@ -16,7 +16,7 @@ use crate::store::keyspace::{Keyspace, OutOfMemory};
 use crate::store::memory::arena::ArenaFull;
 use crate::store::migration::dirty_keys::MIGRATION_DB;
 use crate::store::migration::slots::PURGED_PER_STEP;
-use crate::store::migration::wire::{BodyKind, EntryMeta, Record, RecordError};
+use crate::store::migration::wire::{BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError};
 use crate::store::value::rdb::{self, CollectionDelta};
 use crate::store::value::{Thresholds, Value, ValueType};
 
@@ -24,6 +24,9 @@ use crate::store::value::{Thresholds, Value, ValueType};
 pub const RECORDS_PER_STEP: usize = 128;
 /// Bytes after which a call applies no further record.
 const BYTES_PER_STEP: usize = 64 * 1024;
+/// Length of an encoded collection from which decoding takes more than some milliseconds. Short elements take several
+/// times as much memory as their encoding.
+const SLOW_DECODING_BYTES: usize = LONG_VALUE_BYTES / 8;
 /// Approximate memory of an entry beyond key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 
@@ -122,6 +125,12 @@ impl PartialEntry {
         true
     }
 
+    /// Whether the next part completes an entry that takes long to decode. A string needs no decoding.
+    fn is_last_part_slow(&self) -> bool {
+        let missing = self.key_bytes - self.key.len() + self.value_bytes - self.value.len();
+        self.meta.body != BodyKind::String && self.value_bytes >= SLOW_DECODING_BYTES && missing <= PART_BYTES
+    }
+
     fn is_complete(&self) -> bool {
         self.key.len() == self.key_bytes && self.value.len() == self.value_bytes
     }
@@ -187,6 +196,7 @@ impl SlotImport {
         for _ in 0..RECORDS_PER_STEP {
             let Ok((record, length)) = Record::decode(records) else { break };
             let key = match record {
+                _ if is_long_patch(&record) => break,
                 Record::Entry { meta, key, .. } if meta.body.is_whole() => key,
                 Record::Absent { key } | Record::Patch { key, .. } | Record::Expiry { key, .. } => key,
                 _ => break,
@@ -198,6 +208,15 @@ impl SlotImport {
             records = &records[length..];
         }
         records.is_empty()
+    }
+
+    /// Whether the next call of [`SlotImport::apply`] may take long: it decodes a large collection, or may reallocate a
+    /// long string.
+    pub fn is_long_step(&self, records: &[u8]) -> bool {
+        match &self.partial_entry {
+            Some(entry) => entry.is_last_part_slow(),
+            None => Record::decode(records).is_ok_and(|(record, _)| is_long_patch(&record)),
+        }
     }
 
     /// Applies records from the start of `records` and returns their length. Call it again with the rest. A length
@@ -371,10 +390,13 @@ impl SlotImport {
     ) -> Result<usize, ImportError> {
         let mut run = Vec::with_capacity(RECORDS_PER_STEP);
         let (mut done, mut wanted) = (0, 0);
-        let mut shard = None;
+        let (mut shard, is_long) = (None, self.is_long_step(records));
         while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
             // The next call handles a record of another kind first.
             let Ok((record, length)) = Record::decode(&records[done..]) else { break };
+            if !is_long && is_long_patch(&record) {
+                break;
+            }
             let Some((key, change)) = self.decode_change(record)? else { break };
             let key = keyspace.shard_map().key(key);
             if *shard.get_or_insert(key.shard) != key.shard {
@@ -557,6 +579,11 @@ impl Db {
             self.queues.push(&mut self.arena, Queue::Main, handle, bytes);
         }
     }
+}
+
+/// Whether a record changes a long string. If the string grows, all its bytes may be copied.
+fn is_long_patch(record: &Record<'_>) -> bool {
+    matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
 }
 
 /// An imported collection; `None` if it is empty.

@@ -21,52 +21,61 @@ pub struct SendBuffer {
     pub(in crate::store) large_keys: VecDeque<Box<[u8]>>,
 }
 
+/// A part of a [`SendBuffer`].
 #[derive(Debug)]
-enum Piece {
+pub(in crate::store) enum Piece {
     Records(Vec<u8>),
-    Shared(SharedEntry),
+    /// An entry, and the bytes of its key and value that were sent.
+    Shared(SharedEntry, usize),
 }
 
 /// An entry whose value is shared with the store.
-#[derive(Debug)]
-struct SharedEntry {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::store) struct SharedEntry {
     meta: EntryMeta,
     slot: Slot,
     key: Box<[u8]>,
     value: Bytes,
-    /// Bytes of key and value that were sent.
-    sent: usize,
 }
 
 impl SharedEntry {
-    /// Appends the entry's next record; true if it was the last.
-    fn encode_into(&mut self, out: &mut Vec<u8>) -> bool {
-        let Self { meta, slot, key, value, sent } = self;
-        let total = key.len() + value.len();
+    /// Bytes of key and value.
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+
+    /// The bytes that the store has allocated and counted already. Collections are encoded into a new buffer.
+    pub fn stored_bytes(&self) -> usize {
+        if self.meta.body == BodyKind::String { self.value.len() } else { 0 }
+    }
+
+    /// Appends the record that follows `sent` bytes of key and value. Returns the bytes sent after it, or `None` if it
+    /// was the last record.
+    pub fn encode_into(&self, sent: usize, out: &mut Vec<u8>) -> Option<usize> {
+        let (Self { meta, slot, key, value }, total) = (self, self.bytes());
         if total <= PART_BYTES {
             Record::Entry { meta: *meta, key, value }.encode_into(out);
-            return true;
+            return None;
         }
         // Only a part that contains the end of the key and the start of the value must be joined.
-        let end = total.min(*sent + PART_BYTES);
+        let end = total.min(sent + PART_BYTES);
         let joined;
-        let part = if *sent >= key.len() {
-            &value[*sent - key.len()..end - key.len()]
+        let part = if sent >= key.len() {
+            &value[sent - key.len()..end - key.len()]
         } else if end <= key.len() {
-            &key[*sent..end]
+            &key[sent..end]
         } else {
-            joined = [&key[*sent..], &value[..end - key.len()]].concat();
+            joined = [&key[sent..], &value[..end - key.len()]].concat();
             &joined[..]
         };
-        let record = if *sent == 0 {
+        let record = if sent == 0 {
             let (key_bytes, value_bytes) = (key.len(), value.len());
             Record::FirstPart { meta: *meta, slot: *slot, key_bytes, value_bytes, part }
         } else {
             Record::Part { part }
         };
         record.encode_into(out);
-        *sent = end;
-        end == total
+        (end < total).then_some(end)
     }
 }
 
@@ -97,19 +106,23 @@ impl SendBuffer {
                     self.spare_buffer = std::mem::take(records);
                     self.pieces.pop_front();
                 }
-                Some(Piece::Shared(shared)) => {
-                    if shared.encode_into(out) {
-                        self.pieces.pop_front();
-                    }
-                }
+                Some(Piece::Shared(entry, sent)) => match entry.encode_into(*sent, out) {
+                    Some(next) => *sent = next,
+                    None => drop(self.pieces.pop_front()),
+                },
             }
         }
         !self.pieces.is_empty()
     }
 
+    /// The pieces in order, without a copy of long values. No record may have been sent.
+    pub(in crate::store) fn into_pieces(self) -> impl Iterator<Item = Piece> {
+        self.pieces.into_iter()
+    }
+
     /// Appends an entry whose value is copied only on output.
     pub(in crate::store) fn push_shared(&mut self, key: &[u8], slot: Slot, meta: EntryMeta, value: Bytes) {
-        self.pieces.push_back(Piece::Shared(SharedEntry { meta, slot, key: key.into(), value, sent: 0 }));
+        self.pieces.push_back(Piece::Shared(SharedEntry { meta, slot, key: key.into(), value }, 0));
     }
 
     /// Appends the removal of a key. A key that is too long for one record is sent as an expired entry.

@@ -1,12 +1,18 @@
 //! A sealed block of a replication log.
 //!
 //! ```text
-//! records   frames, one for each change
-//! frame     slot within the shard (2 bytes) · length (4 bytes) · records of one key or slot
+//! block     segments
+//! segment   frames, or one long entry
+//! frame     slot within the shard (2 bytes) · length (4 bytes) · a record
 //! ```
-//! Numbers are little-endian. The records are those of [`crate::store::migration::wire`].
+//! Numbers are little-endian. The records are those of [`crate::store::migration::wire`]. A long entry is split into
+//! records only when a [`BlockReader`] reaches it, so a long string is never copied as a whole.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
+
+use crate::store::migration::send_buffer::SharedEntry;
 
 /// Slot and length before each frame.
 const HEAD_BYTES: usize = 6;
@@ -16,25 +22,110 @@ const HEAD_BYTES: usize = 6;
 pub struct Block {
     /// Position in the log of the shard.
     pub number: u64,
-    /// Encoded changes of all replicated slots, in order; see the module.
-    pub records: Bytes,
+    /// Changes of all replicated slots, in order.
+    pub(super) segments: Vec<Segment>,
     /// Whether the state after this block is one that clients could see. Otherwise replicas apply it together with
     /// the next one.
     pub ends_unit: bool,
 }
 
+/// Consecutive changes of a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Segment {
+    Frames(Bytes),
+    /// An entry that needs several records, and its slot within the shard.
+    LongEntry(u32, Box<SharedEntry>),
+}
+
+impl Segment {
+    /// Approximate length of the records.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Frames(frames) => frames.len(),
+            Self::LongEntry(_, entry) => entry.bytes(),
+        }
+    }
+}
+
 impl Block {
-    /// The changes in order: each with its slot, numbered within the shard, and its records.
-    pub fn changes(&self) -> impl Iterator<Item = (u32, &[u8])> {
-        frames(&self.records)
+    /// Approximate length of the records, and at least the size of the block itself.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.segments.iter().map(Segment::bytes).sum::<usize>()
     }
 
-    /// Appends the records of all slots for which `is_wanted` returns true, without frames. Slots are numbered
-    /// within the shard.
-    #[cfg(test)]
-    pub fn copy_records(&self, is_wanted: impl Fn(u32) -> bool, out: &mut Vec<u8>) {
-        let wanted = self.changes().filter(|&(slot, _)| is_wanted(slot));
-        wanted.for_each(|(_, records)| out.extend_from_slice(records));
+    /// The part of [`Block::bytes`] that the block shares with values of the store.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let stored = |segment: &Segment| match segment {
+            Segment::Frames(_) => 0,
+            Segment::LongEntry(_, entry) => entry.stored_bytes(),
+        };
+        self.segments.iter().map(stored).sum()
+    }
+
+    /// A block with only the changes of the slots that `is_kept` accepts.
+    pub(super) fn filtered(&self, is_kept: impl Fn(u32) -> bool) -> Self {
+        let filter = |segment: &Segment| match segment {
+            Segment::Frames(frames) => {
+                Some(Segment::Frames(filtered(frames, &is_kept).map_or_else(|| frames.clone(), Bytes::from)))
+            }
+            Segment::LongEntry(slot, _) => is_kept(*slot).then(|| segment.clone()),
+        };
+        Self { segments: self.segments.iter().filter_map(filter).collect(), ..*self }
+    }
+}
+
+/// Reads the changes of a block in order, in any number of steps.
+#[derive(Debug)]
+pub struct BlockReader {
+    block: Arc<Block>,
+    segment: usize,
+    /// Bytes of the segment that were read.
+    offset: usize,
+    /// The last record of a long entry.
+    record: Vec<u8>,
+}
+
+impl BlockReader {
+    /// Begins with the first change.
+    pub fn new(block: Arc<Block>) -> Self {
+        Self { block, segment: 0, offset: 0, record: Vec::new() }
+    }
+
+    /// The block that is being read.
+    pub fn block(&self) -> &Block {
+        &self.block
+    }
+
+    /// Passes the next records to `put`, until it returns false. Returns whether the block has ended.
+    ///
+    /// `select` maps a slot within the shard to the first argument of `put`, or to `None` to skip its records.
+    pub fn read<S>(
+        &mut self,
+        select: impl Fn(u32) -> Option<S>,
+        mut put: impl FnMut(S, &[u8]) -> bool,
+    ) -> bool {
+        let mut has_room = true;
+        while has_room && let Some(segment) = self.block.segments.get(self.segment) {
+            let next = match segment {
+                Segment::Frames(bytes) => {
+                    let mut offset = self.offset;
+                    has_room = frames(&bytes[offset..]).all(|(slot, record)| {
+                        offset += HEAD_BYTES + record.len();
+                        select(slot).is_none_or(|slot| put(slot, record))
+                    });
+                    (!has_room && offset < bytes.len()).then_some(offset)
+                }
+                Segment::LongEntry(slot, entry) => select(*slot).and_then(|slot| {
+                    self.record.clear();
+                    let next = entry.encode_into(self.offset, &mut self.record);
+                    has_room = put(slot, &self.record);
+                    next
+                }),
+            };
+            self.segment += usize::from(next.is_none());
+            self.offset = next.unwrap_or(0);
+        }
+        self.segment == self.block.segments.len()
     }
 }
 
@@ -58,19 +149,17 @@ pub(super) fn filtered(records: &[u8], is_kept: impl Fn(u32) -> bool) -> Option<
     Some(kept)
 }
 
-/// Appends a frame with the records that `encode` appends. Returns false, and appends nothing, if they are too
-/// long for a frame.
+/// Appends a frame with the record that `encode` appends, if it appends one.
 #[inline]
-pub(super) fn put_frame(slot: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
+pub(super) fn put_frame(slot: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     let [slot_low, slot_high] = (slot as u16).to_le_bytes();
     out.extend_from_slice(&[slot_low, slot_high, 0, 0, 0, 0]);
     let records = out.len();
     encode(out);
-    let length = u32::try_from(out.len() - records);
-    match length {
-        Ok(0) | Err(_) => out.truncate(start),
-        Ok(length) => out[records - size_of::<u32>()..records].copy_from_slice(&length.to_le_bytes()),
+    // A record has little more than `PART_BYTES`.
+    match (out.len() - records) as u32 {
+        0 => out.truncate(start),
+        length => out[records - size_of::<u32>()..records].copy_from_slice(&length.to_le_bytes()),
     }
-    length.is_ok()
 }

@@ -5,6 +5,7 @@
 //! a key that is listed as a whole needs no other records, and a collection with a tracker only those of its
 //! changes.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::base::slot::slot_of;
@@ -13,7 +14,7 @@ use crate::store::entry::{self, EntryKind, INLINE_KEY_MAX};
 use crate::store::key::Key;
 use crate::store::memory::arena::Handle;
 use crate::store::migration::send_buffer::SendBuffer;
-use crate::store::migration::wire::{PART_BYTES, Record};
+use crate::store::migration::wire::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::store::observe::change::{Change, Edit};
 use crate::store::replication::block::{Block, put_frame};
 use crate::store::replication::log::ReplicationLog;
@@ -25,13 +26,17 @@ use crate::store::value::dirty_elements::Tracker;
 const RECORDED_BYTES_MAX: usize = 4096;
 /// The same in a slot that has changed in the open block already. A hot key is then sent twice for each block at most.
 const HOT_RECORDED_BYTES_MAX: usize = 256;
-/// Strings from this length on are sent in part if less than half of their bytes changed.
+/// Strings from this length on are sent in part if less than half of their bytes changed, and less than
+/// [`LONG_VALUE_BYTES`].
 const PATCHED_BYTES_MIN: usize = 256;
 /// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
 const STEP_BYTES: usize = 64 * 1024;
 /// Steps of a unit with this bound. Clients may change keys as fast as they are encoded, so the next step encodes
 /// all.
 const UNIT_STEPS_MAX: usize = 16;
+/// Longest block: a string of the largest default size, and other changes. With the backlog, a unit stays below the
+/// 1 GiB that a replica accepts.
+const BLOCK_BYTES_MAX: usize = 640 << 20;
 
 impl Db {
     pub(super) fn log(&self) -> Option<&ReplicationLog> {
@@ -80,7 +85,20 @@ impl Db {
                 log.list(change.key);
             }
         }
+        if !is_recorded || matches!(change.edit, Edit::Elements | Edit::Unwatched) {
+            change.entry.into_iter().for_each(|handle| self.note_large_collection(handle));
+        }
         self.has_changed |= unchanged_bytes != self.log().map(ReplicationLog::bytes);
+    }
+
+    /// Notes whether a listed entry may take long to encode. Even its changed elements may, because one can be long.
+    fn note_large_collection(&mut self, handle: Handle) {
+        let value = self.object_of(self.arena.slot(handle)).map(|object| &object.value);
+        if value
+            .is_some_and(|value| !matches!(value, Value::Str(_)) && value.heap_bytes() >= LONG_VALUE_BYTES)
+        {
+            self.log_mut().into_iter().for_each(|log| log.lists_large_collection = true);
+        }
     }
 
     /// Replicates the first access to an entry. Replicas see no reads, so a promoted one would otherwise evict hot keys
@@ -95,7 +113,7 @@ impl Db {
         // A key that is encoded at the end of the block needs no record: it includes its access statistics.
         if key.len() <= INLINE_KEY_MAX && log.has_slot(slot) && !log.lists(key) {
             self.has_changed = true;
-            self.put_records(slot, |db, out| db.encode_expiry(db.key_of(handle), handle, out));
+            self.put_record(slot, |db, out| db.encode_expiry(db.key_of(handle), handle, out));
         }
     }
 
@@ -104,24 +122,26 @@ impl Db {
         let &Change { slot, key, edit, .. } = change;
         let edit = self.end_patch().unwrap_or(edit);
         let Some(handle) = change.entry else {
-            return self.put_records(slot, |_, out| Record::Absent { key }.encode_into(out));
+            self.put_record(slot, |_, out| Record::Absent { key }.encode_into(out));
+            return true;
         };
-
         match edit {
-            Edit::Elements | Edit::Unwatched if self.has_log_tracker(handle) => true,
+            Edit::Elements | Edit::Unwatched if self.has_log_tracker(handle) => {}
             // The replica has the key, unless it is listed as a whole.
             Edit::Expiry if self.has_log_tracker(handle) || !self.is_listed(key) => {
-                self.put_records(slot, |db, out| db.encode_expiry(key, handle, out))
+                self.put_record(slot, |db, out| db.encode_expiry(key, handle, out));
             }
             Edit::Range(offset, length) if self.is_patched(handle, length) => {
-                self.is_listed(key)
-                    || self.put_records(slot, |db, out| db.encode_patches(key, handle, (offset, length), out))
+                if !self.is_listed(key) {
+                    self.put_patches(slot, key, handle, offset..offset + length);
+                }
             }
-            _ => {
-                self.is_short(slot, handle)
-                    && self.put_records(slot, |db, out| db.encode_entry(key, handle, out))
+            _ if self.is_short(slot, handle) => {
+                self.put_record(slot, |db, out| db.encode_entry(key, handle, out));
             }
+            _ => return false,
         }
+        true
     }
 
     fn is_listed(&self, key: &[u8]) -> bool {
@@ -140,7 +160,7 @@ impl Db {
     /// Whether a change of `length` bytes in a string is sent without the rest of the string.
     fn is_patched(&self, handle: Handle, length: usize) -> bool {
         let string = self.string_at(handle).len();
-        string >= PATCHED_BYTES_MIN && (1..string / 2).contains(&length)
+        string >= PATCHED_BYTES_MIN && (1..LONG_VALUE_BYTES.min(string / 2)).contains(&length)
     }
 
     /// Whether the log tracks the changed elements of an entry.
@@ -154,15 +174,14 @@ impl Db {
         edited.is_some_and(|(is_tracked, ..)| is_tracked)
     }
 
-    /// Appends the records that `encode` appends. Returns false if they are too long for a block.
-    fn put_records(&mut self, slot: u32, encode: impl FnOnce(&Self, &mut Vec<u8>)) -> bool {
-        let Some(log) = self.log_mut() else { return true };
+    /// Appends the record that `encode` appends.
+    fn put_record(&mut self, slot: u32, encode: impl FnOnce(&Self, &mut Vec<u8>)) {
+        let Some(log) = self.log_mut() else { return };
         let mut records = std::mem::take(&mut log.records);
-        let is_put = put_frame(slot, &mut records, |out| encode(self, out));
+        put_frame(slot, &mut records, |out| encode(self, out));
         if let Some(log) = self.log_mut() {
             log.records = records;
         }
-        is_put
     }
 
     #[inline]
@@ -178,17 +197,13 @@ impl Db {
         Record::Expiry { key, expires_at_ms: self.handle_expires_at_ms(handle) }.encode_into(out);
     }
 
-    fn encode_patches(
-        &self,
-        key: &[u8],
-        handle: Handle,
-        (mut offset, length): (usize, usize),
-        out: &mut Vec<u8>,
-    ) {
-        let changed = self.string_at(handle).get(offset..).unwrap_or_default();
-        for bytes in changed[..length.min(changed.len())].chunks(PART_BYTES) {
-            Record::Patch { key, offset, bytes }.encode_into(out);
-            offset += bytes.len();
+    fn put_patches(&mut self, slot: u32, key: &[u8], handle: Handle, changed: Range<usize>) {
+        let end = changed.end.min(self.string_at(handle).len());
+        for offset in (changed.start..end).step_by(PART_BYTES) {
+            self.put_record(slot, |db, out| {
+                let bytes = &db.string_at(handle)[offset..end.min(offset + PART_BYTES)];
+                Record::Patch { key, offset, bytes }.encode_into(out);
+            });
         }
     }
 
@@ -228,6 +243,7 @@ impl Db {
                 log.mark_changed(slot);
                 log.list(key.bytes);
             });
+            self.peek(key).into_iter().for_each(|found| self.note_large_collection(self.handle(found)));
         }
     }
 
@@ -245,15 +261,16 @@ impl Db {
     pub(super) fn seal_log(&mut self, sealed_bytes_max: usize) -> Option<Arc<Block>> {
         let log = self.log_mut().filter(|log| !log.is_open_block_empty())?;
         let is_bounded = log.unit_blocks < UNIT_STEPS_MAX;
-        let end = if is_bounded { log.records.len() + STEP_BYTES } else { usize::MAX };
+        let end = if is_bounded { log.open_bytes() + STEP_BYTES } else { usize::MAX };
         let mut listed = log.take_listed().into_iter();
         let shard_map = self.shard_map.clone();
-        while self.log().is_some_and(|log| log.records.len() < end)
+        while self.log().is_some_and(|log| log.open_bytes() < end)
             && let Some(name) = listed.next()
         {
-            let is_recorded = self.record_listed(&shard_map.key(&name));
-            let has_room = listed.len() == 0 || !self.log().is_some_and(ReplicationLog::is_full);
-            if !is_recorded || !has_room {
+            self.record_listed(&shard_map.key(&name));
+            // A full block is longer than a step, so a bounded step ends with this key.
+            let is_last = is_bounded || listed.len() == 0;
+            if self.log().is_some_and(|log| log.open_bytes() > BLOCK_BYTES_MAX || !is_last && log.is_full()) {
                 listed.for_each(|name| self.stop_log_tracker(&shard_map.key(&name)));
                 self.drop_log_blocks();
                 return None;
@@ -265,9 +282,8 @@ impl Db {
         Some(log.seal(sealed_bytes_max))
     }
 
-    /// Encodes the changed elements of a listed key, or its whole entry, or its absence. Returns false if the
-    /// records are too long for a block.
-    fn record_listed(&mut self, key: &Key<'_>) -> bool {
+    /// Encodes the changed elements of a listed key, or its whole entry, or its absence.
+    fn record_listed(&mut self, key: &Key<'_>) {
         let mut out = SendBuffer::default();
         let tracker = self.with_object(key, 0, |value| value.tracker(Tracker::Log)).flatten();
         let mut is_complete = false;
@@ -284,7 +300,7 @@ impl Db {
             self.stop_log_tracker(key);
         }
         if !self.log().is_some_and(|log| log.has_slot(key.hashed.slot)) {
-            return true;
+            return;
         }
         if !is_complete {
             match self.peek(key) {
@@ -294,9 +310,9 @@ impl Db {
                 None => out.push_absent(key.bytes, key.slot),
             }
         }
-        self.put_records(key.hashed.slot, |_, records| {
-            out.fill(records, usize::MAX);
-        })
+        if let Some(log) = self.log_mut() {
+            log.put_listed(key.hashed.slot, out);
+        }
     }
 
     /// Sends listed lists as a whole. Their edits would apply only to replicas that have the last sealed block,

@@ -17,8 +17,9 @@ use bytes::Bytes;
 use crate::base::slot::Slot;
 use crate::store::cpu;
 use crate::store::migration::dirty_keys::KEY_OVERHEAD_BYTES;
-use crate::store::migration::wire::Record;
-use crate::store::replication::block::{Block, filtered, put_frame};
+use crate::store::migration::send_buffer::{Piece, SendBuffer};
+use crate::store::migration::wire::{PART_BYTES, Record};
+use crate::store::replication::block::{Block, Segment, filtered, put_frame};
 
 /// Length of the open block from which the log is dropped: a replica could not hold the unit. A single change may
 /// be longer.
@@ -38,15 +39,22 @@ pub struct ReplicationLog {
     pub(in crate::store) open_block: u64,
     /// Encoded changes of the open block.
     pub(super) records: Vec<u8>,
+    /// The changes before `records`. There are none except while the block is being sealed.
+    segments: Vec<Segment>,
+    segment_bytes: usize,
     /// Keys that are encoded when the block is sealed. Every collection with a tracker of the log is listed here.
     listed: HashSet<Box<[u8]>, RandomState>,
     listed_bytes: usize,
+    /// Whether a listed key is a collection that may take long to encode.
+    pub(super) lists_large_collection: bool,
     /// Sealed blocks since the last one that ended a unit.
     pub(super) unit_blocks: usize,
     /// The part of a string that the next change affects, although it replaces the entry: offset and length.
     pub(super) next_patch: Option<(usize, usize)>,
     sealed: VecDeque<Arc<Block>>,
     sealed_bytes: usize,
+    /// The part of `sealed_bytes` that is shared with values of the store.
+    stored_bytes: usize,
     /// Upper bound of the longest sealed block. It is no part of the backlog, so any value can be replicated.
     longest_bytes: usize,
 }
@@ -59,12 +67,16 @@ impl ReplicationLog {
             slots: vec![NOT_LOGGED; slots],
             open_block: first_block,
             records: Vec::new(),
+            segments: Vec::new(),
+            segment_bytes: 0,
             listed: HashSet::default(),
             listed_bytes: 0,
+            lists_large_collection: false,
             unit_blocks: 0,
             next_patch: None,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
+            stored_bytes: 0,
             longest_bytes: 0,
         }
     }
@@ -114,17 +126,22 @@ impl ReplicationLog {
         self.records.is_empty() && self.listed.is_empty()
     }
 
-    /// Whether the open block has no room for another change.
-    pub(super) fn is_full(&self) -> bool {
-        self.records.len() + self.listed_bytes >= UNIT_BYTES_MAX
+    /// Approximate length of the records in the open block.
+    pub(super) fn open_bytes(&self) -> usize {
+        self.segment_bytes + self.records.len()
     }
 
-    /// Memory of the log in bytes.
+    /// Whether the open block has no room for another change.
+    pub(super) fn is_full(&self) -> bool {
+        self.open_bytes() + self.listed_bytes >= UNIT_BYTES_MAX
+    }
+
+    /// Memory of the log in bytes. Long strings count as values of the store only, or they would evict as much again.
     pub(in crate::store) fn bytes(&self) -> usize {
         self.slots.capacity() * size_of::<u64>()
             + self.records.capacity()
             + self.listed_bytes
-            + self.sealed_bytes
+            + (self.sealed_bytes - self.stored_bytes)
     }
 
     /// Bytes of the sealed blocks, without the longest one.
@@ -140,12 +157,9 @@ impl ReplicationLog {
         if let Some(kept) = filtered(records, is_logged) {
             *records = kept;
         }
-        for block in sealed.iter_mut() {
-            if let Some(kept) = filtered(&block.records, is_logged) {
-                Arc::make_mut(block).records = kept.into();
-            }
-        }
-        self.sealed_bytes = sealed.iter().map(|block| block_bytes(block)).sum();
+        sealed.iter_mut().for_each(|block| *block = Arc::new(block.filtered(is_logged)));
+        self.sealed_bytes = sealed.iter().map(|block| block.bytes()).sum();
+        self.stored_bytes = sealed.iter().map(|block| block.stored_bytes()).sum();
     }
 
     /// Whether a key is encoded when the block is sealed.
@@ -167,14 +181,38 @@ impl ReplicationLog {
         std::mem::take(&mut self.listed).into_iter().collect()
     }
 
+    /// Appends the records of a listed key. The caller must then seal or drop the block, under the same lock.
+    pub(super) fn put_listed(&mut self, slot: u32, records: SendBuffer) {
+        for piece in records.into_pieces() {
+            match piece {
+                Piece::Records(record) => put_frame(slot, &mut self.records, |out| out.extend(record)),
+                Piece::Shared(entry, _) if entry.bytes() <= PART_BYTES => {
+                    put_frame(slot, &mut self.records, |out| _ = entry.encode_into(0, out));
+                }
+                Piece::Shared(entry, _) => {
+                    self.segment_bytes += self.records.len() + entry.bytes();
+                    let frames = Segment::Frames(self.take_records());
+                    self.segments.extend([frames, Segment::LongEntry(slot, Box::new(entry))]);
+                }
+            }
+        }
+    }
+
     /// Seals the open block, and drops the oldest blocks beyond `sealed_bytes_max`.
     pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Block> {
-        let ends_unit = self.listed.is_empty();
-        let block = Arc::new(Block { number: self.open_block, records: self.take_records(), ends_unit });
+        let (ends_unit, mut segments) = (self.listed.is_empty(), std::mem::take(&mut self.segments));
+        if !self.records.is_empty() {
+            segments.reserve_exact(1);
+            segments.push(Segment::Frames(self.take_records()));
+        }
+        let block = Arc::new(Block { number: self.open_block, segments, ends_unit });
         self.open_block += 1;
+        self.segment_bytes = 0;
+        self.lists_large_collection &= !ends_unit;
         self.unit_blocks = if ends_unit { 0 } else { self.unit_blocks + 1 };
-        self.sealed_bytes += block_bytes(&block);
-        self.longest_bytes = self.longest_bytes.max(block_bytes(&block));
+        self.sealed_bytes += block.bytes();
+        self.stored_bytes += block.stored_bytes();
+        self.longest_bytes = self.longest_bytes.max(block.bytes());
         self.sealed.push_back(Arc::clone(&block));
         while self.backlog_bytes() > sealed_bytes_max && self.sealed.len() > 1 {
             self.drop_oldest_block();
@@ -195,7 +233,8 @@ impl ReplicationLog {
 
     fn drop_oldest_block(&mut self) {
         if let Some(block) = self.sealed.pop_front() {
-            self.sealed_bytes -= block_bytes(&block);
+            self.sealed_bytes -= block.bytes();
+            self.stored_bytes -= block.stored_bytes();
             self.longest_bytes = self.longest_bytes.min(self.sealed_bytes);
         }
     }
@@ -217,19 +256,21 @@ impl ReplicationLog {
     /// Drops all changes, so that every replica must copy its slots again. The caller must have taken the listed
     /// keys.
     pub(in crate::store) fn drop_blocks(&mut self) {
-        self.listed = HashSet::default();
-        self.listed_bytes = 0;
-        self.records = Vec::new();
+        self.clear_listed();
+        (self.records, self.segments, self.segment_bytes) = (Vec::new(), Vec::new(), 0);
         self.sealed.clear();
-        (self.sealed_bytes, self.longest_bytes, self.unit_blocks) = (0, 0, 0);
+        (self.sealed_bytes, self.stored_bytes, self.longest_bytes, self.unit_blocks) = (0, 0, 0, 0);
         self.open_block += 1;
+    }
+
+    fn clear_listed(&mut self) {
+        (self.listed, self.listed_bytes, self.lists_large_collection) = (HashSet::default(), 0, false);
     }
 
     /// Records that all logged slots were emptied at once. `slot_at` returns the slot with a number within a
     /// shard.
     pub(in crate::store) fn record_flush(&mut self, slot_at: impl Fn(usize, u32) -> Option<Slot>) {
-        self.listed = HashSet::default();
-        self.listed_bytes = 0;
+        self.clear_listed();
         self.records.clear();
         for (number, last_change) in self.slots.iter_mut().enumerate() {
             if *last_change != NOT_LOGGED
@@ -240,9 +281,4 @@ impl ReplicationLog {
             }
         }
     }
-}
-
-/// Memory of a sealed block.
-fn block_bytes(block: &Block) -> usize {
-    size_of::<Block>() + block.records.len()
 }

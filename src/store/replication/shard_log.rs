@@ -69,6 +69,16 @@ impl Shard {
         self.log().map(|log| log.open_block - u64::from(log.is_open_block_empty()))
     }
 
+    /// Number of the first block that is not sealed; 0 if no node replicates a slot of this shard.
+    pub fn open_block(&self) -> u64 {
+        self.log().map_or(0, |log| log.open_block)
+    }
+
+    /// Whether the next [seal](ShardGuard::seal) may take long, because it encodes a large collection or its changes.
+    pub fn has_long_seal(&self) -> bool {
+        self.log().is_some_and(|log| log.lists_large_collection && !log.is_open_block_empty())
+    }
+
     /// Number of the block that has the last change of a slot (numbered within the shard). `None` if no node
     /// replicates the slot.
     pub fn last_change(&self, slot: u32) -> Option<u64> {

@@ -23,7 +23,8 @@ use crate::store::migration::tests::{
     Entries, MIGRATING, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, send_all,
     set,
 };
-use crate::store::replication::block::Block;
+use crate::store::migration::wire::{LONG_VALUE_BYTES, PART_BYTES};
+use crate::store::replication::block::{Block, BlockReader};
 use crate::store::replication::log::UNIT_BYTES_MAX;
 use crate::store::tests::each_seed;
 use crate::store::value::set::Set;
@@ -66,7 +67,10 @@ impl Replica {
                         .is_some_and(|slot| migrating_slots().contains(&slot))
                 };
                 let mut records = Vec::new();
-                blocks.iter().for_each(|block: &Arc<Block>| block.copy_records(is_wanted, &mut records));
+                for block in &blocks {
+                    let wanted = changes(block).into_iter().filter(|(slot, _)| is_wanted(*slot));
+                    wanted.for_each(|(_, record)| records.extend(record));
+                }
                 deliver(&mut self.import, &self.keyspace, &records, now_ms).expect("the records are valid");
                 bytes += records.len();
                 let next = blocks.last().map_or(number, |block| block.number + 1);
@@ -98,6 +102,18 @@ impl Replica {
         }
         assert!(found.is_empty(), "{} removed keys are there", found.len());
     }
+}
+
+/// The records of a block with their slots, read one at a time.
+fn changes(block: &Arc<Block>) -> Vec<(u32, Vec<u8>)> {
+    let (mut reader, mut changes) = (BlockReader::new(Arc::clone(block)), Vec::new());
+    let mut put = |slot, record: &[u8]| {
+        assert!(record.len() < PART_BYTES + 1024, "a record of {} bytes", record.len());
+        changes.push((slot, record.to_vec()));
+        false
+    };
+    while !reader.read(Some, &mut put) {}
+    changes
 }
 
 /// A first copy in progress.
@@ -317,7 +333,7 @@ fn a_collection_is_never_shown_without_its_value() {
             let mut records = Vec::new();
             for shard in 0..primary.shards() {
                 let block = primary.lock(shard).seal();
-                block.into_iter().for_each(|block| block.copy_records(|_| true, &mut records));
+                records.extend(block.iter().flat_map(changes).flat_map(|(_, record)| record));
             }
             deliver(&mut import, &keyspace, &records, START_MS).expect("the records are valid");
         }
@@ -373,8 +389,85 @@ fn a_long_unit_is_sealed_in_steps() {
         write(1_000 + blocks.len() as u32);
     }
     assert!((10..20).contains(&blocks.len()), "{} blocks", blocks.len());
-    assert!(blocks.iter().rev().skip(1).all(|block| block.records.len() < 100_000));
+    assert!(blocks.iter().rev().skip(1).all(|block| block.bytes() < 100_000));
     assert_eq!(primary.lock(0).blocks_from(first), Some(blocks));
+}
+
+/// Writes bytes into a string of the first migrating slot.
+fn write_at(primary: &Keyspace, offset: usize, bytes: &[u8]) {
+    let key = primary.shard_map().key(MIGRATING[0].as_bytes());
+    let edited = primary.with_slot(key.slot, |db, _| {
+        db.edit_string(&key, db.peek(&key), START_MS, |string| string.write_at(offset, bytes))
+    });
+    edited.expect("room");
+}
+
+#[test]
+fn a_long_string_is_shared_with_its_block() {
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    write_at(&primary, UNIT_BYTES_MAX, b"x");
+    let before = primary.used_bytes();
+    // The other listed keys do not fit into the same block, which must not drop the log.
+    for number in 0..10 {
+        let name = format!("{}{number}", MIGRATING[0]);
+        set(&primary, name.as_bytes(), &[b'v'; 5_000], ExpiryUpdate::Clear, START_MS);
+    }
+    assert!(!primary.lock(0).has_long_seal());
+    while primary.lock(0).seal().is_some() {}
+    assert!(primary.used_bytes() < before + (1 << 20), "the string counts twice");
+    // An edit must not change the sealed block.
+    write_at(&primary, 0, &vec![b'p'; 3 * PART_BYTES]);
+    let bytes = replica.catch_up(&primary, START_MS);
+    assert!((UNIT_BYTES_MAX..UNIT_BYTES_MAX + 4 * PART_BYTES).contains(&bytes), "{bytes} bytes");
+    replica.compare(&primary, START_MS);
+}
+
+/// Applies the next block of the first shard. Returns whether its seal was long, and the number of long steps.
+fn long_work(primary: &Keyspace, replica: &mut Replica) -> (bool, usize) {
+    let is_long = primary.lock(0).has_long_seal();
+    let block = primary.lock(0).seal().expect("a change");
+    assert!(block.ends_unit && !primary.lock(0).has_long_seal());
+    let records: Vec<u8> = changes(&block).into_iter().flat_map(|(_, record)| record).collect();
+    let (mut rest, mut steps) = (&records[..], 0);
+    while !rest.is_empty() {
+        steps += usize::from(replica.import.is_long_step(rest));
+        rest = &rest[replica.import.apply(&replica.keyspace, rest, START_MS).expect("valid records")..];
+    }
+    replica.compare(primary, START_MS);
+    (is_long, steps)
+}
+
+/// The cluster's thread leaves such work to another one.
+#[test]
+fn long_seals_and_long_steps_are_known_beforehand() {
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let name = format!("{}set", MIGRATING[0]);
+    let add = |members: Range<usize>| {
+        let key = primary.shard_map().key(name.as_bytes());
+        let added = primary.with_slot(key.slot, |db, _| {
+            db.edit_value(&key, db.peek(&key), START_MS, |set: &mut Set| {
+                members.for_each(|number| {
+                    _ = set.add(format!("m{number:0999}").as_bytes(), &Thresholds::default())
+                });
+                EditOutcome::changed(())
+            })
+        });
+        added.expect("a set");
+    };
+    add(0..10);
+    assert_eq!(long_work(&primary, &mut replica), (false, 0));
+    add(10..LONG_VALUE_BYTES / 900);
+    assert_eq!(long_work(&primary, &mut replica), (true, 1));
+
+    write_at(&primary, LONG_VALUE_BYTES, b"x");
+    assert_eq!(long_work(&primary, &mut replica), (false, 0));
+    write_at(&primary, 0, b"x");
+    assert_eq!(long_work(&primary, &mut replica), (false, 0));
+    write_at(&primary, 1, b"x");
+    write_at(&primary, LONG_VALUE_BYTES + 1, b"appended");
+    assert_eq!(long_work(&primary, &mut replica), (false, 1));
 }
 
 #[test]
@@ -387,7 +480,10 @@ fn changes_of_other_slots_are_not_logged() {
     let changed = [slots[0], slots[1]].map(|slot| primary.lock(0).last_change(number_of(&primary, slot)));
     assert_eq!(changed, [Some(first), None]);
     let block = primary.lock(0).seal().expect("a change");
-    assert_eq!(block.changes().map(|(slot, _)| slot).collect::<Vec<_>>(), [number_of(&primary, slots[0])]);
+    assert_eq!(
+        changes(&block).into_iter().map(|(slot, _)| slot).collect::<Vec<_>>(),
+        [number_of(&primary, slots[0])]
+    );
     assert_eq!(primary.take_logged_shards(), 1);
 }
 
@@ -420,7 +516,7 @@ fn a_log_beyond_its_bounds_is_dropped() {
     // A replica that needs the dropped block must receive a copy. The next one takes the place of its number.
     set(&primary, MIGRATING[0].as_bytes(), &[b'x'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
     let block = primary.lock(0).seal().expect("a change");
-    assert!(block.number > first && block.records.len() < UNIT_BYTES_MAX / 2);
+    assert!(block.number > first && block.bytes() < UNIT_BYTES_MAX / 2);
     assert_eq!(primary.lock(0).blocks_from(first), None);
     assert_eq!(primary.lock(0).blocks_from(block.number), Some(vec![block]));
     primary.lock(0).unlog_slots(&[number]);

@@ -89,6 +89,32 @@ fn keys_of_all_types_survive_the_death_of_each_node() {
     }
 }
 
+/// These values are shared with the log, or encoded and decoded on another thread.
+#[test]
+fn large_values_survive_the_death_of_their_primary() {
+    const STRING_BYTES: usize = 80 << 20;
+    const MEMBERS: usize = 12_000;
+    let mut cluster = start(3);
+    let mut client = cluster.client();
+    let member = |number: usize| format!("m{number:0999}");
+    client.cmd(&["SETRANGE", "{large}string", &(STRING_BYTES - 1).to_string(), "x"]);
+    client.cmd(&["APPEND", "{large}string", "yz"]);
+    for first in (0..MEMBERS).step_by(1_000) {
+        let words = ["SADD", "{large}draft"].map(str::to_owned).into_iter();
+        client.cmd(&words.chain((first..first + 1_000).map(member)).collect::<Vec<_>>());
+    }
+    client.cmd(&["RENAME", "{large}draft", "{large}set"]);
+    client.cmd(&["SREM", "{large}set", &member(0)]);
+    // A replica may have left the in-sync set while it applied a value.
+    cluster.wait_ok();
+    let primary = (0..3).find(|number| !cluster.connect(*number).cmd(&["TYPE", "{large}set"]).is_error());
+    cluster.kill(primary.expect("a node owns the slot"));
+    assert_eq!(client.cmd(&["GETRANGE", "{large}string", "-3", "-1"]).text(), "xyz", "{}", cluster.output());
+    assert_eq!(client.cmd(&["STRLEN", "{large}string"]).integer(), STRING_BYTES as i64 + 2);
+    assert_eq!(client.cmd(&["SCARD", "{large}set"]).integer(), MEMBERS as i64 - 1);
+    assert_eq!(client.cmd(&["EXISTS", "{large}draft"]).integer(), 0);
+}
+
 #[test]
 fn a_node_that_stops_hands_its_slots_over() {
     let mut cluster = start(3);

@@ -304,7 +304,7 @@ fn a_long_command_does_not_block_the_replication() {
     let streams = ReplicaStreams::new(Arc::clone(&node.hub));
     let command = node.hub.keyspace.lock(0);
     let unsealed = streams.seal(1);
-    assert_eq!(unsealed, UnsealedShards { unfinished: 0, reserved: 1 }, "it is sealed later");
+    assert_eq!(unsealed, UnsealedShards { reserved: 1, ..UnsealedShards::default() }, "it is sealed later");
     drop(command);
     // Background expiry may hold the shard's lock for a moment, too.
     wait_until("the shard is sealed", || streams.seal(unsealed.reserved) == UnsealedShards::default());
