@@ -26,6 +26,9 @@ use crate::store::replication::block::{Block, Segment, filtered, put_frame};
 pub const UNIT_BYTES_MAX: usize = 64 << 20;
 /// Larger buffers are not kept for the next block.
 const RETAINED_BYTES_MAX: usize = 256 * 1024;
+/// Changes count towards `maxmemory` only beyond this allowance for each slot of the shard: 2 MiB on a node. Otherwise
+/// each short delay of a replica would make a full node evict keys, although its data does not grow.
+const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
 /// Marks a slot that no other node replicates.
 const NOT_LOGGED: u64 = u64::MAX;
 
@@ -136,12 +139,15 @@ impl ReplicationLog {
         self.open_bytes() + self.listed_bytes >= UNIT_BYTES_MAX
     }
 
-    /// Memory of the log in bytes. Long strings count as values of the store only, or they would evict as much again.
+    /// Memory of the log that counts towards `maxmemory`, in bytes.
     pub(in crate::store) fn bytes(&self) -> usize {
-        self.slots.capacity() * size_of::<u64>()
-            + self.records.capacity()
-            + self.listed_bytes
-            + (self.sealed_bytes - self.stored_bytes)
+        let uncounted_bytes = self.slots.len() * UNCOUNTED_BYTES_PER_SLOT;
+        self.slots.capacity() * size_of::<u64>() + self.buffer_bytes().saturating_sub(uncounted_bytes)
+    }
+
+    /// Memory of the changes in bytes. Long strings count as values of the store only, or they would evict as much again.
+    pub(super) fn buffer_bytes(&self) -> usize {
+        self.records.capacity() + self.listed_bytes + (self.sealed_bytes - self.stored_bytes)
     }
 
     /// Bytes of the sealed blocks, without the longest one.

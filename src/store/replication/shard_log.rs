@@ -95,6 +95,11 @@ impl Shard {
         self.log().map_or(0, ReplicationLog::backlog_bytes)
     }
 
+    /// Memory of the changes in this shard's log, in bytes.
+    pub fn log_buffer_bytes(&self) -> usize {
+        self.log().map_or(0, ReplicationLog::buffer_bytes)
+    }
+
     /// Sends a key as a whole in the next block, because a replica has lost it.
     pub fn log_key(&mut self, key: &Key<'_>) {
         if let Some(db) = self.existing_db_mut(MIGRATION_DB) {

@@ -501,6 +501,25 @@ fn a_small_node_keeps_blocks_for_a_short_pause() {
 }
 
 #[test]
+fn only_a_long_backlog_counts_towards_maxmemory() {
+    let (primary, slot) = (keyspace(0, Policy::AllkeysLru, 1), migrating_slots()[0]);
+    primary.lock(0).log_slots(&[number_of(&primary, slot)]);
+    let overwrite = |times: usize| {
+        for _ in 0..times {
+            set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 1_000], ExpiryUpdate::Clear, START_MS);
+            assert!(primary.lock(0).seal().is_some());
+        }
+    };
+    overwrite(1);
+    let before = primary.used_bytes();
+    overwrite(1_000);
+    assert_eq!(primary.used_bytes(), before, "a full node would evict keys");
+    assert!(primary.lock(0).log_buffer_bytes() > 1_000_000);
+    overwrite(3_000);
+    assert!(primary.used_bytes() > before + 2_000_000);
+}
+
+#[test]
 fn a_log_beyond_its_bounds_is_dropped() {
     // Longer values of a hot key are not logged for each write.
     const VALUE_BYTES: usize = 200;

@@ -123,8 +123,9 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let keyspace = &hub.keyspace;
     let used = keyspace.counted_bytes();
     let resident = process::resident_bytes();
-    let (mut overhead, mut entries) = (0u64, 0u64);
+    let (mut overhead, mut entries, mut log) = (0u64, 0u64, 0u64);
     context.cx.data.for_each_shard(|_, shard| {
+        log += shard.log_buffer_bytes() as u64;
         for (_, db) in shard.dbs() {
             overhead += db.overhead_bytes() as u64;
             entries += db.entries() as u64;
@@ -160,8 +161,8 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("mem_not_counted_for_evict", buffers);
     text.field("mem_clients_normal", buffers);
     text.field("mem_clients_slaves", 0);
-    text.field("mem_replication_backlog", 0);
-    text.field("mem_total_replication_buffers", 0);
+    text.field("mem_replication_backlog", log);
+    text.field("mem_total_replication_buffers", log);
     text.field("mem_aof_buffer", 0);
     text.field("mem_allocator", "jemalloc");
     text.field("mem_bytes_per_entry", used.checked_div(entries).unwrap_or(0));
