@@ -100,8 +100,9 @@ fn large_values_survive_the_death_of_their_primary() {
     client.cmd(&["SETRANGE", "{large}string", &(STRING_BYTES - 1).to_string(), "x"]);
     client.cmd(&["APPEND", "{large}string", "yz"]);
     for first in (0..MEMBERS).step_by(1_000) {
-        let words = ["SADD", "{large}draft"].map(str::to_owned).into_iter();
-        client.cmd(&words.chain((first..first + 1_000).map(member)).collect::<Vec<_>>());
+        let members: Vec<String> = (first..first + 1_000).map(member).collect();
+        let words = ["SADD", "{large}draft"].into_iter().chain(members.iter().map(String::as_str));
+        client.cmd(&words.collect::<Vec<_>>());
     }
     client.cmd(&["RENAME", "{large}draft", "{large}set"]);
     client.cmd(&["SREM", "{large}set", &member(0)]);
