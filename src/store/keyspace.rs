@@ -347,17 +347,25 @@ impl Keyspace {
     /// The work is bounded by the size of the write. If the bound is reached first, the write proceeds, and later
     /// writes and maintenance ticks evict further. The write fails only if no entry may be evicted.
     pub fn evict_for(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
-        self.evict_to(self.tolerated_bytes(), shard, wanted_bytes)
+        self.evict_to(self.tolerated_bytes(), shard, wanted_bytes, |victim| Some(self.lock(victim)))
     }
 
     /// As [`Keyspace::evict_for`], for a change that another node sends. It may exceed the limit a little if this
-    /// node is a replica ([`crate::store::memory::roles`]).
+    /// node is a replica ([`crate::store::memory::roles`]). Shards that a long command has locked are skipped.
     pub fn evict_for_import(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
-        self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes)
+        let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
+        self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock)
     }
 
-    /// Evicts entries until a write of `wanted_bytes` will exceed the limit by at most `tolerated`.
-    fn evict_to(&self, tolerated: i64, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+    /// Evicts entries until a write of `wanted_bytes` will exceed the limit by at most `tolerated`. `lock` returns `None`
+    /// for a busy shard.
+    fn evict_to<'a>(
+        &'a self,
+        tolerated: i64,
+        shard: usize,
+        wanted_bytes: usize,
+        lock: impl Fn(usize) -> Option<ShardGuard<'a>>,
+    ) -> Result<(), OutOfMemory> {
         let wanted = wanted_bytes.min(i64::MAX as usize / 2) as i64;
         let excess_bytes = || self.excess_bytes().saturating_add(wanted).saturating_sub(tolerated);
         if excess_bytes() <= 0 {
@@ -371,20 +379,20 @@ impl Keyspace {
             return Err(OutOfMemory);
         }
         // Shards without evictable entries. Visiting them does not count as a slice.
-        let reserved = self.reserved_shards();
-        let mut tried = reserved;
+        let mut busy = self.reserved_shards();
+        let mut tried = busy;
         let mut slices = SLICES_MIN + wanted_bytes / SLICE_BYTES;
         while slices > 0 && excess_bytes() > 0 {
             slices -= 1;
             let Some(victim) = self.victim_shard(shard, tried) else {
-                // Reserved shards may free memory later, so the write proceeds.
-                return if reserved == 0 { Err(OutOfMemory) } else { Ok(()) };
+                // Busy shards may free memory later, so the write proceeds.
+                return if busy == 0 { Err(OutOfMemory) } else { Ok(()) };
             };
-            let mut guard = self.lock(victim);
-            if self.reserved_shards() >> victim & 1 != 0 {
-                tried |= 1 << victim;
+            let Some(mut guard) = lock(victim).filter(|_| self.reserved_shards() >> victim & 1 == 0) else {
+                busy |= 1 << victim;
+                tried |= busy;
                 continue;
-            }
+            };
             guard.exact = true;
             // Excess free slots are recovered by emptying blocks, not by evicting more.
             let fragmented = self.reusable.load(Ordering::Relaxed) > self.room_in_blocks(limit);

@@ -24,7 +24,7 @@ use crate::base::slot::Slot;
 pub const PART_HEAD_BYTES: usize = 14;
 /// Length of a change without its records.
 const CHANGE_HEAD_BYTES: usize = 6;
-/// Length from which a chunk of a [`PartialUnit`] ends with its last whole change.
+/// Buffered bytes of a [`PartialUnit`] from which the complete changes among them become a chunk.
 const CHUNK_BYTES: usize = 128 * 1024;
 
 /// A part of a block.
@@ -66,8 +66,8 @@ impl<'a> BlockPart<'a> {
     }
 }
 
-/// The changes of a unit that arrives in several parts. They are kept in chunks, because one growing buffer would be
-/// copied as a whole.
+/// The changes of a unit that arrives in several parts. They are kept in chunks, because growing one buffer would
+/// copy the whole unit.
 #[derive(Debug, Default)]
 pub struct PartialUnit {
     /// Each has whole changes only.

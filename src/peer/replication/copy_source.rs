@@ -243,6 +243,7 @@ impl<'a> FirstCopy<'a> {
         let shards = hub.keyspace.shard_map().shards_of(self.slots.iter());
         for shard in (0..hub.keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
             loop {
+                wait_for_shards(&hub.keyspace, 1 << shard).await;
                 self.check_current()?;
                 let now_ms = hub.clock.wall_ms();
                 if let Some(first) =

@@ -8,7 +8,7 @@ use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::task_yield::yield_to_others;
+use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::index::ScanPosition;
 use crate::store::migration::import::SlotImport;
 
@@ -22,6 +22,8 @@ pub struct IncomingCopy {
     primary: NodeId,
     pub request: CopyRequest,
     pub slots: SlotSet,
+    /// Shards of the slots, as bits.
+    shards: u64,
     /// Slots with old keys that were not listed yet, and the position in the last one.
     unlisted: Vec<Slot>,
     position: ScanPosition,
@@ -46,6 +48,7 @@ impl IncomingCopy {
         let (import, position) =
             (SlotImport::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>()), ScanPosition::default());
         Ok(Self {
+            shards: hub.keyspace.shard_map().shards_of(slots.iter()),
             hub,
             ownership,
             primary,
@@ -68,6 +71,7 @@ impl IncomingCopy {
     pub async fn list_old_keys(&mut self, seed: u64) -> Result<RpcResponse, String> {
         let mut keys = Vec::new();
         for _ in 0..LIST_STEPS_MAX {
+            wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
             let (Some(&slot), now_ms) = (self.unlisted.last(), self.hub.clock.wall_ms()) else { break };
             let next = self.hub.keyspace.with_slot(slot, |db, number| {
@@ -88,6 +92,7 @@ impl IncomingCopy {
         self.import.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
         let (mut rest, before) = (records, self.import.entries());
         while !rest.is_empty() {
+            wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
             let done =
                 self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()).map_err(|error| {

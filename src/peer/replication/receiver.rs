@@ -470,7 +470,8 @@ impl ReplicaReceiver {
         let keyspace = &self.hub.keyspace;
         let changed = unit.iter().flat_map(|chunk| blocks::changes(chunk)).map(|change| Some(change?.0));
         let slots: SlotSet = changed.collect::<Option<_>>().ok_or(Some(PeerError::Undecodable))?;
-        wait_for_shards(keyspace, keyspace.shard_map().shards_of(slots.iter())).await;
+        let shards = keyspace.shard_map().shards_of(slots.iter());
+        wait_for_shards(keyspace, shards).await;
         // The slots may have a new owner since the last unit of the same message.
         self.update_slots(copies, from)?;
         if let Some(slot) = slots.iter().find(|slot| !copies.present.complete.contains(*slot)) {
@@ -483,11 +484,12 @@ impl ReplicaReceiver {
             blocks::changes(&chunk).flatten().for_each(|(_, change)| records.extend_from_slice(change));
             if in_unit.is_some() {
                 yield_to_others().await;
+                wait_for_shards(&self.hub.keyspace, shards).await;
             } else if is_split || !SlotImport::is_one_step(keyspace, &records) {
                 // Clients that read from this replica must not see a part of the unit.
                 in_unit = Some(UnitInProgress::begin(&self.ownership, slots.clone()));
             }
-            if let Err(error) = self.apply_records(&mut copies.import, records.into()).await {
+            if let Err(error) = self.apply_records(&mut copies.import, records.into(), shards).await {
                 self.ownership.discard_copies(&slots);
                 return Err(refusal(error));
             }
@@ -495,12 +497,18 @@ impl ReplicaReceiver {
         Ok(())
     }
 
-    /// Applies records in steps. Long steps run on another thread.
-    async fn apply_records(&self, import: &mut SlotImport, mut records: Bytes) -> Result<(), ImportError> {
+    /// Applies records of these shards, given as bits, in steps. Long steps run on another thread.
+    async fn apply_records(
+        &self,
+        import: &mut SlotImport,
+        mut records: Bytes,
+        shards: u64,
+    ) -> Result<(), ImportError> {
         let mut steps = 0;
         while !records.is_empty() {
             if steps == STEPS_PER_TURN {
                 yield_to_others().await;
+                wait_for_shards(&self.hub.keyspace, shards).await;
                 steps = 0;
             }
             steps += 1;

@@ -14,7 +14,7 @@ use crate::peer::node::Node;
 use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
 use crate::peer::replication::streams::{Process, UnsealedShards};
 use crate::peer::rpc::message::RpcResponse;
-use crate::peer::task_yield::{run_blocking, yield_to_others};
+use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
 use crate::store::keyspace::Keyspace;
 
 /// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
@@ -60,11 +60,11 @@ pub async fn seal_blocks(node: Arc<Node>) {
     }
 }
 
-/// Seals these shards, given as bits, up to the end of a unit. A script that reserves a shard interrupts that.
+/// Seals these shards, given as bits, until their units are complete. Skips a shard that a command or script is using,
+/// because all other shards wait for this call.
 fn seal_units(keyspace: &Keyspace, shards: u64) {
     for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
-        loop {
-            let mut guard = keyspace.lock(shard);
+        while let Some(mut guard) = keyspace.try_lock_for(shard, LOCK_WAIT) {
             let is_reserved = keyspace.reserved_shards() >> shard & 1 != 0;
             if is_reserved || guard.seal().is_none_or(|block| block.ends_unit) {
                 break;

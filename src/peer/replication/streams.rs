@@ -15,6 +15,7 @@ use crate::hub::Hub;
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
+use crate::store::replication::log::SealCost;
 
 /// A stream without a response for this long is opened again, because messages were lost.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;
@@ -27,13 +28,6 @@ const SUSPENDED_MS: u64 = 100;
 
 /// Id and incarnation of a node.
 pub type Process = (NodeId, u64);
-
-impl UnsealedShards {
-    /// All these shards.
-    pub fn all(self) -> u64 {
-        self.unfinished | self.reserved | self.long
-    }
-}
 
 /// The streams of this node; see the module.
 pub struct ReplicaStreams {
@@ -86,8 +80,15 @@ pub struct UnsealedShards {
     pub unfinished: u64,
     /// Shards that a script has reserved, or that a long command has locked.
     pub reserved: u64,
-    /// Shards that may take long to seal. Seal them on another thread, and then pass them again.
+    /// Shards with a large collection to encode. Seal them on another thread. The next call publishes their blocks.
     pub long: u64,
+}
+
+impl UnsealedShards {
+    /// All these shards.
+    pub fn all(self) -> u64 {
+        self.unfinished | self.reserved | self.long
+    }
 }
 
 impl ReplicaStreams {
@@ -314,7 +315,7 @@ impl ReplicaStreams {
                 unsealed.reserved |= 1 << shard;
                 continue;
             };
-            if guard.has_long_seal() {
+            if guard.seal_cost() > SealCost::Low {
                 unsealed.long |= 1 << shard;
             } else if guard.seal().is_some_and(|block| !block.ends_unit) {
                 unsealed.unfinished |= 1 << shard;

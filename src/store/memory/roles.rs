@@ -319,6 +319,14 @@ mod tests {
     }
 
     #[test]
+    fn an_import_does_not_wait_for_a_long_command_to_evict() {
+        let keyspace = replica(Policy::AllkeysLru);
+        fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > FULL_BYTES);
+        let _command = keyspace.lock(0);
+        assert!(keyspace.evict_for_import(0, LIMIT_BYTES as usize / 16).is_ok());
+    }
+
+    #[test]
     fn copies_that_do_not_fit_are_refused() {
         let keyspace = replica(Policy::AllkeysLru);
         fill(&keyspace, 0..1_000_000, |_, is_own| !is_own, || keyspace.counted_bytes() > FULL_BYTES);

@@ -28,6 +28,7 @@ use crate::store::migration::dirty_keys::{DIRTY_KEYS_MAX, DirtyKeysId, MIGRATION
 use crate::store::migration::send_buffer::SendBuffer;
 use crate::store::migration::wire::Record;
 use crate::store::replication::digest::{EntryDigest, KeyDigest};
+use crate::store::replication::log::SealCost;
 use crate::store::value::ValueType;
 use crate::store::value::digest::of_bytes;
 use crate::store::value::dirty_elements::TrackerId;
@@ -326,7 +327,7 @@ impl SlotExport {
     }
 
     /// Sends the last changes of a shard's slots for a replica, and then logs their changes. Returns the first
-    /// block with them. `None` if there is still much to send, or if a script has reserved the shard.
+    /// block with them. `None` if there is still much to send or to seal, or if a script has reserved the shard.
     pub fn hand_to_log(
         &mut self,
         keyspace: &Keyspace,
@@ -337,7 +338,7 @@ impl SlotExport {
         let at = self.dirty_keys.iter().position(|(shard, _)| *shard == number)?;
         let (_, set) = self.dirty_keys[at];
         let mut shard = keyspace.lock(number);
-        if keyspace.reserved_shards() >> number & 1 != 0 {
+        if keyspace.reserved_shards() >> number & 1 != 0 || shard.seal_cost() == SealCost::High {
             return None;
         }
         let db = shard.db(MIGRATION_DB);

@@ -24,8 +24,8 @@ use crate::store::value::{Thresholds, Value, ValueType};
 pub const RECORDS_PER_STEP: usize = 128;
 /// Bytes after which a call applies no further record.
 const BYTES_PER_STEP: usize = 64 * 1024;
-/// Length of an encoded collection from which decoding takes more than some milliseconds. Short elements take several
-/// times as much memory as their encoding.
+/// Decoding a collection of this encoded size takes several milliseconds. It is below [`LONG_VALUE_BYTES`], because short
+/// elements expand when they are decoded.
 const SLOW_DECODING_BYTES: usize = LONG_VALUE_BYTES / 8;
 /// Approximate memory of an entry beyond key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
@@ -581,7 +581,7 @@ impl Db {
     }
 }
 
-/// Whether a record changes a long string. If the string grows, all its bytes may be copied.
+/// Whether a patch starts so far into a string that the string must be long. Growing it may copy all its bytes.
 fn is_long_patch(record: &Record<'_>) -> bool {
     matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
 }

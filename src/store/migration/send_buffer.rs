@@ -45,7 +45,7 @@ impl SharedEntry {
     }
 
     /// The bytes that the store has allocated and counted already. Collections are encoded into a new buffer.
-    pub fn stored_bytes(&self) -> usize {
+    pub fn shared_bytes(&self) -> usize {
         if self.meta.body == BodyKind::String { self.value.len() } else { 0 }
     }
 

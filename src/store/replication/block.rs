@@ -54,12 +54,12 @@ impl Block {
     }
 
     /// The part of [`Block::bytes`] that the block shares with values of the store.
-    pub(super) fn stored_bytes(&self) -> usize {
-        let stored = |segment: &Segment| match segment {
+    pub(super) fn shared_bytes(&self) -> usize {
+        let shared = |segment: &Segment| match segment {
             Segment::Frames(_) => 0,
-            Segment::LongEntry(_, entry) => entry.stored_bytes(),
+            Segment::LongEntry(_, entry) => entry.shared_bytes(),
         };
-        self.segments.iter().map(stored).sum()
+        self.segments.iter().map(shared).sum()
     }
 
     /// A block with only the changes of the slots that `is_kept` accepts.

@@ -17,7 +17,7 @@ use crate::store::migration::send_buffer::SendBuffer;
 use crate::store::migration::wire::{LONG_VALUE_BYTES, PART_BYTES, Record};
 use crate::store::observe::change::{Change, Edit};
 use crate::store::replication::block::{Block, put_frame};
-use crate::store::replication::log::ReplicationLog;
+use crate::store::replication::log::{ReplicationLog, SealCost, UNIT_BYTES_MAX};
 use crate::store::value::Value;
 use crate::store::value::dirty_elements::Tracker;
 
@@ -26,16 +26,16 @@ use crate::store::value::dirty_elements::Tracker;
 const RECORDED_BYTES_MAX: usize = 4096;
 /// The same in a slot that has changed in the open block already. A hot key is then sent twice for each block at most.
 const HOT_RECORDED_BYTES_MAX: usize = 256;
-/// Strings from this length on are sent in part if less than half of their bytes changed, and less than
-/// [`LONG_VALUE_BYTES`].
+/// An edit of a string of this length or more is sent as a patch, if it covers less than half of the string.
 const PATCHED_BYTES_MIN: usize = 256;
+/// A longer patch could fill the open block, so the string is shared as a whole instead.
+const PATCH_BYTES_MAX: usize = UNIT_BYTES_MAX / 2;
 /// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
 const STEP_BYTES: usize = 64 * 1024;
 /// Steps of a unit with this bound. Clients may change keys as fast as they are encoded, so the next step encodes
 /// all.
 const UNIT_STEPS_MAX: usize = 16;
-/// Longest block: a string of the largest default size, and other changes. With the backlog, a unit stays below the
-/// 1 GiB that a replica accepts.
+/// A longer block drops the log, and replicas copy their slots again. This leaves room for a string of 512 MB.
 const BLOCK_BYTES_MAX: usize = 640 << 20;
 
 impl Db {
@@ -86,18 +86,19 @@ impl Db {
             }
         }
         if !is_recorded || matches!(change.edit, Edit::Elements | Edit::Unwatched) {
-            change.entry.into_iter().for_each(|handle| self.note_large_collection(handle));
+            let cost = if is_recorded { SealCost::Unknown } else { SealCost::High };
+            change.entry.into_iter().for_each(|handle| self.raise_seal_cost(handle, cost));
         }
         self.has_changed |= unchanged_bytes != self.log().map(ReplicationLog::bytes);
     }
 
-    /// Notes whether a listed entry may take long to encode. Even its changed elements may, because one can be long.
-    fn note_large_collection(&mut self, handle: Handle) {
+    /// Raises the cost of the next seal if a listed entry is a large collection.
+    fn raise_seal_cost(&mut self, handle: Handle, cost: SealCost) {
         let value = self.object_of(self.arena.slot(handle)).map(|object| &object.value);
         if value
             .is_some_and(|value| !matches!(value, Value::Str(_)) && value.heap_bytes() >= LONG_VALUE_BYTES)
         {
-            self.log_mut().into_iter().for_each(|log| log.lists_large_collection = true);
+            self.log_mut().into_iter().for_each(|log| log.seal_cost = log.seal_cost.max(cost));
         }
     }
 
@@ -160,7 +161,7 @@ impl Db {
     /// Whether a change of `length` bytes in a string is sent without the rest of the string.
     fn is_patched(&self, handle: Handle, length: usize) -> bool {
         let string = self.string_at(handle).len();
-        string >= PATCHED_BYTES_MIN && (1..LONG_VALUE_BYTES.min(string / 2)).contains(&length)
+        string >= PATCHED_BYTES_MIN && (1..PATCH_BYTES_MAX.min(string / 2)).contains(&length)
     }
 
     /// Whether the log tracks the changed elements of an entry.
@@ -243,7 +244,9 @@ impl Db {
                 log.mark_changed(slot);
                 log.list(key.bytes);
             });
-            self.peek(key).into_iter().for_each(|found| self.note_large_collection(self.handle(found)));
+            self.peek(key)
+                .into_iter()
+                .for_each(|found| self.raise_seal_cost(self.handle(found), SealCost::High));
         }
     }
 
@@ -268,7 +271,7 @@ impl Db {
             && let Some(name) = listed.next()
         {
             self.record_listed(&shard_map.key(&name));
-            // A full block is longer than a step, so a bounded step ends with this key.
+            // A full block is dropped only if more keys would follow in it. A bounded step ends before that.
             let is_last = is_bounded || listed.len() == 0;
             if self.log().is_some_and(|log| log.open_bytes() > BLOCK_BYTES_MAX || !is_last && log.is_full()) {
                 listed.for_each(|name| self.stop_log_tracker(&shard_map.key(&name)));

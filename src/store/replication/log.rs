@@ -26,11 +26,22 @@ use crate::store::replication::block::{Block, Segment, filtered, put_frame};
 pub const UNIT_BYTES_MAX: usize = 64 << 20;
 /// Larger buffers are not kept for the next block.
 const RETAINED_BYTES_MAX: usize = 256 * 1024;
-/// Changes count towards `maxmemory` only beyond this allowance for each slot of the shard: 2 MiB on a node. Otherwise
+/// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a node. Otherwise
 /// each short delay of a replica would make a full node evict keys, although its data does not grow.
 const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
 /// Marks a slot that no other node replicates.
 const NOT_LOGGED: u64 = u64::MAX;
+
+/// Expected time for encoding the listed keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SealCost {
+    #[default]
+    Low,
+    /// Some elements of a large collection have changed. One of them may be huge.
+    Unknown,
+    /// A large collection is sent as a whole.
+    High,
+}
 
 /// The changes of one database in one shard. It exists only while another node replicates one of the slots.
 #[derive(Debug)]
@@ -48,8 +59,7 @@ pub struct ReplicationLog {
     /// Keys that are encoded when the block is sealed. Every collection with a tracker of the log is listed here.
     listed: HashSet<Box<[u8]>, RandomState>,
     listed_bytes: usize,
-    /// Whether a listed key is a collection that may take long to encode.
-    pub(super) lists_large_collection: bool,
+    pub(super) seal_cost: SealCost,
     /// Sealed blocks since the last one that ended a unit.
     pub(super) unit_blocks: usize,
     /// The part of a string that the next change affects, although it replaces the entry: offset and length.
@@ -57,7 +67,7 @@ pub struct ReplicationLog {
     sealed: VecDeque<Arc<Block>>,
     sealed_bytes: usize,
     /// The part of `sealed_bytes` that is shared with values of the store.
-    stored_bytes: usize,
+    shared_bytes: usize,
     /// Upper bound of the longest sealed block. It is no part of the backlog, so any value can be replicated.
     longest_bytes: usize,
 }
@@ -74,12 +84,12 @@ impl ReplicationLog {
             segment_bytes: 0,
             listed: HashSet::default(),
             listed_bytes: 0,
-            lists_large_collection: false,
+            seal_cost: SealCost::Low,
             unit_blocks: 0,
             next_patch: None,
             sealed: VecDeque::new(),
             sealed_bytes: 0,
-            stored_bytes: 0,
+            shared_bytes: 0,
             longest_bytes: 0,
         }
     }
@@ -145,9 +155,11 @@ impl ReplicationLog {
         self.slots.capacity() * size_of::<u64>() + self.buffer_bytes().saturating_sub(uncounted_bytes)
     }
 
-    /// Memory of the changes in bytes. Long strings count as values of the store only, or they would evict as much again.
+    /// Memory of the changes in bytes. It excludes one block's worth of strings that are shared with the keyspace,
+    /// because counting them twice would evict keys. Further ones count: they may have been overwritten since.
     pub(super) fn buffer_bytes(&self) -> usize {
-        self.records.capacity() + self.listed_bytes + (self.sealed_bytes - self.stored_bytes)
+        let sealed_bytes = self.sealed_bytes - self.shared_bytes.min(self.longest_bytes);
+        self.records.capacity() + self.listed_bytes + sealed_bytes
     }
 
     /// Bytes of the sealed blocks, without the longest one.
@@ -165,7 +177,7 @@ impl ReplicationLog {
         }
         sealed.iter_mut().for_each(|block| *block = Arc::new(block.filtered(is_logged)));
         self.sealed_bytes = sealed.iter().map(|block| block.bytes()).sum();
-        self.stored_bytes = sealed.iter().map(|block| block.stored_bytes()).sum();
+        self.shared_bytes = sealed.iter().map(|block| block.shared_bytes()).sum();
     }
 
     /// Whether a key is encoded when the block is sealed.
@@ -214,10 +226,10 @@ impl ReplicationLog {
         let block = Arc::new(Block { number: self.open_block, segments, ends_unit });
         self.open_block += 1;
         self.segment_bytes = 0;
-        self.lists_large_collection &= !ends_unit;
+        self.seal_cost = if ends_unit { SealCost::Low } else { self.seal_cost };
         self.unit_blocks = if ends_unit { 0 } else { self.unit_blocks + 1 };
         self.sealed_bytes += block.bytes();
-        self.stored_bytes += block.stored_bytes();
+        self.shared_bytes += block.shared_bytes();
         self.longest_bytes = self.longest_bytes.max(block.bytes());
         self.sealed.push_back(Arc::clone(&block));
         while self.backlog_bytes() > sealed_bytes_max && self.sealed.len() > 1 {
@@ -240,7 +252,7 @@ impl ReplicationLog {
     fn drop_oldest_block(&mut self) {
         if let Some(block) = self.sealed.pop_front() {
             self.sealed_bytes -= block.bytes();
-            self.stored_bytes -= block.stored_bytes();
+            self.shared_bytes -= block.shared_bytes();
             self.longest_bytes = self.longest_bytes.min(self.sealed_bytes);
         }
     }
@@ -265,12 +277,12 @@ impl ReplicationLog {
         self.clear_listed();
         (self.records, self.segments, self.segment_bytes) = (Vec::new(), Vec::new(), 0);
         self.sealed.clear();
-        (self.sealed_bytes, self.stored_bytes, self.longest_bytes, self.unit_blocks) = (0, 0, 0, 0);
+        (self.sealed_bytes, self.shared_bytes, self.longest_bytes, self.unit_blocks) = (0, 0, 0, 0);
         self.open_block += 1;
     }
 
     fn clear_listed(&mut self) {
-        (self.listed, self.listed_bytes, self.lists_large_collection) = (HashSet::default(), 0, false);
+        (self.listed, self.listed_bytes, self.seal_cost) = (HashSet::default(), 0, SealCost::Low);
     }
 
     /// Records that all logged slots were emptied at once. `slot_at` returns the slot with a number within a

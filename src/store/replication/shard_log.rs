@@ -14,7 +14,7 @@ use crate::store::key::Key;
 use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::migration::dirty_keys::MIGRATION_DB;
 use crate::store::replication::block::Block;
-use crate::store::replication::log::ReplicationLog;
+use crate::store::replication::log::{ReplicationLog, SealCost};
 use crate::store::shard::Shard;
 
 /// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
@@ -74,9 +74,9 @@ impl Shard {
         self.log().map_or(0, |log| log.open_block)
     }
 
-    /// Whether the next [seal](ShardGuard::seal) may take long, because it encodes a large collection or its changes.
-    pub fn has_long_seal(&self) -> bool {
-        self.log().is_some_and(|log| log.lists_large_collection && !log.is_open_block_empty())
+    /// Expected time of the next [seal](ShardGuard::seal).
+    pub fn seal_cost(&self) -> SealCost {
+        self.log().filter(|log| !log.is_open_block_empty()).map_or(SealCost::Low, |log| log.seal_cost)
     }
 
     /// Number of the block that has the last change of a slot (numbered within the shard). `None` if no node

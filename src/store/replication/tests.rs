@@ -25,7 +25,7 @@ use crate::store::migration::tests::{
 };
 use crate::store::migration::wire::{LONG_VALUE_BYTES, PART_BYTES};
 use crate::store::replication::block::{Block, BlockReader};
-use crate::store::replication::log::UNIT_BYTES_MAX;
+use crate::store::replication::log::{SealCost, UNIT_BYTES_MAX};
 use crate::store::tests::each_seed;
 use crate::store::value::set::Set;
 use crate::store::value::{Thresholds, ValueType};
@@ -413,7 +413,7 @@ fn a_long_string_is_shared_with_its_block() {
         let name = format!("{}{number}", MIGRATING[0]);
         set(&primary, name.as_bytes(), &[b'v'; 5_000], ExpiryUpdate::Clear, START_MS);
     }
-    assert!(!primary.lock(0).has_long_seal());
+    assert_eq!(primary.lock(0).seal_cost(), SealCost::Low);
     while primary.lock(0).seal().is_some() {}
     assert!(primary.used_bytes() < before + (1 << 20), "the string counts twice");
     // An edit must not change the sealed block.
@@ -423,11 +423,11 @@ fn a_long_string_is_shared_with_its_block() {
     replica.compare(&primary, START_MS);
 }
 
-/// Applies the next block of the first shard. Returns whether its seal was long, and the number of long steps.
-fn long_work(primary: &Keyspace, replica: &mut Replica) -> (bool, usize) {
-    let is_long = primary.lock(0).has_long_seal();
+/// Applies the next block of the first shard. Returns the cost of its seal, and the number of long steps.
+fn long_work(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
+    let cost = primary.lock(0).seal_cost();
     let block = primary.lock(0).seal().expect("a change");
-    assert!(block.ends_unit && !primary.lock(0).has_long_seal());
+    assert!(block.ends_unit && primary.lock(0).seal_cost() == SealCost::Low);
     let records: Vec<u8> = changes(&block).into_iter().flat_map(|(_, record)| record).collect();
     let (mut rest, mut steps) = (&records[..], 0);
     while !rest.is_empty() {
@@ -435,7 +435,7 @@ fn long_work(primary: &Keyspace, replica: &mut Replica) -> (bool, usize) {
         rest = &rest[replica.import.apply(&replica.keyspace, rest, START_MS).expect("valid records")..];
     }
     replica.compare(primary, START_MS);
-    (is_long, steps)
+    (cost, steps)
 }
 
 /// The cluster's thread leaves such work to another one.
@@ -456,18 +456,18 @@ fn long_seals_and_long_steps_are_known_beforehand() {
         });
         added.expect("a set");
     };
-    add(0..10);
-    assert_eq!(long_work(&primary, &mut replica), (false, 0));
-    add(10..LONG_VALUE_BYTES / 900);
-    assert_eq!(long_work(&primary, &mut replica), (true, 1));
+    add(0..LONG_VALUE_BYTES / 900);
+    assert_eq!(long_work(&primary, &mut replica), (SealCost::High, 1));
+    add(LONG_VALUE_BYTES..LONG_VALUE_BYTES + 1);
+    assert_eq!(long_work(&primary, &mut replica), (SealCost::Unknown, 0));
 
     write_at(&primary, LONG_VALUE_BYTES, b"x");
-    assert_eq!(long_work(&primary, &mut replica), (false, 0));
+    assert_eq!(long_work(&primary, &mut replica), (SealCost::Low, 0));
     write_at(&primary, 0, b"x");
-    assert_eq!(long_work(&primary, &mut replica), (false, 0));
+    assert_eq!(long_work(&primary, &mut replica), (SealCost::Low, 0));
     write_at(&primary, 1, b"x");
     write_at(&primary, LONG_VALUE_BYTES + 1, b"appended");
-    assert_eq!(long_work(&primary, &mut replica), (false, 1));
+    assert_eq!(long_work(&primary, &mut replica), (SealCost::Low, 1));
 }
 
 #[test]
@@ -517,6 +517,12 @@ fn only_a_long_backlog_counts_towards_maxmemory() {
     assert!(primary.lock(0).log_buffer_bytes() > 1_000_000);
     overwrite(3_000);
     assert!(primary.used_bytes() > before + 2_000_000);
+    // Only the log holds the earlier versions of a long string.
+    for _ in 0..11 {
+        set(&primary, MIGRATING[0].as_bytes(), &vec![b'v'; 1 << 20], ExpiryUpdate::Clear, START_MS);
+        assert!(primary.lock(0).seal().is_some());
+    }
+    assert!(primary.used_bytes() > before + (12 << 20));
 }
 
 #[test]
