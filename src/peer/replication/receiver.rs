@@ -200,7 +200,7 @@ impl ReplicaReceiver {
         *incoming = None;
         primary.expected_bytes.store(0, Ordering::Relaxed);
         let from = primary.process.0;
-        self.ownership.release_copies(from, &self.ownership.copies_of(from).complete);
+        self.release_copies(primary, &self.ownership.copies_of(from).complete);
         if let Some(id) = request.migration {
             self.imports.begin(id, self.hub.clock.wall_ms());
         } else if !self.ownership.admits_copies(
@@ -213,6 +213,15 @@ impl ReplicaReceiver {
             IncomingCopy::begin(Arc::clone(&self.hub), Arc::clone(&self.ownership), from, request.clone())?;
         primary.expected_bytes.store(request.bytes, Ordering::Relaxed);
         Ok(RpcResponse::OldKeys { keys: Vec::new(), has_more: incoming.insert(copy).has_old_keys() })
+    }
+
+    /// Ends the copies of a primary's slots except the `kept` ones. Does nothing once the process has left the table:
+    /// a restarted node has the same id, and its copies must stay.
+    fn release_copies(&self, primary: &Primary, kept: &SlotSet) {
+        let (id, incarnation) = primary.process;
+        if self.ownership.table().current_member(id, incarnation).is_some() {
+            self.ownership.release_copies(id, kept);
+        }
     }
 
     /// Memory that the first copies in progress will need.
@@ -292,7 +301,7 @@ impl ReplicaReceiver {
             primary.expected_bytes.store(0, Ordering::Relaxed);
             SlotSet::default()
         };
-        self.ownership.release_copies(from, &wanted.union(&kept).union(&copying));
+        self.release_copies(primary, &wanted.union(&kept).union(&copying));
         copies.promised = wanted.intersection(&present.complete);
         let (messages, queue) = mpsc::channel(QUEUE_MAX);
         let room = Arc::new(Semaphore::new(CREDIT_BYTES + 4 * MESSAGE_BYTES));
@@ -401,7 +410,7 @@ impl ReplicaReceiver {
         sleep(Duration::from_millis(STREAM_IDLE_MS)).await;
         if primary.copies.lock().await.stream == stream {
             primary.expected_bytes.store(0, Ordering::Relaxed);
-            self.ownership.release_copies(primary.process.0, &SlotSet::default());
+            self.release_copies(primary, &SlotSet::default());
         }
     }
 

@@ -22,6 +22,7 @@ use larder::peer::node::Node;
 use larder::peer::raft::WriteMode;
 use larder::peer::replication::anti_entropy;
 use larder::peer::replication::blocks::{BlockPart, put_change};
+use larder::peer::replication::receiver::ReplicaReceiver;
 use larder::peer::replication::stream::MESSAGE_BYTES;
 use larder::peer::replication::streams::{ReplicaStreams, UnsealedShards};
 use larder::peer::rpc::message::{RpcRequest, RpcResponse};
@@ -394,6 +395,35 @@ fn an_in_sync_replica_takes_over_with_the_keys() {
     copied.set_in_sync();
     copied.declare_dead();
     copied.check("\"value\"");
+}
+
+/// The stream of the earlier process times out some seconds after the restart.
+#[test]
+fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
+    let mut copied = Copied::new();
+    let (id, ownership) = (copied.primary.id, Arc::clone(&copied.ownership));
+    run(async {
+        let rpc = Arc::clone(Pair::start(2, free_port(), Vec::new()).await.rpc());
+        let receiver = ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
+        let table = copied.table.full_version();
+        let attach = RpcRequest::Attach { stream: 1, slots: Vec::new(), kept: Vec::new(), copy: 0, table };
+        let response = Arc::new(receiver).handle((id, 1), &attach, &[]).await;
+        assert!(matches!(response, RpcResponse::Attached { .. }), "{response:?}");
+
+        copied.declare_dead();
+        copied.change(&TableChange::Join(Member { incarnation: 2, ..nodes::member(0, 1) }));
+        let (number, source) = (copied.slot.number(), copied.replica.id);
+        let start = TableChange::StartMigration { start: number, end: number, source, target: id };
+        let migration = copied.table.apply(&start).expect("the slot can migrate");
+        copied.change(&TableChange::CommitMigration { id: migration });
+        let slots = SlotSet::from_iter([copied.slot]);
+        ownership.begin_copies(id, &slots, false).expect("the new process owns the slot");
+        ownership.complete_copies(&slots);
+
+        tokio::time::pause();
+        sleep(LIMIT).await;
+        assert!(ownership.copies_of(id).complete == slots, "the copy has ended");
+    });
 }
 
 /// The new owner dies at once, and the former one learns of both events from one table.
