@@ -378,14 +378,14 @@ impl Keyspace {
         if wanted > limit {
             return Err(OutOfMemory);
         }
-        // Shards without evictable entries. Visiting them does not count as a slice.
+        // `busy`: shards that a script or a long command holds. `tried`: these, and those without evictable entries.
         let mut busy = self.reserved_shards();
         let mut tried = busy;
         let mut slices = SLICES_MIN + wanted_bytes / SLICE_BYTES;
         while slices > 0 && excess_bytes() > 0 {
             slices -= 1;
             let Some(victim) = self.victim_shard(shard, tried) else {
-                // Busy shards may free memory later, so the write proceeds.
+                // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
                 return if busy == 0 { Err(OutOfMemory) } else { Ok(()) };
             };
             let Some(mut guard) = lock(victim).filter(|_| self.reserved_shards() >> victim & 1 == 0) else {

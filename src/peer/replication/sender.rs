@@ -60,8 +60,8 @@ pub async fn seal_blocks(node: Arc<Node>) {
     }
 }
 
-/// Seals these shards, given as bits, until their units are complete. Skips a shard that a command or script is using,
-/// because all other shards wait for this call.
+/// Seals these shards, given as bits, until their units are complete. Skips a shard that a command or script holds:
+/// waiting for its lock would delay the replication of all other shards.
 fn seal_units(keyspace: &Keyspace, shards: u64) {
     for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
         while let Some(mut guard) = keyspace.try_lock_for(shard, LOCK_WAIT) {

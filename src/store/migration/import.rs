@@ -126,7 +126,7 @@ impl PartialEntry {
     }
 
     /// Whether the next part completes an entry that takes long to decode. A string needs no decoding.
-    fn is_last_part_slow(&self) -> bool {
+    fn next_part_needs_long_decoding(&self) -> bool {
         let missing = self.key_bytes - self.key.len() + self.value_bytes - self.value.len();
         self.meta.body != BodyKind::String && self.value_bytes >= SLOW_DECODING_BYTES && missing <= PART_BYTES
     }
@@ -214,7 +214,7 @@ impl SlotImport {
     /// long string.
     pub fn is_long_step(&self, records: &[u8]) -> bool {
         match &self.partial_entry {
-            Some(entry) => entry.is_last_part_slow(),
+            Some(entry) => entry.next_part_needs_long_decoding(),
             None => Record::decode(records).is_ok_and(|(record, _)| is_long_patch(&record)),
         }
     }
@@ -581,7 +581,7 @@ impl Db {
     }
 }
 
-/// Whether a patch starts so far into a string that the string must be long. Growing it may copy all its bytes.
+/// Whether a record patches a string at a large offset. Such a patch may grow the string, which reallocates all of it.
 fn is_long_patch(record: &Record<'_>) -> bool {
     matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
 }

@@ -48,12 +48,12 @@ impl Segment {
 }
 
 impl Block {
-    /// Approximate length of the records, and at least the size of the block itself.
+    /// Approximate memory of the block in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>() + self.segments.iter().map(Segment::bytes).sum::<usize>()
     }
 
-    /// The part of [`Block::bytes`] that the block shares with values of the store.
+    /// Bytes of long strings that the block references instead of copying them. [`Block::bytes`] includes them.
     pub(super) fn shared_bytes(&self) -> usize {
         let shared = |segment: &Segment| match segment {
             Segment::Frames(_) => 0,
@@ -98,7 +98,8 @@ impl BlockReader {
 
     /// Passes the next records to `put`, until it returns false. Returns whether the block has ended.
     ///
-    /// `select` maps a slot within the shard to the first argument of `put`, or to `None` to skip its records.
+    /// `select` gets each record's slot, numbered within the shard. It returns `None` to skip the record, or a value that
+    /// `put` receives with the record.
     pub fn read<S>(
         &mut self,
         select: impl Fn(u32) -> Option<S>,

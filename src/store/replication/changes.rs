@@ -264,16 +264,19 @@ impl Db {
     pub(super) fn seal_log(&mut self, sealed_bytes_max: usize) -> Option<Arc<Block>> {
         let log = self.log_mut().filter(|log| !log.is_open_block_empty())?;
         let is_bounded = log.unit_blocks < UNIT_STEPS_MAX;
-        let end = if is_bounded { log.open_bytes() + STEP_BYTES } else { usize::MAX };
+        let end = if is_bounded { log.unsealed_bytes() + STEP_BYTES } else { usize::MAX };
         let mut listed = log.take_listed().into_iter();
         let shard_map = self.shard_map.clone();
-        while self.log().is_some_and(|log| log.open_bytes() < end)
+        while self.log().is_some_and(|log| log.unsealed_bytes() < end)
             && let Some(name) = listed.next()
         {
             self.record_listed(&shard_map.key(&name));
             // A full block is dropped only if more keys would follow in it. A bounded step ends before that.
             let is_last = is_bounded || listed.len() == 0;
-            if self.log().is_some_and(|log| log.open_bytes() > BLOCK_BYTES_MAX || !is_last && log.is_full()) {
+            if self
+                .log()
+                .is_some_and(|log| log.unsealed_bytes() > BLOCK_BYTES_MAX || !is_last && log.is_full())
+            {
                 listed.for_each(|name| self.stop_log_tracker(&shard_map.key(&name)));
                 self.drop_log_blocks();
                 return None;

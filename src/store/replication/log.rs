@@ -32,7 +32,7 @@ const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
 /// Marks a slot that no other node replicates.
 const NOT_LOGGED: u64 = u64::MAX;
 
-/// Expected time for encoding the listed keys.
+/// Expected time to seal the open block, which encodes the keys whose encoding was deferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SealCost {
     #[default]
@@ -139,14 +139,14 @@ impl ReplicationLog {
         self.records.is_empty() && self.listed.is_empty()
     }
 
-    /// Approximate length of the records in the open block.
-    pub(super) fn open_bytes(&self) -> usize {
+    /// Approximate bytes of the changes that are not sealed yet.
+    pub(super) fn unsealed_bytes(&self) -> usize {
         self.segment_bytes + self.records.len()
     }
 
     /// Whether the open block has no room for another change.
     pub(super) fn is_full(&self) -> bool {
-        self.open_bytes() + self.listed_bytes >= UNIT_BYTES_MAX
+        self.unsealed_bytes() + self.listed_bytes >= UNIT_BYTES_MAX
     }
 
     /// Memory of the log that counts towards `maxmemory`, in bytes.
@@ -199,7 +199,8 @@ impl ReplicationLog {
         std::mem::take(&mut self.listed).into_iter().collect()
     }
 
-    /// Appends the records of a listed key. The caller must then seal or drop the block, under the same lock.
+    /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must seal or drop the block
+    /// before it releases the shard's lock.
     pub(super) fn put_listed(&mut self, slot: u32, records: SendBuffer) {
         for piece in records.into_pieces() {
             match piece {

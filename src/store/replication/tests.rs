@@ -424,7 +424,7 @@ fn a_long_string_is_shared_with_its_block() {
 }
 
 /// Applies the next block of the first shard. Returns the cost of its seal, and the number of long steps.
-fn long_work(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
+fn replicate_block(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
     let cost = primary.lock(0).seal_cost();
     let block = primary.lock(0).seal().expect("a change");
     assert!(block.ends_unit && primary.lock(0).seal_cost() == SealCost::Low);
@@ -440,7 +440,7 @@ fn long_work(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
 
 /// The cluster's thread leaves such work to another one.
 #[test]
-fn long_seals_and_long_steps_are_known_beforehand() {
+fn slow_encoding_and_decoding_are_detected_in_advance() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     let name = format!("{}set", MIGRATING[0]);
@@ -457,17 +457,17 @@ fn long_seals_and_long_steps_are_known_beforehand() {
         added.expect("a set");
     };
     add(0..LONG_VALUE_BYTES / 900);
-    assert_eq!(long_work(&primary, &mut replica), (SealCost::High, 1));
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::High, 1));
     add(LONG_VALUE_BYTES..LONG_VALUE_BYTES + 1);
-    assert_eq!(long_work(&primary, &mut replica), (SealCost::Unknown, 0));
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Unknown, 0));
 
     write_at(&primary, LONG_VALUE_BYTES, b"x");
-    assert_eq!(long_work(&primary, &mut replica), (SealCost::Low, 0));
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 0));
     write_at(&primary, 0, b"x");
-    assert_eq!(long_work(&primary, &mut replica), (SealCost::Low, 0));
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 0));
     write_at(&primary, 1, b"x");
     write_at(&primary, LONG_VALUE_BYTES + 1, b"appended");
-    assert_eq!(long_work(&primary, &mut replica), (SealCost::Low, 1));
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 1));
 }
 
 #[test]
@@ -517,7 +517,7 @@ fn only_a_long_backlog_counts_towards_maxmemory() {
     assert!(primary.lock(0).log_buffer_bytes() > 1_000_000);
     overwrite(3_000);
     assert!(primary.used_bytes() > before + 2_000_000);
-    // Only the log holds the earlier versions of a long string.
+    // Overwritten values of a long string stay in memory until the replica has them, so they must count.
     for _ in 0..11 {
         set(&primary, MIGRATING[0].as_bytes(), &vec![b'v'; 1 << 20], ExpiryUpdate::Clear, START_MS);
         assert!(primary.lock(0).seal().is_some());
