@@ -301,12 +301,12 @@ impl Keyspace {
         }
     }
 
-    /// Whether memory usage exceeds the limit. That takes one or two atomic loads, and a third if it does. A
+    /// Whether memory usage exceeds the limit. That takes one or two atomic loads below the limit. A
     /// replica may exceed the limit a little ([`crate::store::memory::roles`]).
     #[inline]
     pub fn is_over_limit(&self) -> bool {
-        let excess = self.excess_bytes();
-        excess > 0 && excess > self.tolerated_bytes()
+        let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
+        limit != 0 && self.used.load(Ordering::Relaxed) > limit && self.excess_bytes() > self.tolerated_bytes()
     }
 
     /// Memory usage that counts towards the limit: resident bytes without the free slots that count as available.
@@ -328,18 +328,14 @@ impl Keyspace {
         self.peak.fetch_max(self.counted_bytes(), Ordering::Relaxed).max(self.counted_bytes())
     }
 
-    /// Bytes above the effective limit; negative if memory is available.
+    /// Counted bytes above the effective limit; negative if memory is available.
     #[inline]
     pub(super) fn excess_bytes(&self) -> i64 {
         let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
         if limit == 0 {
             return i64::MIN;
         }
-        let used = self.used.load(Ordering::Relaxed);
-        if used <= limit {
-            return used - limit;
-        }
-        used - self.room_in_blocks(limit) - limit
+        self.used.load(Ordering::Relaxed) - self.room_in_blocks(limit) - limit
     }
 
     /// Evicts entries before a write to `shard` that will add about `wanted_bytes`. The caller must hold no lock.

@@ -180,6 +180,8 @@ fn live_bytes(shard: &Shard) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use crate::store::db::{ExpiryUpdate, NewString};
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
@@ -316,6 +318,21 @@ mod tests {
         assert!(!(0..300).any(admits) && admits(300));
         // After a pause, the time starts again.
         assert!(!(400..700).any(admits) && admits(700));
+    }
+
+    /// A restarted node is in this state after it has purged some outdated copies from its snapshot.
+    #[test]
+    fn new_copies_may_use_the_space_of_removed_keys() {
+        let keyspace = replica(Policy::AllkeysLru);
+        fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > LIMIT_BYTES * 3 / 4);
+        keyspace.set_limit_bytes(keyspace.used.load(Ordering::Relaxed).cast_unsigned());
+        for slot in (0..1_000).step_by(2) {
+            while !keyspace.lock(0).db(0).purge_slot(slot, 100) {}
+        }
+        let free_bytes = keyspace.limit_bytes() - keyspace.counted_bytes();
+        assert!(free_bytes > keyspace.limit_bytes() / 100, "{free_bytes} bytes are free");
+        assert!(keyspace.admits_copies(free_bytes, LIMIT_BYTES, NOW_MS));
+        assert!(!keyspace.admits_copies(free_bytes + 1, LIMIT_BYTES, NOW_MS));
     }
 
     #[test]
