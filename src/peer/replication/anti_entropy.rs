@@ -84,15 +84,22 @@ pub async fn verify(node: &Node, replica: Process, slots: &SlotSet) {
 /// The differences between the checksums, for the in-sync slots that have one and were at rest.
 async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap<Slot, u64> {
     let (streams, seed) = (node.streams(), digest_seed(node.id(), node.incarnation()));
-    let slots = &slots.intersection(&node.ownership().table().in_sync_slots(replica.0));
-    let before = last_changes(node, slots);
+    let in_sync = slots.intersection(&node.ownership().table().in_sync_slots(replica.0));
+    let before: Vec<(Slot, u64)> =
+        in_sync.iter().filter_map(|slot| Some((slot, last_change(node, slot)?))).collect();
+    let at_rest = || -> SlotSet {
+        let unchanged = before.iter().filter(|(slot, block)| last_change(node, *slot) == Some(*block));
+        unchanged.map(|(slot, _)| *slot).collect()
+    };
     let mut positions = vec![0; node.hub().keyspace.shards()];
-    for (slot, block) in slots.iter().zip(&before) {
-        let position = &mut positions[node.hub().keyspace.shard_map().shard_of(slot)];
-        *position = block.unwrap_or(0).max(*position);
+    for (slot, block) in &before {
+        let position = &mut positions[node.hub().keyspace.shard_map().shard_of(*slot)];
+        *position = (*block).max(*position);
     }
     sleep(Duration::from_millis(SETTLE_MS)).await;
-    if !streams.has_applied(replica, &positions) {
+    // Checksums of slots that have changed since cannot be compared, so a busy node computes few.
+    let slots = &at_rest();
+    if slots.is_empty() || !streams.has_applied(replica, &positions) {
         return BTreeMap::new();
     }
     let request = RpcRequest::Checksums { slots: slots.to_ranges(), seed };
@@ -101,20 +108,15 @@ async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap
         return BTreeMap::new();
     };
     let own = checksums(node.hub(), node.ownership(), slots, seed).await;
-    let (after, attached) = (last_changes(node, slots), streams.slots(replica));
-    let difference = |(index, (slot, theirs)): (usize, (Slot, u64))| {
-        let is_at_rest = attached.contains(slot) && before[index].is_some() && before[index] == after[index];
-        (is_at_rest && own[index] != theirs).then(|| (slot, own[index].wrapping_sub(theirs)))
+    let valid = at_rest().intersection(&streams.slots(replica));
+    let difference = |(slot, (own, theirs)): (Slot, (u64, u64))| {
+        (valid.contains(slot) && own != theirs).then(|| (slot, own.wrapping_sub(theirs)))
     };
-    slots.iter().zip(theirs).enumerate().filter_map(difference).collect()
+    slots.iter().zip(own.into_iter().zip(theirs)).filter_map(difference).collect()
 }
 
-/// For each slot the block with its last change; `None` while a command holds its shard.
-fn last_changes(node: &Node, slots: &SlotSet) -> Vec<Option<u64>> {
-    let keyspace = &node.hub().keyspace;
-    let shard_map = keyspace.shard_map();
-    slots
-        .iter()
-        .map(|slot| keyspace.try_lock(shard_map.shard_of(slot))?.last_change(shard_map.slot_in_shard(slot)))
-        .collect()
+/// The block with the last change of a slot; `None` while a command holds its shard.
+fn last_change(node: &Node, slot: Slot) -> Option<u64> {
+    let (keyspace, shard_map) = (&node.hub().keyspace, node.hub().keyspace.shard_map());
+    keyspace.try_lock(shard_map.shard_of(slot))?.last_change(shard_map.slot_in_shard(slot))
 }

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use crate::peer::node::Node;
@@ -79,7 +80,7 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
     let Some(wake) = streams.wake_signal(to) else { return };
     // A later stream to the same process has another signal, and a task of its own.
     let is_current = || streams.wake_signal(to).is_some_and(|current| Arc::ptr_eq(&current, &wake));
-    let mut payload = Vec::new();
+    let mut buffer = Vec::new();
     while is_current() {
         let opened_ns = node.clock().mono_ns();
         if !open(&node, to).await {
@@ -87,23 +88,17 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
             continue;
         }
         while is_current() && streams.open_stream(to).is_some() {
-            let message = streams.next_message(to, &mut payload);
-            let is_keepalive = message.is_some() && payload.is_empty();
-            if is_keepalive || payload.capacity() > RETAINED_BYTES_MAX {
-                payload = Vec::new();
-            }
-            match message {
-                Some(message) => {
-                    if let Err(error) = node.rpc().replicate(to.0, message.into()).await {
-                        tracing::debug!("cannot send changes to a replica: {error}");
-                        streams.close(to);
-                    }
+            if streams.next_message(to, &mut buffer) {
+                let message = Bytes::from(std::mem::take(&mut buffer));
+                if let Err(error) = node.rpc().replicate(to.0, message.clone()).await {
+                    tracing::debug!("cannot send changes to a replica: {error}");
+                    streams.close(to);
                 }
-                // The stream may have ended just now.
-                None if streams.open_stream(to).is_none() => {}
-                None => {
-                    // Without a signal, the replica may have stopped to respond, or needs a sign of life.
-                    let _ = timeout(Duration::from_millis(KEEPALIVE_MS), wake.notified()).await;
+                buffer = reclaim(message);
+            } else if streams.open_stream(to).is_some() {
+                // Without a signal, the replica may have stopped to respond, or needs a sign of life.
+                if timeout(Duration::from_millis(KEEPALIVE_MS), wake.notified()).await.is_err() {
+                    buffer = Vec::new();
                 }
             }
         }
@@ -112,6 +107,12 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
             sleep(Duration::from_millis(REOPEN_MS)).await;
         }
     }
+}
+
+/// The buffer of a message that was sent, for the next one; empty if it is too large or still in use.
+fn reclaim(message: Bytes) -> Vec<u8> {
+    let buffer = message.try_into_mut().ok().filter(|buffer| buffer.capacity() <= RETAINED_BYTES_MAX);
+    buffer.map(Vec::from).unwrap_or_default()
 }
 
 /// Opens a stream to a replica. Returns whether it is open.

@@ -42,7 +42,8 @@ pub struct Stream {
     in_flight_bytes: usize,
     /// Bytes that the replica accepts before it has applied them.
     credit: usize,
-    next_sequence: u64,
+    /// Number of the next message within the stream.
+    pub next_sequence: u64,
     /// Number of lost keys that the replica has reported in this stream.
     pub known_missing: u64,
     /// A block that continues in the next message, and its shard.
@@ -264,7 +265,7 @@ impl Stream {
         self.in_flight.front().map(|message| message.sent_ns)
     }
 
-    /// Replaces `payload` with the next message, and returns its number. `None` if there is nothing to send, or no credit.
+    /// Appends the changes of the next message to `payload`. Returns false if there is nothing to send, or no credit.
     /// `sealed` has the next block of each shard. Slots leave the stream if blocks with their changes were
     /// dropped.
     pub fn next_message(
@@ -273,12 +274,12 @@ impl Stream {
         sealed: &[u64],
         now_ns: u64,
         payload: &mut Vec<u8>,
-    ) -> Option<u64> {
+    ) -> bool {
         if !self.is_open || self.in_flight_bytes >= self.credit {
-            return None;
+            return false;
         }
         let mut message = SentMessage { sent_ns: now_ns, bytes: 0, blocks: Vec::new() };
-        payload.clear();
+        let start = payload.len();
         if let Some((shard, reader)) = self.split_block.take() {
             self.add_block(keyspace, shard, reader, payload, &mut message.blocks);
         }
@@ -289,19 +290,19 @@ impl Stream {
             }
             self.add_blocks(keyspace, (shard, sealed[shard]), payload, &mut message.blocks);
             if !self.is_open {
-                return None;
+                return false;
             }
             self.first_shard = (shard + 1) % shards;
         }
         let is_idle = self.in_flight.is_empty();
-        if payload.is_empty() {
+        if payload.len() == start {
             match self.in_flight.back_mut() {
                 Some(last) => last.blocks.append(&mut message.blocks),
                 None => self.count_applied(&message.blocks),
             }
             self.is_caught_up |= is_idle;
             if !is_idle || now_ns < self.sent_ns + KEEPALIVE_MS * 1_000_000 {
-                return None;
+                return false;
             }
             message.blocks.clear();
         }
@@ -309,11 +310,11 @@ impl Stream {
             self.progress_ns = now_ns;
         }
         self.sent_ns = now_ns;
-        message.bytes = payload.len();
+        message.bytes = payload.len() - start;
         self.in_flight_bytes += message.bytes;
         self.in_flight.push_back(message);
         self.next_sequence += 1;
-        Some(self.next_sequence - 1)
+        true
     }
 
     fn add_blocks(
@@ -488,7 +489,8 @@ mod tests {
         /// payload.
         fn send(&mut self, is_lost: bool) -> Option<usize> {
             let (sealed, mut payload) = ([self.sealed()], Vec::new());
-            let sequence = self.stream.next_message(&self.keyspace, &sealed, self.now_ns, &mut payload)?;
+            let sequence = self.stream.next_sequence;
+            self.stream.next_message(&self.keyspace, &sealed, self.now_ns, &mut payload).then_some(())?;
             if !is_lost {
                 assert_eq!(sequence, self.messages, "the messages are numbered");
                 self.messages += 1;

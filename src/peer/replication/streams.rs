@@ -233,22 +233,29 @@ impl ReplicaStreams {
         self.with_stream(to, |(stream, ..)| is_idle(stream) && !is_copying).unwrap_or(true)
     }
 
-    /// The next message for a replica, if there is one. A stream without responses is closed instead.
-    /// `payload` is a buffer that the caller keeps between calls.
-    pub fn next_message(&self, to: Process, payload: &mut Vec<u8>) -> Option<Vec<u8>> {
+    /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream without responses is
+    /// closed instead.
+    pub fn next_message(&self, to: Process, out: &mut Vec<u8>) -> bool {
         let (keyspace, now_ns) = (&self.hub.keyspace, self.hub.clock.mono_ns());
         self.state.lock().note_time(now_ns);
         self.with_stream(to, |(stream, sealed, _)| {
             let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
             if stream.awaits_response_since().is_some_and(is_overdue) {
                 stream.close();
-                return None;
+                return false;
             }
-            let sequence = stream.next_message(keyspace, sealed, now_ns, payload)?;
-            let (now_ms, known_missing) = (self.hub.clock.wall_ms(), stream.known_missing);
-            let request = RpcRequest::Blocks { stream: stream.number, sequence, now_ms, known_missing };
-            Some(message::encode(&request, payload))
-        })?
+            let Stream { number, next_sequence: sequence, known_missing, .. } = *stream;
+            let request = RpcRequest::Blocks {
+                stream: number,
+                sequence,
+                now_ms: self.hub.clock.wall_ms(),
+                known_missing,
+            };
+            out.clear();
+            out.extend(message::encode(&request, &[]));
+            stream.next_message(keyspace, sealed, now_ns, out)
+        })
+        .unwrap_or(false)
     }
 
     /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
