@@ -306,7 +306,9 @@ impl Keyspace {
     #[inline]
     pub fn is_over_limit(&self) -> bool {
         let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
-        limit != 0 && self.used.load(Ordering::Relaxed) > limit && self.excess_bytes() > self.tolerated_bytes()
+        limit != 0
+            && self.used.load(Ordering::Relaxed) > limit
+            && self.excess_bytes() > self.tolerated_bytes()
     }
 
     /// Memory usage that counts towards the limit: resident bytes without the free slots that count as available.

@@ -201,17 +201,18 @@ impl ReplicaReceiver {
         primary.expected_bytes.store(0, Ordering::Relaxed);
         let from = primary.process.0;
         self.release_copies(primary, &self.ownership.copies_of(from).complete);
+        let slots = SlotSet::from_ranges(&request.slots);
+        let growth_bytes = self.ownership.copy_growth_bytes(&slots, request.bytes);
         if let Some(id) = request.migration {
             self.imports.begin(id, self.hub.clock.wall_ms());
-        } else if !self.ownership.admits_copies(
-            &SlotSet::from_ranges(&request.slots),
-            request.bytes.saturating_add(self.expected_bytes()),
-        ) {
+        } else if growth_bytes > 0
+            && !self.ownership.admits_copies(&slots, growth_bytes.saturating_add(self.expected_bytes()))
+        {
             return Ok(RpcResponse::NoRoom);
         }
         let copy =
             IncomingCopy::begin(Arc::clone(&self.hub), Arc::clone(&self.ownership), from, request.clone())?;
-        primary.expected_bytes.store(request.bytes, Ordering::Relaxed);
+        primary.expected_bytes.store(growth_bytes, Ordering::Relaxed);
         Ok(RpcResponse::OldKeys { keys: Vec::new(), has_more: incoming.insert(copy).has_old_keys() })
     }
 

@@ -13,6 +13,11 @@ use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{MembershipState, SlotTable};
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
 
+/// Two nodes estimate the size of the same keys differently, by less than this part of it.
+const ESTIMATE_ERROR_SHARE: u64 = 32;
+/// Part of the planned outdated copies that is purged when a copy is refused. The primary retries a dozen times at once.
+const PURGED_SHARE: usize = 64;
+
 /// The copies that this node has of one primary's slots.
 #[derive(Default)]
 pub struct CopiesOf {
@@ -125,19 +130,29 @@ impl SlotOwnership {
         }
     }
 
-    /// Whether there is room for copies of slots with about `bytes`. If not, unplanned copies are purged.
-    pub fn admits_copies(&self, slots: &SlotSet, bytes: u64) -> bool {
+    /// Additional memory for copies of slots with about `bytes`. They replace the keys that this node has there.
+    pub fn copy_growth_bytes(&self, slots: &SlotSet, bytes: u64) -> u64 {
+        let present: u64 = slots.iter().map(|slot| self.hub.keyspace.slot_bytes(slot)).sum();
+        bytes.saturating_sub(present + present / ESTIMATE_ERROR_SHARE)
+    }
+
+    /// Whether there is room for copies of slots that need `growth_bytes`. If not, some outdated copies of other slots
+    /// are purged. They only shorten a later transfer, and must not prevent this one.
+    pub fn admits_copies(&self, slots: &SlotSet, growth_bytes: u64) -> bool {
         let (mut state, keyspace) = (self.state.lock(), &self.hub.keyspace);
-        let present: u64 = slots.iter().map(|slot| keyspace.slot_bytes(slot)).sum();
         let copies = &state.copies;
-        let growth = copies.planned.len().saturating_sub(copies.followed.len()) as u64;
-        let stored = copies.followed.union(&state.view.table.owned_slots(self.process.0)).len() as u64;
-        let planned_bytes = keyspace.counted_bytes() / stored.max(1) * growth;
-        let has_room =
-            keyspace.admits_copies(bytes.saturating_sub(present), planned_bytes, self.hub.clock.wall_ms());
+        let stored = copies.followed.union(&copies.outdated).len() as u64;
+        let missing = (copies.planned.len() as u64).saturating_sub(stored);
+        let owned = state.view.table.owned_slots(self.process.0).len() as u64;
+        let planned_bytes = keyspace.counted_bytes() / (stored + owned).max(1) * missing;
+        let has_room = keyspace.admits_copies(growth_bytes, planned_bytes, self.hub.clock.wall_ms());
         if !has_room {
-            let unplanned = SlotSet::all().without(&copies.planned);
-            self.purge_outdated(&mut state, &unplanned);
+            let others = copies.outdated.without(slots);
+            let mut purged = others.without(&copies.planned);
+            if purged.is_empty() {
+                purged = others.iter().take(others.len().div_ceil(PURGED_SHARE)).collect();
+            }
+            self.purge_outdated(&mut state, &purged);
         }
         has_room
     }

@@ -104,7 +104,7 @@ impl Keyspace {
         let free_bytes = self.excess_bytes().saturating_neg();
         let fits = |bytes: u64, excess: i64| i128::from(bytes) <= i128::from(free_bytes) + i128::from(excess);
         let excess = self.excess_max() / 2;
-        if bytes == 0 || fits(bytes, 0) || fits(bytes.max(planned_bytes), excess) {
+        if fits(bytes, 0) || fits(bytes.max(planned_bytes), excess) {
             return true;
         }
         let refused_ms = self.roles.refused_ms.swap(now_ms, Ordering::Relaxed);
@@ -180,8 +180,6 @@ fn live_bytes(shard: &Shard) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use crate::store::db::{ExpiryUpdate, NewString};
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
@@ -325,7 +323,7 @@ mod tests {
     fn new_copies_may_use_the_space_of_removed_keys() {
         let keyspace = replica(Policy::AllkeysLru);
         fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > LIMIT_BYTES * 3 / 4);
-        keyspace.set_limit_bytes(keyspace.used.load(Ordering::Relaxed).cast_unsigned());
+        keyspace.set_limit_bytes(keyspace.used_bytes());
         for slot in (0..1_000).step_by(2) {
             while !keyspace.lock(0).db(0).purge_slot(slot, 100) {}
         }

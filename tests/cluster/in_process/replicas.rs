@@ -32,6 +32,7 @@ use larder::peer::transport::frame::{LinkClass, PeerHello};
 use larder::peer::transport::net::TcpNet;
 use larder::peer::transport::peer_error::PeerError;
 use larder::store::db::{ExpiryUpdate, NewString};
+use larder::store::eviction::policy::Policy;
 use tokio::time::{sleep, timeout};
 
 use crate::migration_target::copy_slot;
@@ -532,6 +533,41 @@ fn an_outdated_copy_receives_only_the_difference() {
     let mut replica = copied.replica.connect(false);
     assert_eq!(replica.line("DEBUG DIGEST").text(), digest);
     assert!(replica.line(&format!("TTL {tag}2")).integer() > 8_000);
+}
+
+/// A full node is in this state after a restart with its snapshot.
+#[test]
+fn outdated_copies_do_not_keep_a_full_node_from_renewing_them() {
+    let mut copied = Copied::new();
+    let (hubs, ownership) =
+        ([&copied.primary.hub, &copied.replica.hub].map(Arc::clone), Arc::clone(&copied.ownership));
+    let slots: SlotSet = copied.table.owned_slots(copied.primary.id).iter().take(100).collect();
+    copied.change(&TableChange::SetReplicas(1));
+    ownership.set_planned_copies(&slots);
+    let (mut client, value) = (copied.primary.connect(false), "v".repeat(1_000));
+    let keys =
+        (0..).map(|number| format!("key{number}")).filter(|key| slots.contains(slot_of(key.as_bytes())));
+    keys.take(10_000).for_each(|key| assert_eq!(client.cmd(&["SET", &key, &value]).text(), "OK"));
+    for slot in slots.iter() {
+        copy_slot((copied.primary.id, &hubs[0]), (&hubs[1], &ownership), slot);
+    }
+    ownership.release_copies(copied.primary.id, &SlotSet::default());
+    let keyspace = &hubs[1].keyspace;
+    // With this policy, no part of the limit is reserved for the allocator.
+    keyspace.set_policy(Policy::NoEviction);
+    keyspace.set_limit_bytes(keyspace.counted_bytes());
+
+    let first: SlotSet = slots.iter().take(10).collect();
+    let bytes: u64 = first.iter().map(|slot| hubs[0].keyspace.slot_bytes(slot)).sum();
+    assert_eq!(ownership.copy_growth_bytes(&first, bytes), 0);
+    assert!(ownership.admits_copies(&first, 1_000), "a little growth fits into the tolerated excess");
+    let purges = (0..10).position(|_| {
+        while ownership.purge_dirty_some() {}
+        ownership.admits_copies(&first, bytes / 10)
+    });
+    assert!(purges.is_some_and(|count| count > 0), "{purges:?}");
+    assert!(first.iter().all(|slot| keyspace.slot_len(slot) > 0));
+    assert!(slots.iter().filter(|slot| keyspace.slot_len(*slot) > 0).count() >= 80);
 }
 
 #[test]
