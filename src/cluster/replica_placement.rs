@@ -5,8 +5,9 @@
 //! - The copies of a slot are in as many zones as possible. This outranks the bound of the load.
 //! - Present replicas stay, unless one of these rules is violated. So the result changes little while the
 //!   replicas that it lacks are attached one after the other.
+//! - Slots differ in size, so a node may run out of memory below its bound. The others then take a few slots more.
 //!
-//! All nodes compute the same result: it depends on the arguments alone. It takes O(slots), plus
+//! The result depends on the arguments alone. It takes O(slots), plus
 //! O(candidates) for each stripe whose replicas change.
 
 use crate::base::limits::REPLICAS_MAX;
@@ -21,11 +22,16 @@ const STRIPE_SLOTS: usize = 16;
 const SHORT_STRIPE_SLOTS: usize = 4;
 /// Number of candidates from which on the stripes are short.
 const SHORT_STRIPES_FROM: usize = 33;
+/// While some nodes have no memory left, the others may exceed their limit by this part of it.
+const OVERFLOW_SHARE: u32 = 32;
 
 /// Whether present replicas move from nodes above their limit to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rebalance {
-    Now,
+pub enum Rebalance<'a> {
+    Now {
+        /// Candidates that have refused copies for lack of memory. They get new replicas last.
+        out_of_memory: &'a [u16],
+    },
     Later,
 }
 
@@ -39,11 +45,14 @@ pub fn place_replicas(
     candidates: &[Candidate],
     count: usize,
     present: &[[u16; REPLICAS_MAX]],
-    rebalance: Rebalance,
+    rebalance: Rebalance<'_>,
 ) -> Vec<[u16; REPLICAS_MAX]> {
     let count = count.min(REPLICAS_MAX);
     let stripe_slots = if candidates.len() < SHORT_STRIPES_FROM { STRIPE_SLOTS } else { SHORT_STRIPE_SLOTS };
     let mut placement = Placement::new(candidates, count, stripe_slots as u32);
+    if let Rebalance::Now { out_of_memory: out_of_memory @ [_, ..] } = rebalance {
+        placement.avoid(out_of_memory);
+    }
     let mut parts = parts_of(owners, present, stripe_slots);
     parts.retain(|part| usize::from(part.owner) < candidates.len());
     set_positions(&mut parts, candidates.len());
@@ -54,7 +63,7 @@ pub fn place_replicas(
         parts.iter_mut().partition(|part| part.present_replicas().count() > count);
     others.into_iter().chain(surplus).for_each(|part| placement.fill(part, true));
     parts.iter_mut().for_each(|part| placement.fill(part, false));
-    if rebalance == Rebalance::Now {
+    if rebalance != Rebalance::Later {
         // Moves to the preferred node come first: they restore the runs, and a returned node has these copies.
         for rank_max in [0, usize::MAX] {
             parts.iter_mut().for_each(|part| placement.relieve(part, rank_max));
@@ -124,12 +133,13 @@ struct Node {
     /// Slots of which it is a replica.
     load: u32,
     limit: u32,
+    is_out_of_memory: bool,
 }
 
 /// Possible replica of a part. The preferred one is the least.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Choice {
-    /// Whether the part would exceed the limit of the node.
+    /// Whether the part would exceed the limit or the memory of the node.
     is_full: bool,
     is_new: bool,
     /// Distance from the node to whose run the part belongs.
@@ -167,9 +177,18 @@ impl Placement {
                 weight: candidate.weight,
                 load: 0,
                 limit: share.max().unwrap_or(0).max(quota * count as u32) + stripe_slots,
+                is_out_of_memory: false,
             }
         };
         Self { nodes: candidates.iter().zip(&quotas).map(node).collect(), zones, count }
+    }
+
+    /// Shifts new replicas from these nodes to the others.
+    fn avoid(&mut self, out_of_memory: &[u16]) {
+        for (index, node) in (0..).zip(&mut self.nodes) {
+            node.is_out_of_memory = out_of_memory.contains(&index);
+            node.limit += node.limit / OVERFLOW_SHARE;
+        }
     }
 
     fn zone(&self, index: u16) -> u64 {
@@ -196,13 +215,9 @@ impl Placement {
                 && !part.replicas.contains(index)
         };
         let choice = |(rank, index): (usize, u16)| {
-            let node = &self.nodes[usize::from(index)];
-            Choice {
-                is_full: node.load + part.slots > node.limit,
-                is_new: !part.present.contains(&index),
-                rank,
-                index,
-            }
+            let (node, is_new) = (&self.nodes[usize::from(index)], !part.present.contains(&index));
+            let is_full = node.load + part.slots > node.limit || is_new && node.is_out_of_memory;
+            Choice { is_full, is_new, rank, index }
         };
         if is_present && part.present_replicas().count() <= self.count {
             return part.present_replicas().filter(is_possible).enumerate().map(choice).min();
@@ -266,6 +281,7 @@ mod tests {
     use crate::base::rng::Rng;
 
     const NONE: [u16; REPLICAS_MAX] = [NO_OWNER; REPLICAS_MAX];
+    const NOW: Rebalance<'_> = Rebalance::Now { out_of_memory: &[] };
 
     /// Nodes of equal weight, spread over some zones.
     fn candidates(nodes: u32, zones: u32) -> Vec<Candidate> {
@@ -294,6 +310,28 @@ mod tests {
     }
 
     #[test]
+    fn a_node_without_memory_keeps_its_replicas_and_the_others_take_a_few_more() {
+        let candidates = candidates(5, 1);
+        let owners = placement::place(&[], &candidates);
+        let placed = place_replicas(&owners, &candidates, 1, &[], NOW);
+        let before = loads(5, &placed);
+        for (missing, is_avoided) in [(160, true), (1_600, false)] {
+            let mut present = placed.clone();
+            present
+                .iter_mut()
+                .filter(|places| places[0] == 2)
+                .take(missing)
+                .for_each(|places| *places = NONE);
+            let next =
+                place_replicas(&owners, &candidates, 1, &present, Rebalance::Now { out_of_memory: &[2] });
+            assert!(present.iter().zip(&next).all(|(old, new)| *new != NONE && (*old == NONE || old == new)));
+            let after = loads(5, &next);
+            assert_eq!(after[2] == before[2] - missing, is_avoided, "{after:?}");
+            assert!(!is_avoided || after.iter().all(|load| *load < SLOT_COUNT / 5 * 104 / 100), "{after:?}");
+        }
+    }
+
+    #[test]
     fn replicas_are_balanced_and_stay() {
         for (nodes, zones, count) in [
             (2, 1, 1),
@@ -309,7 +347,7 @@ mod tests {
             let name = format!("{nodes} nodes in {zones} zones, {count} replicas");
             let candidates = candidates(nodes, zones);
             let owners = placement::place(&[], &candidates);
-            let placed = place_replicas(&owners, &candidates, count, &[], Rebalance::Now);
+            let placed = place_replicas(&owners, &candidates, count, &[], NOW);
             let fair = SLOT_COUNT as f64 * count as f64 / f64::from(nodes);
             let highest = loads(nodes as usize, &placed).into_iter().max().unwrap_or(0) as f64;
             assert!(highest <= fair + 17.0, "{name}: {highest} slots, {fair} would be fair");
@@ -317,11 +355,7 @@ mod tests {
                 assert_eq!(replicas(places).count(), count, "{name}");
                 assert_eq!(zones_of(&candidates, *owner, places), (count + 1).min(zones as usize), "{name}");
             }
-            assert_eq!(
-                place_replicas(&owners, &candidates, count, &placed, Rebalance::Now),
-                placed,
-                "{name}"
-            );
+            assert_eq!(place_replicas(&owners, &candidates, count, &placed, NOW), placed, "{name}");
         }
     }
 
@@ -329,7 +363,7 @@ mod tests {
     fn all_nodes_share_the_slots_of_a_dead_one() {
         let candidates = candidates(10, 1);
         let owners = placement::place(&[], &candidates);
-        let placed = place_replicas(&owners, &candidates, 1, &[], Rebalance::Now);
+        let placed = place_replicas(&owners, &candidates, 1, &[], NOW);
         for dead in 0..10 {
             let lost: Vec<_> = owners.iter().zip(&placed).filter(|(owner, _)| **owner == dead).collect();
             let taken = loads(10, &lost.iter().map(|(_, places)| **places).collect::<Vec<_>>());
@@ -343,13 +377,13 @@ mod tests {
         for (nodes, zones) in [(3, 1), (5, 1), (9, 3)] {
             let (before, after) = (candidates(nodes, zones), candidates(nodes + 1, zones));
             let old_owners = placement::place(&[], &before);
-            let placed = place_replicas(&old_owners, &before, 1, &[], Rebalance::Now);
+            let placed = place_replicas(&old_owners, &before, 1, &[], NOW);
             let owners = placement::place(&old_owners, &after);
             // The new owner of a slot starts without replicas.
             let slots = old_owners.iter().zip(&owners).zip(&placed);
             let present: Vec<_> =
                 slots.map(|((old, new), places)| if old == new { *places } else { NONE }).collect();
-            let next = place_replicas(&owners, &after, 1, &present, Rebalance::Now);
+            let next = place_replicas(&owners, &after, 1, &present, NOW);
             let moved = present.iter().zip(&next).filter(|(old, new)| **old != NONE && old != new).count();
             let share = SLOT_COUNT / (nodes as usize + 1);
             assert!(moved < share * 6 / 5, "{nodes} nodes: {moved} replicas moved, the share is {share}");
@@ -385,7 +419,7 @@ mod tests {
                 owners.resize(length, owner);
                 present.resize(length, places);
             }
-            let placed = place_replicas(&owners, &candidates, count, &present, Rebalance::Now);
+            let placed = place_replicas(&owners, &candidates, count, &present, NOW);
             prop_assert_eq!(placed.len(), owners.len());
             for (owner, places) in owners.iter().zip(&placed) {
                 let Some(own) = candidates.get(usize::from(*owner)) else {

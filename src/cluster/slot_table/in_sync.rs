@@ -262,7 +262,7 @@ mod tests {
         loop {
             let before = table.version;
             for Member { id, incarnation, .. } in table.members.clone() {
-                let (mut changes, known) = (table.replica_plan().changes(id), table.version);
+                let (mut changes, known) = (table.replica_plan(&[]).changes(id), table.version);
                 for change in changes.iter_mut().filter(|change| change.joins) {
                     // Copies arrive in batches, and the plan must not change its mind in between.
                     change.slots =
@@ -299,6 +299,11 @@ mod tests {
         let (replica, replica_incarnation) = process(table.member(replica));
         let changes = vec![ReplicaChange { replica, replica_incarnation, joins, slots: vec![(slot, slot)] }];
         TableChange::SetInSync { id, incarnation, changes, known }
+    }
+
+    /// Number of entries in CLUSTER SLOTS.
+    fn owner_ranges(table: &SlotTable) -> usize {
+        table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum()
     }
 
     fn range(table: &SlotTable, slot: u16) -> SlotRange {
@@ -388,12 +393,22 @@ mod tests {
             ] {
                 let version = table.apply(&change).expect("a change that fits");
                 attach_all(&mut table);
-                let ranges: usize =
-                    table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum();
-                let changes = table.version - version;
+                let (ranges, changes) = (owner_ranges(&table), table.version - version);
                 assert!(ranges < 40 && changes < 80, "{ranges} ranges after {changes} changes");
             }
         }
+    }
+
+    /// Rounding moves a slot now and then, which adds a range.
+    #[test]
+    fn rollouts_add_few_ranges() {
+        let mut table = replicated(5, 1);
+        for number in 0..20 {
+            table.apply(&TableChange::Leave { id: member(number).id, incarnation: 1 }).expect("a member");
+            table.apply(&TableChange::Join(member(5 + number))).expect("a new member");
+            attach_all(&mut table);
+        }
+        assert!(owner_ranges(&table) <= 20, "{} ranges", owner_ranges(&table));
     }
 
     #[test]
@@ -404,7 +419,7 @@ mod tests {
             let copied: usize = attach_all(&mut table).iter().sum();
             let share = 2 * SLOT_COUNT / usize::from(count + 1);
             assert!(copied < share * 11 / 10, "{count} nodes: {copied} slots for a share of {share}");
-            let ranges: usize = table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum();
+            let ranges = owner_ranges(&table);
             assert!(ranges <= 2 * table.members.len(), "{count} nodes: {ranges} ranges");
         }
     }

@@ -474,7 +474,7 @@ impl SlotTable {
         let candidates = self.candidates();
         let mut owners = self.owners_with_returned(slots, &candidates);
         if self.replicas > 0 {
-            self.prefer_present_copies(&mut owners, slots, &candidates);
+            self.move_towards_quotas(&mut owners, slots, &candidates);
         }
         placement::place(&owners, &candidates)
     }

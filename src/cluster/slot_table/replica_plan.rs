@@ -1,10 +1,12 @@
 //! Replica plan: the replicas that each slot should have, and the steps of each primary towards them.
 //!
-//! Every node computes the same plan from the slot table. A slot reaches a new owner in three steps: the owner
+//! Every node computes the plan from the slot table, and follows it for its own slots. A slot reaches a new owner in three steps: the owner
 //! becomes a replica, the leader starts a migration that only hands the slot over, and a surplus replica leaves.
 //! So the slot never has too few copies.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::entries::SlotEntry;
 use super::in_sync::{NO_REPLICAS, ReplicaChange};
@@ -26,8 +28,9 @@ pub struct ReplicaPlan<'a> {
 }
 
 impl SlotTable {
-    /// Computes the plan in O(slots).
-    pub fn replica_plan(&self) -> ReplicaPlan<'_> {
+    /// Computes the plan in O(slots). Once all slots are at their owners, new replicas avoid the members that are
+    /// `out_of_memory`.
+    pub fn replica_plan(&self, out_of_memory: &[NodeId]) -> ReplicaPlan<'_> {
         let mut present = vec![NO_REPLICAS; self.unit_count()];
         if self.replicas == 0 {
             return ReplicaPlan { table: self, wanted: present };
@@ -40,7 +43,10 @@ impl SlotTable {
             present[slot] = replaced(present[slot], targets[slot], owners[slot]);
         }
         // The choice of owners depends on the replicas. If both moved at once, each would undo the other.
-        let rebalance = if misplaced.is_empty() { Rebalance::Now } else { Rebalance::Later };
+        let out_of_memory: &Vec<u16> =
+            &out_of_memory.iter().filter_map(|id| Some(self.index_of(*id)? as u16)).collect();
+        let rebalance =
+            if misplaced.is_empty() { Rebalance::Now { out_of_memory } } else { Rebalance::Later };
         let mut wanted =
             place_replicas(&targets, &self.candidates(), usize::from(self.replicas), &present, rebalance);
         for slot in misplaced {
@@ -51,11 +57,12 @@ impl SlotTable {
         ReplicaPlan { table: self, wanted }
     }
 
-    /// Moves slots in `owners` towards the quotas where that needs no further copy, before the placement moves any.
+    /// Moves slots in `owners` towards the quotas, before the placement assigns those without any copy.
     ///
-    /// A member first gets slots of which it is a replica, then slots that lack a copy anyway. So a replacement for a
-    /// node receives the copies of that node, and the others need no more memory than before.
-    pub(super) fn prefer_present_copies(
+    /// Replicas take the slots of a member that leaves. A member above its quota then loses the slots that it has
+    /// received last. So a replacement gets the ranges of its predecessor: they are not cut again with each rollout, and
+    /// the other nodes need no more memory than before.
+    pub(super) fn move_towards_quotas(
         &self,
         owners: &mut [u16],
         slots: &[SlotEntry],
@@ -69,20 +76,29 @@ impl SlotTable {
             let successor = needs.first_in_need(holders(slot)).or(holders(slot).next());
             needs.transfer(owner, successor);
         }
-        for (owner, slot) in owners.iter_mut().zip(slots) {
-            if needs.of(*owner) < 0 {
-                needs.transfer(owner, needs.first_in_need(holders(slot)));
-            }
-        }
         let mut members = 0..candidates.len() as u16;
-        for (owner, slot) in owners.iter_mut().zip(slots) {
-            if needs.of(*owner) < 0 && holders(slot).count() <= usize::from(self.replicas) {
+        for number in latest_first(owners, slots).into_iter().flatten() {
+            if needs.of(owners[number]) < 0 {
                 let Some(next) = needs.first_in_need(members.clone()) else { return };
                 members.start = next;
-                needs.transfer(owner, Some(next));
+                needs.transfer(&mut owners[number], Some(next));
             }
         }
     }
+}
+
+/// All slot numbers as ranges, in descending order of the time at which their owner in `owners` has received them.
+fn latest_first(owners: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
+    let mut ranges: Vec<(u64, Range<usize>)> = Vec::new();
+    for (number, (owner, slot)) in owners.iter().zip(slots).enumerate() {
+        let epoch = if *owner == slot.owner { slot.epoch } else { u64::MAX };
+        match ranges.last_mut() {
+            Some((last, range)) if *last == epoch => range.end += 1,
+            _ => ranges.push((epoch, number..number + 1)),
+        }
+    }
+    ranges.sort_by_key(|(epoch, _)| Reverse(*epoch));
+    ranges.into_iter().map(|(_, range)| range).collect()
 }
 
 /// For each member, the number of slots below its quota; negative for a surplus.

@@ -306,7 +306,7 @@ fn units_behind_the_slots_are_placed_replicated_and_failed_over() {
     let has_unit = |change: &ReplicaChange| {
         change.slots.iter().any(|(start, end)| (*start..=*end).contains(&(last - 1)))
     };
-    assert!(table.replica_plan().changes(owner).iter().any(has_unit));
+    assert!(table.replica_plan(&[]).changes(owner).iter().any(has_unit));
 
     table.apply(&TableChange::Leave { id: target, incarnation: 1 }).expect("a member");
     assert_eq!(table.owner(last).map(|member| member.id), Some(source));

@@ -31,7 +31,7 @@ const STATE_FILE_NEW: &str = "cluster.state.new";
 /// First bytes of the file.
 const MAGIC: [u8; 8] = *b"LARDERCS";
 /// The only format that is written and read.
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 const HEAD_BYTES: usize = MAGIC.len() + 4;
 const TAIL_BYTES: usize = 8;
 

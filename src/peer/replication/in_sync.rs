@@ -34,6 +34,8 @@ const PERIOD_PER_MEMBER_MS: u64 = 50;
 const SETTLE_MS: u64 = 20;
 /// Concurrent first copies from this node.
 const COPIES_MAX: usize = 2;
+/// Time for which the plan avoids a node that had no memory for a single slot.
+const OUT_OF_MEMORY_MS: u64 = 10_000;
 
 /// Keeps the in-sync members of this node's slots as the slot table wants them.
 pub async fn run(node: Arc<Node>) {
@@ -63,6 +65,8 @@ struct InSyncSets {
     planned: Option<SlotSet>,
     replicas: BTreeMap<Process, Replica>,
     copies: JoinSet<(Process, Result<(), TransferError>)>,
+    /// Nodes that the plan avoids, each until a time on the monotonic clock.
+    out_of_memory: BTreeMap<NodeId, u64>,
     /// At most one.
     proposal: JoinSet<()>,
     /// Table version on which the last proposal was based.
@@ -112,6 +116,7 @@ impl InSyncSets {
             planned: None,
             replicas: BTreeMap::new(),
             copies: JoinSet::new(),
+            out_of_memory: BTreeMap::new(),
             proposal: JoinSet::new(),
             proposed_on: 0,
             proposed_ns: 0,
@@ -180,7 +185,7 @@ impl InSyncSets {
     }
 
     fn plan(&mut self) -> SlotSet {
-        let plan = self.table.replica_plan();
+        let plan = self.table.replica_plan(&self.out_of_memory.keys().copied().collect::<Vec<_>>());
         for replica in self.replicas.values_mut() {
             (replica.joins, replica.leaves) = Default::default();
         }
@@ -193,6 +198,9 @@ impl InSyncSets {
     }
 
     fn step(&mut self) {
+        let (now_ns, avoided) = (self.node.clock().mono_ns(), self.out_of_memory.len());
+        self.out_of_memory.retain(|_, until_ns| now_ns < *until_ns);
+        self.planned.take_if(|_| self.out_of_memory.len() < avoided);
         let planned = self.planned.take().unwrap_or_else(|| self.plan());
         self.node.ownership().set_planned_copies(self.planned.insert(planned));
         self.update_streams();
@@ -375,9 +383,14 @@ impl InSyncSets {
     }
 
     fn end_copy(&mut self, process: Process, result: Result<(), TransferError>) {
-        if let Some(replica) = self.replicas.get_mut(&process) {
-            replica.batches.end(process.0, result, self.node.clock().mono_ns());
+        let (Some(replica), now_ns) = (self.replicas.get_mut(&process), self.node.clock().mono_ns()) else {
+            return;
+        };
+        if matches!(result, Err(TransferError::NoRoom)) && replica.batches.current().len() == 1 {
+            self.out_of_memory.insert(process.0, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
+            self.planned = None;
         }
+        replica.batches.end(process.0, result, now_ns);
     }
 }
 

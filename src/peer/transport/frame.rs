@@ -21,7 +21,7 @@ use crate::cluster::id::{ClusterId, NodeId};
 use crate::peer::transport::peer_error::PeerError;
 
 /// Major version of the protocol. Nodes with different ones reject each other.
-pub const PROTOCOL_MAJOR: u16 = 6;
+pub const PROTOCOL_MAJOR: u16 = 7;
 /// Minor version of the protocol, for additions that older nodes ignore.
 pub const PROTOCOL_MINOR: u16 = 0;
 /// Length of the greeting before encryption.

@@ -268,3 +268,19 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     // A third of them were on the stopped node.
     assert!(after >= HOT_KEYS * 9 / 10);
 }
+
+#[test]
+fn other_nodes_take_the_replicas_for_which_one_has_no_memory() {
+    let mut cluster = Cluster::start(3, &["--cluster-replicas", "0", "--cluster-weight", "100"]);
+    cluster.wait_ok();
+    let full = cluster.join_with(&["--cluster-weight", "2"]);
+    cluster.wait_ok();
+    cluster.fill((0..50_000).map(|number| (format!("key:{number}"), "value".to_owned())));
+    cluster.connect(full).check("CONFIG SET maxmemory-policy noeviction maxmemory 1", "OK");
+    cluster.connect(0).check("CLUSTER SET-REPLICAS 1", "OK");
+    cluster.wait("all slots have a replica", || {
+        cluster.info(0, "cluster_replicas") == "1" && cluster.info(0, "cluster_slots_under_replicated") == "0"
+    });
+    assert!(cluster.output().contains("the other node is full"), "{}", cluster.output());
+    assert_eq!(cluster.key_count(), 50_000);
+}

@@ -123,7 +123,7 @@ fn replace_full_nodes(count: usize, flags: &[&str]) {
         cluster.relocate(number, 100 + number);
         cluster.run(number, count);
         cluster.wait("the new node is ready", || readiness(&cluster, number).0);
-        assert_eq!(cluster.info(number, "cluster_slots_under_replicated"), "0");
+        assert_eq!(cluster.info(number, "cluster_slots_under_replicated"), "0", "{}", cluster.output());
         println!("node {number} of {count} was replaced in {:.1?}", began.elapsed());
     }
     cluster.wait_ok();
