@@ -22,8 +22,8 @@ const STRIPE_SLOTS: usize = 16;
 const SHORT_STRIPE_SLOTS: usize = 4;
 /// Number of candidates from which on the stripes are short.
 const SHORT_STRIPES_FROM: usize = 33;
-/// While some nodes have no memory left, the others may exceed their limit by this part of it.
-const OVERFLOW_SHARE: u32 = 32;
+/// While some nodes have no memory left, the others may exceed their limit by 1/N.
+const OVERFLOW_DIVISOR: u32 = 32;
 
 /// Whether present replicas move from nodes above their limit to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,7 +187,7 @@ impl Placement {
     fn avoid(&mut self, out_of_memory: &[u16]) {
         for (index, node) in (0..).zip(&mut self.nodes) {
             node.is_out_of_memory = out_of_memory.contains(&index);
-            node.limit += node.limit / OVERFLOW_SHARE;
+            node.limit += node.limit / OVERFLOW_DIVISOR;
         }
     }
 

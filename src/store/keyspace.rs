@@ -301,7 +301,7 @@ impl Keyspace {
         }
     }
 
-    /// Whether memory usage exceeds the limit. That takes one or two atomic loads below the limit. A
+    /// Whether memory usage exceeds the limit. Below the limit, this costs at most two atomic loads. A
     /// replica may exceed the limit a little ([`crate::store::memory::roles`]).
     #[inline]
     pub fn is_over_limit(&self) -> bool {

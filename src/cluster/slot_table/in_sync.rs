@@ -399,6 +399,21 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_join_spares_the_slots_whose_keys_only_an_absent_node_has() {
+        let mut table = replicated(5, 1);
+        for number in [0, 1] {
+            table.apply(&TableChange::Leave { id: member(number).id, incarnation: 1 }).expect("a member");
+        }
+        let awaited =
+            |table: &SlotTable| table.slots_where(|range| range.old_copy.is_some() && range.continues == 0);
+        let before = awaited(&table);
+        assert!(!before.is_empty());
+        table.apply(&TableChange::Join(member(5))).expect("a new member");
+        attach_all(&mut table);
+        assert_eq!(awaited(&table), before);
+    }
+
     /// Rounding moves a slot now and then, which adds a range.
     #[test]
     fn rollouts_add_few_ranges() {

@@ -1,8 +1,8 @@
 //! Replica plan: the replicas that each slot should have, and the steps of each primary towards them.
 //!
-//! Every node computes the plan from the slot table, and follows it for its own slots. A slot reaches a new owner in three steps: the owner
-//! becomes a replica, the leader starts a migration that only hands the slot over, and a surplus replica leaves.
-//! So the slot never has too few copies.
+//! Every node computes the plan from the slot table, and follows it for its own slots. A slot reaches a new owner in
+//! three steps: the owner becomes a replica, the leader starts a migration that only hands the slot over, and a surplus
+//! replica leaves. So the slot never has too few copies.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub struct ReplicaPlan<'a> {
 }
 
 impl SlotTable {
-    /// Computes the plan in O(slots). Once all slots are at their owners, new replicas avoid the members that are
+    /// Computes the plan in O(slots). Once no slot has to move, new replicas avoid the members that are
     /// `out_of_memory`.
     pub fn replica_plan(&self, out_of_memory: &[NodeId]) -> ReplicaPlan<'_> {
         let mut present = vec![NO_REPLICAS; self.unit_count()];
@@ -42,9 +42,9 @@ impl SlotTable {
         for &slot in &misplaced {
             present[slot] = replaced(present[slot], targets[slot], owners[slot]);
         }
-        // The choice of owners depends on the replicas. If both moved at once, each would undo the other.
         let out_of_memory: &Vec<u16> =
             &out_of_memory.iter().filter_map(|id| Some(self.index_of(*id)? as u16)).collect();
+        // The choice of owners depends on the replicas. If both moved at once, each would undo the other.
         let rebalance =
             if misplaced.is_empty() { Rebalance::Now { out_of_memory } } else { Rebalance::Later };
         let mut wanted =
@@ -59,9 +59,9 @@ impl SlotTable {
 
     /// Moves slots in `owners` towards the quotas, before the placement assigns those without any copy.
     ///
-    /// Replicas take the slots of a member that leaves. A member above its quota then loses the slots that it has
-    /// received last. So a replacement gets the ranges of its predecessor: they are not cut again with each rollout, and
-    /// the other nodes need no more memory than before.
+    /// Replicas take the slots of a member that leaves. A member above its quota then loses its most recently
+    /// acquired slots, so a new node takes over the ranges of the node that it replaces. Rollouts do not fragment the
+    /// ranges, and the other nodes need no more memory than before.
     pub(super) fn move_towards_quotas(
         &self,
         owners: &mut [u16],
@@ -87,11 +87,16 @@ impl SlotTable {
     }
 }
 
-/// All slot numbers as ranges, in descending order of the time at which their owner in `owners` has received them.
+/// Ranges of all slot numbers, most recently acquired first. Slots whose older keys exist only in an old copy come last,
+/// because a migration to a third node would invalidate that copy.
 fn latest_first(owners: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
     let mut ranges: Vec<(u64, Range<usize>)> = Vec::new();
     for (number, (owner, slot)) in owners.iter().zip(slots).enumerate() {
-        let epoch = if *owner == slot.owner { slot.epoch } else { u64::MAX };
+        let epoch = match slot.old_copy {
+            Some(_) if slot.continues == 0 => 0,
+            _ if *owner == slot.owner => slot.epoch,
+            _ => u64::MAX,
+        };
         match ranges.last_mut() {
             Some((last, range)) if *last == epoch => range.end += 1,
             _ => ranges.push((epoch, number..number + 1)),

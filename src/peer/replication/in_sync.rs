@@ -34,7 +34,7 @@ const PERIOD_PER_MEMBER_MS: u64 = 50;
 const SETTLE_MS: u64 = 20;
 /// Concurrent first copies from this node.
 const COPIES_MAX: usize = 2;
-/// Time for which the plan avoids a node that had no memory for a single slot.
+/// Time for which the plan avoids a node that has refused even a one-slot batch for lack of memory.
 const OUT_OF_MEMORY_MS: u64 = 10_000;
 
 /// Keeps the in-sync members of this node's slots as the slot table wants them.

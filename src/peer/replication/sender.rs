@@ -25,7 +25,7 @@ const GATHER_MS: u64 = 3;
 const IDLE_GATHER_MS: u64 = 10;
 /// Time without changes from which the longer pause is used.
 const IDLE_AFTER_MS: u64 = 1_000;
-/// A larger buffer is not kept for the next message. Each page of a new one would cause a fault.
+/// Message buffers up to this size are reused, which avoids page faults.
 const RETAINED_BYTES_MAX: usize = 4 * MESSAGE_BYTES;
 /// Timeout of the request that opens a stream.
 const OPEN_TIMEOUT_MS: u64 = 2_000;

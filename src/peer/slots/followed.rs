@@ -13,10 +13,11 @@ use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{MembershipState, SlotTable};
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
 
-/// Two nodes estimate the size of the same keys differently, by less than this part of it.
-const ESTIMATE_ERROR_SHARE: u64 = 32;
-/// Part of the planned outdated copies that is purged when a copy is refused. The primary retries a dozen times at once.
-const PURGED_SHARE: usize = 64;
+/// Two nodes estimate the size of the same keys differently. A difference of 1/N counts as no growth. It must stay below
+/// the excess that a replica tolerates.
+const ESTIMATE_ERROR_DIVISOR: u64 = 128;
+/// Each refusal purges 1/N of the planned outdated copies. The primary retries up to a dozen times in quick succession.
+const PURGED_DIVISOR: usize = 64;
 
 /// The copies that this node has of one primary's slots.
 #[derive(Default)]
@@ -133,11 +134,11 @@ impl SlotOwnership {
     /// Additional memory for copies of slots with about `bytes`. They replace the keys that this node has there.
     pub fn copy_growth_bytes(&self, slots: &SlotSet, bytes: u64) -> u64 {
         let present: u64 = slots.iter().map(|slot| self.hub.keyspace.slot_bytes(slot)).sum();
-        bytes.saturating_sub(present + present / ESTIMATE_ERROR_SHARE)
+        bytes.saturating_sub(present + present / ESTIMATE_ERROR_DIVISOR)
     }
 
     /// Whether there is room for copies of slots that need `growth_bytes`. If not, some outdated copies of other slots
-    /// are purged. They only shorten a later transfer, and must not prevent this one.
+    /// are purged. Outdated copies only speed up a later transfer, so they must not block this one.
     pub fn admits_copies(&self, slots: &SlotSet, growth_bytes: u64) -> bool {
         let (mut state, keyspace) = (self.state.lock(), &self.hub.keyspace);
         let copies = &state.copies;
@@ -150,7 +151,7 @@ impl SlotOwnership {
             let others = copies.outdated.without(slots);
             let mut purged = others.without(&copies.planned);
             if purged.is_empty() {
-                purged = others.iter().take(others.len().div_ceil(PURGED_SHARE)).collect();
+                purged = others.iter().take(others.len().div_ceil(PURGED_DIVISOR)).collect();
             }
             self.purge_outdated(&mut state, &purged);
         }
