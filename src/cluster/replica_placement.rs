@@ -22,7 +22,7 @@ const STRIPE_SLOTS: usize = 16;
 const SHORT_STRIPE_SLOTS: usize = 4;
 /// Number of candidates from which on the stripes are short.
 const SHORT_STRIPES_FROM: usize = 33;
-/// While some nodes have no memory left, the others may exceed their limit by 1/N.
+/// While some nodes have no memory left, the others may exceed their number of replica slots by 1/32.
 const OVERFLOW_DIVISOR: u32 = 32;
 
 /// Whether present replicas move from nodes above their limit to others.
@@ -51,7 +51,7 @@ pub fn place_replicas(
     let stripe_slots = if candidates.len() < SHORT_STRIPES_FROM { STRIPE_SLOTS } else { SHORT_STRIPE_SLOTS };
     let mut placement = Placement::new(candidates, count, stripe_slots as u32);
     if let Rebalance::Now { out_of_memory: out_of_memory @ [_, ..] } = rebalance {
-        placement.avoid(out_of_memory);
+        placement.avoid_full_nodes(out_of_memory);
     }
     let mut parts = parts_of(owners, present, stripe_slots);
     parts.retain(|part| usize::from(part.owner) < candidates.len());
@@ -184,7 +184,7 @@ impl Placement {
     }
 
     /// Shifts new replicas from these nodes to the others.
-    fn avoid(&mut self, out_of_memory: &[u16]) {
+    fn avoid_full_nodes(&mut self, out_of_memory: &[u16]) {
         for (index, node) in (0..).zip(&mut self.nodes) {
             node.is_out_of_memory = out_of_memory.contains(&index);
             node.limit += node.limit / OVERFLOW_DIVISOR;

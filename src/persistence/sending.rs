@@ -26,7 +26,7 @@ use crate::store::snapshot::changed_keys::{ChangedKey, ChangedKeys};
 const UNSENT_MAX_BYTES: usize = 256 * 1024;
 /// Longest wait for a client that does not read or load, as `repl-timeout` in Redis.
 const TIMEOUT_MS: u64 = 60_000;
-/// Time between two signs of life.
+/// Time between two heartbeats.
 const KEEPALIVE_MS: u64 = 1_000;
 const POLL: Duration = Duration::from_millis(1);
 /// Pause if no key has changed.

@@ -302,7 +302,7 @@ mod tests {
     }
 
     /// Number of entries in CLUSTER SLOTS.
-    fn owner_ranges(table: &SlotTable) -> usize {
+    fn cluster_slots_entries(table: &SlotTable) -> usize {
         table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum()
     }
 
@@ -393,14 +393,14 @@ mod tests {
             ] {
                 let version = table.apply(&change).expect("a change that fits");
                 attach_all(&mut table);
-                let (ranges, changes) = (owner_ranges(&table), table.version - version);
+                let (ranges, changes) = (cluster_slots_entries(&table), table.version - version);
                 assert!(ranges < 40 && changes < 80, "{ranges} ranges after {changes} changes");
             }
         }
     }
 
     #[test]
-    fn a_join_spares_the_slots_whose_keys_only_an_absent_node_has() {
+    fn a_join_does_not_move_slots_whose_only_copy_is_on_a_failed_node() {
         let mut table = replicated(5, 1);
         for number in [0, 1] {
             table.apply(&TableChange::Leave { id: member(number).id, incarnation: 1 }).expect("a member");
@@ -423,7 +423,7 @@ mod tests {
             table.apply(&TableChange::Join(member(5 + number))).expect("a new member");
             attach_all(&mut table);
         }
-        assert!(owner_ranges(&table) <= 20, "{} ranges", owner_ranges(&table));
+        assert!(cluster_slots_entries(&table) <= 20, "{} ranges", cluster_slots_entries(&table));
     }
 
     #[test]
@@ -434,7 +434,7 @@ mod tests {
             let copied: usize = attach_all(&mut table).iter().sum();
             let share = 2 * SLOT_COUNT / usize::from(count + 1);
             assert!(copied < share * 11 / 10, "{count} nodes: {copied} slots for a share of {share}");
-            let ranges = owner_ranges(&table);
+            let ranges = cluster_slots_entries(&table);
             assert!(ranges <= 2 * table.members.len(), "{count} nodes: {ranges} ranges");
         }
     }

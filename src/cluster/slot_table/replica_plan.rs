@@ -44,7 +44,7 @@ impl SlotTable {
         }
         let out_of_memory: &Vec<u16> =
             &out_of_memory.iter().filter_map(|id| Some(self.index_of(*id)? as u16)).collect();
-        // The choice of owners depends on the replicas. If both moved at once, each would undo the other.
+        // Replicas are rebalanced after the owners, because each hand-over changes the replica counts of two nodes.
         let rebalance =
             if misplaced.is_empty() { Rebalance::Now { out_of_memory } } else { Rebalance::Later };
         let mut wanted =
@@ -77,7 +77,7 @@ impl SlotTable {
             needs.transfer(owner, successor);
         }
         let mut members = 0..candidates.len() as u16;
-        for number in latest_first(owners, slots).into_iter().flatten() {
+        for number in slots_by_recency(owners, slots).into_iter().flatten() {
             if needs.of(owners[number]) < 0 {
                 let Some(next) = needs.first_in_need(members.clone()) else { return };
                 members.start = next;
@@ -89,7 +89,7 @@ impl SlotTable {
 
 /// Ranges of all slot numbers, most recently acquired first. Slots whose older keys exist only in an old copy come last,
 /// because a migration to a third node would invalidate that copy.
-fn latest_first(owners: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
+fn slots_by_recency(owners: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
     let mut ranges: Vec<(u64, Range<usize>)> = Vec::new();
     for (number, (owner, slot)) in owners.iter().zip(slots).enumerate() {
         let epoch = match slot.old_copy {

@@ -50,7 +50,7 @@ const PRESSURE_MS: u64 = 500;
 const PRESSURE_PERIOD_MS: u64 = 50;
 /// Bytes of lost keys that are reported at a time. The copies of slots with further ones end.
 const MISSING_MAX_BYTES: usize = 64 * 1024;
-/// A stream without messages for this long has ended. A primary sends signs of life.
+/// A stream without messages for this long has ended. An idle primary sends heartbeats.
 const STREAM_IDLE_MS: u64 = 10_000;
 
 /// The copies that this node has as a replica, by primary.

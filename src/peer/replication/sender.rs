@@ -61,7 +61,7 @@ pub async fn seal_blocks(node: Arc<Node>) {
     }
 }
 
-/// Seals these shards, given as bits, until their units are complete. Skips a shard that a command or script holds:
+/// Encodes all pending changes of the shards in this bit mask. Skips a shard that a command or script has locked:
 /// waiting for its lock would delay the replication of all other shards.
 fn seal_units(keyspace: &Keyspace, shards: u64) {
     for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
@@ -96,7 +96,8 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
                 }
                 buffer = reclaim(message);
             } else if streams.open_stream(to).is_some() {
-                // Without a signal, the replica may have stopped to respond, or needs a sign of life.
+                // After the timeout, the next call sends a heartbeat or detects an unresponsive replica. An idle stream
+                // frees its buffer.
                 if timeout(Duration::from_millis(KEEPALIVE_MS), wake.notified()).await.is_err() {
                     buffer = Vec::new();
                 }

@@ -13,10 +13,10 @@ use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{MembershipState, SlotTable};
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
 
-/// Two nodes estimate the size of the same keys differently. A difference of 1/N counts as no growth. It must stay below
-/// the excess that a replica tolerates.
+/// Primary and replica estimate the size of a slot independently, so a difference of up to 1/128 is treated as noise.
+/// This margin must be smaller than the 1/64 by which a replica may exceed `maxmemory`.
 const ESTIMATE_ERROR_DIVISOR: u64 = 128;
-/// Each refusal purges 1/N of the planned outdated copies. The primary retries up to a dozen times in quick succession.
+/// Each refusal purges 1/64 of the planned outdated copies. The primary retries up to a dozen times in quick succession.
 const PURGED_DIVISOR: usize = 64;
 
 /// The copies that this node has of one primary's slots.

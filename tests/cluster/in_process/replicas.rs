@@ -537,7 +537,7 @@ fn an_outdated_copy_receives_only_the_difference() {
 
 /// A full node is in this state after a restart with its snapshot.
 #[test]
-fn outdated_copies_do_not_keep_a_full_node_from_renewing_them() {
+fn a_full_replica_can_resync_its_outdated_copies() {
     let mut copied = Copied::new();
     let (hubs, ownership) =
         ([&copied.primary.hub, &copied.replica.hub].map(Arc::clone), Arc::clone(&copied.ownership));
