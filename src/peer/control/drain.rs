@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
 use crate::hub::cluster::AdminError;
+use crate::peer::control::linger::Linger;
 use crate::peer::node::Node;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::table_client::SubmitError;
@@ -21,10 +22,6 @@ use crate::peer::table_client::SubmitError;
 const CHECK_MS: u64 = 1_000;
 /// Pause before a retry.
 const RETRY_MS: u64 = 100;
-/// Time for which a node without slots still redirects connected clients. Some clients learn of a migration
-/// only from MOVED, and need a command for one of the last slots to get it. With 2 s, node-redis lost
-/// commands under full load.
-const LINGER_MS: u64 = 5_000;
 /// Time limit for another node to vote in the place of a leaving one.
 const DEMOTION_TIMEOUT_MS: u64 = 5_000;
 /// Time without a target for the slots after which a drain fails. Enough for a replacement node that is
@@ -208,50 +205,42 @@ fn is_superseded(node: &Arc<Node>) -> bool {
     node.ownership().table().member(node.id()).is_some_and(|known| known.incarnation > node.incarnation())
 }
 
-/// Leaves the cluster after a drain, when this node has had no slots for `LINGER_MS` or has no clients.
-/// Until then it redirects clients to the new owners. After `CLUSTER UNDRAIN` the node may join and drain
-/// again.
+/// Leaves the cluster after a drain, when this node has no slots and its [`Linger`] is over. After `CLUSTER UNDRAIN`
+/// the node may join and drain again.
 pub async fn leave_when_drained(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
-    let mut empty_since_ns = None;
-    let mut has_drained = false;
+    let (mut draining_since_ms, mut linger) = (None, None);
     loop {
         let table = tables.borrow_and_update().clone();
         let state = table.current_member(node.id(), node.incarnation()).map(|member| member.state);
         let is_draining = state == Some(MembershipState::Draining);
         if is_draining {
             node.local().set_state(MembershipState::Draining);
-        } else if has_drained && state == Some(MembershipState::Active) {
+        } else if draining_since_ms.is_some() && state == Some(MembershipState::Active) {
             // An operator has cancelled the drain at another node.
             node.local().set_state(MembershipState::Active);
         }
-        has_drained = is_draining;
-        let now_ns = node.clock().boot_ns();
-        empty_since_ns = match empty_since_ns {
-            _ if !is_draining || !table.merged_ranges(node.id()).is_empty() => None,
-            None => Some(now_ns),
-            since => since,
-        };
-        if empty_since_ns.is_some_and(|since_ns| has_lingered(&node, since_ns)) {
+        let now_ms = node.clock().boot_ns() / 1_000_000;
+        draining_since_ms = is_draining.then(|| draining_since_ms.unwrap_or(now_ms));
+        linger = draining_since_ms.filter(|_| table.merged_ranges(node.id()).is_empty()).map(|since_ms| {
+            let deadline_ms = since_ms + node.hub().config.load().cluster_drain_timeout * 1_000;
+            linger.unwrap_or_else(|| Linger::new(now_ms, deadline_ms))
+        });
+        if linger.as_mut().is_some_and(|linger| linger.is_over(&node)) {
             leave(&node).await;
             node.local().set_departed();
             if node.local().departed().wait_for(|departed| !*departed).await.is_err() {
                 return;
             }
-            (empty_since_ns, has_drained) = (None, false);
+            (draining_since_ms, linger) = (None, None);
             continue;
         }
-        let pause_ms = if empty_since_ns.is_some() { RETRY_MS } else { CHECK_MS };
+        let pause_ms = if linger.is_some() { RETRY_MS } else { CHECK_MS };
         let changed = timeout(Duration::from_millis(pause_ms), tables.changed()).await;
         if matches!(changed, Ok(Err(_))) {
             return;
         }
     }
-}
-
-/// Whether a node that has had no slots since this time on the boot clock need not redirect clients any longer.
-pub(super) fn has_lingered(node: &Node, since_ns: u64) -> bool {
-    node.clock().boot_ns() >= since_ns + LINGER_MS * 1_000_000 || node.hub().clients.connected() == 0
 }
 
 /// Removes this node from the slot table, and waits a little until another node votes in its place.

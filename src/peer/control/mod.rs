@@ -12,6 +12,7 @@
 //! - `drain`: migrates all slots to other nodes and leaves the cluster
 //! - `restart`: leaves the slots to other nodes until this one returns with its snapshot
 //! - `late_nodes`: the leader's wait for such nodes after a restart of all
+//! - `linger`: the time for which a node without slots still redirects clients
 //! - `admin`: performs the requests of operators
 //! - `cleanup`: purges the keys of lost slots
 //! - `status`: publishes the status of this node
@@ -24,6 +25,7 @@ pub(super) mod cleanup;
 pub mod controller;
 pub(super) mod drain;
 mod late_nodes;
+mod linger;
 pub(super) mod reconnect;
 pub mod recovery;
 pub(super) mod registration;

@@ -13,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{SlotTable, TableChange};
 use crate::hub::cluster::AdminError;
-use crate::peer::control::drain::{has_lingered, pass_vote_on};
+use crate::peer::control::drain::pass_vote_on;
+use crate::peer::control::linger::Linger;
 use crate::peer::node::Node;
 use crate::peer::replication::handover::HandOver;
 use crate::peer::rpc::message::RpcRequest;
@@ -116,9 +117,11 @@ async fn install_everywhere(node: &Arc<Node>) {
 }
 
 async fn linger(node: &Arc<Node>) {
-    let since_ns = node.clock().boot_ns();
+    let (now_ms, config) = (node.clock().boot_ns() / 1_000_000, node.hub().config.load());
+    let limit_ms = config.cluster_drain_timeout.min(config.cluster_restart_grace) * 1_000;
+    let mut linger = Linger::new(now_ms, now_ms + limit_ms);
     pass_vote_on(node).await;
-    while !has_lingered(node, since_ns) {
+    while !linger.is_over(node) {
         sleep(Duration::from_millis(RETRY_MS)).await;
     }
     node.local().set_departed();

@@ -102,6 +102,44 @@ fn a_stopping_node_migrates_its_keys_to_the_others() {
     }
 }
 
+/// Valkey GLIDE learns one slot per MOVED, and does not retry a request that meets the end of its connection.
+#[test]
+fn a_stopping_node_stays_while_clients_need_redirects() {
+    const QUIET: Duration = Duration::from_secs(1);
+    let limits = ["--cluster-drain-timeout", "120", "--cluster-restart-grace", "120"];
+    for storage in [&[][..], &["--dir", "{dir}"]] {
+        let mut cluster = Cluster::start(3, &[&limits, storage].concat());
+        cluster.wait_ok();
+        let mut client = cluster.connect(0);
+        let key = (0..1_000)
+            .map(|number| format!("key:{number}"))
+            .find(|key| !client.cmd(&["GET", key]).is_error());
+        let key = key.expect("the node owns a key");
+        let mut redirected = Instant::now();
+        cluster.signal(0, "TERM");
+        cluster.wait("the node has handed over its slots", || {
+            redirected = Instant::now();
+            client.cmd(&["GET", &key]).is_error()
+        });
+        let began = Instant::now();
+        // A busy machine may interrupt the requests for so long that the node is right to leave.
+        let mut was_quiet = false;
+        while began.elapsed() < Duration::from_secs(8) && !was_quiet {
+            let sent = Instant::now();
+            client.send(&["GET", &key]);
+            let reply = client.try_receive();
+            was_quiet = redirected.elapsed() >= QUIET;
+            match reply {
+                Ok(Frame::Error(text)) if text.starts_with("MOVED") => redirected = sent,
+                Ok(_) => {}
+                Err(error) => assert!(was_quiet, "{error} after {:?}\n{}", began.elapsed(), cluster.output()),
+            }
+            thread::sleep(QUIET / 100);
+        }
+        assert_eq!(cluster.wait_exit(0), Some(0));
+    }
+}
+
 #[test]
 fn slots_of_a_crashed_node_are_served_again() {
     let mut cluster = Cluster::start(3, &[]);

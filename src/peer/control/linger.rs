@@ -1,0 +1,79 @@
+//! Linger: a node that has handed over all its slots keeps its connections open, and redirects clients with MOVED.
+//!
+//! A request that is on its way when the connection closes gets no reply, and not every client retries it. So the
+//! node stays while clients still send it requests for its former slots.
+
+use std::sync::atomic::Ordering;
+
+use crate::peer::node::Node;
+
+/// Shortest linger while clients are connected. Some clients learn of a migration only from MOVED, and need a command
+/// for one of the last slots to get it. With 2 s, node-redis lost commands under full load.
+const MIN_MS: u64 = 5_000;
+/// Time without a redirect after which the node assumes that its clients know the new owners.
+const QUIET_MS: u64 = 1_000;
+/// Longest linger. Valkey GLIDE reads the slot table at most every 15 s, and until then learns one slot per MOVED.
+/// A client without cluster support never learns any.
+const MAX_MS: u64 = 20_000;
+/// Time before a deadline in which redirects no longer extend the linger. The node needs it to leave or to restart.
+const RESERVE_MS: u64 = 10_000;
+
+/// Decides when a node without slots may close its connections. All times are milliseconds on the boot clock.
+pub(super) struct Linger {
+    earliest_end_ms: u64,
+    latest_end_ms: u64,
+    /// The node's count of redirects at the last check.
+    redirects: u64,
+    redirected_at_ms: u64,
+}
+
+impl Linger {
+    /// Starts when the node has handed over its last slot. The shutdown or restart should be complete at `deadline_ms`.
+    pub(super) fn new(now_ms: u64, deadline_ms: u64) -> Self {
+        Self {
+            earliest_end_ms: now_ms + MIN_MS,
+            latest_end_ms: deadline_ms.saturating_sub(RESERVE_MS).min(now_ms + MAX_MS),
+            redirects: 0,
+            redirected_at_ms: now_ms,
+        }
+    }
+
+    /// Whether the node need not redirect clients any longer. Call it several times within `QUIET_MS`.
+    pub(super) fn is_over(&mut self, node: &Node) -> bool {
+        let redirects = node.hub().cluster.counters.redirects.load(Ordering::Relaxed);
+        node.hub().clients.connected() == 0 || self.is_over_at(node.clock().boot_ns() / 1_000_000, redirects)
+    }
+
+    fn is_over_at(&mut self, now_ms: u64, redirects: u64) -> bool {
+        if redirects != self.redirects {
+            (self.redirects, self.redirected_at_ms) = (redirects, now_ms);
+        }
+        now_ms >= self.earliest_end_ms && now_ms >= self.latest_end_ms.min(self.redirected_at_ms + QUIET_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the duration of a linger. The other arguments count from its start, too.
+    fn duration_ms(last_redirect_ms: u64, deadline_ms: u64) -> Option<u64> {
+        let start_ms = 500_000;
+        let mut linger = Linger::new(start_ms, start_ms + deadline_ms);
+        (0..60_000).step_by(100).find(|ms| linger.is_over_at(start_ms + ms, 77 + last_redirect_ms.min(*ms)))
+    }
+
+    #[test]
+    fn redirects_extend_the_linger_up_to_its_maximum() {
+        assert_eq!(duration_ms(0, 120_000), Some(5_000));
+        assert_eq!(duration_ms(3_000, 120_000), Some(5_000));
+        assert_eq!(duration_ms(15_500, 120_000), Some(16_500));
+        assert_eq!(duration_ms(u32::MAX.into(), 120_000), Some(20_000));
+    }
+
+    #[test]
+    fn redirects_do_not_use_the_time_before_a_deadline() {
+        assert_eq!(duration_ms(u32::MAX.into(), 22_000), Some(12_000));
+        assert_eq!(duration_ms(u32::MAX.into(), 0), Some(5_000));
+    }
+}
