@@ -209,30 +209,33 @@ fn is_superseded(node: &Arc<Node>) -> bool {
 /// the node may join and drain again.
 pub async fn leave_when_drained(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
-    let (mut draining_since_ms, mut linger) = (None, None);
+    let (mut linger, mut deadline_ms) = (None, None);
+    let mut has_drained = false;
     loop {
         let table = tables.borrow_and_update().clone();
         let state = table.current_member(node.id(), node.incarnation()).map(|member| member.state);
         let is_draining = state == Some(MembershipState::Draining);
         if is_draining {
             node.local().set_state(MembershipState::Draining);
-        } else if draining_since_ms.is_some() && state == Some(MembershipState::Active) {
+        } else if has_drained && state == Some(MembershipState::Active) {
             // An operator has cancelled the drain at another node.
             node.local().set_state(MembershipState::Active);
         }
+        has_drained = is_draining;
         let now_ms = node.clock().boot_ns() / 1_000_000;
-        draining_since_ms = is_draining.then(|| draining_since_ms.unwrap_or(now_ms));
-        linger = draining_since_ms.filter(|_| table.merged_ranges(node.id()).is_empty()).map(|since_ms| {
-            let deadline_ms = since_ms + node.hub().config.load().cluster_drain_timeout * 1_000;
-            linger.unwrap_or_else(|| Linger::new(now_ms, deadline_ms))
+        // Only the drain of a shutdown has a time limit.
+        deadline_ms = node.hub().shutdown_signal.requested().map(|_| {
+            deadline_ms.unwrap_or_else(|| now_ms + node.hub().config.load().cluster_drain_timeout * 1_000)
         });
-        if linger.as_mut().is_some_and(|linger| linger.is_over(&node)) {
+        let is_empty = is_draining && table.merged_ranges(node.id()).is_empty();
+        linger = is_empty.then(|| linger.unwrap_or_else(|| Linger::new(now_ms)));
+        if linger.as_mut().is_some_and(|linger| linger.is_over(&node, deadline_ms)) {
             leave(&node).await;
             node.local().set_departed();
             if node.local().departed().wait_for(|departed| !*departed).await.is_err() {
                 return;
             }
-            (draining_since_ms, linger) = (None, None);
+            (linger, has_drained) = (None, false);
             continue;
         }
         let pause_ms = if linger.is_some() { RETRY_MS } else { CHECK_MS };

@@ -20,35 +20,33 @@ const RESERVE_MS: u64 = 10_000;
 
 /// Decides when a node without slots may close its connections. All times are milliseconds on the boot clock.
 pub(super) struct Linger {
-    earliest_end_ms: u64,
-    latest_end_ms: u64,
+    began_at_ms: u64,
     /// The node's count of redirects at the last check.
     redirects: u64,
     redirected_at_ms: u64,
 }
 
 impl Linger {
-    /// Starts when the node has handed over its last slot. The shutdown or restart should be complete at `deadline_ms`.
-    pub(super) fn new(now_ms: u64, deadline_ms: u64) -> Self {
-        Self {
-            earliest_end_ms: now_ms + MIN_MS,
-            latest_end_ms: deadline_ms.saturating_sub(RESERVE_MS).min(now_ms + MAX_MS),
-            redirects: 0,
-            redirected_at_ms: now_ms,
-        }
+    /// Starts when the node has handed over its last slot.
+    pub(super) fn new(now_ms: u64) -> Self {
+        Self { began_at_ms: now_ms, redirects: 0, redirected_at_ms: now_ms }
     }
 
-    /// Whether the node need not redirect clients any longer. Call it several times within `QUIET_MS`.
-    pub(super) fn is_over(&mut self, node: &Node) -> bool {
+    /// Whether the node need not redirect clients any longer. A shutdown or restart must be complete at `deadline_ms`.
+    /// Call it several times within `QUIET_MS`.
+    pub(super) fn is_over(&mut self, node: &Node, deadline_ms: Option<u64>) -> bool {
         let redirects = node.hub().cluster.counters.redirects.load(Ordering::Relaxed);
-        node.hub().clients.connected() == 0 || self.is_over_at(node.clock().boot_ns() / 1_000_000, redirects)
+        let now_ms = node.clock().boot_ns() / 1_000_000;
+        node.hub().clients.connected() == 0 || self.is_over_at(now_ms, redirects, deadline_ms)
     }
 
-    fn is_over_at(&mut self, now_ms: u64, redirects: u64) -> bool {
+    fn is_over_at(&mut self, now_ms: u64, redirects: u64, deadline_ms: Option<u64>) -> bool {
         if redirects != self.redirects {
             (self.redirects, self.redirected_at_ms) = (redirects, now_ms);
         }
-        now_ms >= self.earliest_end_ms && now_ms >= self.latest_end_ms.min(self.redirected_at_ms + QUIET_MS)
+        let is_quiet = now_ms >= self.redirected_at_ms + QUIET_MS;
+        let is_late = deadline_ms.is_some_and(|deadline_ms| now_ms + RESERVE_MS >= deadline_ms);
+        now_ms >= self.began_at_ms + if is_quiet || is_late { MIN_MS } else { MAX_MS }
     }
 }
 
@@ -57,23 +55,25 @@ mod tests {
     use super::*;
 
     /// Returns the duration of a linger. The other arguments count from its start, too.
-    fn duration_ms(last_redirect_ms: u64, deadline_ms: u64) -> Option<u64> {
+    fn duration_ms(last_redirect_ms: u64, deadline_ms: Option<u64>) -> Option<u64> {
         let start_ms = 500_000;
-        let mut linger = Linger::new(start_ms, start_ms + deadline_ms);
-        (0..60_000).step_by(100).find(|ms| linger.is_over_at(start_ms + ms, 77 + last_redirect_ms.min(*ms)))
+        let (mut linger, deadline_ms) = (Linger::new(start_ms), deadline_ms.map(|ms| start_ms + ms));
+        let is_over =
+            |ms: &u64| linger.is_over_at(start_ms + ms, 77 + last_redirect_ms.min(*ms), deadline_ms);
+        (0..60_000).step_by(100).find(is_over)
     }
 
     #[test]
     fn redirects_extend_the_linger_up_to_its_maximum() {
-        assert_eq!(duration_ms(0, 120_000), Some(5_000));
-        assert_eq!(duration_ms(3_000, 120_000), Some(5_000));
-        assert_eq!(duration_ms(15_500, 120_000), Some(16_500));
-        assert_eq!(duration_ms(u32::MAX.into(), 120_000), Some(20_000));
+        assert_eq!(duration_ms(0, None), Some(5_000));
+        assert_eq!(duration_ms(3_000, None), Some(5_000));
+        assert_eq!(duration_ms(15_500, None), Some(16_500));
+        assert_eq!(duration_ms(u64::MAX, None), Some(20_000));
     }
 
     #[test]
     fn redirects_do_not_use_the_time_before_a_deadline() {
-        assert_eq!(duration_ms(u32::MAX.into(), 22_000), Some(12_000));
-        assert_eq!(duration_ms(u32::MAX.into(), 0), Some(5_000));
+        assert_eq!(duration_ms(u64::MAX, Some(22_000)), Some(12_000));
+        assert_eq!(duration_ms(u64::MAX, Some(0)), Some(5_000));
     }
 }

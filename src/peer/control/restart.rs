@@ -21,8 +21,9 @@ use crate::peer::rpc::message::RpcRequest;
 
 /// Time limit for leaving the slot table. After it the node stops as a member, with its snapshot.
 const LEAVE_MS: u64 = 5_000;
-/// Longest wait until the other nodes have the new table.
-const ANNOUNCE_MS: u64 = 200;
+/// Longest wait until the other nodes have the new table. A node without it redirects clients back to this one, which
+/// uses up their retries within milliseconds.
+const ANNOUNCE_MS: u64 = 1_500;
 /// Pause before a retry.
 const RETRY_MS: u64 = 20;
 
@@ -118,10 +119,10 @@ async fn install_everywhere(node: &Arc<Node>) {
 
 async fn linger(node: &Arc<Node>) {
     let (now_ms, config) = (node.clock().boot_ns() / 1_000_000, node.hub().config.load());
-    let limit_ms = config.cluster_drain_timeout.min(config.cluster_restart_grace) * 1_000;
-    let mut linger = Linger::new(now_ms, now_ms + limit_ms);
+    let deadline_ms = now_ms + config.cluster_drain_timeout.min(config.cluster_restart_grace) * 1_000;
+    let mut linger = Linger::new(now_ms);
     pass_vote_on(node).await;
-    while !linger.is_over(node) {
+    while !linger.is_over(node, Some(deadline_ms)) {
         sleep(Duration::from_millis(RETRY_MS)).await;
     }
     node.local().set_departed();
