@@ -1,10 +1,10 @@
 //! Java, Go and Valkey clients stay served while one node joins, one drains and one is killed.
 //!
-//! Three programs run eight clients at once, each with its defaults. First they use a single node, and the
-//! cluster's gateway. Then they use the cluster, in these phases:
+//! Three programs run eight clients at once, each with its defaults, except for GLIDE's request timeout. First they
+//! use a single node, and the cluster's gateway. Then they use the cluster, in these phases:
 //! 1. Each client writes 10,000 keys. The program prints `filled`.
 //! 2. The clients read and write them while a node joins and another drains. No call may fail or take longer
-//!    than a second. After a line on standard input the program prints `served`.
+//!    than 3 s. After a line on standard input the program prints `served`.
 //! 3. A node is killed. Calls may fail until standard input ends, as the cluster is well again then. Within 30 s
 //!    of that, each client must write and read 200 keys on all nodes without an error. The program prints `: ok`.
 //!

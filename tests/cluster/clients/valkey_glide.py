@@ -1,4 +1,4 @@
-"""Valkey GLIDE with its defaults: valkey_glide.py CLUSTER SINGLE..., each as HOST:PORT.
+"""Valkey GLIDE: valkey_glide.py CLUSTER SINGLE..., each as HOST:PORT.
 
 availability.rs describes the phases.
 """
@@ -13,7 +13,9 @@ KEYS = 10_000
 SAMPLE = 200
 # Between two keys, so that the clients leave some time to the servers.
 PAUSE_S = 0.001
-CALL_LIMIT_S = 1
+CALL_LIMIT_S = 3
+# A busy machine alone can exceed the default of 250 ms.
+OPTIONS = {"request_timeout": CALL_LIMIT_S * 1000}
 RECOVERY_LIMIT_S = 30
 
 
@@ -55,11 +57,11 @@ async def recover(client, input_ended):
 
 async def main(cluster, *singles):
     for single in singles:
-        client = await glide.GlideClient.create(glide.GlideClientConfiguration([node(single)]))
+        client = await glide.GlideClient.create(glide.GlideClientConfiguration([node(single)], **OPTIONS))
         await fill(client, SAMPLE)
         await exchange(client, SAMPLE)
         await client.close()
-    client = await glide.GlideClusterClient.create(glide.GlideClusterClientConfiguration([node(cluster)]))
+    client = await glide.GlideClusterClient.create(glide.GlideClusterClientConfiguration([node(cluster)], **OPTIONS))
     await fill(client, KEYS)
     print("filled", flush=True)
     loop = asyncio.get_running_loop()

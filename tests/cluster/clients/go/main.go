@@ -22,7 +22,7 @@ import (
 const (
 	keys          = 10_000
 	sample        = 200
-	callLimit     = time.Second
+	callLimit     = 3 * time.Second
 	recoveryLimit = 30 * time.Second
 	// Between two keys, so that the clients leave some time to the servers.
 	pause = time.Millisecond

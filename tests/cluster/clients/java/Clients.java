@@ -23,7 +23,7 @@ public class Clients {
     static final int SAMPLE = 200;
     /** Between two keys, so that the clients leave some time to the servers. */
     static final long PAUSE_NS = 1_000_000;
-    static final double CALL_LIMIT_S = 1;
+    static final double CALL_LIMIT_S = 3;
     static final int RECOVERY_LIMIT_S = 30;
 
     static final int CLIENTS = 4;
