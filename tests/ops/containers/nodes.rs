@@ -36,13 +36,14 @@ pub fn addresses(project: &Project<'_>) -> Vec<SocketAddr> {
     project.containers().iter().filter_map(running).collect()
 }
 
-/// Whether exactly these nodes form one healthy cluster, with the same slots everywhere and no migration.
+/// Whether exactly these nodes form one healthy cluster, with the same slots everywhere and a completed rebalance.
 pub fn form_one_cluster(addresses: &[SocketAddr]) -> bool {
     let count = addresses.len().to_string();
+    let pending = ["cluster_migrations_active", "cluster_slots_misplaced", "cluster_slots_under_replicated"];
     let well = |address: &SocketAddr| {
         info(*address, "cluster_state") == "ok"
             && info(*address, "cluster_known_nodes") == count
-            && info(*address, "cluster_migrations_active") == "0"
+            && pending.iter().all(|field| info(*address, field) == "0")
     };
     let map = |address: &SocketAddr| ask(*address, &["CLUSTER", "SLOTS"]).map(|slots| format!("{slots}"));
     let Some(first) = addresses.first() else { return false };
