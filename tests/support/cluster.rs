@@ -6,6 +6,7 @@
 
 use super::client::Client;
 pub use super::cluster_client::ClusterClient;
+use super::frame::Frame;
 use super::namespaces::Network;
 use larder::base::slot::{SLOT_COUNT, slot_of};
 use std::collections::HashMap;
@@ -422,14 +423,16 @@ impl Cluster {
         }
     }
 
+    /// A node's reply to an inline command; `None` if the node does not answer.
+    fn ask(&self, number: usize, line: &str) -> Option<Frame> {
+        let mut client = self.dial(number).ok()?;
+        client.try_send_raw(format!("{line}\r\n").as_bytes()).ok()?;
+        client.try_receive().ok()
+    }
+
     /// A field of a node's CLUSTER INFO; empty if the node does not answer.
     pub fn info(&self, number: usize, field: &str) -> String {
-        let Ok(mut client) = self.dial(number) else { return String::new() };
-        if client.try_send_raw(b"CLUSTER INFO\r\n").is_err() {
-            return String::new();
-        }
-        let Ok(reply) = client.try_receive() else { return String::new() };
-        let text = reply.text();
+        let text = self.ask(number, "CLUSTER INFO").map(|reply| reply.text()).unwrap_or_default();
         let found =
             text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned));
         found.unwrap_or_default()
@@ -451,10 +454,17 @@ impl Cluster {
                 3..=6 => 3,
                 _ => 5,
             };
+            // A dead node remains a voter for a moment after its removal from the slot table.
+            let ids: Vec<String> =
+                running.iter().filter_map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text())).collect();
+            let are_running = |listed: String| {
+                listed.split(',').count() == voters
+                    && listed.split(',').all(|id| ids.iter().any(|own| own == id))
+            };
             let well = |number: &usize| {
                 self.info(*number, "cluster_state") == "ok"
                     && self.info(*number, "cluster_known_nodes") == members
-                    && self.info(*number, "cluster_voters").split(',').count() == voters
+                    && are_running(self.info(*number, "cluster_voters"))
             };
             running.iter().all(well) && self.nodes_agree()
         })
@@ -463,10 +473,7 @@ impl Cluster {
     /// Whether all running nodes show the same slots and the rebalance has ended: each slot has its owner and its replicas.
     pub fn nodes_agree(&self) -> bool {
         let mut seen = self.running().into_iter().map(|number| {
-            let slots = self.dial(number).ok().and_then(|mut client| {
-                client.try_send_raw(b"CLUSTER SLOTS\r\n").ok()?;
-                client.try_receive().ok()
-            });
+            let slots = self.ask(number, "CLUSTER SLOTS");
             let pending =
                 ["cluster_migrations_active", "cluster_slots_misplaced", "cluster_slots_under_replicated"];
             (

@@ -13,25 +13,10 @@ const CLIENTS: usize = 4;
 const LOCKS_BEFORE: usize = 2_000;
 /// Locks that each of them tries to take in all.
 const LOCKS: usize = 4_000;
-/// Longest wait for a reply, so that a client notices a dead node.
-const REPLY_LIMIT: Duration = Duration::from_millis(500);
-/// Length of a pause that does not cost a replica its place: less than half a lease.
-const PAUSE: Duration = Duration::from_millis(600);
-/// A reply that does not wait arrives within this time.
+/// Longest wait for a reply. A suspended replica delays a reply for longer.
+const REPLY_LIMIT: Duration = Duration::from_secs(10);
+/// A reply that does not wait arrives within this time, unless the machine is busy.
 const SOON: Duration = Duration::from_millis(300);
-
-/// A cluster in which every slot has a replica.
-fn start(nodes: usize) -> Cluster {
-    let cluster = Cluster::start(nodes, &["--cluster-replicas", "1"]);
-    cluster.wait_ok();
-    wait_for_replicas(&cluster);
-    cluster
-}
-
-fn wait_for_replicas(cluster: &Cluster) {
-    let node = cluster.running()[0];
-    cluster.wait("every slot has a replica", || cluster.info(node, "cluster_slots_under_replicated") == "0");
-}
 
 /// Takes some of a client's locks. Returns those that were certainly granted.
 fn take_locks(client: &mut ClusterClient, owner: usize, numbers: std::ops::Range<usize>) -> Vec<String> {
@@ -45,9 +30,9 @@ fn is_ok(reply: Option<Frame>) -> bool {
 
 #[test]
 fn granted_locks_survive_the_death_of_their_node() {
-    let mut cluster = start(3);
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.wait_ok();
     let mut clients: Vec<ClusterClient> = (0..CLIENTS).map(|_| cluster.client()).collect();
-    clients.iter_mut().for_each(|client| client.limit_replies(REPLY_LIMIT));
     let mut granted: Vec<String> = Vec::new();
     for (owner, client) in clients.iter_mut().enumerate() {
         granted.extend(take_locks(client, owner, 0..LOCKS_BEFORE));
@@ -75,7 +60,9 @@ fn follower(cluster: &Cluster) -> usize {
 
 #[test]
 fn only_exclusive_replies_wait_for_a_suspended_replica() {
-    let cluster = start(2);
+    // With this timeout, the replica stays in sync while it is suspended.
+    let cluster = Cluster::start(2, &["--cluster-node-timeout", "60000"]);
+    cluster.wait_ok();
     let replica = follower(&cluster);
     let mut client = cluster.connect(1 - replica);
     let is_local = |key: &String| client.cmd(&["SET", key, "v"]) == Frame::Simple("OK".to_owned());
@@ -83,17 +70,17 @@ fn only_exclusive_replies_wait_for_a_suspended_replica() {
     assert_eq!(client.cmd(&["WAIT", "1", "0"]).integer(), 1);
 
     cluster.signal(replica, "STOP");
-    client.limit_reading(SOON);
+    client.limit_reading(REPLY_LIMIT);
     client.send(&["SET", &key, "w"]);
     assert!(is_ok(client.try_receive().ok()), "a plain write does not wait");
     client.send(&["WAIT", "1", "50"]);
     assert_eq!(client.try_receive().expect("the timeout expires").integer(), 0);
     client.send(&["SET", &key, "x", "XX"]);
     client.send(&["GET", &key]);
+    client.limit_reading(SOON);
     assert!(client.try_receive().is_err(), "a conditional write waits, and so does the reply behind it");
-    thread::sleep(PAUSE.saturating_sub(SOON));
     cluster.signal(replica, "CONT");
-    client.limit_reading(10 * PAUSE);
+    client.limit_reading(REPLY_LIMIT);
     assert!(is_ok(client.try_receive().ok()), "{}", cluster.output());
     assert_eq!(client.receive().text(), "x");
     client.send(&["WAIT", "1", "0"]);

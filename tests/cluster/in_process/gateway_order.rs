@@ -201,8 +201,7 @@ fn local_requests_wait_for_forwarded_ones() {
     let log = Arc::new(Log::default());
     let owner = fake_node(&log, |log, request| {
         log.note(request);
-        // Long enough for the next request to arrive, and to be executed if the order were broken.
-        log.has("the next was answered", QUIET);
+        log.has("the owner may reply", LIMIT);
         reply_text(":1")
     });
     let stage = TestGateway::new([owner, owner]);
@@ -213,12 +212,12 @@ fn local_requests_wait_for_forwarded_ones() {
     send(&mut client, &stage.key, &["APPEND # bb"]);
     let mut other = Client::connect(stage.node.address).expect("the node");
     let began = Instant::now();
-    while began.elapsed() < QUIET / 2 {
-        if other.line(&format!("EXISTS {}", stage.key)).integer() != 0 {
-            log.note("the next was answered");
-            panic!("the second request was executed before the first was answered");
-        }
+    // Long enough for the next request to arrive, and to be executed if the order were broken.
+    while began.elapsed() < QUIET {
+        let exists = other.line(&format!("EXISTS {}", stage.key)).integer();
+        assert_eq!(exists, 0, "the second request was executed before the first was answered");
     }
+    log.note("the owner may reply");
     assert_eq!((client.reply().integer(), client.reply().integer()), (1, 2));
 }
 

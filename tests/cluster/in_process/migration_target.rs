@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 
 use larder::app;
 use larder::base::clock::Clock;
@@ -20,6 +20,7 @@ use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::migration::export::SlotExport;
 use larder::store::migration::send_buffer::SendBuffer;
+use tokio::runtime::Builder;
 
 const NOW_MS: u64 = 1_790_000_000_000;
 /// More keys than the target applies without yielding.
@@ -82,9 +83,7 @@ pub fn begin_copy(
         .expect("the source owns the slot");
     let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
     while copy.has_old_keys() {
-        let Ok(RpcResponse::OldKeys { keys, .. }) = finish(pin!(copy.list_old_keys(1))) else {
-            panic!("no list")
-        };
+        let Ok(RpcResponse::OldKeys { keys, .. }) = finish(copy.list_old_keys(1)) else { panic!("no list") };
         keys.iter().for_each(|key| export.compare(keyspace, key, 1, now_ms, &mut buffer));
     }
     while export.scan_step(keyspace, now_ms, &mut buffer) {}
@@ -97,18 +96,14 @@ pub fn begin_copy(
 /// Copies a slot without a network. Returns the number of keys that were sent.
 pub fn copy_slot(source: (NodeId, &Hub), target: (&Arc<Hub>, &Arc<SlotOwnership>), slot: Slot) -> u64 {
     let (mut copy, records) = begin_copy(source, target, slot);
-    let keys = finish(pin!(copy.apply((0, source.1.clock.wall_ms()), &records))).expect("valid records");
+    let keys = finish(copy.apply((0, source.1.clock.wall_ms()), &records)).expect("valid records");
     assert_eq!(copy.complete(1), Ok(Vec::new()));
     keys
 }
 
-/// The result of a future that only yields.
-pub fn finish<T>(mut future: std::pin::Pin<&mut impl Future<Output = T>>) -> T {
-    loop {
-        if let Poll::Ready(done) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return done;
-        }
-    }
+/// Runs a future to its end. It needs a timer, because it sleeps while another thread holds a shard's lock.
+pub fn finish<T>(future: impl Future<Output = T>) -> T {
+    Builder::new_current_thread().enable_time().build().expect("a runtime").block_on(future)
 }
 
 /// The aborted migration must not write into slots of the next one: deleted keys would come back.

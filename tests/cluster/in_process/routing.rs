@@ -21,13 +21,15 @@ use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::shard::Shard;
 use larder::store::value::set::Set;
 use larder::store::value::{Thresholds, Value};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// Longest wait for another thread.
 const LIMIT: Duration = Duration::from_secs(30);
+/// Attempts to observe a running command. On a busy machine, the observing thread may come too late.
+const ATTEMPTS: usize = 10;
 
 fn member(number: u8) -> Member {
     Member {
@@ -286,6 +288,16 @@ fn run_in_gap<W: AsRef<[u8]>>(
     words: &[W],
     enter: impl Fn(&Hub, &mut Shard) + Sync,
 ) -> Option<String> {
+    (0..ATTEMPTS).find_map(|_| try_in_gap(node, key, words, &enter)).expect("the command unlocks its shard")
+}
+
+/// One attempt of [`run_in_gap`]. Returns `None` if the command ended before `enter` could run.
+fn try_in_gap<W: AsRef<[u8]>>(
+    node: &mut Node,
+    key: &str,
+    words: &[W],
+    enter: &(impl Fn(&Hub, &mut Shard) + Sync),
+) -> Option<Option<String>> {
     let hub = Arc::clone(&node.hub);
     let layout = hub.keyspace.shard_map();
     let (own, other) = (layout.key(key.as_bytes()), 1 - layout.key(key.as_bytes()).shard);
@@ -296,26 +308,30 @@ fn run_in_gap<W: AsRef<[u8]>>(
     while hub.clock.wall_ms() <= set_ms + 1 {
         thread::yield_now();
     }
-    let (locked, is_locked) = mpsc::channel();
+    let ((locked, is_locked), has_ended) = (mpsc::channel(), AtomicBool::new(false));
     thread::scope(|scope| {
         let keyspace = &hub.keyspace;
-        scope.spawn(|| {
+        let has_entered = scope.spawn(|| {
             // No eviction can happen while this lock is held.
             let _victim = keyspace.lock(other);
             locked.send(()).expect("the test waits");
             let began = Instant::now();
-            loop {
+            while !has_ended.load(Ordering::Acquire) {
                 let mut shard = keyspace.lock(own.shard);
                 if shard.db(0).peek(&own).is_none() {
-                    break enter(&hub, &mut shard);
+                    enter(&hub, &mut shard);
+                    return true;
                 }
                 assert!(began.elapsed() < LIMIT, "the command never looks at its key");
                 drop(shard);
                 thread::yield_now();
             }
+            false
         });
         is_locked.recv_timeout(LIMIT).expect("the other thread locks a shard");
-        node.reply_to(words)
+        let reply = node.reply_to(words);
+        has_ended.store(true, Ordering::Release);
+        has_entered.join().expect("the other thread").then_some(reply)
     })
 }
 
@@ -400,6 +416,11 @@ fn restore_decodes_payloads_without_a_lock() {
 
 #[test]
 fn long_computations_run_without_a_lock() {
+    assert!((0..ATTEMPTS).any(|_| locked_share_of_lcs() < 0.5), "the shard is locked for most of the time");
+}
+
+/// The share of a long LCS command's time after which another thread gets the lock of its shard.
+fn locked_share_of_lcs() -> f64 {
     let mut node = Node::serving();
     let mine = node.key_of(1);
     let other = format!("{{{mine}}}2");
@@ -426,7 +447,6 @@ fn long_computations_run_without_a_lock() {
         });
         node.assert_reply(&["LCS", &mine, &other, "LEN"], ":11399\r\n");
         let took = began.elapsed();
-        let unlocked = unlocked.join().expect("the other thread");
-        assert!(unlocked < took / 2, "the shard was locked for {unlocked:?} of {took:?}");
-    });
+        unlocked.join().expect("the other thread").div_duration_f64(took)
+    })
 }

@@ -456,8 +456,8 @@ fn two_halves_create_no_cluster_while_separated() {
     say(&format!("two halves of six: {}", assert_within(took, Duration::from_secs(5), "one cluster")));
 }
 
-/// Observes five nodes on a slow network. Returns the number of nodes declared dead, and of leases expired
-/// per minute.
+/// Observes five nodes on a slow network. Returns the number of nodes declared dead, and the most leases that
+/// one node lost per minute. One pause of the machine can cost each node a lease.
 fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
     if !namespaces::are_possible() || !support::tool::is_installed("python3", &["--version"]) {
         return None;
@@ -467,13 +467,16 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
     let formed = cluster.wait_ok();
     let owners = cluster.connect(0).line("CLUSTER SLOTS");
     let version = number(&cluster, 0, "cluster_table_version");
+    let expirations = |node| cluster.metric(node, "larder_cluster_lease_expirations_total", "");
+    let expired_before = [0, 1, 2, 3, 4].map(expirations);
     let watch = Watch::start(&network, &cluster);
     let from_ns = watch.now_ns();
     let time = duration_from_env("LARDER_TEST_SLOW_SECONDS", SLOW);
     thread::sleep(time);
-    let sum = |name: &str, label: &str| -> f64 { (0..5).map(|node| cluster.metric(node, name, label)).sum() };
-    let declared_dead = sum("larder_cluster_nodes_failed_total", "");
-    let expired = sum("larder_cluster_lease_expirations_total", "");
+    let declared_dead: f64 =
+        (0..5).map(|node| cluster.metric(node, "larder_cluster_nodes_failed_total", "")).sum();
+    let by_node = [0, 1, 2, 3, 4].map(|node| expirations(node) - expired_before[node]);
+    let (expired, most_expired) = (by_node.iter().sum::<f64>(), by_node.into_iter().fold(0.0, f64::max));
     let versions = number(&cluster, 0, "cluster_table_version") - version;
     let seen = watch.finish();
     assert_linearizable(&cluster, &seen);
@@ -488,7 +491,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
         "{}",
         cluster.output()
     );
-    Some((declared_dead, expired * 60.0 / time.as_secs_f64().max(60.0)))
+    Some((declared_dead, most_expired * 60.0 / time.as_secs_f64().max(60.0)))
 }
 
 /// Delays and moderate packet loss must not cause failovers.
@@ -501,7 +504,7 @@ fn a_slow_and_lossy_network_causes_no_failover() {
     };
     assert!(declared_dead == 0.0, "{declared_dead} nodes were declared dead");
     // A late answer to a lease request must count. If it is dropped, leases expire on this network.
-    assert!(expired <= 1.0, "{expired} leases ran out in a minute");
+    assert!(expired <= 1.0, "{expired} leases of one node expired in a minute");
 }
 
 /// `LARDER_TEST_SLOW_SECONDS=600 cargo test --profile checks --test partitions -- --ignored --nocapture

@@ -93,7 +93,8 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
 }
 
 fn soak_larder(flag: &str, value: &str) -> Option<Findings> {
-    let flags = [FLAGS, &["--dir", "{dir}", flag, value]].concat();
+    // The clients ignore MOVED. With the default timeout, each stopping node would wait 20 s for them.
+    let flags = [FLAGS, &["--dir", "{dir}", "--cluster-drain-timeout", "15", flag, value]].concat();
     soak(&format!("{flag} {value}"), |network| Cluster::start_on(network, 0, 5, &flags))
 }
 

@@ -304,9 +304,9 @@ fn leader(cluster: &Cluster, among: &[usize]) -> usize {
     found.unwrap_or_default()
 }
 
-/// Adds a node and waits until slots migrate to it. Some megabytes of large values make the migration last.
-/// Many small keys would take longer to write. With replicas, a migration copies nothing and ends at once.
-fn start_migration(cluster: &mut Cluster) {
+/// Adds a node, and suspends two others while slots migrate to it. Some megabytes of large values make the migration
+/// last. Many small keys would take longer to write. With replicas, a migration copies nothing and ends at once.
+fn suspend_during_migration(cluster: &mut Cluster, victims: [usize; 2]) {
     cluster.connect(0).check("CLUSTER SET-REPLICAS 0", "OK");
     let mut client = cluster.client();
     let value = "x".repeat(1 << 20);
@@ -314,8 +314,20 @@ fn start_migration(cluster: &mut Cluster) {
         client.cmd(&["SET", &format!("big:{index}"), &value]);
     }
     cluster.join();
-    cluster.wait("slots migrate", || {
-        cluster.info(0, "cluster_migrations_active").parse().is_ok_and(|moves: u32| moves > 0)
+    let migrates =
+        |node| cluster.info(node, "cluster_migrations_active").parse().is_ok_and(|moves: u32| moves > 0);
+    let signal = |name| victims.into_iter().for_each(|victim| cluster.signal(victim, name));
+    cluster.wait("a migration is stuck", || {
+        if !migrates(0) {
+            return false;
+        }
+        signal("STOP");
+        // The slot table has no migration between the end of one and the start of the next.
+        let is_stuck = (0..cluster.len()).filter(|node| !victims.contains(node)).all(migrates);
+        if !is_stuck {
+            signal("CONT");
+        }
+        is_stuck
     });
 }
 
@@ -329,8 +341,8 @@ fn alerts_for_failed_nodes_fire() {
     cluster.wait_ok();
     prometheus.watch(&ips(&cluster));
     prometheus.wait_up(&ips(&cluster));
-    let load = Load::start(&cluster);
 
+    // The first PUBLISH must follow the pause. An established link would accept messages into its socket buffer.
     let leading = leader(&cluster, &[0, 1, 2]);
     let paused = (leading + 1) % 3;
     cluster.signal(paused, "STOP");
@@ -343,12 +355,13 @@ fn alerts_for_failed_nodes_fire() {
     prometheus.wait_for_alerts(PAUSED);
     cluster.wait_ok();
 
+    let load = Load::start(&cluster);
     let first = leader(&cluster, &[0, 1, 2]);
-    start_migration(&mut cluster);
-    prometheus.watch(&ips(&cluster));
     // One of three voters remains, so that no migration can be committed.
-    cluster.kill(first);
-    cluster.kill((first + 1) % 3);
+    let victims = [first, (first + 1) % 3];
+    suspend_during_migration(&mut cluster, victims);
+    prometheus.watch(&ips(&cluster));
+    victims.into_iter().for_each(|victim| cluster.kill(victim));
     prometheus.wait_for_alerts(WITHOUT_MAJORITY);
     drop(load);
 }

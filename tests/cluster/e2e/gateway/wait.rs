@@ -31,10 +31,10 @@ fn it_does_not_count_a_replica_without_the_writes() {
     let cluster = start(&["--cluster-node-timeout", "60000"]);
     let mut client = connect(&cluster, 0);
     cluster.connect(2).check("CLUSTER DRAIN", "OK");
-    cluster.wait("two nodes remain", || {
-        cluster.info(0, "cluster_known_nodes") == "2"
-            && cluster.info(0, "cluster_slots_under_replicated") == "0"
-    });
+    let settled = [("known_nodes", "2"), ("slots_under_replicated", "0"), ("slots_misplaced", "0")];
+    let is_settled =
+        |node| settled.iter().all(|(field, value)| cluster.info(node, &format!("cluster_{field}")) == *value);
+    cluster.wait("two nodes remain", || is_settled(0) && is_settled(1));
     let mut direct = cluster.connect(0);
     let key = (0..).map(|number| format!("key:{number}")).find(|key| !direct.cmd(&["GET", key]).is_error());
     let key = key.expect("a key of this node");
