@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -32,22 +31,28 @@ const RETRY_MS: u64 = 20;
 /// # Errors
 /// The node is still a member, or does not know.
 pub async fn announce(node: &Arc<Node>) -> Result<(), AdminError> {
-    let (report, has_left) = oneshot::channel();
+    let config = node.hub().config.load();
+    let deadline_ms = node.clock().boot_ns() / 1_000_000
+        + config.cluster_drain_timeout.min(config.cluster_restart_grace) * 1_000;
     // An undecided proposal must keep the slots paused, also after this function has returned.
-    let task = tokio::spawn({
+    let mut task = tokio::spawn({
         let node = Arc::clone(node);
         async move {
-            let result = leave(&node).await;
-            let has_left = result.is_ok();
-            let _ = report.send(result);
-            if has_left {
-                linger(&node).await;
-            }
+            leave(&node).await?;
+            linger(&node, deadline_ms).await;
+            Ok(())
         }
     });
-    let has_left = timeout(Duration::from_millis(LEAVE_MS), has_left).await;
-    has_left.map_err(|_| AdminError::NoLeader)?.map_err(|_| AdminError::Stopping)??;
-    task.await.map_err(|_| AdminError::Stopping)
+    let ended = match timeout(Duration::from_millis(LEAVE_MS), &mut task).await {
+        Ok(ended) => ended,
+        Err(_) if is_member(node) => return Err(AdminError::NoLeader),
+        Err(_) => task.await,
+    };
+    ended.map_err(|_| AdminError::Stopping)?
+}
+
+fn is_member(node: &Node) -> bool {
+    node.ownership().table().current_member(node.id(), node.incarnation()).is_some()
 }
 
 async fn leave(node: &Arc<Node>) -> Result<(), AdminError> {
@@ -95,7 +100,7 @@ async fn propose(node: &Node, table: &SlotTable) -> bool {
             Err(_) => node.tables().refresh().await,
         }
     }
-    let has_left = node.ownership().table().current_member(node.id(), node.incarnation()).is_none();
+    let has_left = !is_member(node);
     if !has_left {
         node.local().rejoin();
     }
@@ -117,10 +122,8 @@ async fn install_everywhere(node: &Arc<Node>) {
     drop(timeout(limit, calls.join_all()).await);
 }
 
-async fn linger(node: &Arc<Node>) {
-    let (now_ms, config) = (node.clock().boot_ns() / 1_000_000, node.hub().config.load());
-    let deadline_ms = now_ms + config.cluster_drain_timeout.min(config.cluster_restart_grace) * 1_000;
-    let mut linger = Linger::new(now_ms);
+async fn linger(node: &Arc<Node>, deadline_ms: u64) {
+    let mut linger = Linger::new(node.clock().boot_ns() / 1_000_000);
     pass_vote_on(node).await;
     while !linger.is_over(node, Some(deadline_ms)) {
         sleep(Duration::from_millis(RETRY_MS)).await;
