@@ -118,6 +118,7 @@ struct MemoryTotals {
     resident: u64,
     allocator: AllocatorBytes,
     buffers: u64,
+    backlog: u64,
     keys: u64,
     reusable: u64,
     /// For each database: its number, the bytes of the index and queues, and the bytes of the expiry index.
@@ -134,11 +135,13 @@ impl MemoryTotals {
             resident: process::resident_bytes(),
             allocator: allocator::bytes(),
             buffers: clients.iter().map(|client| buffer_bytes(client)).sum(),
+            backlog: 0,
             keys: 0,
             reusable: hub.keyspace.reusable_bytes(),
             databases: Vec::new(),
         };
         cx.data.for_each_shard(|_, shard| {
+            sums.backlog += shard.log_buffer_bytes() as u64;
             for (number, db) in shard.dbs().filter(|(_, db)| db.entries() > 0) {
                 sums.keys += db.entries() as u64;
                 let expiry = db.expiry_index_bytes() as u64;
@@ -188,7 +191,7 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("peak.allocated", StatValue::Bytes(sums.peak)),
         ("total.allocated", StatValue::Bytes(used)),
         ("startup.allocated", StatValue::Bytes(0)),
-        ("replication.backlog", StatValue::Bytes(0)),
+        ("replication.backlog", StatValue::Bytes(sums.backlog)),
         ("clients.slaves", StatValue::Bytes(0)),
         ("clients.normal", StatValue::Bytes(sums.buffers)),
         ("cluster.links", StatValue::Bytes(0)),

@@ -132,3 +132,27 @@ async fn open(node: &Arc<Node>, to: Process) -> bool {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::thread;
+
+    use super::*;
+    use crate::store::eviction::policy::Policy;
+    use crate::store::key::ShardMap;
+
+    #[test]
+    fn sealing_does_not_wait_for_a_locked_shard() {
+        let keyspace = Keyspace::new(ShardMap::new(3), Policy::NoEviction, 0, 1, 0);
+        let (report, has_returned) = channel();
+        thread::scope(|scope| {
+            let _command = keyspace.lock(0);
+            scope.spawn(|| {
+                seal_units(&keyspace, 0b11);
+                report.send(())
+            });
+            assert_eq!(has_returned.recv_timeout(Duration::from_secs(30)), Ok(()));
+        });
+    }
+}

@@ -4,6 +4,9 @@
 use std::thread;
 use std::time::Duration;
 
+use larder::remote::connection::fields_of;
+
+use crate::support::client::Client;
 use crate::support::cluster::{Cluster, ClusterClient};
 use crate::support::frame::Frame;
 
@@ -52,23 +55,24 @@ fn granted_locks_survive_the_death_of_their_node() {
     assert_eq!(lost, 0, "of {} locks\n{}", granted.len(), cluster.output());
 }
 
-/// The node that is not the leader: without the leader, two nodes cannot go on.
-fn follower(cluster: &Cluster) -> usize {
+/// Two nodes with a timeout that keeps a suspended replica in sync. Returns the cluster, the replica, a client of the
+/// primary and one of its keys.
+fn start_pair() -> (Cluster, usize, Client, String) {
+    let cluster = Cluster::start(2, &["--cluster-node-timeout", "60000"]);
+    cluster.wait_ok();
+    // The primary is the leader: without the leader, two nodes cannot go on.
     let leader = cluster.info(0, "cluster_leader");
-    usize::from(cluster.connect(0).cmd(&["CLUSTER", "MYID"]).text() == leader)
+    let replica = usize::from(cluster.connect(0).cmd(&["CLUSTER", "MYID"]).text() == leader);
+    let mut client = cluster.connect(1 - replica);
+    let is_local = |key: &String| is_ok(Some(client.cmd(&["SET", key, "v"])));
+    let key = (0..100).map(|number| format!("key:{number}")).find(is_local).expect("a key of this node");
+    assert_eq!(client.cmd(&["WAIT", "1", "0"]).integer(), 1);
+    (cluster, replica, client, key)
 }
 
 #[test]
 fn only_exclusive_replies_wait_for_a_suspended_replica() {
-    // With this timeout, the replica stays in sync while it is suspended.
-    let cluster = Cluster::start(2, &["--cluster-node-timeout", "60000"]);
-    cluster.wait_ok();
-    let replica = follower(&cluster);
-    let mut client = cluster.connect(1 - replica);
-    let is_local = |key: &String| client.cmd(&["SET", key, "v"]) == Frame::Simple("OK".to_owned());
-    let key = (0..100).map(|number| format!("key:{number}")).find(is_local).expect("a key of this node");
-    assert_eq!(client.cmd(&["WAIT", "1", "0"]).integer(), 1);
-
+    let (cluster, replica, mut client, key) = start_pair();
     cluster.signal(replica, "STOP");
     client.limit_reading(REPLY_LIMIT);
     client.send(&["SET", &key, "w"]);
@@ -85,4 +89,28 @@ fn only_exclusive_replies_wait_for_a_suspended_replica() {
     assert_eq!(client.receive().text(), "x");
     client.send(&["WAIT", "1", "0"]);
     assert_eq!(client.receive().integer(), 1);
+}
+
+#[test]
+fn info_and_memory_stats_show_the_backlog_of_a_suspended_replica() {
+    const WRITTEN_BYTES: usize = 4_000_000;
+    let (cluster, replica, mut client, key) = start_pair();
+    let backlogs = |client: &mut Client| {
+        let info = fields_of(&client.line("INFO memory").text());
+        let stats = client.line("MEMORY STATS");
+        let stat = stats.items().chunks(2).find(|pair| pair[0].text() == "replication.backlog");
+        let stat = stat.expect("the field exists")[1].integer() as usize;
+        [info["mem_replication_backlog"].parse().expect("a number"), stat]
+    };
+    assert!(backlogs(&mut client).iter().all(|bytes| *bytes < WRITTEN_BYTES));
+    cluster.signal(replica, "STOP");
+    let value = "x".repeat(1_000);
+    for number in 0..WRITTEN_BYTES / value.len() {
+        client.check(&format!("SET {{{key}}}{number} {value}"), "OK");
+    }
+    cluster.wait("the backlog has the writes", || {
+        backlogs(&mut client).iter().all(|bytes| *bytes >= WRITTEN_BYTES)
+    });
+    cluster.signal(replica, "CONT");
+    cluster.wait("the backlog is freed", || backlogs(&mut client).iter().all(|bytes| *bytes < WRITTEN_BYTES));
 }
