@@ -324,7 +324,7 @@ fn field_expiration_is_set_and_read() {
         HTTL h FIELDS 2 a b                             => [-1, -2]
         HEXPIRE h 10000 FIELDS 1 a                      => [1]
         HTTL h FIELDS 1 a                               => [10000]
-        HPEXPIRE h 9000500 FIELDS 1 a                   => [1]
+        HPEXPIRE h 9000999 FIELDS 1 a                   => [1]
         HTTL h FIELDS 1 a                               => [9001]
         "#,
     );

@@ -3,7 +3,7 @@
 
 use crate::support::client::Client;
 use crate::support::frame::Frame;
-use crate::support::server::Server;
+use crate::support::server::{Server, wait_until};
 use std::collections::HashMap;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -298,9 +298,15 @@ fn expired_and_evicted_keys_are_invalidated() {
     let server = Server::start(&flags);
     let (mut client, mut other) = (tracking(&server, ""), server.connect());
     let mut own = tracking(&server, "NOLOOP");
-    other.check("SET k v PX 60", "OK");
-    client.line("EXISTS k");
-    own.line("EXISTS k");
+    other.check("DEBUG SET-ACTIVE-EXPIRE 0", "OK");
+    wait_until("both clients read the key before it expires", || {
+        other.check("SET k v PX 60", "OK");
+        [&mut client, &mut own].into_iter().all(|reader| {
+            notices(reader);
+            reader.line("EXISTS k").integer() == 1
+        })
+    });
+    other.check("DEBUG SET-ACTIVE-EXPIRE 1", "OK");
     assert_eq!(await_notices(&mut client), [notice(&["k"])]);
     assert_eq!(await_notices(&mut own), [notice(&["k"])]);
     // If a read finds an expired key, the message follows the reply, and the key is tracked again.

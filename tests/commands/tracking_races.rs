@@ -4,7 +4,7 @@
 use super::tracking::tracking;
 use crate::support::client::Client;
 use crate::support::frame::Frame;
-use crate::support::server::Server;
+use crate::support::server::{Server, wait_until};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,18 +14,23 @@ use std::time::{Duration, Instant};
 /// Longest wait for any condition.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Reads keys through a local cache and applies invalidation messages until `done`. Returns the cache.
-fn read_through(mut client: Client, keys: usize, seed: usize, done: &AtomicBool) -> HashMap<String, Frame> {
-    let mut cache: HashMap<String, Frame> = HashMap::new();
-    let heed = |client: &mut Client, cache: &mut HashMap<String, Frame>| {
-        for push in client.pushes.drain(..) {
-            match &push.items()[1] {
-                Frame::Null => cache.clear(),
-                Frame::Array(names) => names.iter().for_each(|name| drop(cache.remove(&name.text()))),
-                _ => panic!("{push}"),
-            }
+/// A client's copies of the replies to GET, by key.
+type Cache = HashMap<String, Frame>;
+
+/// Applies the invalidation messages that the client has received.
+fn invalidate(client: &mut Client, cache: &mut Cache) {
+    for push in client.pushes.drain(..) {
+        match &push.items()[1] {
+            Frame::Null => cache.clear(),
+            Frame::Array(names) => names.iter().for_each(|name| drop(cache.remove(&name.text()))),
+            _ => panic!("{push}"),
         }
-    };
+    }
+}
+
+/// Reads keys through a local cache and applies invalidation messages until `done`.
+fn read_through(mut client: Client, keys: usize, seed: usize, done: &AtomicBool) -> (Client, Cache) {
+    let mut cache = Cache::new();
     let (mut number, mut hits) = (seed, 0);
     while !done.load(Ordering::Relaxed) {
         number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -37,12 +42,10 @@ fn read_through(mut client: Client, keys: usize, seed: usize, done: &AtomicBool)
         hits = 0;
         let value = client.line(&format!("GET {name}"));
         // Messages that arrived before the reply are older than the reply.
-        heed(&mut client, &mut cache);
+        invalidate(&mut client, &mut cache);
         cache.insert(name, value);
     }
-    client.check("PING", "PONG");
-    heed(&mut client, &mut cache);
-    cache
+    (client, cache)
 }
 
 #[test]
@@ -90,12 +93,15 @@ fn caches_converge_to_the_state_of_the_server() {
         })
         .collect();
     writers.into_iter().for_each(|writer| writer.join().expect("a writer"));
-    let caches: Vec<_> = readers.into_iter().map(|reader| reader.join().expect("a reader")).collect();
+    let mut caches: Vec<_> = readers.into_iter().map(|reader| reader.join().expect("a reader")).collect();
     let mut client = server.connect();
-    for (mode, cache) in modes.iter().zip(&caches) {
-        for (name, value) in cache {
-            assert_eq!(client.line(&format!("GET {name}")), *value, "{name} in the cache of {mode:?}");
-        }
+    for (mode, (reader, cache)) in modes.iter().zip(&mut caches) {
+        // The message for the last expired key may still be on its way.
+        wait_until(&format!("the cache of mode {mode:?} has the server's values"), || {
+            reader.check("PING", "PONG");
+            invalidate(reader, cache);
+            cache.iter().all(|(name, value)| client.line(&format!("GET {name}")) == *value)
+        });
     }
-    assert!(caches.iter().any(|cache| !cache.is_empty()), "all caches are empty");
+    assert!(caches.iter().any(|(_, cache)| !cache.is_empty()), "all caches are empty");
 }

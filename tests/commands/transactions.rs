@@ -2,7 +2,7 @@
 
 use crate::support::embedded::EmbeddedServer;
 use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols};
+use crate::support::server::{Server, both_protocols, wait_until};
 use larder::app;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -172,8 +172,10 @@ fn an_expired_watched_key_aborts_the_transaction() {
         client.check("WATCH k none", "OK");
         client.check("PEXPIRE k 1", "1");
         client.check("UNWATCH", "OK");
-        client.check("SET k v PX 30", "OK");
-        client.check("WATCH none k", "OK");
+        wait_until("WATCH finds the key before it expires", || {
+            client.check_all("UNWATCH => OK\nSET k v PX 30 => OK\nWATCH none k => OK");
+            client.line("EXISTS k").integer() == 1
+        });
         client.check("DEBUG SLEEP 0.05", "OK");
         client.check("MULTI", "OK");
         client.check("SET mine 1", "QUEUED");

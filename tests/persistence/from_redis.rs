@@ -247,8 +247,10 @@ fn replicaof_follows_redis_until_no_one() {
         wait_for_writes(writes);
         source.check("CONFIG SET requirepass secret", "OK");
         client.check(&format!("REPLICAOF 127.0.0.1 {}", redis.port()), "OK");
-        client.check("SET a 1", "-READONLY You can't write against a read only replica.");
+        let refusal = client.line("SET a 1").to_string();
+        assert!(refusal.starts_with("-READONLY") || refusal.starts_with("-LOADING"), "{refusal}");
         wait_for_info(&mut client, "master_link_status", "up");
+        client.check("SET a 1", "-READONLY You can't write against a read only replica.");
         wait_for_writes(writes);
     });
     pipeline(&mut source, ["SELECT 2", "MOVE other 1", "SELECT 0", "SET last 1"].map(String::from));

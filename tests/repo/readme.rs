@@ -9,7 +9,7 @@ use larder::cli;
 use larder::command::families;
 use larder::config::{Config, param};
 use larder::metrics::catalog::METRICS;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
 use std::fs;
@@ -338,11 +338,14 @@ fn names_in_builds_exist() {
 
 /// A free client port whose cluster port, 10000 above it, is free too. Both are below the ephemeral range, in which
 /// another socket could take one before the script does.
-fn port_pair(taken: &BTreeMap<&str, u16>) -> u16 {
+fn port_pair() -> u16 {
+    // Scripts run in parallel, and bind their ports later.
+    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     (0..1000)
         .map(|_| 12_000 + free_port() % 10_000)
-        .find(|port| taken.values().all(|other| other != port) && is_free(*port) && is_free(port + 10_000))
+        .find(|port| taken.insert(*port) && is_free(*port) && is_free(port + 10_000))
         .unwrap_or_else(|| panic!("no free ports"))
 }
 
@@ -360,7 +363,7 @@ fn with_free_ports(script: &str) -> String {
             replaced.push_str(word);
             continue;
         }
-        let port = ports.get(name).copied().unwrap_or_else(|| port_pair(&ports));
+        let port = ports.get(name).copied().unwrap_or_else(port_pair);
         ports.insert(name, port);
         replaced.push_str(&format!("{}{}", port + above, &word[digits.len()..]));
     }

@@ -420,10 +420,11 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
         // Long enough for several rounds of background expiry and eviction.
         let script = [
             "MULTI".to_owned(),
+            // Other threads would evict as soon as `maxmemory` is lower, so the pause comes first.
+            format!("CLIENT PAUSE {} {kind}", if kind == "WRITE" { 1_000_000 } else { 1_500 }),
             "SET soon v PX 1".to_owned(),
             "SET later v PX 400".to_owned(),
             "CONFIG SET maxmemory 1mb".to_owned(),
-            format!("CLIENT PAUSE 1500 {kind}"),
             "GET later".to_owned(),
         ];
         script.iter().for_each(|line| drop(admin.line(line)));

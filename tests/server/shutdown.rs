@@ -241,6 +241,7 @@ fn the_log_names_the_node_and_the_reason_for_shutdown() {
         let cluster = ["--cluster-enabled", "yes", "--cluster-port", &peers, "--dir", "not/there"];
         let flags = [&cluster[..], &["--logformat", format]].concat();
         let mut server = Server::start(&flags);
+        wait_until("the node has started", || server.output().contains("ready to serve"));
         server.connect().send(&["SHUTDOWN"]);
         assert!(server.wait_exit().success());
         let (output, address) = (server.output(), server.address());

@@ -59,6 +59,8 @@ impl Server {
                 Ok(server) => return server,
                 Err(output) => last = output,
             }
+            // A script that a test has just written is busy (ETXTBSY) while the child of another thread has it open.
+            thread::sleep(Duration::from_millis(200));
         }
         panic!("{program} {flags:?} does not start:\n{last}");
     }

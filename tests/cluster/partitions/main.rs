@@ -494,7 +494,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
     Some((declared_dead, most_expired * 60.0 / time.as_secs_f64().max(60.0)))
 }
 
-/// Delays and moderate packet loss must not cause failovers.
+/// Delays and moderate packet loss must cause no failover, and must rarely let a lease expire.
 #[test]
 fn a_slow_and_lossy_network_causes_no_failover() {
     let Some((declared_dead, expired)) =
@@ -503,7 +503,6 @@ fn a_slow_and_lossy_network_causes_no_failover() {
         return;
     };
     assert!(declared_dead == 0.0, "{declared_dead} nodes were declared dead");
-    // A late answer to a lease request must count. If it is dropped, leases expire on this network.
     assert!(expired <= 1.0, "{expired} leases of one node expired in a minute");
 }
 

@@ -62,6 +62,12 @@ impl CommandGenerator {
         let is_sort = is(&arguments[0], b"sort") || is(&arguments[0], b"sort_ro");
         if is_sort && arguments.iter().any(|word| is(word, b"by")) {
             arguments.retain(|word| !is(word, b"alpha"));
+            // A pattern without an asterisk means no sorting, which leaves the order of a set undefined.
+            for at in 1..arguments.len() {
+                if is(&arguments[at - 1], b"by") && !arguments[at].contains(&b'*') {
+                    arguments[at] = b"k*".to_vec();
+                }
+            }
         }
         // Versions of Redis differ in these numbers, and the changed elements would affect the rest of the sequence.
         // LREM refuses its number since 7.2. LSET cuts both to 32 bits since then, and sets another element.
