@@ -19,8 +19,8 @@ const STAY_MIN: usize = 3;
 const PAUSE_MS: u64 = 2_500;
 /// Largest change of a wall clock in ms, in either direction.
 const CLOCK_SET_MAX_MS: u64 = 3_600_000;
-/// Longest time until a drained node has left, in virtual time.
-const LEAVE_MS: u64 = 30_000;
+/// Longest time until a drained node has left, in virtual time. It includes up to 20 s in which it redirects clients.
+const LEAVE_MS: u64 = 45_000;
 
 /// The generator of faults.
 pub struct Faults {
