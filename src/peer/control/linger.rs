@@ -13,12 +13,12 @@ const MIN_MS: u64 = 5_000;
 /// Time without a redirect after which the node assumes that its clients know the new owners.
 const QUIET_MS: u64 = 1_000;
 /// Longest linger. Valkey GLIDE reads the slot table at most every 15 s, and until then learns one slot per MOVED.
-/// A client without cluster support never learns any.
+/// The limit is needed because a client without cluster support ignores MOVED.
 const MAX_MS: u64 = 20_000;
 /// Time before a deadline in which redirects no longer extend the linger. The node needs it to leave or to restart.
 const RESERVE_MS: u64 = 10_000;
 
-/// Decides when a node without slots may close its connections. All times are milliseconds on the boot clock.
+/// Decides when a node without slots may close its connections. Times are monotonic milliseconds that include suspension.
 pub(super) struct Linger {
     began_at_ms: u64,
     /// The node's count of redirects at the last check.

@@ -20,8 +20,8 @@ use crate::peer::rpc::message::RpcRequest;
 
 /// Time limit for leaving the slot table. After it the node stops as a member, with its snapshot.
 const LEAVE_MS: u64 = 5_000;
-/// Longest wait until the other nodes have the new table. A node without it redirects clients back to this one, which
-/// uses up their retries within milliseconds.
+/// Longest wait until the other nodes have the new table. A node with the old table redirects clients back to
+/// this node. That loop exhausts a client's retries within milliseconds.
 const ANNOUNCE_MS: u64 = 1_500;
 /// Pause before a retry.
 const RETRY_MS: u64 = 20;
