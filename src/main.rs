@@ -28,7 +28,9 @@ fn run() -> Result<(), String> {
     match cli::parse(std::env::args_os(), std::env::vars_os())? {
         Invocation::Print(text) => print(&text),
         Invocation::Import(imported) => {
-            imported.notes.iter().for_each(|note| eprintln!("{note}"));
+            for note in imported.notes.iter() {
+                eprintln!("{note}");
+            }
             print(&imported.toml)
         }
         Invocation::Probe(probe) => print(probe.run()?),

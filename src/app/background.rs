@@ -85,13 +85,16 @@ impl Jobs {
             thread
         });
         // A panic has been printed.
-        self.save.into_iter().chain(self.senders).chain(replication).for_each(|thread| drop(thread.join()));
+        for thread in self.save.into_iter().chain(self.senders).chain(replication) {
+            thread.join();
+        }
     }
 
     /// Whether the conditions of `save` ask for a snapshot. After FLUSHALL they do at once, so that a crash does not bring
     /// the keys back.
     fn needs_snapshot(&self, now_ms: u64) -> bool {
-        let (config, save) = (self.hub.config.load(), self.hub.persistence.status().save.clone());
+        let config = self.hub.config.load();
+        let save = self.hub.persistence.status().save.clone();
         let is_resting = save.error.is_some()
             && save.last_attempt.is_some_and(|(_, ended_ms)| now_ms < ended_ms + RETRY_MS);
         if config.save.0.is_empty() || is_resting || self.hub.persistence.has(Restriction::Loading) {
@@ -103,9 +106,10 @@ impl Jobs {
     }
 
     fn start_save(&mut self) {
-        let (Some(path), now_ms) = (self.hub.config.load().snapshot_path(), self.hub.clock.wall_ms()) else {
+        let Some(path) = self.hub.config.load().snapshot_path() else {
             return;
         };
+        let now_ms = self.hub.clock.wall_ms();
         if self.save.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
         }
@@ -113,7 +117,8 @@ impl Jobs {
             self.hub.persistence.request_save(SavePace::Background, now_ms);
         }
         let Some((_, pace)) = self.hub.persistence.status().save.running else { return };
-        let (hub, is_stopping) = (Arc::clone(&self.hub), Arc::clone(&self.is_stopping));
+        let hub = Arc::clone(&self.hub);
+        let is_stopping = Arc::clone(&self.is_stopping);
         self.save = spawn("larder-save", move || {
             let progress = |keys| {
                 hub.persistence.status().save.saved_keys = keys;
@@ -131,8 +136,9 @@ impl Jobs {
         self.senders.retain(|thread| !thread.is_finished());
         let receivers = self.hub.persistence.status().receivers.clone();
         for receiver in receivers.into_iter().filter(|receiver| !receiver.is_served.load(Ordering::Relaxed)) {
-            let (hub, is_stopping, served) =
-                (Arc::clone(&self.hub), Arc::clone(&self.is_stopping), Arc::clone(&receiver));
+            let hub = Arc::clone(&self.hub);
+            let is_stopping = Arc::clone(&self.is_stopping);
+            let served = Arc::clone(&receiver);
             let thread = spawn("larder-sync", move || sending::serve(&hub, &served, &is_stopping));
             receiver.is_served.store(thread.is_some(), Ordering::Relaxed);
             self.senders.extend(thread);
@@ -149,7 +155,8 @@ impl Jobs {
         {
             return;
         }
-        let (hub, followed) = (Arc::clone(&self.hub), Arc::clone(&link));
+        let hub = Arc::clone(&self.hub);
+        let followed = Arc::clone(&link);
         self.replication =
             spawn("larder-replica", move || local::replicate(&hub, &followed)).map(|thread| (thread, link));
     }

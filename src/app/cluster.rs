@@ -223,7 +223,8 @@ fn announced_ips(
 ) -> Result<Option<(IpAddr, IpAddr)>, String> {
     if config.cluster_announce_ip.is_empty() {
         let first = |served: &[SocketAddr]| served.iter().map(SocketAddr::ip).find(|ip| !ip.is_unspecified());
-        let (peer, client) = (first(peers), first(clients));
+        let peer = first(peers);
+        let client = first(clients);
         return Ok(peer.or(client).zip(client.or(peer)));
     }
     let ip = config.cluster_announce_ip.parse();

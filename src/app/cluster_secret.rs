@@ -54,7 +54,8 @@ fn check_lengths(config: &Config) -> Result<(), String> {
 
 /// Starts a thread that gives the node new secrets from their files, if it has any. The thread ends with the node.
 pub fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
-    let (mut config, node) = (Config::clone(&node.hub().config.load()), Arc::downgrade(node));
+    let mut config = Config::clone(&node.hub().config.load());
+    let node = Arc::downgrade(node);
     if config.cluster_secret_file.is_empty() && config.cluster_secret_accepted_file.is_empty() {
         return;
     }

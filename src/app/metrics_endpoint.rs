@@ -26,7 +26,8 @@ use crate::store::keyspace::Keyspace;
 
 /// Serves the bound HTTP port. Call it once the server accepts clients.
 pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> Result<Option<HttpServer>, String> {
-    let (for_readiness, for_tls) = (Arc::clone(hub), Arc::clone(hub));
+    let for_readiness = Arc::clone(hub);
+    let for_tls = Arc::clone(hub);
     let sources = HttpSources {
         metrics: page(hub),
         readiness: Arc::new(move || readiness(&for_readiness)),
@@ -67,7 +68,8 @@ pub fn readiness(hub: &Hub) -> Result<(), String> {
 /// A renderer that samples `hub` at each call.
 pub fn page(hub: &Arc<Hub>) -> MetricsRenderer {
     let ledger = Arc::new(Mutex::new(EvictionsByPolicy::default()));
-    let (keyspace, for_changes) = (Arc::clone(&hub.keyspace), Arc::clone(&ledger));
+    let keyspace = Arc::clone(&hub.keyspace);
+    let for_changes = Arc::clone(&ledger);
     hub.config.on_change(Box::new(move |before: &Config, after: &Config| {
         if before.maxmemory_policy != after.maxmemory_policy {
             for_changes.lock().attribute(keyspace.removals().evicted, before.maxmemory_policy);
@@ -75,7 +77,8 @@ pub fn page(hub: &Arc<Hub>) -> MetricsRenderer {
         Ok(())
     }));
     let names: Arc<[String]> = registry::table().all().iter().map(|entry| entry.full_name.clone()).collect();
-    let (hub, exporter) = (Arc::clone(hub), Exporter::new());
+    let hub = Arc::clone(hub);
+    let exporter = Exporter::new();
     Arc::new(move || exporter.render(&sample(&hub, &ledger, &names)))
 }
 
@@ -142,8 +145,10 @@ fn scripts(hub: &Hub, totals: &Totals, names: &[String]) -> ScriptSample {
 }
 
 fn snapshots(hub: &Hub) -> SnapshotSample {
-    let (changes, status) = (hub.stats.changes(), hub.persistence.status());
-    let (save, load) = (&status.save, &status.load);
+    let changes = hub.stats.changes();
+    let status = hub.persistence.status();
+    let save = &status.save;
+    let load = &status.load;
     SnapshotSample {
         successes: save.successes,
         failures: save.failures,
@@ -171,7 +176,8 @@ fn pubsub(pubsub: &PubSub) -> PubSubSample {
 }
 
 fn cluster(hub: &Hub) -> ClusterSample {
-    let (view, vitals) = (hub.cluster.router.view(), hub.cluster.status());
+    let view = hub.cluster.router.view();
+    let vitals = hub.cluster.status();
     let now_ns = hub.clock.boot_ns();
     let left_ns = hub.cluster.router.lease_until_ns().saturating_sub(now_ns);
     ClusterSample {

@@ -55,9 +55,12 @@ use crate::store::keyspace::Keyspace;
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> Result<(), String> {
     let config = store.load();
     allocator::set_page_release(allocator::PageRelease::Delayed);
-    store.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in store.warnings().iter() {
+        tracing::warn!("{warning}");
+    }
     warn_of_maxmemory(&config);
-    let (program, inherited) = (Program::of_this_process(), upgrade::inherit());
+    let program = Program::of_this_process();
+    let inherited = upgrade::inherit();
     let hub = build(store);
     hub.persistence.status().upgrade = inherited.failure.map(Err);
     let reload = security::start(&hub)?;
@@ -166,7 +169,8 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     let config = store.load();
     let layout = ShardMap::new(config.shard_count().ilog2());
     let policy = policy_of(config.maxmemory_policy);
-    let (limit_bytes, seed) = (config.maxmemory.bytes(), rng.next_u64());
+    let limit_bytes = config.maxmemory.bytes();
+    let seed = rng.next_u64();
     let keyspace = Arc::new(Keyspace::new(layout, policy, limit_bytes, seed, clock.wall_ms()));
     let events = Arc::new(EventDispatcher::default());
     events.configure(&keyspace, config.notify_keyspace_events);
@@ -203,7 +207,8 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
 }
 
 fn apply_config_changes(store: &ConfigStore, keyspace: &Arc<Keyspace>, events: &Arc<EventDispatcher>) {
-    let (keyspace, events) = (Arc::clone(keyspace), Arc::clone(events));
+    let keyspace = Arc::clone(keyspace);
+    let events = Arc::clone(events);
     store.on_change(Box::new(move |before: &Config, after: &Config| {
         if before.maxmemory != after.maxmemory {
             keyspace.set_limit_bytes(after.maxmemory.bytes());
@@ -275,7 +280,9 @@ mod tests {
             assert!(text.starts_with(expected.as_bytes()), "{words:?}: {}", text.escape_ascii());
         };
         check(&["SET", "k", "v"], "+OK");
-        (0..2).for_each(|number| hub.keyspace.lock(0).db(number).exhaust());
+        for number in 0..2 {
+            hub.keyspace.lock(0).db(number).exhaust();
+        }
         // Keys of this length do not fit into the index slot.
         let long = "k".repeat(1000);
         check(&["RENAME", "k", &long], "-OOM");

@@ -61,8 +61,8 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> Option<SavedNode> {
     hub.keyspace.set_active_expire(!hub.cluster.is_enabled());
     let Loaded { node, skipped, error, is_outdated, .. } = load::load(hub, &file, bytes);
     let status = hub.persistence.status().load;
-    let (seconds, evicted) =
-        (hub.clock.wall_ms().saturating_sub(status.started_ms) as f64 / 1e3, hub.keyspace.removals().evicted);
+    let seconds = hub.clock.wall_ms().saturating_sub(status.started_ms) as f64 / 1e3;
+    let evicted = hub.keyspace.removals().evicted;
     if is_outdated {
         warn!(
             "{name} is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same"
@@ -116,7 +116,8 @@ pub fn end(
 ) -> Result<(), String> {
     let has_keys = !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
     let options = SaveOptions { pace: SavePace::Full, node: node.as_ref(), progress: &|_| Ok(()) };
-    let (saves, ending) = (has_keys && hub.keeps_keys_at_shutdown(), hub.persistence.status().ending);
+    let saves = has_keys && hub.keeps_keys_at_shutdown();
+    let ending = hub.persistence.status().ending;
     let save_file = || match hub.config.load().snapshot_path().filter(|_| saves) {
         Some(path) => file::save(hub, &path, options),
         None => Ok(()),

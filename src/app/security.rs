@@ -56,7 +56,8 @@ pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
     {
         return Ok(sender);
     }
-    let (weak, mut last_errors) = (Arc::downgrade(hub), Vec::new());
+    let weak = Arc::downgrade(hub);
+    let mut last_errors = Vec::new();
     let run = move || {
         while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(FILE_CHECK) {
             let Some(hub) = Weak::upgrade(&weak) else { return };
@@ -105,7 +106,8 @@ fn load_users(hub: &Hub) -> Result<(), String> {
 
 /// Open connections keep their sessions.
 fn reload_certificates(hub: &Hub) -> Result<(), String> {
-    let (Some(known), config) = (hub.security.tls.read().clone(), hub.config.load()) else { return Ok(()) };
+    let Some(known) = hub.security.tls.read().clone() else { return Ok(()) };
+    let config = hub.config.load();
     if TlsFiles::read(&config)? != known.files {
         *hub.security.tls.write() = TlsConfigs::load(&config, hub.clock.wall_ms())?;
         info!("loaded the certificate of {}", config.tls_cert_file);

@@ -80,7 +80,8 @@ impl Program {
         }
         let version = self.output(&["--version".into()])?;
         self.output(&[&["--print-config".into()], self.flags()].concat())?;
-        let (needed, has_dir) = (hub.keyspace.used_bytes(), !hub.config.load().dir.is_empty());
+        let needed = hub.keyspace.used_bytes();
+        let has_dir = !hub.config.load().dir.is_empty();
         let free = container::free_memory_bytes(process::resident_bytes()).unwrap_or(u64::MAX);
         let memory = format!(
             "the snapshot needs up to {} of memory, and {} is free",
@@ -113,8 +114,8 @@ impl Program {
     }
 
     fn output(&self, arguments: &[OsString]) -> Result<String, String> {
-        let (path, output) =
-            (self.path.display(), Command::new(&self.path).args(arguments).stdin(Stdio::null()).output());
+        let path = self.path.display();
+        let output = Command::new(&self.path).args(arguments).stdin(Stdio::null()).output();
         let output = output.map_err(|error| format!("cannot run {path}: {error}"))?;
         if !output.status.success() {
             return Err(format!(
@@ -168,10 +169,10 @@ fn send_descriptors(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Resul
 
 /// Receives the descriptors of an upgrade. There are none after an ordinary start.
 pub fn inherit() -> Inherited {
-    let (mut space, mut message) =
-        ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))], [0; MESSAGE_BYTES_MAX]);
-    let (mut control, flags) =
-        (RecvAncillaryBuffer::new(&mut space), RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC);
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let mut message = [0; MESSAGE_BYTES_MAX];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
     let receive = |_| recvmsg(io::stdin(), &mut [IoSliceMut::new(&mut message)], &mut control, flags).ok();
     let length = env::var_os(UPGRADE_VARIABLE).and_then(receive).map_or(0, |received| received.bytes);
     let Some((&kind, failure)) = message[..length].split_first() else { return Inherited::default() };

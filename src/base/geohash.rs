@@ -75,7 +75,8 @@ fn latitude_distance(from: f64, to: f64) -> f64 {
 /// Great-circle distance in metres (haversine).
 pub fn distance(from: GeoPoint, to: GeoPoint) -> f64 {
     let v = ((radians(to.longitude) - radians(from.longitude)) / 2.0).sin();
-    let (from_latitude, to_latitude) = (radians(from.latitude), radians(to.latitude));
+    let from_latitude = radians(from.latitude);
+    let to_latitude = radians(to.latitude);
     let u = ((to_latitude - from_latitude) / 2.0).sin();
     let a = u * u + from_latitude.cos() * to_latitude.cos() * v * v;
     2.0 * EARTH_RADIUS * a.sqrt().asin()
@@ -225,7 +226,8 @@ impl GeoShape {
         match self {
             Self::Circle { radius } => radius,
             Self::Box { width, height } => {
-                let (half_width, half_height) = (width / 2.0, height / 2.0);
+                let half_width = width / 2.0;
+                let half_height = height / 2.0;
                 (half_width * half_width + half_height * half_height).sqrt()
             }
         }

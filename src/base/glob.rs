@@ -22,7 +22,8 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
 /// Like [`matches()`], and returns the steps spent on failed attempts.
 #[inline(always)]
 fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
-    let (mut at, mut position) = (0, 0);
+    let mut at = 0;
+    let mut position = 0;
     // Where to resume when the present attempt fails: behind the last star, which then covers one more byte.
     let mut retry: Option<(usize, usize)> = None;
     let mut steps = 0;
@@ -50,7 +51,8 @@ fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {
             return (matches_runs(pattern, star, text, from + 1, nocase, &mut steps), steps);
         }
         retry = Some((star, from + 1));
-        (at, position) = (star, from + 1);
+        at = star;
+        position = from + 1;
     }
     (pattern[at..].iter().all(|&byte| byte == b'*'), steps)
 }
@@ -171,7 +173,8 @@ fn match_class(pattern: &[u8], mut at: usize, byte: u8, nocase: bool) -> (bool, 
 
 fn in_range(first: u8, last: u8, byte: u8, nocase: bool) -> bool {
     // As in Redis, the ends are ordered before their case is folded.
-    let (low, high) = (first.min(last), first.max(last));
+    let low = first.min(last);
+    let high = first.max(last);
     if nocase {
         (low.to_ascii_lowercase()..=high.to_ascii_lowercase()).contains(&byte.to_ascii_lowercase())
     } else {
@@ -280,7 +283,8 @@ mod tests {
             text in "[abA\\]-]{0,10}",
             nocase in any::<bool>(),
         ) {
-            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            let pattern = pattern.as_bytes();
+            let text = text.as_bytes();
             let expected = naive(pattern, text, nocase);
             prop_assert_eq!(matches(pattern, text, nocase), expected);
             let behind_star = pattern.iter().take_while(|&&byte| byte == b'*').count();

@@ -144,7 +144,8 @@ pub struct HexDigits {
 /// Reads the hexadecimal digits at the start of `text`, with an optional point. `None` if there is no digit.
 pub fn read_hex_digits(text: &[u8]) -> Option<HexDigits> {
     let mut read = HexDigits { mantissa: 0, exponent: 0, is_inexact: false, length: 0 };
-    let (mut after_point, mut has_digit) = (false, false);
+    let mut after_point = false;
+    let mut has_digit = false;
     for &byte in text {
         if let Some(digit) = char::from(byte).to_digit(16) {
             has_digit = true;
@@ -178,7 +179,8 @@ fn read_hexadecimal(body: &[u8]) -> Option<(u64, i32)> {
         return Some((0, 0));
     }
     let zeros = value.leading_zeros();
-    let (top, exponent) = (value << zeros, exponent - zeros as i32);
+    let top = value << zeros;
+    let exponent = exponent - zeros as i32;
     let magnitude = exponent + 127;
     let underflows = magnitude == BINARY_MAGNITUDE_MIN && top.is_power_of_two() && !lost;
     if magnitude < BINARY_MAGNITUDE_MIN || underflows {
@@ -524,7 +526,8 @@ mod tests {
     fn sums_of_doubles_that_fit_are_exact() {
         let mut rng = Rng::seeded(7);
         for _ in 0..2000 {
-            let (left, right) = (rng.below(1 << 40) as i64, rng.below(1 << 40) as i64 - (1 << 39));
+            let left = rng.below(1 << 40) as i64;
+            let right = rng.below(1 << 40) as i64 - (1 << 39);
             let text = |value: i64| format!("{:.10}", value as f64 / 16.0);
             let expected = (left + right) as f64 / 16.0;
             assert_eq!(added(&text(left), &text(right)), expected.to_string());
@@ -560,7 +563,8 @@ mod tests {
         let mut stream = connect(&path);
         let mut rng = Rng::seeded(11);
         for _ in 0..20_000 {
-            let (left, right) = (random_number(&mut rng), random_number(&mut rng));
+            let left = random_number(&mut rng);
+            let right = random_number(&mut rng);
             write!(stream, "SET k {left}\r\nINCRBYFLOAT k {right}\r\n").expect("written");
             assert_eq!(read_line(&mut stream), "+OK");
             let header = read_line(&mut stream);

@@ -144,7 +144,8 @@ fn environment(variables: impl Iterator<Item = (OsString, OsString)>) -> Result<
 /// --bind=-::1`. Values may then begin with a dash, and a list ends at the next flag. Also returns the flags that
 /// only redis-server has.
 fn join_flag_values(words: &[String]) -> Result<(Vec<String>, Vec<Setting>), String> {
-    let (mut result, mut ignored) = (Vec::with_capacity(words.len()), Vec::new());
+    let mut result = Vec::with_capacity(words.len());
+    let mut ignored = Vec::new();
     let mut words = words.iter().peekable();
     while let Some(word) = words.next() {
         let Some(flag) = word.strip_prefix("--").filter(|flag| !flag.is_empty()) else {
@@ -491,7 +492,8 @@ fn target(matches: &ArgMatches, environment: &Environment) -> Result<(ServerTarg
     let path = file_of(matches, environment);
     let config = sources::configure(&sources::gather(path.as_deref(), &environment.settings, &[])?)?;
     let given = |name: &str| matches.get_one::<String>(name).cloned();
-    let (host, port) = (given("host"), matches.get_one::<u16>("port").copied());
+    let host = given("host");
+    let port = matches.get_one::<u16>("port").copied();
     let by_name = host.is_some() || port.is_some();
     let socket = given("unixsocket").or_else(|| {
         Some(config.unixsocket.clone()).filter(|path| !path.is_empty() && config.port == 0 && !by_name)

@@ -27,7 +27,8 @@ pub fn read(path: &Path) -> Result<Imported, String> {
 
 /// Says line by line which directives of the file at `path` have no meaning here.
 pub fn check(path: &Path) -> Result<String, String> {
-    let (Imported { toml, mut notes }, name) = (read(path)?, path.display());
+    let Imported { toml, mut notes } = read(path)?;
+    let name = path.display();
     let kept = toml.lines().count();
     notes.push(format!(
         "{name}: {kept} parameters apply here; `larder --import-config {name}` converts the file\n"
@@ -37,7 +38,9 @@ pub fn check(path: &Path) -> Result<String, String> {
 
 /// Converts `text`. Notes call the file `name`.
 fn convert(name: &str, text: &str) -> Imported {
-    let (mut config, mut kept, mut notes) = (Config::default(), Vec::<&Param>::new(), Vec::new());
+    let mut config = Config::default();
+    let mut kept = Vec::<&Param>::new();
+    let mut notes = Vec::new();
     for (index, line) in text.lines().enumerate() {
         let origin = format!("{name}:{}", index + 1);
         match setting(line, origin).and_then(|found| match found {
@@ -73,7 +76,8 @@ fn setting(line: &str, origin: String) -> Result<Option<Setting>, String> {
     if line.starts_with('#') {
         return Ok(None);
     }
-    let (mut bytes, mut ranges) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut ranges = Vec::new();
     inline::split(line.as_bytes(), &mut bytes, &mut ranges)
         .map_err(|_| format!("{origin}: unbalanced quotes; omitted"))?;
     let words: Vec<_> = Args::new(&bytes, &ranges).iter().map(String::from_utf8_lossy).collect();

@@ -120,7 +120,8 @@ mod tests {
             let shortfall = Shortfall::forecast(of(used_bytes), 1_000, targets);
             shortfall.map(|shortfall| (shortfall.keys, shortfall.bytes))
         };
-        let (full, half) = (LIMIT_BYTES, LIMIT_BYTES / 2);
+        let full = LIMIT_BYTES;
+        let half = LIMIT_BYTES / 2;
         assert_eq!(missing(half, &[of(half), of(half)]), None);
         assert_eq!(missing(full, &[of(full), of(half)]), Some((500, half)));
         assert_eq!(missing(full, &[of(2 * full)]), Some((1_000, full)), "a target over its limit");

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn simultaneous_recoveries_make_different_later_generations() {
-        let (one, other) = (NodeId([1; 20]), NodeId([255; 20]));
+        let one = NodeId([1; 20]);
+        let other = NodeId([255; 20]);
         let start = Generation::default();
         let first = start.next(other).expect("a generation");
         assert!(first > start.next(one).expect("a generation"));

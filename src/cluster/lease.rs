@@ -47,7 +47,8 @@ impl LeaseTable {
     /// Starts a leadership at `now_ns`. Each member may still hold a lease of an earlier leader.
     pub fn begin(table: &Arc<SlotTable>, lease_ns: u64, now_ns: u64) -> Self {
         let table = Arc::clone(table);
-        let (granted, expired) = (BTreeMap::new(), BTreeSet::new());
+        let granted = BTreeMap::new();
+        let expired = BTreeSet::new();
         let mut leases = Self { lease_ns, table, granted, paused_ns: 0, expired };
         leases.sync_members(now_ns);
         leases
@@ -59,7 +60,8 @@ impl LeaseTable {
     pub fn restart_timeouts(&mut self, now_ns: u64) {
         for (id, grant) in &mut self.granted {
             if !self.expired.contains(&(*id, grant.incarnation)) {
-                (grant.granted_at_ns, grant.paused_ns) = (now_ns, self.paused_ns);
+                grant.granted_at_ns = now_ns;
+                grant.paused_ns = self.paused_ns;
             }
         }
     }
@@ -90,7 +92,8 @@ impl LeaseTable {
         }
         match self.granted.get_mut(&member.id).filter(|grant| grant.incarnation == member.incarnation) {
             Some(grant) => {
-                (grant.granted_at_ns, grant.paused_ns) = (now_ns, self.paused_ns);
+                grant.granted_at_ns = now_ns;
+                grant.paused_ns = self.paused_ns;
                 true
             }
             None => false,
@@ -209,7 +212,8 @@ mod tests {
     #[test]
     fn the_leader_does_not_count_its_own_pauses() {
         let mut leases = LeaseTable::begin(&table_of(2), LEASE_NS, 0);
-        let (second_ns, timeout_ns) = (1_000_000_000, LEASE_NS + LEASE_NS / 10 + MARGIN_NS);
+        let second_ns = 1_000_000_000;
+        let timeout_ns = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
         for second in 1..=4 {
             leases.record_pause(second_ns / 10 * 9);
             assert!(!leases.has_expired(second * second_ns), "no member could renew its lease");

@@ -87,7 +87,8 @@ impl MigrationBackoff {
 
     /// Removes slots from the failed ranges. Returns the highest number of failures among them.
     fn remove_range(&mut self, start: u16, end: u16) -> u32 {
-        let (mut failures, mut remaining) = (0, Vec::new());
+        let mut failures = 0;
+        let mut remaining = Vec::new();
         self.aborted.retain(|known| {
             let is_disjoint = known.end < start || end < known.start;
             if !is_disjoint {

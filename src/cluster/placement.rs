@@ -194,7 +194,8 @@ fn free_ranges(table: &[u16]) -> Vec<Range<usize>> {
 /// Extends adjacent ranges into free slots if their owner lacks some. This adds no range.
 fn extend_neighbours(table: &mut [u16], need: &mut [u32]) {
     for range in free_ranges(table) {
-        let (mut start, mut end) = (range.start, range.end);
+        let mut start = range.start;
+        let mut end = range.end;
         if let Some(rank) = start.checked_sub(1).map(|slot| table[slot]) {
             let taken = claim_slots(need, rank, end - start);
             table[start..start + taken].fill(rank);
@@ -305,7 +306,8 @@ mod tests {
 
         /// Places the slots, checks the guarantees, and returns how many slots changed their owner.
         fn place_slots(&mut self) -> usize {
-            let (owners, candidates) = (self.owners(), self.candidates());
+            let owners = self.owners();
+            let candidates = self.candidates();
             let placed = place(&owners, &candidates);
             let moved = check(&owners, &candidates, &placed).unwrap_or_else(|error| panic!("{error}"));
             self.table = placed.iter().map(|&index| self.members[usize::from(index)].0).collect();

@@ -75,7 +75,8 @@ pub fn plan(
     let mut planned = Vec::new();
     let mut slot = 0;
     while slot < owners.len() && free > 0 {
-        let (owner, new_owner) = (owners[slot], target_owners[slot]);
+        let owner = owners[slot];
+        let new_owner = target_owners[slot];
         if owner == new_owner || owner == NO_OWNER || new_owner == NO_OWNER || moving(slot as u16) {
             slot += 1;
             continue;
@@ -90,12 +91,14 @@ pub fn plan(
                 !moving(*next as u16) && Transfer::of(table, *next as u16, new_owner) == transfer
             })
             .count();
-        let (start, end) = (slot as u16, (slot + length - 1) as u16);
+        let start = slot as u16;
+        let end = (slot + length - 1) as u16;
         slot += length;
         if limit == 0 || transfer == Transfer::None {
             continue;
         }
-        let (source, target) = (owner as usize, new_owner as usize);
+        let source = owner as usize;
+        let target = new_owner as usize;
         let is_limited = newcomers.contains(&table.members[target].id)
             && table.members[source].state == MembershipState::Active;
         if is_limited && (slot_counts[target] > 0 || running[target] > 0) {
@@ -154,7 +157,9 @@ mod tests {
     #[test]
     fn slots_with_a_copy_at_the_target_migrate_apart_from_others() {
         let mut table = table_of(2);
-        let (source, target, other) = (member(0).id, member(1).id, member(2).id);
+        let source = member(0).id;
+        let target = member(1).id;
+        let other = member(2).id;
         let migrate = |table: &mut SlotTable, (start, end, source, target)| {
             let begin = TableChange::StartMigration { start, end, source, target };
             let id = table.apply(&begin).expect("a possible migration");

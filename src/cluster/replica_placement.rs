@@ -61,12 +61,18 @@ pub fn place_replicas(
     // Parts with a choice among their present replicas come second, when the loads of the others are known.
     let (surplus, others): (Vec<&mut Part>, Vec<&mut Part>) =
         parts.iter_mut().partition(|part| part.present_replicas().count() > count);
-    others.into_iter().chain(surplus).for_each(|part| placement.fill(part, true));
-    parts.iter_mut().for_each(|part| placement.fill(part, false));
+    for part in others.into_iter().chain(surplus) {
+        placement.fill(part, true);
+    }
+    for part in parts.iter_mut() {
+        placement.fill(part, false);
+    }
     if rebalance != Rebalance::Later {
         // Moves to the preferred node come first: they restore the runs, and a returned node has these copies.
         for rank_max in [0, usize::MAX] {
-            parts.iter_mut().for_each(|part| placement.relieve(part, rank_max));
+            for part in parts.iter_mut() {
+                placement.relieve(part, rank_max);
+            }
         }
     }
 
@@ -117,10 +123,14 @@ fn parts_of(owners: &[u16], present: &[[u16; REPLICAS_MAX]], stripe_slots: usize
 }
 
 fn set_positions(parts: &mut [Part], nodes: usize) {
-    let (mut owned, mut passed) = (vec![0; nodes], vec![0; nodes]);
-    parts.iter().for_each(|part| owned[usize::from(part.owner)] += u64::from(part.slots));
+    let mut owned = vec![0; nodes];
+    let mut passed = vec![0; nodes];
+    for part in parts.iter() {
+        owned[usize::from(part.owner)] += u64::from(part.slots);
+    }
     for part in parts {
-        let (owner, slots) = (usize::from(part.owner), u64::from(part.slots));
+        let owner = usize::from(part.owner);
+        let slots = u64::from(part.slots);
         part.position = (((passed[owner] + slots / 2) << u32::BITS) / owned[owner]) as u32;
         passed[owner] += slots;
     }
@@ -215,7 +225,8 @@ impl Placement {
                 && !part.replicas.contains(index)
         };
         let choice = |(rank, index): (usize, u16)| {
-            let (node, is_new) = (&self.nodes[usize::from(index)], !part.present.contains(&index));
+            let node = &self.nodes[usize::from(index)];
+            let is_new = !part.present.contains(&index);
             let is_full = node.load + part.slots > node.limit || is_new && node.is_out_of_memory;
             Choice { is_full, is_new, rank, index }
         };
@@ -305,7 +316,9 @@ mod tests {
     /// Numbers of slots of which the nodes are replicas.
     fn loads(nodes: usize, placed: &[[u16; REPLICAS_MAX]]) -> Vec<usize> {
         let mut loads = vec![0; nodes];
-        placed.iter().flat_map(replicas).for_each(|index| loads[index] += 1);
+        for index in placed.iter().flat_map(replicas) {
+            loads[index] += 1;
+        }
         loads
     }
 
@@ -317,11 +330,9 @@ mod tests {
         let before = loads(5, &placed);
         for (missing, is_avoided) in [(160, true), (1_600, false)] {
             let mut present = placed.clone();
-            present
-                .iter_mut()
-                .filter(|places| places[0] == 2)
-                .take(missing)
-                .for_each(|places| *places = NONE);
+            for places in present.iter_mut().filter(|places| places[0] == 2).take(missing) {
+                *places = NONE;
+            }
             let next =
                 place_replicas(&owners, &candidates, 1, &present, Rebalance::Now { out_of_memory: &[2] });
             assert!(present.iter().zip(&next).all(|(old, new)| *new != NONE && (*old == NONE || old == new)));
@@ -375,7 +386,8 @@ mod tests {
     #[test]
     fn a_new_node_gets_only_its_share() {
         for (nodes, zones) in [(3, 1), (5, 1), (9, 3)] {
-            let (before, after) = (candidates(nodes, zones), candidates(nodes + 1, zones));
+            let before = candidates(nodes, zones);
+            let after = candidates(nodes + 1, zones);
             let old_owners = placement::place(&[], &before);
             let placed = place_replicas(&old_owners, &before, 1, &[], NOW);
             let owners = placement::place(&old_owners, &after);
@@ -406,14 +418,18 @@ mod tests {
         ) {
             let mut rng = Rng::seeded(seed);
             let mut candidates = candidates(weights.len() as u32, zones);
-            candidates.iter_mut().zip(&weights).for_each(|(candidate, weight)| candidate.weight = *weight);
+            for (candidate, weight) in candidates.iter_mut().zip(&weights) {
+                candidate.weight = *weight;
+            }
             let mut any_node = || match rng.below(candidates.len() as u64 + 2) as u16 {
                 node if usize::from(node) <= candidates.len() => node,
                 _ => NO_OWNER,
             };
-            let (mut owners, mut present) = (Vec::new(), Vec::new());
+            let mut owners = Vec::new();
+            let mut present = Vec::new();
             while owners.len() < SLOT_COUNT {
-                let (owner, mut places) = (any_node(), [any_node(), any_node(), any_node()]);
+                let owner = any_node();
+                let mut places = [any_node(), any_node(), any_node()];
                 places.sort_unstable();
                 let length = owners.len() + run as usize;
                 owners.resize(length, owner);

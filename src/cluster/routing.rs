@@ -272,7 +272,9 @@ mod tests {
     fn a_slot_set_iterates_in_ascending_order() {
         let numbers = [0, 1, 62, 63, 64, 127, 5000, 16_319, 16_320, 16_383];
         let mut set = SlotSet::default();
-        numbers.iter().rev().for_each(|number| set.insert(slot(*number)));
+        for number in numbers.iter().rev() {
+            set.insert(slot(*number));
+        }
         assert!(set.iter().map(Slot::number).eq(numbers));
         assert!(SlotSet::all().iter().map(Slot::number).eq(0..SLOT_COUNT as u16));
         assert_eq!(SlotSet::default().iter().next(), None);

@@ -19,7 +19,9 @@ impl Default for SlotSet {
 impl FromIterator<Slot> for SlotSet {
     fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
         let mut set = Self::default();
-        slots.into_iter().for_each(|slot| set.insert(slot));
+        for slot in slots {
+            set.insert(slot);
+        }
         set
     }
 }
@@ -33,7 +35,9 @@ impl SlotSet {
     /// Set of inclusive ranges. Numbers that are no units are ignored.
     pub fn from_ranges(ranges: &[(u16, u16)]) -> Self {
         let mut set = Self::default();
-        ranges.iter().for_each(|&(start, end)| set.insert_range(start, end));
+        for &(start, end) in ranges.iter() {
+            set.insert_range(start, end);
+        }
         set
     }
 
@@ -51,7 +55,8 @@ impl SlotSet {
 
     /// Adds the slots from `start` to `end`, inclusive.
     pub fn insert_range(&mut self, start: u16, end: u16) {
-        let (start, end) = (usize::from(start), usize::from(end).min(UNITS_MAX - 1));
+        let start = usize::from(start);
+        let end = usize::from(end).min(UNITS_MAX - 1);
         for word in start / 64..=end / 64 {
             let from = u64::MAX << start.saturating_sub(word * 64);
             let to = u64::MAX >> (word * 64 + 63).saturating_sub(end);

@@ -28,7 +28,8 @@ impl ImportClient {
     pub fn new(hub: Arc<Hub>) -> Self {
         let mut session = Session::new(Client::detached(hub.clock.wall_ms()), true);
         // A long script stays on this thread.
-        (session.is_import, session.is_offloaded) = (true, true);
+        session.is_import = true;
+        session.is_offloaded = true;
         Self { worker: WorkerLocal::for_import_thread(hub), session, reply: Reply::new(Proto::Resp2) }
     }
 

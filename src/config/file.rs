@@ -42,7 +42,8 @@ pub fn parse(name: &str, text: &str) -> Result<Vec<Setting>, String> {
         let hint = if name.ends_with(".conf") { "; `--import-config` converts a redis.conf" } else { "" };
         format!("{name}:{line}: {what}; expected lines such as `port = 6379` (TOML){hint}")
     })?;
-    let (mut settings, mut mistakes) = (Vec::new(), Vec::new());
+    let mut settings = Vec::new();
+    let mut mistakes = Vec::new();
     // A trial run reports invalid values together with the other mistakes.
     let mut trial = Config::default();
     for (key, item) in document.iter() {

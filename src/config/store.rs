@@ -208,7 +208,9 @@ impl ConfigStore {
         let new = Arc::new(new);
         *self.current.write() = Arc::clone(&new);
         self.version.fetch_add(1, Ordering::Release);
-        self.observers.lock().iter().for_each(|observer| observer(&old, &new));
+        for observer in self.observers.lock().iter() {
+            observer(&old, &new);
+        }
         Ok(())
     }
 

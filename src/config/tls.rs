@@ -94,7 +94,9 @@ impl Identity {
 fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), String> {
     let Ok(parsed) = Certificate::from_der(certificate) else { return Ok(()) };
     let validity = parsed.tbs_certificate().validity();
-    let (start, end, now) = (validity.not_before, validity.not_after, now_ms / 1000);
+    let start = validity.not_before;
+    let end = validity.not_after;
+    let now = now_ms / 1000;
     if end.to_unix_duration().as_secs() < now {
         Err(format!("the certificate expired at {end}; renew it"))
     } else if start.to_unix_duration().as_secs() > now + CLOCK_SKEW_SECONDS {
@@ -141,7 +143,8 @@ impl TlsConfigs {
         if !config.uses_tls() {
             return Ok(None);
         }
-        let (files, auth) = (TlsFiles::read(config)?, config.tls_auth_clients);
+        let files = TlsFiles::read(config)?;
+        let auth = config.tls_auth_clients;
         let server = |is_wanted: bool, identity: &Identity, auth| {
             let load = || identity.check_dates(now_ms).and_then(|()| files.server_config(identity, auth));
             is_wanted.then(load).transpose()
@@ -194,7 +197,8 @@ impl TlsFiles {
         if !is_cluster || self.own.certificate.path.is_empty() {
             return Ok(());
         }
-        let (file, verifier) = (&self.own.certificate, self.node_verifier()?);
+        let file = &self.own.certificate;
+        let verifier = self.node_verifier()?;
         let chain = file.certificates()?;
         let verify = |ahead_seconds: u64| {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(now_ms / 1000 + ahead_seconds));
@@ -213,7 +217,8 @@ impl TlsFiles {
     }
 
     fn roots(&self) -> Result<RootCertStore, String> {
-        let (mut roots, file) = (RootCertStore::empty(), &self.authorities);
+        let mut roots = RootCertStore::empty();
+        let file = &self.authorities;
         file.certificates()?
             .into_iter()
             .try_for_each(|root| roots.add(root))
@@ -222,7 +227,8 @@ impl TlsFiles {
     }
 
     fn server_config(&self, identity: &Identity, auth: ClientAuth) -> Result<Arc<ServerConfig>, String> {
-        let (chain, key) = (identity.certificate.certificates()?, identity.private_key()?);
+        let chain = identity.certificate.certificates()?;
+        let key = identity.private_key()?;
         let verifier = if auth == ClientAuth::No {
             WebPkiClientVerifier::no_client_auth()
         } else {
@@ -269,8 +275,8 @@ impl NodeVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        let (parsed, algorithms) =
-            (ParsedCertificate::try_from(certificate)?, self.provider.signature_verification_algorithms);
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let algorithms = self.provider.signature_verification_algorithms;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)
     }
 }

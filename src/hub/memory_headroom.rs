@@ -84,7 +84,8 @@ impl MemoryHeadroom {
     pub fn adjust(&self, keyspace: &Keyspace, client_bytes: u64) -> u64 {
         let Some(removals) = keyspace.removals_unless_busy() else { return 0 };
         keyspace.balance_roles();
-        let (mut last, limit_bytes) = (self.last.lock(), keyspace.limit_bytes());
+        let mut last = self.last.lock();
+        let limit_bytes = keyspace.limit_bytes();
         let is_new = std::mem::replace(&mut last.limit_bytes, limit_bytes) != limit_bytes;
         let recent_bytes = self.client_bytes.load(Ordering::Relaxed);
         let needed_bytes = client_reserve_bytes(client_bytes, limit_bytes);

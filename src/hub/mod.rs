@@ -104,7 +104,8 @@ impl Hub {
     /// Updates a client's share of `maxmemory-clients`, which may evict it or others. Evicts some keys if the clients
     /// take memory that the data has used. Returns whether the client has a share. The caller holds no lock.
     pub fn count_client_memory(&self, client: &clients::Client, limit_bytes: u64) -> bool {
-        let (has_share, keyspace) = (self.clients.count_memory(client, limit_bytes), &self.keyspace);
+        let has_share = self.clients.count_memory(client, limit_bytes);
+        let keyspace = &self.keyspace;
         if self.process.memory_headroom.reserve_for_clients(keyspace, self.clients.memory.bytes())
             && keyspace.is_over_limit()
             && self.clients.paused(self.clock.wall_ms()).is_none()

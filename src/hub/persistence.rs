@@ -247,7 +247,8 @@ impl Persistence {
         if save.running.is_some() {
             return None;
         }
-        (save.running, save.saved_keys) = (Some((now_ms, pace)), 0);
+        save.running = Some((now_ms, pace));
+        save.saved_keys = 0;
         self.notify();
         Some(save.successes + save.failures + 1)
     }
@@ -255,7 +256,8 @@ impl Persistence {
     /// Requests an upgrade in place. [`PersistenceStatus::upgrade`] will have the result of its checks.
     pub fn request_upgrade(&self) {
         let mut status = self.status();
-        (status.is_upgrade_requested, status.upgrade) = (true, None);
+        status.is_upgrade_requested = true;
+        status.upgrade = None;
         self.notify();
     }
 

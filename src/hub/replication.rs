@@ -157,7 +157,8 @@ impl Replication {
     /// removed write that the fewest replicas have.
     pub fn drop_applied(&self, writes: &mut Vec<WritePosition>) -> Option<WritePosition> {
         writes.sort_unstable_by_key(|at| at.shard);
-        let (mut locked, mut rarest) = (None, None);
+        let mut locked = None;
+        let mut rarest = None;
         writes.retain(|&at| {
             drop(locked.take_if(|(shard, _)| *shard != at.shard));
             let (_, progress) = locked.get_or_insert_with(|| (at.shard, self.progress_at(at)));

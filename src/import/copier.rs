@@ -129,7 +129,9 @@ impl<T: ImportTarget> Copier<T> {
 
     /// Forgets the changes before a new snapshot, and prepares the target.
     pub fn begin_snapshot(&mut self, is_first: bool) -> Result<(), String> {
-        (self.queue, self.stale, self.by_value) = (Vec::new(), BTreeSet::new(), Some(HashSet::default()));
+        self.queue = Vec::new();
+        self.stale = BTreeSet::new();
+        self.by_value = Some(HashSet::default());
         self.target.begin_snapshot(is_first)
     }
 
@@ -148,7 +150,9 @@ impl<T: ImportTarget> Copier<T> {
                 _ => {}
             }
         }
-        requests.chunks(PIPELINE_MAX).try_for_each(|requests| self.store(requests))?;
+        for requests in requests.chunks(PIPELINE_MAX) {
+            self.store(requests)?;
+        }
         Ok(requests.iter().filter(|request| request.slot.is_some()).count() as u64)
     }
 
@@ -226,7 +230,9 @@ impl<T: ImportTarget> Copier<T> {
 
     fn add_by_value(&mut self, key: &[u8]) {
         self.by_value.take_if(|hashes| hashes.len() >= BY_VALUE_MAX);
-        self.by_value.iter_mut().for_each(|hashes| _ = hashes.insert(self.hasher.hash_one(key)));
+        for hashes in self.by_value.iter_mut() {
+            hashes.insert(self.hasher.hash_one(key));
+        }
     }
 
     fn is_by_value(&self, key: &[u8]) -> bool {
@@ -309,8 +315,8 @@ impl<T: ImportTarget> Copier<T> {
             return Ok(());
         }
         let Some(spec) = spec_of(args) else { return Ok(()) };
-        let (is_scripting, is_of_db) =
-            (spec.group == CommandGroup::Scripting, is_among(&["flushdb"], args) || spec.script.is_some());
+        let is_scripting = spec.group == CommandGroup::Scripting;
+        let is_of_db = is_among(&["flushdb"], args) || spec.script.is_some();
         let Some(db) =
             (if is_of_db { self.target_db(db) } else { Some(0) }).filter(|_| spec.has(WRITE) || is_scripting)
         else {
@@ -332,10 +338,9 @@ impl<T: ImportTarget> Copier<T> {
     pub fn flush(&mut self, source: &mut KeyReader<'_>) -> Result<(), String> {
         for requests in std::mem::take(&mut self.queue).chunks(PIPELINE_MAX) {
             let replies = self.run(requests)?;
-            requests
-                .iter()
-                .zip(&replies)
-                .try_for_each(|(request, reply)| self.check_replay(request, reply))?;
+            for (request, reply) in requests.iter().zip(&replies) {
+                self.check_replay(request, reply)?;
+            }
         }
         while !self.stale.is_empty() {
             let keys: Vec<DbKey> = self.stale.iter().take(FETCHED_MAX).cloned().collect();
@@ -349,7 +354,9 @@ impl<T: ImportTarget> Copier<T> {
             };
             let requests: Vec<Request> = keys.iter().zip(source.fetch(&keys)?).map(request).collect();
             self.store(&requests)?;
-            keys.iter().for_each(|key| _ = self.stale.remove(key));
+            for key in keys.iter() {
+                self.stale.remove(key);
+            }
         }
         Ok(())
     }

@@ -73,7 +73,8 @@ pub fn follow<T: ImportTarget>(
         is_first_snapshot: true,
         failed_attempts: 0,
     };
-    let (is_cancelled, mut last_reason) = (|| progress.is_cancelled.load(Ordering::Acquire), String::new());
+    let is_cancelled = || progress.is_cancelled.load(Ordering::Acquire);
+    let mut last_reason = String::new();
     loop {
         let reason = match follower.run_connection() {
             Ok(()) => return follower.copier.check_evictions(),
@@ -89,7 +90,9 @@ pub fn follow<T: ImportTarget>(
             (options.report)(&format!("{reason}; trying again"));
         }
         last_reason = reason;
-        (0..RECONNECT_STEPS).take_while(|_| !is_cancelled()).for_each(|_| thread::sleep(RECONNECT_STEP));
+        for _ in (0..RECONNECT_STEPS).take_while(|_| !is_cancelled()) {
+            thread::sleep(RECONNECT_STEP);
+        }
     }
 }
 
@@ -104,7 +107,8 @@ impl<T: ImportTarget> Follower<'_, T> {
             position.db = self.copy_snapshot(&mut link)?;
         }
         self.progress.offset.store(position.offset, Ordering::Release);
-        (self.failed_attempts, *self.progress.phase.lock()) = (0, ImportPhase::Streaming);
+        self.failed_attempts = 0;
+        *self.progress.phase.lock() = ImportPhase::Streaming;
         (self.options.report)("following its changes");
         let mut stream = CommandStream::new(position);
         let result = self.copy_changes(&mut link, &mut stream);
@@ -117,7 +121,8 @@ impl<T: ImportTarget> Follower<'_, T> {
         *self.progress.phase.lock() = ImportPhase::Snapshot;
         (self.options.report)("receiving its snapshot");
         self.progress.keys.store(0, Ordering::Relaxed);
-        let (mut has_begun, mut stream_db) = (false, 0);
+        let mut has_begun = false;
+        let mut stream_db = 0;
         let copied = link.read_snapshot(|batch| {
             // The target keeps its keys until the source really sends others.
             if !std::mem::replace(&mut has_begun, true) {
@@ -150,9 +155,11 @@ impl<T: ImportTarget> Follower<'_, T> {
         link: &mut ReplicationLink<'_>,
         stream: &mut CommandStream,
     ) -> Result<(), Failure> {
-        let (mut buffer, mut ack_due_ms) = (vec![0; READ_BYTES], 0);
+        let mut buffer = vec![0; READ_BYTES];
+        let mut ack_due_ms = 0;
         loop {
-            let (offset, now_ms) = (stream.position().offset, self.clock.wall_ms());
+            let offset = stream.position().offset;
+            let now_ms = self.clock.wall_ms();
             if now_ms >= ack_due_ms {
                 link.acknowledge(offset).map_err(Failure::Link)?;
                 ack_due_ms = now_ms + ACK_MS;

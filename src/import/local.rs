@@ -32,7 +32,8 @@ pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
     // CONFIG SET may correct the credentials between two attempts.
     let source = || {
         let config = hub.config.load();
-        let (user, password) = (config.masteruser.clone(), config.masterauth.expose().to_owned());
+        let user = config.masteruser.clone();
+        let password = config.masterauth.expose().to_owned();
         ServerTarget { endpoint: endpoint.clone(), user, password, timeout: STEP_TIMEOUT }
     };
     let report = |line: &str| tracing::info!("replication of {endpoint}: {line}");

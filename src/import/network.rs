@@ -58,7 +58,9 @@ impl NetworkTarget {
 
     /// Runs the requests with these numbers once, and stores their replies. An error of any node counts.
     fn run_once(&mut self, requests: &[Request], numbers: &[usize], replies: &mut [OwnedFrame]) {
-        numbers.iter().for_each(|number| replies[*number] = OwnedFrame::Null);
+        for number in numbers.iter() {
+            replies[*number] = OwnedFrame::Null;
+        }
         for node in 0..self.topology.primaries.len() {
             let is_own = |number: &usize| {
                 requests[*number]
@@ -87,7 +89,8 @@ impl NetworkTarget {
         if let Ok(topology) =
             Topology::discover(&[&self.topology.primaries[..], std::slice::from_ref(&self.seed)].concat())
         {
-            (self.topology, self.links) = (topology, Vec::new());
+            self.topology = topology;
+            self.links = Vec::new();
         }
     }
 }
@@ -98,14 +101,14 @@ fn exchange(
     db: &mut u64,
     requests: &[&Request],
 ) -> Result<Vec<OwnedFrame>, String> {
-    let (mut pipeline, mut counts) = (Vec::new(), Vec::new());
+    let mut pipeline = Vec::new();
+    let mut counts = Vec::new();
     for request in requests {
         let is_other_db = std::mem::replace(db, request.db) != request.db;
         let select = is_other_db.then(|| OwnedArgs::from_slices(&["SELECT", &request.db.to_string()]));
-        select
-            .iter()
-            .chain(&request.commands)
-            .for_each(|command| command.as_args().encode_into(&mut pipeline));
+        for command in select.iter().chain(&request.commands) {
+            command.as_args().encode_into(&mut pipeline);
+        }
         counts.push(usize::from(is_other_db) + request.commands.len());
     }
     link.send(&pipeline)?;
@@ -127,8 +130,8 @@ impl ImportTarget for NetworkTarget {
     }
 
     fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
-        let (mut replies, mut open) =
-            (vec![OwnedFrame::Null; requests.len()], Vec::from_iter(0..requests.len()));
+        let mut replies = vec![OwnedFrame::Null; requests.len()];
+        let mut open = Vec::from_iter(0..requests.len());
         for _ in 0..ATTEMPTS {
             self.run_once(requests, &open, &mut replies);
             open.retain(|number| temporary_error(&replies[*number]).is_some());

@@ -100,7 +100,8 @@ impl<'a> ReplicationLink<'a> {
                 return Ok(Err(reason));
             }
         }
-        let (position, surplus) = (reader.position(), reader.into_surplus());
+        let position = reader.position();
+        let surplus = reader.into_surplus();
         self.connection.unread(surplus);
         let rest = length.parse::<u64>().map_or(END_MARK_BYTES, |length| length.saturating_sub(position));
         io::copy(&mut self.take(rest), &mut io::sink()).map_err(|error| unreadable(error.into()))?;
@@ -109,7 +110,8 @@ impl<'a> ReplicationLink<'a> {
 
     /// Reads a line. The source sends empty ones while it prepares a snapshot.
     fn line(&mut self) -> Result<String, String> {
-        let (mut line, mut byte) = (Vec::new(), [0]);
+        let mut line = Vec::new();
+        let mut byte = [0];
         while line.len() < LINE_MAX_BYTES && (byte != *b"\n" || line.is_empty()) {
             self.read_exact(&mut byte).map_err(|error| format!("no reply from the source: {error}"))?;
             line.extend(byte.into_iter().filter(|byte| !b"\r\n".contains(byte)));
@@ -172,7 +174,9 @@ impl<'a> KeyReader<'a> {
     /// Runs a pipeline of commands that only read.
     fn run(&mut self, commands: &[OwnedArgs]) -> Result<Vec<OwnedFrame>, String> {
         let mut pipeline = Vec::new();
-        commands.iter().for_each(|command| command.as_args().encode_into(&mut pipeline));
+        for command in commands.iter() {
+            command.as_args().encode_into(&mut pipeline);
+        }
         let attempt = |connection: Option<ServerConnection>| {
             let mut connection = connection.map_or_else(|| ServerConnection::open(&(self.source)()), Ok)?;
             connection.send(&pipeline)?;

@@ -37,7 +37,8 @@ pub struct CommandStream {
 impl CommandStream {
     /// Begins at a position between two units.
     pub fn new(position: StreamPosition) -> Self {
-        let (offset, db) = (position.offset, position.db);
+        let offset = position.offset;
+        let db = position.db;
         Self { scanner: Scanner::new(), input: Vec::new(), used: 0, position, offset, db, transaction: None }
     }
 
@@ -58,8 +59,8 @@ impl CommandStream {
     /// The stream is invalid, or the unit is too long.
     pub fn next_unit(&mut self) -> Result<Option<StreamUnit>, String> {
         loop {
-            let (input, held_bytes) =
-                (&self.input[self.used..], self.transaction.as_ref().map_or(0, |(_, bytes)| *bytes));
+            let input = &self.input[self.used..];
+            let held_bytes = self.transaction.as_ref().map_or(0, |(_, bytes)| *bytes);
             if input.len() + held_bytes > UNIT_MAX_BYTES {
                 return Err(format!(
                     "the source sends a command or transaction of more than {UNIT_MAX_BYTES} bytes"
@@ -78,10 +79,12 @@ impl CommandStream {
                 Scan::Incomplete { .. } => return Ok(None),
                 Scan::Error(_) => return Err("the source sends an invalid command".to_owned()),
             };
-            (self.used, self.offset) = (self.used + length, self.offset.saturating_add(length as u64));
+            self.used += length;
+            self.offset = self.offset.saturating_add(length as u64);
             let unit = command.map(|command| self.accept(command, length)).transpose()?.flatten();
             if self.transaction.is_none() {
-                (self.position.offset, self.position.db) = (self.offset, self.db);
+                self.position.offset = self.offset;
+                self.position.db = self.db;
             }
             if unit.is_some() {
                 return Ok(unit);

@@ -217,7 +217,8 @@ impl Exporter {
     pub fn new() -> Self {
         let recorder = PrometheusBuilder::new().build_recorder();
         for metric in METRICS {
-            let (name, help) = (metric.name.into(), metric.help.into());
+            let name = metric.name.into();
+            let help = metric.help.into();
             match metric.kind {
                 Kind::Counter => recorder.describe_counter(name, None, help),
                 Kind::Gauge => recorder.describe_gauge(name, None, help),
@@ -297,7 +298,8 @@ impl Exporter {
     }
 
     fn set_scripts(&self, sample: &MetricsSample) {
-        let (scripts, totals) = (&sample.scripts, &sample.totals);
+        let scripts = &sample.scripts;
+        let totals = &sample.totals;
         self.counter(&catalog::SCRIPTS, &["script"], scripts.scripts);
         self.counter(&catalog::SCRIPTS, &["function"], scripts.functions);
         self.counter(&catalog::SCRIPTS_ABORTED, &["killed"], totals.scripts_killed);

@@ -224,7 +224,8 @@ mod tests {
 
     #[test]
     fn since_reverses_merge() {
-        let (a, b) = (of(&[10, 20_000]), of(&[5_000_000]));
+        let a = of(&[10, 20_000]);
+        let b = of(&[5_000_000]);
         let mut both = a.clone();
         both.merge(&b);
         assert_eq!((both.count(), both.sum_ns), (3, 5_020_010));

@@ -45,7 +45,8 @@ fn cpu_of(stat: &str) -> Option<CpuSeconds> {
     // The program's name is in parentheses and may contain anything; numeric fields follow it.
     let fields = stat.rsplit_once(')')?.1;
     let mut times = fields.split_whitespace().skip(11).map(|field| field.parse::<f64>().ok());
-    let (user, system) = (times.next()??, times.next()??);
+    let user = times.next()??;
+    let system = times.next()??;
     Some(CpuSeconds { user: user / TICKS_PER_SECOND, system: system / TICKS_PER_SECOND })
 }
 

@@ -40,7 +40,8 @@ impl RpcServer {
 
 impl RequestHandler for RpcServer {
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
-        let (node, from) = (Arc::clone(&self.node), (from.node_id, from.incarnation));
+        let node = Arc::clone(&self.node);
+        let from = (from.node_id, from.incarnation);
         Box::pin(async move {
             let (response, payload) = match message::decode::<RpcRequest>(&body) {
                 Some((request, payload)) => handle_request(&node, from, request, payload).await,

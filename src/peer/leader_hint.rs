@@ -88,7 +88,8 @@ impl LeaderHint {
     /// Records that `relay` has relayed a request successfully.
     pub fn set_relay(&self, relay: NodeId) {
         let mut state = self.state.lock();
-        (state.relay, state.is_relay_used) = (Some(relay), false);
+        state.relay = Some(relay);
+        state.is_relay_used = false;
     }
 
     /// The last node that has relayed a request successfully.
@@ -99,7 +100,9 @@ impl LeaderHint {
     /// Forgets leader, voters and relay: they belong to an earlier generation.
     pub fn clear(&self) {
         let mut state = self.state.lock();
-        (state.leader, state.relay, state.voters) = (None, None, Vec::new());
+        state.leader = None;
+        state.relay = None;
+        state.voters = Vec::new();
     }
 }
 

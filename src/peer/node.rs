@@ -196,10 +196,12 @@ impl Node {
         let (mut response, mut table) = self.lease_grantor.grant(request).await;
         let newest = self.ownership.table();
         if newest.generation > request.table_version.generation {
-            (response, table) = (RpcResponse::StaleTable, Some(newest));
+            response = RpcResponse::StaleTable;
+            table = Some(newest);
         } else if newest.generation < request.table_version.generation {
             self.tables.fetch(request.id, newest.full_version()).await;
-            (response, table) = (RpcResponse::NotLeader(None), None);
+            response = RpcResponse::NotLeader(None);
+            table = None;
         }
         let encoded = table.and_then(|table| postcard::to_allocvec(&*table).ok());
         (response, encoded.unwrap_or_default())

@@ -79,7 +79,8 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     fn gossip(&self, node_id: NodeId, incarnation: u64, rng_seed: u64) -> GossipConfig {
-        let (cluster_name, peer_addr) = (self.cluster_name.clone(), self.peer_address);
+        let cluster_name = self.cluster_name.clone();
+        let peer_addr = self.peer_address;
         GossipConfig { cluster_name, node_id, incarnation, peer_addr, rng_seed }
     }
 
@@ -224,7 +225,8 @@ pub async fn start(
     let (bootstrap_messages, messages) = mpsc::channel(BOOTSTRAP_MESSAGES_MAX);
     let server = Arc::new(RpcServer::new(Arc::clone(&node), bootstrap_messages));
     for listener in listeners {
-        let (pool, server) = (pool.clone(), Arc::clone(&server));
+        let pool = pool.clone();
+        let server = Arc::clone(&server);
         tokio::spawn(async move { pool.serve(listener, server).await });
     }
     let context = BootstrapContext {
@@ -265,7 +267,8 @@ async fn listen(net: &dyn Net, addresses: &[SocketAddr]) -> Result<Vec<Box<dyn P
 
 /// Starts the tasks that run as long as the node.
 fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) {
-    let (hub, ownership) = (Arc::clone(node.hub()), Arc::clone(node.ownership()));
+    let hub = Arc::clone(node.hub());
+    let ownership = Arc::clone(node.ownership());
     hub.keyspace.set_expiry_delay_ms(u64::from(node.member().lease_ms));
     let queues = Arc::new(PeerQueues::default());
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));

@@ -59,7 +59,9 @@ impl ReplacingFile {
     /// Those of the file system.
     pub fn commit(mut self) -> io::Result<()> {
         self.file.sync_all()?;
-        self.temporary.iter().try_for_each(|temporary| fs::rename(temporary, &self.path))?;
+        for temporary in self.temporary.iter() {
+            fs::rename(temporary, &self.path)?;
+        }
         self.temporary = None;
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
         File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
@@ -96,12 +98,14 @@ impl Drop for ReplacingFile {
 /// # Errors
 /// One line for the operator. The last snapshot is unchanged.
 pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> Result<(), String> {
-    let (started_ms, changes) = (hub.clock.wall_ms(), hub.stats.changes());
+    let started_ms = hub.clock.wall_ms();
+    let changes = hub.stats.changes();
     let total_keys =
         (0..hub.config.load().databases as usize).map(|db| hub.keyspace.entries(db) as u64).sum();
     {
         let save = &mut hub.persistence.status().save;
-        (save.total_keys, save.is_flushed) = (total_keys, false);
+        save.total_keys = total_keys;
+        save.is_flushed = false;
     }
     let attempt = || {
         let mut file = ReplacingFile::create(path, options.pace)?;
@@ -112,7 +116,8 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> Result<(), Stri
     let result = (1..ATTEMPTS).fold(attempt(), |result, _| {
         if result.as_ref().is_err_and(is_interrupted) { attempt() } else { result }
     });
-    let (ended_ms, shown) = (hub.clock.wall_ms(), path.display());
+    let ended_ms = hub.clock.wall_ms();
+    let shown = path.display();
     let result = result.map_err(|error| format!("cannot save the snapshot {shown}: {error}"));
     if let Ok(saved) = result {
         let seconds = ended_ms.saturating_sub(started_ms) as f64 / 1e3;
@@ -123,11 +128,14 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> Result<(), Stri
         );
     }
     let save = &mut hub.persistence.status().save;
-    (save.running, save.last_attempt, save.error) =
-        (None, Some((started_ms, ended_ms)), result.clone().err());
+    save.running = None;
+    save.last_attempt = Some((started_ms, ended_ms));
+    save.error = result.clone().err();
     save.failures += u64::from(result.is_err());
     let saved = result?;
-    (save.succeeded_ms, save.saved_changes, save.file_bytes) = (ended_ms, changes, saved.bytes);
+    save.succeeded_ms = ended_ms;
+    save.saved_changes = changes;
+    save.file_bytes = saved.bytes;
     save.successes += 1;
     Ok(())
 }

@@ -155,7 +155,8 @@ fn verify_whole(file: &File, bytes: u64, start: &[u8], end: &[u8]) -> Result<(),
     let stored = end.last_chunk().map(|stored| u64::from_le_bytes(*stored));
     let Some(stored) = stored.filter(|stored| format.has_checksum && *stored != 0) else { return Ok(()) };
     let mut reader = FileReader(file, 0).take(bytes - size_of::<u64>() as u64);
-    let (mut buffer, mut sum) = (vec![0; STEP_BYTES], 0);
+    let mut buffer = vec![0; STEP_BYTES];
+    let mut sum = 0;
     while let read @ 1.. = reader.read(&mut buffer)? {
         sum = continue_crc64(sum, &buffer[..read]);
     }
@@ -210,13 +211,15 @@ impl Loader<'_> {
 
     /// Returns the numbers of loaded and expired keys.
     fn load_batch(&self, batch: &Batch) -> LoadStatus {
-        let (keyspace, now_ms, mut counts) =
-            (&self.hub.keyspace, self.hub.clock.wall_ms(), LoadStatus::default());
+        let keyspace = &self.hub.keyspace;
+        let now_ms = self.hub.clock.wall_ms();
+        let mut counts = LoadStatus::default();
         let skip = |reason: &str, keys: u64| self.loaded.lock().skipped.add(reason, keys);
         let mut shards: Vec<(Vec<LoadedKey<'_>>, usize)> =
             (0..keyspace.shards()).map(|_| Default::default()).collect();
         let mut store = |shard: usize, keys: &mut Vec<LoadedKey<'_>>| {
-            let (count, refused) = (keys.len() as u64, keyspace.load_keys(shard, keys, now_ms) as u64);
+            let count = keys.len() as u64;
+            let refused = keyspace.load_keys(shard, keys, now_ms) as u64;
             counts.keys += count - refused;
             skip("no room within maxmemory", refused);
         };
@@ -254,7 +257,9 @@ impl Loader<'_> {
             }
         }
         let remaining = shards.iter_mut().enumerate().filter(|(_, (keys, _))| !keys.is_empty());
-        remaining.for_each(|(shard, (keys, _))| store(shard, keys));
+        for (shard, (keys, _)) in remaining {
+            store(shard, keys);
+        }
         counts
     }
 
@@ -268,14 +273,16 @@ impl Loader<'_> {
 
     /// Records the end of a part, with its trailer if it is an intact section.
     fn record(&self, number: u64, trailer: Option<Trailer>, counts: LoadStatus) {
-        let (persistence, order, mut damaged) = (&self.hub.persistence, &mut *self.order.lock(), 0);
+        let persistence = &self.hub.persistence;
+        let order = &mut *self.order.lock();
+        let mut damaged = 0;
         order.ended.insert(number, trailer);
         while let Some(trailer) = order.ended.remove(&order.next_part) {
             order.next_part += 1;
             let Some(Trailer { number, finished_slots, .. }) = trailer else { continue };
             damaged += u64::from(number.saturating_sub(order.next_section));
-            (order.next_section, order.is_complete) =
-                (number.saturating_add(1), usize::from(finished_slots) == SLOT_COUNT);
+            order.next_section = number.saturating_add(1);
+            order.is_complete = usize::from(finished_slots) == SLOT_COUNT;
             persistence.set_loaded_slots(finished_slots);
         }
         {
@@ -287,7 +294,9 @@ impl Loader<'_> {
         let now_ms = self.hub.clock.wall_ms();
         if now_ms >= order.logged_ms + LOG_MS {
             order.logged_ms = now_ms;
-            persistence.load_progress(now_ms).iter().for_each(|progress| tracing::info!("{progress}"));
+            for progress in persistence.load_progress(now_ms).iter() {
+                tracing::info!("{progress}");
+            }
         }
     }
 }

@@ -55,14 +55,18 @@ pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> 
             break turn;
         }
     };
-    let (mut writer, mut records) =
-        (SnapshotWriter::begin(sink, Rng::from_entropy().next_u64())?, RecordBuffer::default());
+    let mut writer = SnapshotWriter::begin(sink, Rng::from_entropy().next_u64())?;
+    let mut records = RecordBuffer::default();
     writer.field("redis-ver", version::REDIS_VERSION.as_bytes())?;
     writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
     writer.field("ctime", (hub.clock.wall_ms() / 1000).to_string().as_bytes())?;
     writer.field("used-mem", hub.keyspace.used_bytes().to_string().as_bytes())?;
-    options.node.into_iter().try_for_each(|(node, _)| writer.field(NODE_FIELD, node.encode().as_bytes()))?;
-    hub.scripting.functions.current().iter().try_for_each(|library| writer.function(&library.source))?;
+    for (node, _) in options.node {
+        writer.field(NODE_FIELD, node.encode().as_bytes())?;
+    }
+    for library in hub.scripting.functions.current().iter() {
+        writer.function(&library.source)?;
+    }
     // The loader reads this section before it decides on the others.
     writer.end_section(&mut records, 0)?;
     hub.persistence.set(Restriction::Saving, true);
@@ -83,8 +87,9 @@ fn write_keys(
     records: &mut RecordBuffer,
     options: SaveOptions<'_>,
 ) -> io::Result<SlotSet> {
-    let (mut walk, mut slots, router) =
-        (SnapshotWalk::new(&hub.keyspace), SlotSet::default(), &hub.cluster.router);
+    let mut walk = SnapshotWalk::new(&hub.keyspace);
+    let mut slots = SlotSet::default();
+    let router = &hub.cluster.router;
     let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
     let mut longest_step_ns = 0;
     loop {
@@ -136,7 +141,8 @@ impl Pacer {
     const PAUSE_MIN_NS: u64 = 1_000_000;
 
     fn pause(&mut self, hub: &Hub, bytes: u64) {
-        let (new_bytes, now_ns) = (bytes - std::mem::replace(&mut self.bytes, bytes), hub.clock.mono_ns());
+        let new_bytes = bytes - std::mem::replace(&mut self.bytes, bytes);
+        let now_ns = hub.clock.mono_ns();
         let cost_ns = new_bytes.saturating_mul(1_000_000_000).checked_div(hub.config.load().save_max_rate);
         self.due_ns = cost_ns
             .map_or(now_ns, |cost_ns| self.due_ns.max(now_ns.saturating_sub(CATCH_UP_MAX_NS)) + cost_ns);

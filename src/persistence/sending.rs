@@ -61,11 +61,13 @@ impl Link<'_> {
         if !self.receiver.is_replica {
             return self.send_snapshot();
         }
-        let (config, router) = (self.hub.config.load(), &self.hub.cluster.router);
+        let config = self.hub.config.load();
+        let router = &self.hub.cluster.router;
         let max_bytes = Some(config.client_output_buffer_limit.replica.hard_bytes).filter(|bytes| *bytes > 0);
         let max_bytes = max_bytes.unwrap_or(CHANGED_MAX_BYTES) as usize;
         let changed = ChangedKeys::begin(&self.hub.keyspace, config.databases as usize, max_bytes);
-        let (slots, functions) = (router.served(), self.hub.scripting.functions.version());
+        let slots = router.served();
+        let functions = self.hub.scripting.functions.version();
         self.send_snapshot()?;
         // Redis finds the end mark only at the end of a read, so no change may follow before it has loaded.
         self.wait_until(|| self.receiver.is_online.load(Ordering::Acquire), u64::MAX)?;
@@ -75,7 +77,8 @@ impl Link<'_> {
     fn send_snapshot(mut self) -> io::Result<()> {
         let mut rng = Rng::from_entropy();
         let mark: String = (0..5).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
-        let (has_begun, alive_ms) = (Cell::new(false), Cell::new(self.hub.clock.wall_ms()));
+        let has_begun = Cell::new(false);
+        let alive_ms = Cell::new(self.hub.clock.wall_ms());
         // Until this snapshot has its turn, Redis expects a line feed now and then.
         let link = self;
         let progress = |_| {
@@ -96,13 +99,17 @@ impl Link<'_> {
     }
 
     fn send_changes(self, changed: &ChangedKeys<'_>, slots: &SlotSet, mut functions: u64) -> io::Result<()> {
-        let (hub, mut commands, mut db, mut alive_ms) = (self.hub, Reply::new(Proto::Resp2), None, 0);
+        let hub = self.hub;
+        let mut commands = Reply::new(Proto::Resp2);
+        let mut db = None;
+        let mut alive_ms = 0;
         loop {
             self.check()?;
             if hub.cluster.router.served() != *slots {
                 return Err(io::Error::other("the slots of this node have changed"));
             }
-            let (now_ms, mut is_idle) = (hub.clock.wall_ms(), true);
+            let now_ms = hub.clock.wall_ms();
+            let mut is_idle = true;
             for shard in 0..hub.keyspace.shards() {
                 let began_ns = hub.clock.mono_ns();
                 let keys = changed.take(shard, now_ms).map_err(|_| {
@@ -112,7 +119,9 @@ impl Link<'_> {
                 })?;
                 let took_ns = hub.clock.mono_ns() - began_ns;
                 is_idle &= keys.is_empty();
-                keys.into_iter().for_each(|key| push_change(&mut commands, &mut db, key));
+                for key in keys {
+                    push_change(&mut commands, &mut db, key);
+                }
                 self.send_commands(&mut commands)?;
                 if took_ns > LONG_STEP_NS {
                     thread::sleep(Duration::from_nanos(took_ns * PAUSE_PER_LONG_STEP));
@@ -166,7 +175,8 @@ impl Link<'_> {
 
 impl Write for Link<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let (client, frame) = (&self.receiver.client, &bytes[..bytes.len().min(UNSENT_MAX_BYTES)]);
+        let client = &self.receiver.client;
+        let frame = &bytes[..bytes.len().min(UNSENT_MAX_BYTES)];
         self.wait_until(|| client.unsent_bytes() <= UNSENT_MAX_BYTES as u64, TIMEOUT_MS)?;
         client.push(Bytes::copy_from_slice(frame), OutputBufferLimit::default(), self.hub.clock.wall_ms());
         self.check().map(|()| frame.len())
@@ -187,7 +197,9 @@ struct Prefixed<'a> {
 impl Write for Prefixed<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.has_begun.set(true);
-        self.prefix.take().into_iter().try_for_each(|prefix| self.link.write_all(prefix.as_bytes()))?;
+        for prefix in self.prefix.take() {
+            self.link.write_all(prefix.as_bytes())?;
+        }
         self.link.write(bytes)
     }
 
@@ -198,7 +210,9 @@ impl Write for Prefixed<'_> {
 
 fn push_command(commands: &mut Reply, words: &[&[u8]]) {
     commands.array(words.len());
-    words.iter().for_each(|word| commands.bulk(word));
+    for word in words.iter() {
+        commands.bulk(word);
+    }
 }
 
 fn push_change(commands: &mut Reply, selected: &mut Option<usize>, mut key: ChangedKey) {

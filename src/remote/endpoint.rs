@@ -75,7 +75,8 @@ impl ServerTarget {
             _ => return Err(FORM.to_owned()),
         };
         let db = (!db.is_empty()).then(|| db.parse()).transpose().map_err(|_| FORM)?;
-        let (user, password) = (unescape(user).ok_or(FORM)?, unescape(password).ok_or(FORM)?);
+        let user = unescape(user).ok_or(FORM)?;
+        let password = unescape(password).ok_or(FORM)?;
         Ok((Self { endpoint, user, password, timeout }, db))
     }
 

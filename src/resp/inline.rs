@@ -123,7 +123,8 @@ mod tests {
     use crate::resp::args::Args;
 
     fn words(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
-        let (mut bytes, mut ranges) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut ranges = Vec::new();
         split(line, &mut bytes, &mut ranges)?;
         Ok(Args::new(&bytes, &ranges).iter().map(<[u8]>::to_vec).collect())
     }

@@ -137,7 +137,8 @@ impl Output {
 
     /// Like [`Output::slices`], with at most `max_bytes` bytes.
     pub fn slices_within<'a>(&'a self, max_bytes: usize, slices: &mut [IoSlice<'a>]) -> usize {
-        let (mut filled, mut bytes_left) = (0, max_bytes);
+        let mut filled = 0;
+        let mut bytes_left = max_bytes;
         let mut put = |piece: &'a [u8]| {
             let piece = &piece[..piece.len().min(bytes_left)];
             if piece.is_empty() {
@@ -207,7 +208,9 @@ impl Output {
             let mut slices = [IoSlice::new(&[]); TAKEN_SLICES_MAX];
             let filled = self.slices(&mut slices);
             let before = into.len();
-            slices[..filled].iter().for_each(|slice| into.extend_from_slice(slice));
+            for slice in slices[..filled].iter() {
+                into.extend_from_slice(slice);
+            }
             self.advance(into.len() - before);
         }
     }
@@ -334,7 +337,8 @@ mod tests {
 
     #[test]
     fn all_pending_output_can_be_taken() {
-        let (mut reply, mut taken) = (Reply::default(), Vec::new());
+        let mut reply = Reply::default();
+        let mut taken = Vec::new();
         reply.integer(1);
         reply.take_into(&mut taken);
         reply.integer(2);
@@ -399,7 +403,9 @@ mod tests {
         /// The bytes arrive in order, regardless of how they are written and sent.
         #[test]
         fn pieces_are_sent_in_order(sizes in proptest::collection::vec((0usize..40_000, 0usize..60_000), 1..20)) {
-            let (mut reply, mut expected, mut sent) = (Reply::new(Proto::Resp3), Vec::new(), Vec::new());
+            let mut reply = Reply::new(Proto::Resp3);
+            let mut expected = Vec::new();
+            let mut sent = Vec::new();
             for (number, (size, send)) in sizes.into_iter().enumerate() {
                 let value = Bytes::from(vec![number as u8; size]);
                 expected.extend_from_slice(format!("${size}\r\n").as_bytes());

@@ -29,7 +29,8 @@ fn peek_request<'a>(
     visit: &mut impl FnMut(&'a [u8], &'a [u8]),
 ) -> Option<usize> {
     let (count, mut at) = peek_number(buf, at, b'*')?;
-    let (mut first, mut second): (Option<&[u8]>, &[u8]) = (None, &[]);
+    let mut first: Option<&[u8]> = None;
+    let mut second: &[u8] = &[];
     for position in 0..count {
         let (length, start) = peek_number(buf, at, b'$')?;
         let argument = buf.get(start..start + length)?;

@@ -433,7 +433,9 @@ fn extend_short(buffer: &mut Vec<u8>, bytes: &[u8]) {
         buffer.truncate(end - 8);
         buffer.extend_from_slice(last);
     } else {
-        bytes.iter().for_each(|byte| buffer.push(*byte));
+        for byte in bytes.iter() {
+            buffer.push(*byte);
+        }
     }
 }
 

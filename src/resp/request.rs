@@ -414,7 +414,8 @@ mod tests {
     /// Scans `input` in pieces that end at `cuts`, which must ascend, and at its end.
     fn scan_all(input: &[u8], cuts: &[usize], limits: &RequestLimits) -> Outcome {
         let mut scanner = Scanner::new();
-        let (mut requests, mut start) = (Vec::new(), 0);
+        let mut requests = Vec::new();
+        let mut start = 0;
         for &end in cuts.iter().chain([&input.len()]) {
             loop {
                 let buf = &input[start..end];
@@ -618,7 +619,8 @@ mod tests {
         fn arguments_equal_those_of_an_independent_decoder(requests in requests()) {
             let input = encode(&requests);
             let (found, _) = scan_all(&input, &[], &LIMITS);
-            let (mut rest, mut expected) = (&input[..], Vec::new());
+            let mut rest = &input[..];
+            let mut expected = Vec::new();
             while let Ok(Some((OwnedFrame::Array(frames), length))) = decode(rest) {
                 let bulk = |frame| match frame {
                     OwnedFrame::BulkString(bytes) => bytes,

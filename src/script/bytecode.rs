@@ -41,7 +41,8 @@ pub fn replace_tail_calls(code: &mut [u8]) -> Option<bool> {
     let at = function_offset(code)? + 4;
     let (count, rest) = code.get_mut(at..)?.split_first_chunk_mut::<WORD>()?;
     let count = usize::try_from(u32::from_le_bytes(*count)).ok()?;
-    let (mut is_changed, mut is_number) = (false, false);
+    let mut is_changed = false;
+    let mut is_number = false;
     for instruction in rest.get_mut(..count.checked_mul(WORD)?)?.as_chunks_mut::<WORD>().0 {
         let opcode = instruction[0] & OPCODE;
         if !is_number && opcode == TAIL_CALL {

@@ -119,7 +119,8 @@ impl ReadonlyTables {
             table.set_metatable(metatable)?;
             Ok(table)
         })?;
-        let (readonly, plain_next) = (self.clone(), next.clone());
+        let readonly = self.clone();
+        let plain_next = next.clone();
         let pairs = lua.create_function(move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "pairs")?;
             let Some(backing) = readonly.backing_table(&table)? else {

@@ -50,7 +50,8 @@ pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Tabl
 
 fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), Error> {
     let common = Rc::new(CommonStrings::new(lua)?);
-    let (own, strings) = (Rc::clone(bridge), Rc::clone(&common));
+    let own = Rc::clone(bridge);
+    let strings = Rc::clone(&common);
     let call =
         lua.create_function(move |lua, args: MultiValue| match command(lua, &own, &strings, &args)? {
             LuaReply::Value(value) => Ok(value),

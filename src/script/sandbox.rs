@@ -146,7 +146,8 @@ fn prelude_arguments(
     loadstring: &Function,
 ) -> Result<Vec<Value>, Error> {
     let raw = lua.globals();
-    let (raw_table, raw_coroutine): (Table, Table) = (raw.get("table")?, raw.get("coroutine")?);
+    let raw_table: Table = raw.get("table")?;
+    let raw_coroutine: Table = raw.get("coroutine")?;
     let (caught_text, caught_value) = readonly_tables::create_catchers(lua, parts.bridge)?;
     Ok(vec![
         raw.get("pcall")?,
@@ -323,7 +324,8 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
 
 /// `loadstring` for source code only: bytecode could corrupt the interpreter.
 fn loadstring(lua: &Lua, front: &Table, bridge: &Rc<HostBridge>) -> Result<Function, Error> {
-    let (environment, bridge) = (front.clone(), Rc::clone(bridge));
+    let environment = front.clone();
+    let bridge = Rc::clone(bridge);
     lua.create_function(move |lua, args: Variadic<Value>| {
         bridge.checkpoint(lua)?;
         let source = string(lua, &args, 0, "loadstring")?;

@@ -35,7 +35,8 @@ pub fn is_needed(source: &[u8]) -> bool {
 /// # Errors
 /// The source does not compile within the limit.
 pub fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
-    let (deadline_ns, mut pieces) = (thread_cpu_ns() + COMPILE_MAX_NS, source.chunks(PIECE_BYTES));
+    let deadline_ns = thread_cpu_ns() + COMPILE_MAX_NS;
+    let mut pieces = source.chunks(PIECE_BYTES);
     let mut is_late = false;
     let (function, message): (Option<Function>, Option<mlua::LuaString>) = lua.scope(|scope| {
         let reader = scope.create_function_mut(|lua, ()| {

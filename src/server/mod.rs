@@ -90,12 +90,14 @@ impl Server {
             workers.push(WorkerHandle { connections, queue: sender });
             self.threads.spawn(format!("larder-{index}"), move || worker::run(config))?;
         }
-        let (hub, requests) = (Arc::clone(&self.hub), self.hub.scripting.running.open_offload_queue());
+        let hub = Arc::clone(&self.hub);
+        let requests = self.hub.scripting.running.open_offload_queue();
         self.threads.spawn("larder-scripts".to_owned(), move || {
             script_thread::run(hub, requests);
             Ok(())
         })?;
-        let (hub, kept) = (Arc::clone(&self.hub), Arc::clone(&self.kept_listeners));
+        let hub = Arc::clone(&self.hub);
+        let kept = Arc::clone(&self.kept_listeners);
         self.threads.spawn("larder-accept".to_owned(), move || accept(&hub, (bound, &kept), workers, &stop))
     }
 

@@ -36,8 +36,10 @@ const SAME_SIGNAL_NS: u64 = 1_000_000_000;
 pub fn handle_signals(hub: &Arc<Hub>, on_hangup: impl Fn() + Send + 'static) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let inside = runtime.enter();
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let (mut hangup, mut upgrade) = (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut upgrade = signal(SignalKind::user_defined2())?;
     // The handler stays installed. A write beyond `ulimit -f` then fails instead of ending the process.
     drop(signal(SignalKind::from_raw(Signal::XFSZ.as_raw()))?);
     drop(inside);
@@ -121,7 +123,8 @@ pub async fn leave_cluster(hub: &Hub) {
 
 /// Whether the node will return with a snapshot, so that it need not drain. A node that drains already goes on.
 fn will_restart(hub: &Hub) -> bool {
-    let (config, view) = (hub.config.load(), hub.cluster.router.view());
+    let config = hub.config.load();
+    let view = hub.cluster.router.view();
     let is_active = view.table.member(view.node_id).is_some_and(|own| own.state == MembershipState::Active);
     if !is_active || config.cluster_restart_grace == 0 || !hub.keeps_keys_at_shutdown() {
         return false;

@@ -67,7 +67,8 @@ pub fn build_runtime() -> io::Result<LocalRuntime> {
 
 /// Serves connections until the server stops, or until another thread continues as this worker.
 pub async fn serve(mut config: WorkerConfig) {
-    let (index, mut stop) = (config.index, config.stop.clone());
+    let index = config.index;
+    let mut stop = config.stop.clone();
     let inherited = mem::take(&mut config.inherited.connections);
     let context = WorkerContext::new(config);
     if context.hub.config.load().gateway_port != 0 {
@@ -81,7 +82,9 @@ pub async fn serve(mut config: WorkerConfig) {
         thread.spawn_background(pubsub_delivery::deliver(Rc::clone(&context)));
     }
     thread.spawn_background(run_wake_queue(Rc::clone(&context)));
-    inherited.into_iter().for_each(|handoff| context.start_connection(handoff));
+    for handoff in inherited {
+        context.start_connection(handoff);
+    }
     thread.spawn_background(accept_connections(Rc::clone(&context)));
     tokio::select! {
         // An error means that the sender is gone. The worker must stop then, too.
@@ -144,7 +147,8 @@ impl WorkerContext {
     fn enforce_client_limits(&self, now_ms: u64) {
         let config = self.hub.config.load();
         let timeout_ms = config.timeout.saturating_mul(1000);
-        let (auth_ms, memory_bytes) = (config.auth_timeout * 1000, config.clients_limit_bytes());
+        let auth_ms = config.auth_timeout * 1000;
+        let memory_bytes = config.clients_limit_bytes();
         let limits = &config.client_output_buffer_limit;
         let mut connections = self.connections.borrow_mut();
         for _ in 0..connections.len().div_ceil(CLIENT_CHECK_SLICES) {

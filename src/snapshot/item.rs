@@ -29,7 +29,8 @@ impl Format {
     /// # Errors
     /// The bytes are not the header of an RDB file.
     pub fn parse(header: &[u8]) -> Result<Self, FormatError> {
-        let (redis, valkey) = (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY"));
+        let redis = header.strip_prefix(b"REDIS");
+        let valkey = header.strip_prefix(b"VALKEY");
         let version = redis.or(valkey).and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
         let version = version.filter(|version| *version > 0).ok_or(FormatError::NotRdb)?;
         Ok(Self { is_valkey: valkey.is_some(), has_checksum: version >= CHECKSUM_VERSION })
@@ -143,7 +144,8 @@ fn read_key<'a>(
     if !skip::is_known(kind, format.is_valkey) {
         return Err(FormatError::UnknownType(kind));
     }
-    let (name, body) = (reader.string()?, reader.rest());
+    let name = reader.string()?;
+    let body = reader.rest();
     Ok(match skip::value(reader, kind)? {
         Some(type_name) => Item::Unsupported(type_name),
         None => Item::Key(KeyRecord { meta, name, kind, body: &body[..body.len() - reader.rest().len()] }),

@@ -51,7 +51,8 @@ pub struct Batch {
 impl Batch {
     /// The items with their databases. An error ends them.
     pub fn items(&self) -> impl Iterator<Item = Result<(u64, Item<'_>), FormatError>> {
-        let (mut rest, mut db) = (&self.bytes[..], self.db);
+        let mut rest = &self.bytes[..];
+        let mut db = self.db;
         std::iter::from_fn(move || {
             let parsed = (!rest.is_empty()).then(|| item::parse(rest, self.format))?;
             rest = parsed.as_ref().map_or(&[], |(_, length)| &rest[*length..]);
@@ -86,8 +87,10 @@ impl<R: Read> BatchReader<R> {
     pub fn open(mut source: R, item_max_bytes: usize) -> Result<Self, ReadError> {
         let mut header = Vec::new();
         source.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut header)?;
-        let (format, checksum) = (Format::parse(&header)?, continue_crc64(0, &header));
-        let (unread, position) = (Vec::new(), header.len() as u64);
+        let format = Format::parse(&header)?;
+        let checksum = continue_crc64(0, &header);
+        let unread = Vec::new();
+        let position = header.len() as u64;
         Ok(Self { source, format, unread, item_max_bytes, db: 0, checksum, position, has_ended: false })
     }
 
@@ -106,7 +109,8 @@ impl<R: Read> BatchReader<R> {
     /// # Errors
     /// The source fails, or the next item or the checksum is invalid. Earlier items have been returned.
     pub fn next_batch(&mut self) -> Result<Option<Batch>, ReadError> {
-        let (db, mut length) = (self.db, 0);
+        let db = self.db;
+        let mut length = 0;
         while !self.has_ended {
             match item::parse(&self.unread[length..], self.format) {
                 Ok((Item::End, _)) if length == 0 => self.finish()?,
@@ -124,8 +128,8 @@ impl<R: Read> BatchReader<R> {
 
     fn take(&mut self, length: usize) -> Vec<u8> {
         let rest = self.unread.split_off(length);
-        (self.checksum, self.position) =
-            (continue_crc64(self.checksum, &self.unread), self.position + length as u64);
+        self.checksum = continue_crc64(self.checksum, &self.unread);
+        self.position += length as u64;
         std::mem::replace(&mut self.unread, rest)
     }
 

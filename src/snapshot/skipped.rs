@@ -20,7 +20,9 @@ impl SkippedKeys {
 
     /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &Self) {
-        other.0.iter().for_each(|(reason, keys)| self.add(reason, *keys));
+        for (reason, keys) in other.0.iter() {
+            self.add(reason, *keys);
+        }
     }
 
     pub fn total(&self) -> u64 {

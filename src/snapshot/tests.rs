@@ -13,8 +13,8 @@ use crate::store::value::rdb::{self, Dialect};
 
 /// A file with one section for each value. The keys are `0`, `1` and so on.
 fn file_of(id: u64, values: &[&[u8]]) -> Vec<u8> {
-    let (mut writer, mut records) =
-        (SnapshotWriter::begin(Vec::new(), id).expect("memory"), RecordBuffer::default());
+    let mut writer = SnapshotWriter::begin(Vec::new(), id).expect("memory");
+    let mut records = RecordBuffer::default();
     for (number, value) in values.iter().enumerate() {
         records.select(number);
         let encode = |out: &mut Vec<u8>| rdb::encode(ValueRef::Str(value), Dialect::Redis, out);
@@ -52,7 +52,8 @@ impl Read for Trickle<'_> {
 
 fn keys_of_stream(source: impl Read, item_max_bytes: usize) -> Result<Vec<u64>, FormatError> {
     let format = |error| if let ReadError::Format(error) = error { error } else { panic!("{error}") };
-    let (mut reader, mut keys) = (BatchReader::open(source, item_max_bytes).map_err(format)?, Vec::new());
+    let mut reader = BatchReader::open(source, item_max_bytes).map_err(format)?;
+    let mut keys = Vec::new();
     while let Some(batch) = reader.next_batch().map_err(format)? {
         keys.extend(keys_of(&batch));
     }

@@ -55,7 +55,9 @@ impl<W: Write> SnapshotWriter<W> {
 
     fn item(&mut self, opcode: u8, texts: &[&[u8]]) -> io::Result<()> {
         let mut item = vec![opcode];
-        texts.iter().for_each(|text| put_text(&mut item, text));
+        for text in texts.iter() {
+            put_text(&mut item, text);
+        }
         self.write(&item)
     }
 

@@ -296,7 +296,7 @@ impl Db {
         let fits = key.bytes.len() <= INLINE_KEY_MAX
             && value.packed().is_some_and(|(_, bytes)| bytes.len() < PACKED_INLINE_MAX);
         let encoding = value.packed().map(|(encoding, _)| encoding);
-        let (Some(encoding), true) = (encoding, fits) else {
+        let Some(encoding) = encoding.filter(|_| fits) else {
             return self.set_object(key, found, value.without_slack(), expires_at_ms, false, now_ms);
         };
         let mut payload = value.into_packed().unwrap_or_default();

@@ -322,7 +322,8 @@ impl Db {
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
         scratch.extend_from_slice(entry::payload(slot));
-        let (kind, raw) = (entry::kind(slot), entry::is_raw(slot));
+        let kind = entry::kind(slot);
+        let raw = entry::is_raw(slot);
         let stored_key = if key.bytes.len() <= INLINE_KEY_MAX { key.bytes } else { &[] };
         let content = EntryContent { kind, key: stored_key, expires_at_ms, payload: &scratch, raw };
         let result = if kind != EntryKind::Inline
@@ -512,8 +513,8 @@ impl Db {
             return self.insert_entry(key, content, length, access_clock);
         };
         let old = self.handle(found);
-        let (old_expires_at_ms, old_fields_ms) =
-            (self.handle_expires_at_ms(old), self.next_field_expiry_ms(old));
+        let old_expires_at_ms = self.handle_expires_at_ms(old);
+        let old_fields_ms = self.next_field_expiry_ms(old);
         let bytes_before = self.footprint(old);
         let new = if is_good_fit(self.arena.slot(old).len(), length) {
             old
@@ -569,7 +570,8 @@ impl Db {
             self.expiry.remove(expires_at_ms, old);
         }
         if let Some(expires_at_ms) = expires_at_ms {
-            let (arena, origin_ms) = (&self.arena, self.expiry_origin_ms);
+            let arena = &self.arena;
+            let origin_ms = self.expiry_origin_ms;
             let expiry_of = |handle| entry::expires_at_ms(arena.slot(handle), origin_ms).unwrap_or(0);
             self.expiry.insert(expires_at_ms, new, expiry_of);
         }
@@ -605,7 +607,9 @@ impl Db {
         assert_eq!(self.index.entries(), self.arena.live_count());
         let used = (0..self.arena.block_count()).flat_map(|block| self.arena.used_slots(block, 0));
         self.validate_fields(used);
-        let (mut with_ttl, mut evictable, mut objects) = (0, 0, 0);
+        let mut with_ttl = 0;
+        let mut evictable = 0;
+        let mut objects = 0;
         for block in 0..self.arena.block_count() {
             for handle in self.arena.used_slots(block, 0) {
                 assert!(self.find_by_handle(handle).is_some(), "an entry is missing in the index");

@@ -269,7 +269,9 @@ impl Keyspace {
         for number in 0..self.shards.len() {
             let mut shard = self.lock(number);
             shard.policy = policy;
-            shard.dbs_mut().for_each(|db| db.set_policy(policy));
+            for db in shard.dbs_mut() {
+                db.set_policy(policy);
+            }
         }
     }
 
@@ -420,7 +422,8 @@ impl Keyspace {
         let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else { return Backlog::None };
         let is_reserved = self.reserved_shards() >> shard & 1 != 0;
         let expire = may_remove && !is_reserved && self.active_expire.load(Ordering::Relaxed);
-        let (mut removals, mut housekeeping) = (false, false);
+        let mut removals = false;
+        let mut housekeeping = false;
         let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);
         let rebuilds_queues = is_tight || !self.roles.is_table_changing(now_ms);
         for db in guard.dbs_mut() {
@@ -508,7 +511,8 @@ pub struct ShardGuard<'a> {
 impl<'a> ShardGuard<'a> {
     #[inline]
     fn new(keyspace: &'a Keyspace, number: usize, shard: MutexGuard<'a, Shard>) -> Self {
-        let (shared, was_panicking) = (&keyspace.shards[number], panicking());
+        let shared = &keyspace.shards[number];
+        let was_panicking = panicking();
         Self { keyspace, shared, shard: Some(shard), number, exact: false, was_panicking }
     }
 

@@ -61,13 +61,18 @@ impl MaintenanceLoop {
         let own_shards = keyspace.shards().saturating_sub(self.worker).div_ceil(self.workers);
         for _ in 0..SLICES_MAX {
             if self.idle_shards >= own_shards {
-                (self.idle_shards, self.ticks, self.served_ns) = (0, 0, 0);
+                self.idle_shards = 0;
+                self.ticks = 0;
+                self.served_ns = 0;
                 return IDLE_INTERVAL_MS;
             }
             match keyspace.maintain(self.shard, now_ms, may_remove()) {
                 Backlog::None => self.idle_shards += 1,
                 Backlog::Housekeeping => self.idle_shards = 0,
-                Backlog::MemoryPressure => (self.idle_shards, longest_ns) = (0, TICK_NS),
+                Backlog::MemoryPressure => {
+                    self.idle_shards = 0;
+                    longest_ns = TICK_NS;
+                }
             }
             self.shard += self.workers;
             if self.shard >= keyspace.shards() {
@@ -127,8 +132,10 @@ mod tests {
     /// between two ticks.
     fn rests(served_ns: u64) -> (u32, u32) {
         let keyspace = filled(ExpiryUpdate::At(NOW_MS));
-        let (clock_ns, mut maintenance) = (Cell::new(0), MaintenanceLoop::new(0, 1));
-        let (mut ticks, mut rests) = (0, 0);
+        let clock_ns = Cell::new(0);
+        let mut maintenance = MaintenanceLoop::new(0, 1);
+        let mut ticks = 0;
+        let mut rests = 0;
         while keyspace.entries(0) > 0 {
             let slice = || {
                 clock_ns.set(clock_ns.get() + TICK_NS / 2);
@@ -153,7 +160,8 @@ mod tests {
     #[test]
     fn slow_visits_of_idle_shards_end_the_work() {
         let keyspace = Keyspace::new(ShardMap::seeded(2, 0), Policy::AllkeysLru, 0, 1, NOW_MS);
-        let (clock_ns, mut maintenance) = (Cell::new(0), MaintenanceLoop::new(0, 1));
+        let clock_ns = Cell::new(0);
+        let mut maintenance = MaintenanceLoop::new(0, 1);
         let visit = || {
             clock_ns.set(clock_ns.get() + HOUSEKEEPING_NS);
             true
@@ -165,7 +173,8 @@ mod tests {
 
     #[test]
     fn defragmentation_runs_in_short_ticks_with_pauses() {
-        let (keyspace, mut maintenance) = (filled(ExpiryUpdate::Clear), MaintenanceLoop::new(0, 1));
+        let keyspace = filled(ExpiryUpdate::Clear);
+        let mut maintenance = MaintenanceLoop::new(0, 1);
         assert_eq!(maintenance.tick(&keyspace, NOW_MS, || 0, || true), IDLE_INTERVAL_MS);
         for number in (0..10_000u32).filter(|number| !number.is_multiple_of(4)) {
             let name = number.to_string();
@@ -174,7 +183,8 @@ mod tests {
             let found = shard.db(0).find(&key, NOW_MS).expect("it is there");
             shard.db(0).remove(key.hashed, found);
         }
-        let (before, clock_ns) = (keyspace.reusable_bytes(), Cell::new(0));
+        let before = keyspace.reusable_bytes();
+        let clock_ns = Cell::new(0);
         // Defragmentation waits while entries are removed in large numbers.
         assert_eq!(maintenance.tick(&keyspace, NOW_MS + 1_000, || 0, || true), IDLE_INTERVAL_MS);
         assert_eq!(keyspace.reusable_bytes(), before);

@@ -29,7 +29,9 @@ impl ShardGuard<'_> {
         // The damaged databases may report wrong memory usage, so the published values are subtracted.
         self.unpublished_usage = MemoryUsage::default() - published;
         self.exact = true;
-        damaged.into_iter().for_each(|db| self.keyspace.drop_db(db));
+        for db in damaged {
+            self.keyspace.drop_db(db);
+        }
         tracing::error!(
             shard = self.number(),
             "removed all keys of a shard after a panic during a write; please report the panic"
@@ -99,9 +101,13 @@ mod tests {
     #[test]
     fn a_half_changed_shard_is_cleared_at_release() {
         let keyspace = filled();
-        (0..keyspace.shards()).for_each(|shard| keyspace.lock(shard).set_modified_keys_enabled(true));
+        for shard in 0..keyspace.shards() {
+            keyspace.lock(shard).set_modified_keys_enabled(true);
+        }
         let key = keyspace.shard_map().key(b"17");
-        let (shard, db, flag) = (key.shard, 17 % DBS, Arc::new(AtomicBool::new(false)));
+        let shard = key.shard;
+        let db = 17 % DBS;
+        let flag = Arc::new(AtomicBool::new(false));
         keyspace.lock(shard).db(db).watch(b"17", Arc::clone(&flag));
         keyspace.lock(shard).db(db).add_blocked_client(b"17");
         let others = entries(&keyspace, 1 - shard);
@@ -124,7 +130,9 @@ mod tests {
         set(&keyspace, db, b"17");
         for number in 0..keyspace.shards() {
             let mut guard = keyspace.lock(number);
-            guard.dbs().for_each(|(_, db)| db.validate());
+            for (_, db) in guard.dbs() {
+                db.validate();
+            }
             let used: usize = guard.dbs().map(|(_, db)| db.used_bytes()).sum();
             assert_eq!(keyspace.shards[number].used.load(Ordering::Relaxed), used as i64);
             guard.exact = true;

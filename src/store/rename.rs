@@ -60,11 +60,14 @@ impl Db {
     /// Removes an entry and returns its value and expiration. Only small values are copied. `_` proves that the
     /// destination has [room](Db::room).
     pub fn detach(&mut self, key: &Key<'_>, found: Found, _: Room) -> DetachedEntry {
-        let (expires_at_ms, raw) = (self.expires_at_ms(found), self.is_raw(found));
+        let expires_at_ms = self.expires_at_ms(found);
+        let raw = self.is_raw(found);
         let detached = match self.take_value(found) {
             Some(mut value) => {
                 // Changes are tracked by key, and the key changes.
-                Tracker::ALL.into_iter().for_each(|tracker| value.stop_tracking(tracker));
+                for tracker in Tracker::ALL {
+                    value.stop_tracking(tracker);
+                }
                 DetachedEntry { payload: DetachedValue::Value(value), expires_at_ms, raw }
             }
             None => self.copy_out(found),

@@ -168,7 +168,8 @@ impl Shard {
     /// Swaps two databases (SWAPDB). Invalidates WATCH for keys that exist in either one. An expired key on one
     /// side alone does not count.
     pub fn swap_dbs(&mut self, a: usize, b: usize, now_ms: u64) {
-        let (observers_a, observers_b) = (self.db(a).take_observers(), self.db(b).take_observers());
+        let observers_a = self.db(a).take_observers();
+        let observers_b = self.db(b).take_observers();
         self.dbs.swap(a, b);
         for (number, other, observers) in [(a, b, observers_a), (b, a, observers_b)] {
             if let Some(observers) = observers {
@@ -218,7 +219,8 @@ impl Shard {
 
     /// Evicts until `bytes` are freed or the slice is full. Returns false if no entry may be evicted.
     pub(super) fn evict_bytes(&mut self, bytes: i64) -> bool {
-        let (mut freed, mut slice) = (0, EvictionSlice::default());
+        let mut freed = 0;
+        let mut slice = EvictionSlice::default();
         while freed < bytes && slice.evicted < EVICTIONS_PER_SLICE {
             match self.evict(&mut slice) {
                 Some(bytes) => freed += bytes as i64,

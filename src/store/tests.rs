@@ -126,8 +126,10 @@ impl World {
     }
 
     fn set(&mut self, db: usize) {
-        let (key, value, expires_at_ms, keep) =
-            (self.key(), self.value(), self.expires_at_ms(), self.rng.below(4) == 0);
+        let key = self.key();
+        let value = self.value();
+        let expires_at_ms = self.expires_at_ms();
+        let keep = self.rng.below(4) == 0;
         let now_ms = self.now_ms;
         self.forget_expired(db);
         let kept = self.model[db].get(&key).and_then(|&(_, expires_at_ms)| expires_at_ms);
@@ -148,7 +150,9 @@ impl World {
     }
 
     fn edit(&mut self, db: usize) {
-        let (key, value, now_ms) = (self.key(), self.value(), self.now_ms);
+        let key = self.key();
+        let value = self.value();
+        let now_ms = self.now_ms;
         let offset = (self.rng.below(2) == 0).then(|| self.rng.below(200) as usize);
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
@@ -172,22 +176,29 @@ impl World {
     }
 
     fn overwrite(&mut self, db: usize) {
-        let (key, now_ms) = (self.key(), self.now_ms);
+        let key = self.key();
+        let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
         let key_in = self.keyspace.shard_map().key(&key);
         let held = guard.db(db);
         let Some(found) = held.find(&key_in, now_ms) else { return };
         let Some((value, _)) = self.model[db].get_mut(&key) else { panic!("found what was never set") };
-        value.iter_mut().for_each(|byte| *byte ^= 0x55);
+        for byte in value.iter_mut() {
+            *byte ^= 0x55;
+        }
         if !held.overwrite(&key_in, found, value, now_ms) {
             assert!(value.len() + key.len() > 200, "a short string must be overwritten in place");
-            value.iter_mut().for_each(|byte| *byte ^= 0x55);
+            for byte in value.iter_mut() {
+                *byte ^= 0x55;
+            }
         }
     }
 
     fn set_expiry(&mut self, db: usize) {
-        let (key, expires_at_ms, now_ms) = (self.key(), self.expires_at_ms(), self.now_ms);
+        let key = self.key();
+        let expires_at_ms = self.expires_at_ms();
+        let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
         let key_in = self.keyspace.shard_map().key(&key);
@@ -199,7 +210,8 @@ impl World {
     }
 
     fn remove(&mut self, db: usize) {
-        let (key, now_ms) = (self.key(), self.now_ms);
+        let key = self.key();
+        let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
         let key_in = self.keyspace.shard_map().key(&key);
@@ -212,7 +224,8 @@ impl World {
     }
 
     fn read(&mut self, db: usize) {
-        let (key, now_ms) = (self.key(), self.now_ms);
+        let key = self.key();
+        let now_ms = self.now_ms;
         self.forget_expired(db);
         let mut guard = self.keyspace.lock(0);
         let held = guard.db(db);
@@ -235,7 +248,8 @@ impl World {
     }
 
     fn evict(&mut self, db: usize) {
-        let (keyspace, now_ms) = (&self.keyspace, self.now_ms);
+        let keyspace = &self.keyspace;
+        let now_ms = self.now_ms;
         let mut guard = keyspace.lock(0);
         let policy = keyspace.policy();
         let before = guard.db(db).entries();
@@ -403,11 +417,13 @@ fn a_scan_returns_every_key_that_exists_throughout() {
             mutate(&mut db, &shard_map, &mut rng, &mut held, true);
         }
         let slot = shard_map.key(b"{one}").hashed.slot;
-        let (mut always, mut seen): (HashSet<Vec<u8>>, HashSet<Vec<u8>>) =
-            (held.values().cloned().collect(), HashSet::new());
+        let mut always: HashSet<Vec<u8>> = held.values().cloned().collect();
+        let mut seen: HashSet<Vec<u8>> = HashSet::new();
         let mut position = Some(ScanPosition::default());
         let mut steps = 0;
-        let (grows, shrinks, count) = (rng.below(40), rng.below(60), 1 + rng.below(20) as usize);
+        let grows = rng.below(40);
+        let shrinks = rng.below(60);
+        let count = 1 + rng.below(20) as usize;
         // Growth must end, or the scan might not.
         while let Some(from) = position {
             let mut handles = Vec::new();
@@ -455,7 +471,8 @@ fn a_removed_value_is_dropped_after_the_lock_is_released() {
 fn a_stale_entry_is_detected() {
     let shard_map = ShardMap::seeded(0, 1);
     let mut db = Db::new(shard_map.clone(), Policy::AllkeysLru, START_MS);
-    let (first, second) = (shard_map.key(b"first"), shard_map.key(b"second"));
+    let first = shard_map.key(b"first");
+    let second = shard_map.key(b"second");
     let value = NewString { bytes: b"value", raw: false };
     db.set_string(&first, None, value, ExpiryUpdate::Clear, START_MS).expect("room");
     let found = db.find(&first, START_MS).expect("it was stored");

@@ -171,11 +171,15 @@ fn grow(keys: usize) {
     let began = Instant::now();
     fill(&cluster, keys, &value);
     println!("{keys} keys of {VALUE_BYTES} B are in after {:.2?}", began.elapsed());
-    let (stop, misses) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let misses = Arc::new(AtomicU64::new(0));
     let load = {
-        let (stop, misses, mut client) = (Arc::clone(&stop), Arc::clone(&misses), cluster.client());
+        let stop = Arc::clone(&stop);
+        let misses = Arc::clone(&misses);
+        let mut client = cluster.client();
         thread::spawn(move || {
-            let (mut took, mut at) = (Vec::new(), 0usize);
+            let mut took = Vec::new();
+            let mut at = 0usize;
             while !stop.load(Ordering::Relaxed) {
                 at = (at + 7919) % keys;
                 let began = Instant::now();

@@ -134,9 +134,9 @@ fn costs() {
     const ROUNDS: u32 = 3_000_000;
     let mut rng = Rng::seeded(3);
     let mut cache = Cache::new(0, CAPACITY as usize);
-    (0..CAPACITY).for_each(|number| {
+    for number in 0..CAPACITY {
         cache.request(number);
-    });
+    }
     let ns = |started: u64| (cpu_ns() - started) as f64 / f64::from(ROUNDS);
     let started = cpu_ns();
     let hits = (0..ROUNDS).filter(|_| cache.request(rng.below(u64::from(CAPACITY)) as u32)).count();

@@ -80,7 +80,9 @@ fn get(keyspace: &Keyspace, number: u64) -> usize {
 fn each(keys: u64, mut operation: impl FnMut(u64)) -> f64 {
     let mut rng = Rng::seeded(5);
     let started = cpu_ns();
-    (0..OPERATIONS).for_each(|_| operation(rng.below(keys)));
+    for _ in 0..OPERATIONS {
+        operation(rng.below(keys));
+    }
     (cpu_ns() - started) as f64 / OPERATIONS as f64
 }
 
@@ -103,7 +105,8 @@ fn times(millions: f64) {
     let mut slowest = hdrhistogram::Histogram::<u64>::new(3).expect("three digits are allowed");
     slowest.auto(true);
     let started = cpu_ns();
-    let (mut switches, mut interrupted) = (involuntary_switches(), 0);
+    let mut switches = involuntary_switches();
+    let mut interrupted = 0;
     for number in 0..keys {
         let from = Instant::now();
         set(&keyspace, number, &BYTES[..32], ExpiryUpdate::Clear);
@@ -247,7 +250,8 @@ fn bytes_of_one(value_bytes: usize, with_due: bool, keys: u64) {
 /// Overwrites a million keys ten million times with values of changing sizes, below the memory limit.
 fn churn() {
     let keyspace = keyspace();
-    let (mut rng, keys) = (Rng::seeded(10), 1_000_000);
+    let mut rng = Rng::seeded(10);
+    let keys = 1_000_000;
     let size = |rng: &mut Rng| (8 << rng.below(5)) + rng.below(64);
     let mut sizes = vec![0u64; keys];
     let before = resident_bytes();
@@ -278,7 +282,9 @@ struct Steps {
 
 impl Steps {
     fn run<R>(&mut self, step: impl FnOnce() -> R) -> R {
-        let (switches, cpu_before, from) = (involuntary_switches(), cpu_ns(), Instant::now());
+        let switches = involuntary_switches();
+        let cpu_before = cpu_ns();
+        let from = Instant::now();
         let result = step();
         let ns = from.elapsed().as_nanos() as u64;
         self.cpu_ns += cpu_ns() - cpu_before;
@@ -291,7 +297,8 @@ impl Steps {
 
     fn print(&self, name: &str, keys: f64, empty: &Self) {
         let measuring_ns = empty.cpu_ns as f64 / empty.runs as f64 * self.runs as f64;
-        let (each_ns, longest) = ((self.cpu_ns as f64 - measuring_ns) / keys, self.longest_ns / 1000);
+        let each_ns = (self.cpu_ns as f64 - measuring_ns) / keys;
+        let longest = self.longest_ns / 1000;
         println!(
             "  {name:<21} {each_ns:>8.1} ns a key, {:>9.0} keys/s a core; longest {longest} µs",
             1e9 / each_ns
@@ -306,11 +313,16 @@ fn moves(millions: f64) {
     let keys = (millions * 1e6) as u64;
     let source = keyspace();
     let target = Keyspace::new(ShardMap::seeded(SHARD_BITS, 2), Policy::AllkeysLru, 0, 2, NOW_MS);
-    (0..keys).for_each(|number| set(&source, number, &BYTES[..200], ExpiryUpdate::Clear));
+    for number in 0..keys {
+        set(&source, number, &BYTES[..200], ExpiryUpdate::Clear);
+    }
     let slots: Vec<Slot> = (0..SLOT_COUNT as u16).filter_map(Slot::new).collect();
     let [mut walk, mut encode, mut apply, mut clear, mut empty] = [(); 5].map(|()| Steps::default());
-    (0..10_000).for_each(|_| empty.run(|| ()));
-    let (mut frame, mut sent) = (Vec::new(), 0);
+    for _ in 0..10_000 {
+        empty.run(|| ());
+    }
+    let mut frame = Vec::new();
+    let mut sent = 0;
     for run in slots.chunks(SLOTS_A_MOVE) {
         let mut departure = SlotExport::begin(&source, run).expect("no feed is open");
         let mut arrival = SlotImport::begin(&target, run);
@@ -326,7 +338,9 @@ fn moves(millions: f64) {
             }
         }
         departure.end(&source);
-        run.iter().for_each(|&slot| target.show_slot(slot));
+        for &slot in run.iter() {
+            target.show_slot(slot);
+        }
         for &slot in run {
             while !clear.run(|| source.purge_slot(slot, PURGED_PER_STEP)) {}
         }
@@ -344,7 +358,8 @@ fn moves(millions: f64) {
 fn large(millions: f64) {
     let count = (millions * 1e6) as u64;
     let thresholds = Thresholds::default();
-    let (mut ranks, mut stream) = (SortedSet::new(), Stream::new());
+    let mut ranks = SortedSet::new();
+    let mut stream = Stream::new();
     let mut group = ConsumerGroup::new(StreamId::new(count, 0), Some(count));
     let consumers: Vec<_> = (0..10)
         .map(|number| {
@@ -373,13 +388,15 @@ fn large_one(name: &str, value: Value) {
         drop(copy.run(|| value.clone()));
         drop(whole.run(|| value.encode()));
     }
-    let (source, target) = (keyspace(), keyspace());
+    let source = keyspace();
+    let target = keyspace();
     let key = source.shard_map().key(b"large");
     source.lock(key.shard).db(0).set_value(&key, None, value, ExpiryUpdate::Clear, NOW_MS).expect("room");
     for _ in 0..3 {
         let mut departure = SlotExport::begin(&source, &[key.slot]).expect("no feed is open");
         let mut arrival = SlotImport::begin(&target, &[key.slot]);
-        let (mut export, mut frame) = (SendBuffer::default(), Vec::new());
+        let mut export = SendBuffer::default();
+        let mut frame = Vec::new();
         while departure.is_scanning() {
             walk.run(|| departure.scan_step(&source, NOW_MS, &mut export));
             frame.clear();
@@ -435,7 +452,9 @@ fn main() {
             keys.parse().expect("a count"),
         ),
         _ => {
-            ["1", "10"].into_iter().for_each(|millions| alone(&["times", millions].map(String::from)));
+            for millions in ["1", "10"] {
+                alone(&["times", millions].map(String::from));
+            }
             bytes();
             alone(&["churn".to_string()]);
             alone(&["moves", "1"].map(String::from));

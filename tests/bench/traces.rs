@@ -99,7 +99,9 @@ impl Zipf {
                 total
             })
             .collect();
-        cumulative.iter_mut().for_each(|sum| *sum /= total);
+        for sum in cumulative.iter_mut() {
+            *sum /= total;
+        }
         let mut rank = 0;
         let guide = (0..RANKS)
             .map(|step| {

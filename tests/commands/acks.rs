@@ -37,7 +37,8 @@ fn each_write_command_has_a_considered_rule() {
     let is_listed = |list: &str, name: &str| list.split_whitespace().any(|known| known == name);
     let mut bad = Vec::new();
     for entry in families::table().all().iter().filter(|entry| entry.spec.handler.is_some()) {
-        let (spec, name) = (entry.spec, entry.full_name.as_str());
+        let spec = entry.spec;
+        let name = entry.full_name.as_str();
         let writes = spec.has(WRITE) || spec.script.is_some() || spec.multi == MultiRule::Exec;
         let waits = !matches!(spec.acks, AckRule::Async);
         if waits != is_listed(EXCLUSIVE, name) && !name.ends_with("_ro") {
@@ -86,7 +87,8 @@ fn some_replies_wait_only_with_certain_options() {
 /// A server whose slots all have a replica, which has applied nothing since.
 fn replicated_server(mode: WriteAcks) -> EmbeddedServer {
     let server = EmbeddedServer::new(Config { cluster_write_acks: mode, ..Config::default() });
-    let (keyspace, replication) = (&server.hub.keyspace, &server.hub.replication);
+    let keyspace = &server.hub.keyspace;
+    let replication = &server.hub.replication;
     replication.set_active(true);
     for shard in 0..keyspace.shards() {
         let slots: Vec<u32> = (0..keyspace.shard_map().slots_per_shard() as u32).collect();

@@ -315,7 +315,8 @@ fn only_changes_are_counted() {
 #[test]
 fn a_changed_bit_aborts_transactions_that_watch_the_key() {
     let server = Server::start(&[]);
-    let (mut watcher, mut other) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut other = server.connect();
     for (line, expected) in [
         ("SETBIT k 0 1", "nil"),
         ("SETBIT k 0 0", "[PONG]"),

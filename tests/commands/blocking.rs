@@ -11,7 +11,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Waits until `count` clients are blocked.
 #[track_caller]
 fn wait_for_blocked(client: &mut Client, count: usize) {
-    let (began, wanted) = (Instant::now(), format!("blocked_clients:{count}\r\n"));
+    let began = Instant::now();
+    let wanted = format!("blocked_clients:{count}\r\n");
     while !client.line("INFO clients").text().contains(&wanted) {
         assert!(began.elapsed() < LIMIT, "not {count} clients wait: {}", client.line("CLIENT LIST").text());
         thread::sleep(Duration::from_millis(2));
@@ -168,7 +169,8 @@ fn later_commands_of_a_pipeline_wait() {
 #[test]
 fn monitors_see_a_blocking_command_once() {
     let server = Server::start(&[]);
-    let (mut control, mut monitor) = (server.connect(), server.connect());
+    let mut control = server.connect();
+    let mut monitor = server.connect();
     monitor.check("MONITOR", "OK");
     let mut clients = waiting(&server, &mut control, &["BLPOP k 0"]);
     control.check("RPUSH k e", "1");

@@ -258,7 +258,8 @@ fn client_reply_suppresses_replies() {
 #[test]
 fn client_pause_delays_writes() {
     let server = Server::start(&[]);
-    let (mut admin, mut writer) = (server.connect(), server.connect());
+    let mut admin = server.connect();
+    let mut writer = server.connect();
     admin.check("CLIENT PAUSE 60000 WRITE", "OK");
     writer.check("GET k", "nil");
     writer.send(&["SET", "k", "v"]);
@@ -275,7 +276,8 @@ fn client_pause_delays_writes() {
 #[test]
 fn monitors_see_commands_of_other_clients() {
     let server = Server::start(&[]);
-    let (mut monitor, mut client) = (server.connect(), server.connect());
+    let mut monitor = server.connect();
+    let mut client = server.connect();
     monitor.check("MONITOR", "OK");
     wait_until("the monitor is listed", || client.line("CLIENT LIST").text().contains("cmd=monitor"));
     client.check("SET k \"a \\\" b\"", "OK");

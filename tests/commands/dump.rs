@@ -163,7 +163,8 @@ fn settled(reply: &Frame, shows: &str) -> String {
 fn values_are_exchanged_with_redis() {
     let Some(theirs) = Server::start_redis(&[]) else { return };
     let ours = Server::start(&[]);
-    let (mut our, mut their) = (ours.connect(), theirs.connect());
+    let mut our = ours.connect();
+    let mut their = theirs.connect();
     for (commands, shows) in values() {
         for command in &commands {
             our.cmd(&line::split(command));
@@ -180,7 +181,8 @@ fn values_are_exchanged_with_redis() {
         };
         let expected = show(&mut their);
         assert_eq!(show(&mut our), expected, "{name}");
-        let (from_us, from_them) = (dump(&mut our, "k"), dump(&mut their, "k"));
+        let from_us = dump(&mut our, "k");
+        let from_them = dump(&mut their, "k");
         assert_eq!(restore(&mut their, "k", "0", &from_us, "REPLACE").to_string(), "OK", "{name}");
         assert_eq!(restore(&mut our, "k", "0", &from_them, "REPLACE").to_string(), "OK", "{name}");
         assert_eq!(show(&mut our), expected, "{name}");
@@ -198,7 +200,8 @@ fn migrate_moves_keys_from_redis_cluster() {
         return;
     };
     let ours = Server::start(&["--requirepass", "secret"]);
-    let (mut our, mut their) = (ours.connect(), theirs.connect());
+    let mut our = ours.connect();
+    let mut their = theirs.connect();
     our.check("AUTH secret", "OK");
     their.check("CLUSTER ADDSLOTSRANGE 0 16383", "OK");
     wait_until("Redis serves its slots", || their.line("CLUSTER INFO").text().contains("cluster_state:ok"));

@@ -195,7 +195,9 @@ fn function_restore_follows_its_policy() {
         command.extend(words.iter().map(|word| word.as_bytes().to_vec()));
         command
     };
-    let (plain, replace, flush) = (restore(&[]), restore(&["REPLACE"]), restore(&["FLUSH"]));
+    let plain = restore(&[]);
+    let replace = restore(&["REPLACE"]);
+    let flush = restore(&["FLUSH"]);
     assert_eq!(client.cmd(&plain).to_string(), "-ERR Library one already exists");
     load(&mut client, "one", &[("f", "return 10")]);
     load(&mut client, "three", &[("h", "return 3")]);

@@ -269,7 +269,9 @@ fn hscan_returns_all_fields() {
         for number in 0..2000 {
             client.line(&format!("HSET big f{number} {number}"));
         }
-        let (mut cursor, mut seen, mut calls) = ("0".to_owned(), BTreeSet::new(), 0);
+        let mut cursor = "0".to_owned();
+        let mut seen = BTreeSet::new();
+        let mut calls = 0;
         loop {
             let frame = client.line(&format!("HSCAN big {cursor} COUNT 100"));
             cursor = frame.items()[0].text();

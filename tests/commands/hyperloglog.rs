@@ -154,9 +154,11 @@ fn the_count_is_cached_until_the_value_changes() {
 fn values_equal_those_of_redis() {
     let Some(theirs) = Server::start_redis(&[]) else { return };
     let ours = Server::start(&[]);
-    let (mut our, mut their) = (ours.connect(), theirs.connect());
+    let mut our = ours.connect();
+    let mut their = theirs.connect();
     let mut both = |command: &[String]| {
-        let (our, their) = (our.cmd(command), their.cmd(command));
+        let our = our.cmd(command);
+        let their = their.cmd(command);
         assert_eq!(our, their, "{command:?}");
     };
     let words = |line: String| -> Vec<String> { line.split(' ').map(str::to_owned).collect() };

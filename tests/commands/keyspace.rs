@@ -102,7 +102,8 @@ fn changes_abort_transactions_that_watch_the_key() {
         "EXISTS k none",
     ];
     let server = Server::start(&[]);
-    let (mut watcher, mut other) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut other = server.connect();
     let lines = changes.iter().map(|line| (line, "nil")).chain(others.iter().map(|line| (line, "[PONG]")));
     for (line, expected) in lines {
         other.check("FLUSHALL", "OK");
@@ -121,7 +122,8 @@ fn changes_abort_transactions_that_watch_the_key() {
 fn long_keys_and_values_are_renamed_copied_and_moved() {
     both_protocols(&[], |_, client| {
         for (key_bytes, value_bytes) in [(1, 1), (300, 10), (10, 5_000), (70_000, 300_000)] {
-            let (from, to) = ("f".repeat(key_bytes), "t".repeat(key_bytes));
+            let from = "f".repeat(key_bytes);
+            let to = "t".repeat(key_bytes);
             let value = vec![b'v'; value_bytes];
             assert_eq!(client.cmd(&[b"SET", from.as_bytes(), &value]).to_string(), "OK");
             assert_eq!(client.cmd(&["EXPIREAT", &from, "9000000000"]).integer(), 1);

@@ -104,12 +104,13 @@ fn set_with_a_past_expiration_publishes_an_expired_event() {
 fn expired_precedes_the_events_of_a_new_value() {
     let mut recorder = Recorder::of(KeyspaceEvents::ALL);
     recorder.run("SET k v PX 1");
-    let (hub, began) = (Arc::clone(&recorder.server.hub), Instant::now());
+    let hub = Arc::clone(&recorder.server.hub);
+    let began = Instant::now();
     while hub.keyspace.entries(0) > 0 {
         assert!(began.elapsed() < LIMIT, "the expired key is not removed");
-        (0..hub.keyspace.shards()).for_each(|shard| {
+        for shard in 0..hub.keyspace.shards() {
             hub.keyspace.maintain(shard, hub.clock.wall_ms(), true);
-        });
+        }
         thread::sleep(Duration::from_millis(1));
     }
     assert_eq!(recorder.run("SET k w"), ["expired k", "set k"]);
@@ -156,7 +157,8 @@ fn evicted_keys_cause_events() {
 fn events_are_delivered_without_a_lock() {
     let mut recorder = Recorder::of(KeyspaceEvents::ALL);
     let keyspace = Arc::clone(&recorder.server.hub.keyspace);
-    let (shards, seen) = (Arc::clone(&keyspace), Arc::new(Mutex::new(Vec::new())));
+    let shards = Arc::clone(&keyspace);
+    let seen = Arc::new(Mutex::new(Vec::new()));
     let sink = Arc::clone(&seen);
     let listener = Box::new(move |change: &larder::hub::pubsub::keyspace_events::KeyspaceEvent| {
         let locked = (0..shards.shards()).filter(|&shard| shards.try_lock(shard).is_none()).count();

@@ -486,7 +486,8 @@ fn long_lists_and_elements_are_stored() {
 #[test]
 fn changes_abort_transactions_that_watch_the_key() {
     let server = Server::start(&[]);
-    let (mut watcher, mut other) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut other = server.connect();
     let changes = [
         "LPUSH k x",
         "RPUSHX k x",

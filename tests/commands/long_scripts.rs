@@ -82,7 +82,9 @@ fn a_script_that_has_written_and_does_not_end_silences_no_client() {
         let mut server = Server::start(&["--threads", threads, "--busy-reply-threshold", "20"]);
         let mut others: Vec<Client> = (0..8).map(|_| server.connect()).collect();
         let mut client = server.connect();
-        requests.iter().for_each(|request| client.send(request));
+        for request in requests.iter() {
+            client.send(request);
+        }
         for other in &mut others {
             wait_until("a client gets BUSY", || other.line("PING").to_string().starts_with("-BUSY"));
         }
@@ -109,8 +111,10 @@ fn connections_keep_their_state_when_a_script_holds_their_thread() {
         while redis.call('PUBSUB', 'NUMSUB', 'gate')[2] == 1 do end return redis.call('INCR', KEYS[1])";
     let server = Server::start(&["--threads", "1", "--busy-reply-threshold", "20"]);
     let mut control = server.connect();
-    let (mut half, mut blocked, mut watching, mut client) =
-        (server.connect(), server.connect(), server.connect(), server.connect());
+    let mut half = server.connect();
+    let mut blocked = server.connect();
+    let mut watching = server.connect();
+    let mut client = server.connect();
     for round in 1..=3 {
         half.send_raw(b"*3\r\n$6\r\nAPPEND\r\n$4\r\n{b}h\r\n$2");
         blocked.send_line("BLPOP {b}l 0");
@@ -160,7 +164,9 @@ fn scripts_that_need_each_others_keys_do_not_deadlock() {
     let undeclared = format!("redis.call('INCR', ARGV[1]) {BUSY_WORK} return redis.call('INCR', ARGV[2])");
     let halves: i64 = thread::scope(|scope| {
         let spawn = |number: usize| {
-            let (server, declared, undeclared) = (&server, &declared, &undeclared);
+            let server = &server;
+            let declared = &declared;
+            let undeclared = &undeclared;
             scope.spawn(move || {
                 let mut client = server.connect();
                 let mut halves = 0;
@@ -221,7 +227,8 @@ fn clients_blocked_on_two_shards_are_served_while_scripts_end() {
 #[test]
 fn a_blocked_move_to_a_key_of_a_script_runs_when_the_script_ends() {
     let server = Server::start(&["--threads", "2", "--busy-reply-threshold", "20"]);
-    let (mut control, mut waiting) = (server.connect(), server.connect());
+    let mut control = server.connect();
+    let mut waiting = server.connect();
     waiting.send_line("BLMOVE {a}l {b}l LEFT RIGHT 0");
     wait_until("the client is blocked", || {
         control.line("INFO clients").text().contains("blocked_clients:1\r\n")

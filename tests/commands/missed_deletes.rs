@@ -74,15 +74,18 @@ fn run(server: &mut EmbeddedServer, rows: &[&str], prefix: &str) -> BTreeSet<Str
 
 /// The keys that a migration removes from the old copy.
 fn removed_keys(server: &EmbeddedServer) -> BTreeSet<String> {
-    let (keyspace, now_ms) = (&server.hub.keyspace, server.hub.clock.wall_ms());
+    let keyspace = &server.hub.keyspace;
+    let now_ms = server.hub.clock.wall_ms();
     let slots: Vec<Slot> = all_slots().collect();
     let mut export = SlotExport::begin(keyspace, &slots).expect("no migration is in progress");
     assert!(export.completes_copy());
-    let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
+    let mut buffer = SendBuffer::default();
+    let mut records = Vec::new();
     while export.dirty_keys_step(keyspace, now_ms, &mut buffer) > 0 {}
     export.end(keyspace);
     while buffer.fill(&mut records, usize::MAX) {}
-    let (mut rest, mut removed) = (&records[..], BTreeSet::new());
+    let mut rest = &records[..];
+    let mut removed = BTreeSet::new();
     while !rest.is_empty() {
         let (record, length) = Record::decode(rest).expect("a valid record");
         if let Record::Absent { key } = record {
@@ -100,7 +103,9 @@ fn all_slots() -> impl Iterator<Item = Slot> {
 #[test]
 fn a_missed_delete_is_recorded() {
     let mut server = EmbeddedServer::new(Config::default());
-    all_slots().for_each(|slot| server.hub.keyspace.record_removals(slot));
+    for slot in all_slots() {
+        server.hub.keyspace.record_removals(slot);
+    }
     let expected = run(&mut server, REMOVALS, "removed");
     let others = run(&mut server, OTHERS, "present");
     let removed = removed_keys(&server);

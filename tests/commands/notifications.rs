@@ -70,7 +70,8 @@ fn each_class_is_published_only_if_enabled() {
 #[test]
 fn keyspace_messages_precede_keyevent_messages() {
     let server = Server::start(&["--notify-keyspace-events", "KEA"]);
-    let (mut control, mut subscriber) = (server.connect(), server.connect());
+    let mut control = server.connect();
+    let mut subscriber = server.connect();
     // There is no subscriber yet.
     control.check("SET before v", "OK");
     listen(&mut subscriber);
@@ -96,7 +97,8 @@ fn keyspace_messages_precede_keyevent_messages() {
 #[test]
 fn expired_and_evicted_keys_are_published() {
     let server = Server::start(&["--notify-keyspace-events", "Exe"]);
-    let (mut control, mut subscriber) = (server.connect(), server.connect());
+    let mut control = server.connect();
+    let mut subscriber = server.connect();
     subscriber.send_line("SUBSCRIBE __keyevent@0__:expired __keyevent@0__:evicted");
     subscriber.expect(r#"["subscribe", "__keyevent@0__:expired", 1]"#);
     subscriber.expect(r#"["subscribe", "__keyevent@0__:evicted", 2]"#);

@@ -173,7 +173,8 @@ fn client_reply_off_does_not_suppress_messages() {
 #[test]
 fn client_list_and_kill_know_subscribers() {
     let server = Server::start(&[]);
-    let (mut client, mut control) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut control = server.connect();
     exchange(&mut client, "SUBSCRIBE a b", &[r#"["subscribe", "a", 1]"#, r#"["subscribe", "b", 2]"#]);
     exchange(&mut client, "PSUBSCRIBE a", &[r#"["psubscribe", "a", 3]"#]);
     exchange(&mut client, "SSUBSCRIBE a", &[r#"["ssubscribe", "a", 1]"#]);
@@ -197,7 +198,8 @@ fn client_list_and_kill_know_subscribers() {
 #[test]
 fn publish_waits_while_writes_are_paused() {
     let server = Server::start(&[]);
-    let (mut publisher, mut control) = (server.connect(), server.connect());
+    let mut publisher = server.connect();
+    let mut control = server.connect();
     control.check("CLIENT PAUSE 100000 WRITE", "OK");
     publisher.send_line("PUBLISH a m");
     wait_until("PUBLISH waits", || control.line("INFO clients").text().contains("\nblocked_clients:1\r\n"));
@@ -209,7 +211,9 @@ fn publish_waits_while_writes_are_paused() {
 fn a_subscriber_that_does_not_read_is_disconnected() {
     const MESSAGES: usize = 200;
     let server = Server::start(&["--client-output-buffer-limit", "pubsub 1mb 0 0"]);
-    let (mut slow, mut keen, mut publisher) = (server.connect(), server.connect(), server.connect());
+    let mut slow = server.connect();
+    let mut keen = server.connect();
+    let mut publisher = server.connect();
     for client in [&mut slow, &mut keen] {
         exchange(client, "SUBSCRIBE a", &[r#"["subscribe", "a", 1]"#]);
     }
@@ -250,7 +254,9 @@ fn many_subscribers_get_every_message_in_order() {
         }
     }
     for publisher in &mut publishers {
-        (0..MESSAGES).for_each(|_| publisher.expect(&SUBSCRIBERS.to_string()));
+        for _ in 0..MESSAGES {
+            publisher.expect(&SUBSCRIBERS.to_string());
+        }
     }
     for subscriber in &mut subscribers {
         let mut next = [0; 2];
@@ -268,12 +274,15 @@ fn many_subscribers_get_every_message_in_order() {
 fn a_closed_connection_ends_its_subscriptions() {
     const NAMES: usize = 5_000;
     let server = Server::start(&[]);
-    let (mut client, mut control) = (server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut control = server.connect();
     for command in ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"] {
         let mut words = vec![command.to_owned()];
         words.extend((0..NAMES).map(|number| format!("n:{number}")));
         client.send(&words);
-        (0..NAMES).for_each(|_| drop(client.receive()));
+        for _ in 0..NAMES {
+            client.receive();
+        }
     }
     let counts = |control: &mut Client| {
         let stats = control.line("INFO stats").text();

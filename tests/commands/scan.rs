@@ -28,7 +28,8 @@ fn step(client: &mut Client, cursor: &str, options: &str) -> (String, Vec<String
 /// A complete scan. Returns the keys and the number of calls. Panics after `steps_max` calls.
 #[track_caller]
 fn scan(client: &mut Client, options: &str, steps_max: usize) -> (Vec<String>, usize) {
-    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    let mut cursor = "0".to_owned();
+    let mut found = Vec::new();
     for steps in 1..=steps_max {
         let (next, keys) = step(client, &cursor, options);
         found.extend(keys);
@@ -113,7 +114,8 @@ fn cursors_survive_clients_and_proxies() {
     fill(&mut client, "key:", KEYS / 2);
     fill(&mut client, "{tag}:", KEYS / 2);
     for convert in [&as_double as &dyn Fn(u64) -> u64, &through_proxy] {
-        let (mut cursor, mut seen) = (0, HashSet::new());
+        let mut cursor = 0;
+        let mut seen = HashSet::new();
         for _ in 0..KEYS {
             let (next, keys) = step(&mut client, &cursor.to_string(), "COUNT 10");
             seen.extend(keys);
@@ -148,7 +150,9 @@ fn pages_of_a_collection_have_count_elements() {
             client.send(&["HSET", "h", &member, "v"]);
             client.send(&["ZADD", "z", "1", &member]);
         }
-        (0..3 * SIZE).for_each(|_| assert_eq!(client.reply().integer(), 1));
+        for _ in 0..3 * SIZE {
+            assert_eq!(client.reply().integer(), 1);
+        }
         for (command, width) in [("SSCAN s", 1), ("HSCAN h", 2), ("ZSCAN z", 2)] {
             let mut cursor = "0".to_owned();
             for page in 1..=SIZE / COUNT {
@@ -224,7 +228,9 @@ fn a_hash_tag_with_many_keys_is_scanned_in_small_steps() {
     let mut client = server.connect();
     fill(&mut client, "{tag}:", KEYS);
     let mut seen = HashSet::new();
-    let (mut cursor, mut steps, mut most) = ("0".to_owned(), 0, 0);
+    let mut cursor = "0".to_owned();
+    let mut steps = 0;
+    let mut most = 0;
     loop {
         let (next, keys) = step(&mut client, &cursor, "COUNT 10");
         most = most.max(keys.len());
@@ -284,7 +290,8 @@ fn permanent_keys_are_returned_while_others_change() {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         for seed in 1..=2 {
-            let (server, stop) = (&server, &stop);
+            let server = &server;
+            let stop = &stop;
             scope.spawn(move || churn(server, seed, stop));
         }
         for number in 0..SCANS {

@@ -172,7 +172,8 @@ fn a_script_is_one_command_of_a_transaction() {
 #[test]
 fn changes_by_a_script_abort_transactions_that_watch_the_key() {
     let server = Server::start(&[]);
-    let (mut first, mut second) = (server.connect(), server.connect());
+    let mut first = server.connect();
+    let mut second = server.connect();
     first.check_all("WATCH k => OK\nMULTI => OK\nSET other 1 => QUEUED");
     assert_eq!(eval(&mut second, "return redis.call('SET', KEYS[1], 1)", &["k"], &[]), "OK");
     first.check("EXEC", "nil");
@@ -181,7 +182,8 @@ fn changes_by_a_script_abort_transactions_that_watch_the_key() {
 #[test]
 fn a_script_serves_blocked_clients() {
     let server = Server::start(&[]);
-    let (mut waiter, mut pusher) = (server.connect(), server.connect());
+    let mut waiter = server.connect();
+    let mut pusher = server.connect();
     waiter.send_line("BLPOP list 0");
     crate::support::server::wait_until("the client is blocked", || {
         pusher.cmd(&["INFO", "clients"]).to_string().contains("blocked_clients:1")
@@ -220,7 +222,8 @@ fn errors_are_counted_once() {
 #[test]
 fn monitors_see_a_script_and_its_commands() {
     let server = Server::start(&[]);
-    let (mut monitor, mut client) = (server.connect(), server.connect());
+    let mut monitor = server.connect();
+    let mut client = server.connect();
     monitor.check("MONITOR", "OK");
     eval(&mut client, "return redis.call('SET', KEYS[1], 1)", &["k"], &[]);
     let first = monitor.reply().to_string();

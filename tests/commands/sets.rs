@@ -323,7 +323,9 @@ fn sscan_returns_all_members() {
         let mut request = vec!["SADD", "k"];
         request.extend(all.iter().map(String::as_str));
         client.cmd(&request);
-        let (mut seen, mut cursor, mut steps) = (Vec::new(), "0".to_owned(), 0);
+        let mut seen = Vec::new();
+        let mut cursor = "0".to_owned();
+        let mut steps = 0;
         loop {
             let reply = client.cmd(&["SSCAN", "k", &cursor, "COUNT", "50"]);
             seen.extend(reply.items()[1].items().iter().map(Frame::text));
@@ -378,7 +380,8 @@ fn only_changes_are_counted() {
 #[test]
 fn changes_abort_transactions_that_watch_the_key() {
     let server = Server::start(&[]);
-    let (mut watcher, mut other) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut other = server.connect();
     for (line, expected) in [
         ("SADD k{t} b", "nil"),
         ("SADD k{t} a", "[PONG]"),

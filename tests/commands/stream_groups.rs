@@ -315,7 +315,8 @@ fn xinfo_groups_returns_the_lag() {
 #[test]
 fn xreadgroup_blocks_until_an_entry_arrives() {
     let server = Server::start(&[]);
-    let (mut writer, mut reader) = (server.connect(), server.connect());
+    let mut writer = server.connect();
+    let mut reader = server.connect();
     let wait = ["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "s", ">"];
     let gone = "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
     let cases = [
@@ -351,7 +352,9 @@ fn xreadgroup_blocks_until_an_entry_arrives() {
 #[test]
 fn an_entry_goes_to_the_client_blocked_longest() {
     let server = Server::start(&[]);
-    let (mut writer, mut first, mut second) = (server.connect(), server.connect(), server.connect());
+    let mut writer = server.connect();
+    let mut first = server.connect();
+    let mut second = server.connect();
     writer.check("XGROUP CREATE s g $ MKSTREAM", "OK");
     first.send(&["XREADGROUP", "GROUP", "g", "one", "BLOCK", "0", "STREAMS", "s", ">"]);
     waiting(&mut writer, 1);

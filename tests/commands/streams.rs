@@ -416,7 +416,8 @@ pub fn waiting(client: &mut Client, count: usize) {
 #[test]
 fn xread_blocks_until_an_entry_arrives() {
     let server = Server::start(&[]);
-    let (mut writer, mut reader) = (server.connect(), server.connect());
+    let mut writer = server.connect();
+    let mut reader = server.connect();
     writer.check("XADD s 1 f old", "\"1-0\"");
     reader.check("XREAD BLOCK 1 STREAMS s $", "nil");
     reader.check("XREAD BLOCK 0 STREAMS s t 0 0", r#"[["s", [["1-0", ["f", "old"]]]]]"#);

@@ -510,7 +510,8 @@ fn a_string_larger_than_maxmemory_is_refused() {
 #[test]
 fn changes_abort_transactions_that_watch_the_key() {
     let server = Server::start(&[]);
-    let (mut watcher, mut other) = (server.connect(), server.connect());
+    let mut watcher = server.connect();
+    let mut other = server.connect();
     let changes = [
         "SET k 5",
         "SET k 5 KEEPTTL",

@@ -165,7 +165,8 @@ fn client_trackinginfo_shows_the_options() {
 #[test]
 fn a_tracked_key_is_invalidated_once() {
     let server = Server::start(&[]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     client.check("MGET a b c", "[nil, nil, nil]");
     client.check("GET k", "nil");
     other.check_all(
@@ -204,7 +205,9 @@ fn messages_about_own_changes_follow_the_reply() {
     let server = Server::start(&[]);
     let mut client = tracking(&server, "");
     let frames = |client: &mut Client, lines: &[&str], count: usize| -> Vec<String> {
-        lines.iter().for_each(|line| client.send_line(line));
+        for line in lines.iter() {
+            client.send_line(line);
+        }
         (0..count).map(|_| client.receive().to_string()).collect()
     };
     let k = notice(&["k"]);
@@ -237,7 +240,8 @@ fn messages_about_own_changes_follow_the_reply() {
 #[test]
 fn all_read_and_write_commands_support_tracking() {
     let server = Server::start(&[]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     other.check("MSET k v z v", "OK");
     let rows: &[(&str, &str, &[&str])] = &[
         ("TTL k", "EXPIRE k 100", &["k"]),
@@ -296,7 +300,8 @@ fn all_read_and_write_commands_support_tracking() {
 fn expired_and_evicted_keys_are_invalidated() {
     let flags = ["--maxmemory-policy", "allkeys-lru", "--maxmemory", "8mb", "--enable-debug-command", "yes"];
     let server = Server::start(&flags);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     let mut own = tracking(&server, "NOLOOP");
     other.check("DEBUG SET-ACTIVE-EXPIRE 0", "OK");
     wait_until("both clients read the key before it expires", || {
@@ -339,9 +344,9 @@ fn expired_and_evicted_keys_are_invalidated() {
     own.check("PING", "PONG");
     for push in own.pushes.drain(..) {
         let Frame::Array(keys) = &push.items()[1] else { panic!("{push}") };
-        keys.iter().for_each(|key| {
+        for key in keys.iter() {
             held.remove(&key.text());
-        });
+        }
     }
     assert!(held.len() < 4_000, "something was evicted");
     let gone = held.keys().filter(|key| other.line(&format!("EXISTS {key}")).integer() == 0);
@@ -354,7 +359,8 @@ fn expired_and_evicted_keys_are_invalidated() {
 #[test]
 fn a_flush_invalidates_all_keys() {
     let server = Server::start(&[]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     let mut broadcast = tracking(&server, "BCAST PREFIX p");
     for line in ["FLUSHDB", "FLUSHALL", "FLUSHALL ASYNC", "SWAPDB 0 1"] {
         client.line("MGET k l");
@@ -373,7 +379,8 @@ fn a_flush_invalidates_all_keys() {
 #[test]
 fn a_full_table_invalidates_the_oldest_keys() {
     let server = Server::start(&["--tracking-table-max-keys", "3"]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     client.line("MGET a b c");
     client.line("GET a");
     assert!(notices(&mut client).is_empty());
@@ -391,7 +398,9 @@ fn a_full_table_invalidates_the_oldest_keys() {
     assert_eq!(told, [notice(&["d"]), notice(&["e"])]);
     assert_eq!((info(&mut other, "tracking_total_keys"), info(&mut other, "tracking_total_items")), (1, 1));
     other.check("CONFIG SET tracking-table-max-keys 0", "OK");
-    (0..50).for_each(|number| drop(client.line(&format!("GET key:{number}"))));
+    for number in 0..50 {
+        client.line(&format!("GET key:{number}"));
+    }
     assert!(notices(&mut client).is_empty());
     assert_eq!(info(&mut other, "tracking_total_keys"), 51);
 }
@@ -399,7 +408,8 @@ fn a_full_table_invalidates_the_oldest_keys() {
 #[test]
 fn the_table_never_exceeds_its_limit() {
     let server = Server::start(&["--enable-debug-command", "yes"]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     other.check("DEBUG PAUSE-CRON 1", "OK");
     client.line("MGET a b c");
     client.check("MULTI", "OK");
@@ -457,9 +467,12 @@ fn bcast_reports_changes_by_prefix() {
 #[test]
 fn optin_and_optout_select_tracked_keys() {
     let server = Server::start(&[]);
-    let (mut client, mut other) = (tracking(&server, "OPTIN"), server.connect());
+    let mut client = tracking(&server, "OPTIN");
+    let mut other = server.connect();
     let mut told_of = |client: &mut Client, lines: &[&str]| -> bool {
-        lines.iter().for_each(|line| drop(client.line(line)));
+        for line in lines.iter() {
+            client.line(line);
+        }
         other.check("SET k v", "OK");
         !notices(client).is_empty()
     };
@@ -534,7 +547,9 @@ fn messages_are_redirected_to_another_client() {
 #[test]
 fn redirected_messages_reach_resp2_subscribers() {
     let server = Server::start(&[]);
-    let (mut client, mut other, mut target) = (server.connect(), server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut other = server.connect();
+    let mut target = server.connect();
     let id = target.line("CLIENT ID").integer();
     client.check(&format!("CLIENT TRACKING ON REDIRECT {id}"), "OK");
     client.check("GET k", "nil");
@@ -562,7 +577,8 @@ fn redirected_messages_reach_resp2_subscribers() {
 #[test]
 fn messages_follow_the_reply_of_a_blocked_client() {
     let server = Server::start(&[]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     client.check("LRANGE to 0 -1", "[]");
     client.send_line("BLMOVE from to LEFT LEFT 0");
     let began = Instant::now();
@@ -577,7 +593,8 @@ fn messages_follow_the_reply_of_a_blocked_client() {
 #[test]
 fn client_reply_off_keeps_messages_and_resp2_ends_them() {
     let server = Server::start(&[]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     client.check("MGET k l m", "[nil, nil, nil]");
     client.send_line("CLIENT REPLY OFF");
     client.send_line("SET l v");
@@ -614,7 +631,8 @@ fn client_reply_off_keeps_messages_and_resp2_ends_them() {
 #[test]
 fn commands_within_scripts_are_tracked() {
     let server = Server::start(&[]);
-    let (mut client, mut other) = (tracking(&server, ""), server.connect());
+    let mut client = tracking(&server, "");
+    let mut other = server.connect();
     let mut own = tracking(&server, "NOLOOP");
     let told_after = |client: &mut Client, other: &mut Client, script: &str, keys: &str| -> Vec<String> {
         client.cmd(&["EVAL", script, "2", "k", "l"]);

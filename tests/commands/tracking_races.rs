@@ -22,7 +22,11 @@ fn invalidate(client: &mut Client, cache: &mut Cache) {
     for push in client.pushes.drain(..) {
         match &push.items()[1] {
             Frame::Null => cache.clear(),
-            Frame::Array(names) => names.iter().for_each(|name| drop(cache.remove(&name.text()))),
+            Frame::Array(names) => {
+                for name in names.iter() {
+                    cache.remove(&name.text());
+                }
+            }
             _ => panic!("{push}"),
         }
     }
@@ -31,7 +35,8 @@ fn invalidate(client: &mut Client, cache: &mut Cache) {
 /// Reads keys through a local cache and applies invalidation messages until `done`.
 fn read_through(mut client: Client, keys: usize, seed: usize, done: &AtomicBool) -> (Client, Cache) {
     let mut cache = Cache::new();
-    let (mut number, mut hits) = (seed, 0);
+    let mut number = seed;
+    let mut hits = 0;
     while !done.load(Ordering::Relaxed) {
         number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let name = format!("key:{}", (number >> 33) % keys);
@@ -60,13 +65,16 @@ fn caches_converge_to_the_state_of_the_server() {
         .iter()
         .enumerate()
         .map(|(seed, mode)| {
-            let (client, done) = (tracking(&server, mode), Arc::clone(&done));
+            let client = tracking(&server, mode);
+            let done = Arc::clone(&done);
             thread::spawn(move || read_through(client, KEYS, seed, &done))
         })
         .collect();
     let writers: Vec<_> = (0..3)
         .map(|seed: usize| {
-            let (server, done, left) = (Arc::clone(&server), Arc::clone(&done), Arc::clone(&left));
+            let server = Arc::clone(&server);
+            let done = Arc::clone(&done);
+            let left = Arc::clone(&left);
             thread::spawn(move || {
                 let mut client = server.connect();
                 for number in 0..WRITES {
@@ -92,7 +100,9 @@ fn caches_converge_to_the_state_of_the_server() {
             })
         })
         .collect();
-    writers.into_iter().for_each(|writer| writer.join().expect("a writer"));
+    for writer in writers {
+        writer.join().expect("a writer");
+    }
     let mut caches: Vec<_> = readers.into_iter().map(|reader| reader.join().expect("a reader")).collect();
     let mut client = server.connect();
     for (mode, (reader, cache)) in modes.iter().zip(&mut caches) {

@@ -250,7 +250,9 @@ fn transactions_are_atomic_for_readers() {
                 client.send(&["SET", &keys[(at * 3 + writer) % keys.len()], &value]);
             }
             client.send(&["EXEC"]);
-            (0..=keys.len()).for_each(|_| drop(client.reply()));
+            for _ in 0..=keys.len() {
+                client.reply();
+            }
             assert_eq!(client.reply().items().len(), keys.len());
         }
     };
@@ -267,9 +269,13 @@ fn transactions_are_atomic_for_readers() {
         for _ in 0..ROUNDS * 2 {
             let values: Vec<Frame> = if in_transaction {
                 client.send(&["MULTI"]);
-                keys.iter().for_each(|key| client.send(&["GET", key]));
+                for key in keys.iter() {
+                    client.send(&["GET", key]);
+                }
                 client.send(&["EXEC"]);
-                (0..=keys.len()).for_each(|_| drop(client.reply()));
+                for _ in 0..=keys.len() {
+                    client.reply();
+                }
                 client.reply().items().to_vec()
             } else {
                 client.cmd(&list("MGET")).items().to_vec()
@@ -311,7 +317,9 @@ fn optimistic_locking_loses_no_update() {
         panic!("only {done} updates in {TRIES_MAX} tries");
     };
     std::thread::scope(|scope| {
-        (0..CLIENTS).for_each(|_| drop(scope.spawn(add)));
+        for _ in 0..CLIENTS {
+            scope.spawn(add);
+        }
     });
     server.connect().check("GET counter", &format!("\"{}\"", CLIENTS * UPDATES));
 }
@@ -321,18 +329,22 @@ fn optimistic_locking_loses_no_update() {
 fn config_rewrite_waits_without_a_shard_lock() {
     let file = Some(PathBuf::from("/nonexistent/larder.conf"));
     let hub = app::build(Arc::new(ConfigStore::new(Config::default(), file)));
-    let (keyspace, (entered, has_entered)) = (Arc::clone(&hub.keyspace), channel());
+    let keyspace = Arc::clone(&hub.keyspace);
+    let (entered, has_entered) = channel();
     hub.config.on_change(Box::new(move |_: &Config, _: &Config| {
         entered.send(()).expect("the test waits");
         let is_idle = || (0..keyspace.shards()).all(|shard| keyspace.try_lock(shard).is_some());
         while keyspace.reserved_shards() == 0 && is_idle() {
             thread::yield_now();
         }
-        (0..keyspace.shards()).for_each(|shard| drop(keyspace.lock(shard)));
+        for shard in 0..keyspace.shards() {
+            keyspace.lock(shard);
+        }
         Ok(())
     }));
     let (ended, has_ended) = channel();
-    let (setter, setter_ended) = (Arc::clone(&hub), ended.clone());
+    let setter = Arc::clone(&hub);
+    let setter_ended = ended.clone();
     thread::spawn(move || {
         setter.config.set(&[(b"hz", b"20")]).expect("a valid value");
         setter_ended.send(()).expect("the test waits");

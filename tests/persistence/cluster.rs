@@ -52,10 +52,11 @@ fn write_and_check(
     operations: &AtomicU64,
     is_over: &AtomicBool,
 ) -> Vec<Option<String>> {
-    let (mut values, mut rng) = (vec![Some("0".to_owned()); KEYS], Rng::seeded(1));
+    let mut values = vec![Some("0".to_owned()); KEYS];
+    let mut rng = Rng::seeded(1);
     while !is_over.load(Ordering::Relaxed) {
-        let (number, operation) =
-            (rng.below(KEYS as u64) as usize, operations.fetch_add(1, Ordering::Relaxed).to_string());
+        let number = rng.below(KEYS as u64) as usize;
+        let operation = operations.fetch_add(1, Ordering::Relaxed).to_string();
         let found = read(&mut client, number);
         assert!(
             found == values[number] || may_miss && found.is_none(),
@@ -80,11 +81,14 @@ fn record_history(
     began: Instant,
     is_over: &AtomicBool,
 ) -> Vec<Observation> {
-    let (mut history, mut rng) = (Vec::new(), Rng::seeded(id));
+    let mut history = Vec::new();
+    let mut rng = Rng::seeded(id);
     while !is_over.load(Ordering::Relaxed) {
-        let (key, value) = (rng.below(SHARED_KEYS) as usize, (history.len() as u64) << 8 | id);
-        let (name, text, sent_ns) =
-            (format!("shared:{key}"), value.to_string(), began.elapsed().as_nanos() as u64);
+        let key = rng.below(SHARED_KEYS) as usize;
+        let value = (history.len() as u64) << 8 | id;
+        let name = format!("shared:{key}");
+        let text = value.to_string();
+        let sent_ns = began.elapsed().as_nanos() as u64;
         let (written, reply) = match rng.below(8) {
             0 => (Some(None), client.try_cmd(&["DEL", &name])),
             1 | 2 => (Some(Some(value)), client.try_cmd(&["SET", &name, &text])),
@@ -107,11 +111,15 @@ fn record_history(
 }
 
 fn restart_under_load(replicas: &str) -> Cluster {
-    let (mut cluster, operations, is_over) = (filled(replicas), AtomicU64::new(0), AtomicBool::new(false));
-    let (client, began) = (cluster.client(), Instant::now());
+    let mut cluster = filled(replicas);
+    let operations = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
+    let client = cluster.client();
+    let began = Instant::now();
     let values = thread::scope(|scope| {
         let contenders = [1, 2].map(|id| {
-            let (client, is_over) = (cluster.client(), &is_over);
+            let client = cluster.client();
+            let is_over = &is_over;
             scope.spawn(move || record_history(client, id, began, is_over))
         });
         let writer = scope.spawn(|| write_and_check(client, replicas == "0", &operations, &is_over));
@@ -159,7 +167,8 @@ fn with_replicas_only_the_difference_is_sent() {
         [0, 1]
             .map(|node| cluster.info(node, "cluster_stats_migrated_keys").parse::<usize>().expect("a number"))
     };
-    let (before, expected) = (sent(&cluster), cluster_contents(&cluster));
+    let before = sent(&cluster);
+    let expected = cluster_contents(&cluster);
     stop(&mut cluster, 2);
     cluster.run(2, 3);
     cluster.wait_ok();
@@ -186,15 +195,20 @@ fn the_copies_of_a_node_that_never_returns_are_remade_after_the_grace() {
 fn all_nodes_stop_and_are_one_cluster_with_all_keys_again() {
     for (replicas, at_once) in [("0", true), ("0", false), ("1", true), ("1", false)] {
         let mut cluster = filled(replicas);
-        let (id, expected) = (cluster.info(0, "cluster_id"), cluster_contents(&cluster));
-        (0..3).filter(|_| at_once).for_each(|node| cluster.signal(node, "TERM"));
+        let id = cluster.info(0, "cluster_id");
+        let expected = cluster_contents(&cluster);
+        for node in (0..3).filter(|_| at_once) {
+            cluster.signal(node, "TERM");
+        }
         for node in 0..3 {
             if !at_once {
                 cluster.signal(node, "TERM");
             }
             assert_eq!(cluster.wait_exit(node), Some(0), "{}", cluster.output());
         }
-        (0..3).for_each(|node| cluster.run(node, 3));
+        for node in 0..3 {
+            cluster.run(node, 3);
+        }
         // Most slots migrate, some of them twice. On a busy machine only a standstill is a failure.
         let misplaced = || cluster.info(0, "cluster_slots_misplaced");
         while !cluster.nodes_agree() {
@@ -253,10 +267,16 @@ fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
     }
     let expired = Instant::now() + Duration::from_millis(2_100);
     drop(client);
-    (0..2).for_each(|node| cluster.signal(node, "TERM"));
-    (0..2).for_each(|node| assert_eq!(cluster.wait_exit(node), Some(0)));
+    for node in 0..2 {
+        cluster.signal(node, "TERM");
+    }
+    for node in 0..2 {
+        assert_eq!(cluster.wait_exit(node), Some(0));
+    }
     cluster.wait("the keys expire", || Instant::now() > expired);
-    (0..3).for_each(|node| cluster.run(node, 3));
+    for node in 0..3 {
+        cluster.run(node, 3);
+    }
     cluster.wait_ok();
     let mut client = cluster.client();
     let wrong = (0..KEYS).find(|number| read(&mut client, *number).is_some() != (*number >= KEYS / 2));
@@ -273,8 +293,12 @@ fn the_first_nodes_wait_for_a_late_one() {
     let is_leader =
         |node| cluster.connect(node).line("CLUSTER MYID").text() == cluster.info(1, "cluster_leader");
     let [leader, late] = if is_leader(1) { [1, 2] } else { [2, 1] };
-    [leader, late].into_iter().for_each(|node| stop(&mut cluster, node));
-    [0, leader].into_iter().for_each(|node| cluster.run(node, 3));
+    for node in [leader, late] {
+        stop(&mut cluster, node);
+    }
+    for node in [0, leader] {
+        cluster.run(node, 3);
+    }
     cluster.wait("its lease has expired", || cluster.output().contains("to restart, for at most"));
     cluster.run(late, 3);
     cluster.wait_ok();
@@ -286,8 +310,8 @@ fn the_first_nodes_wait_for_a_late_one() {
 fn the_status_shows_the_progress_of_a_restart() {
     let mut cluster = filled("1");
     stop(&mut cluster, 2);
-    let (address, status) =
-        (cluster.address(2), |node| larder(cluster.address(node), &["cluster", "status"]).all());
+    let address = cluster.address(2);
+    let status = |node| larder(cluster.address(node), &["cluster", "status"]).all();
     cluster.wait("the node is expected back", || {
         status(0).contains(&format!("at {address} is not reachable yet"))
     });

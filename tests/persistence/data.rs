@@ -63,7 +63,9 @@ pub fn pipeline(client: &mut Client, commands: impl IntoIterator<Item = String>)
         commands.into_iter().map(|line| encode(&Vec::from_iter(line.split(' ')))).collect();
     for batch in commands.chunks(1_000) {
         client.send_raw(&batch.concat());
-        batch.iter().map(|_| client.receive()).for_each(|reply| assert!(!reply.is_error(), "{reply}"));
+        for reply in batch.iter().map(|_| client.receive()) {
+            assert!(!reply.is_error(), "{reply}");
+        }
     }
 }
 
@@ -149,7 +151,9 @@ pub fn assert_equal(found: &Contents, expected: &Contents) {
 
 /// A random write. Some use several slots, and none can be repeated without a different result.
 fn random_write(rng: &mut Rng) -> Vec<String> {
-    let (a, b, n) = (rng.below(300), rng.below(300), rng.below(1_000));
+    let a = rng.below(300);
+    let b = rng.below(300);
+    let n = rng.below(1_000);
     let line = match rng.below(14) {
         0 => format!("INCR counter:{a}"),
         1 => format!("APPEND text:{a} {n}"),
@@ -172,10 +176,12 @@ fn random_write(rng: &mut Rng) -> Vec<String> {
 /// Runs `work` while a client writes. `work` gets the number of writes so far. The writer ends with it, or when the
 /// server closes its connection.
 pub fn while_writing<R>(server: SocketAddr, work: impl FnOnce(&AtomicU64) -> R) -> R {
-    let (is_over, writes) = (AtomicBool::new(false), AtomicU64::new(0));
+    let is_over = AtomicBool::new(false);
+    let writes = AtomicU64::new(0);
     thread::scope(|scope| {
         scope.spawn(|| {
-            let (mut client, mut rng) = (Client::connect(server).expect("a connection"), Rng::seeded(1));
+            let mut client = Client::connect(server).expect("a connection");
+            let mut rng = Rng::seeded(1);
             while !is_over.load(Ordering::Relaxed) {
                 let lines: Vec<String> = (0..20).flat_map(|_| random_write(&mut rng)).collect();
                 let requests: Vec<Vec<u8>> =

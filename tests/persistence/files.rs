@@ -72,7 +72,8 @@ fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
     client.check("SAVE", "OK");
     client.line("DEL array");
     let expected = contents(&mut client, 1);
-    let (loaded, imported) = (start_loaded(&["--dir", &dir]), Server::start(&[]));
+    let loaded = start_loaded(&["--dir", &dir]);
+    let imported = Server::start(&[]);
     let output = larder(imported.address(), &["import", &format!("{dir}/dump.rdb")]).stdout;
     assert!(output.starts_with(&format!("imported {} keys\n", expected.len())), "{output}");
     for (server, log) in [(&loaded, loaded.output()), (&imported, output)] {
@@ -136,7 +137,9 @@ fn only_loaded_keys_are_served_during_a_load() {
     }
     let refused =
         ["GET c", "SET c 1", "DEL a", "MGET b c", "DBSIZE", "FLUSHALL", "SORT b BY *", "EVAL return 1 b"];
-    refused.iter().for_each(|line| assert!(fails(line), "{line}"));
+    for line in refused.iter() {
+        assert!(fails(line), "{line}");
+    }
     assert!(
         app::metrics_endpoint::readiness(&hub)
             .is_err_and(|reason| reason.starts_with("loading the snapshot: 0 %"))
@@ -158,7 +161,8 @@ fn each_file_loads_or_is_refused_with_a_reason() {
         let (_dir, dir) = directory();
         fs::copy(&path, format!("{dir}/dump.rdb")).expect("a copy");
         let server = start_loaded(&["--dir", &dir]);
-        let (log, keys) = (server.output(), info(&mut server.connect(), "rdb_last_load_keys_loaded"));
+        let log = server.output();
+        let keys = info(&mut server.connect(), "rdb_last_load_keys_loaded");
         let problem = log.lines().find_map(|line| Some(line.split_once("dump.rdb: ")?.1));
         println!("{}: {keys} keys; {}", path.display(), problem.unwrap_or("no problem"));
         assert!(

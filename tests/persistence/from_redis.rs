@@ -42,13 +42,16 @@ fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce()) 
         let early: Vec<String> = progress.by_ref().take_while(|line| !line.contains("press Enter")).collect();
         assert!(early.iter().any(|line| line.contains("lag")), "{early:?}");
         midway();
-        let (began, before) = (Instant::now(), writes.load(Ordering::Relaxed));
-        (0..rounds(1)).for_each(|_| wait_for_writes(writes));
+        let began = Instant::now();
+        let before = writes.load(Ordering::Relaxed);
+        for _ in 0..rounds(1) {
+            wait_for_writes(writes);
+        }
         let count = writes.load(Ordering::Relaxed) - before;
         println!("measured: {count} writes in {:.1?}", began.elapsed());
         import.stdin.take().expect("a pipe").write_all(b"\n").expect("a line");
-        let (late, output): (Vec<String>, _) =
-            (progress.collect(), import.wait_with_output().expect("an end"));
+        let late: Vec<String> = progress.collect();
+        let output = import.wait_with_output().expect("an end");
         assert!(
             output.status.success()
                 && String::from_utf8_lossy(&output.stdout).contains("random keys are equal"),
@@ -89,7 +92,8 @@ fn all_primaries_of_a_redis_cluster_are_imported() {
     if !tool::is_installed("redis-server", &["--version"]) {
         return;
     }
-    let (redis, server) = (Cluster::start_redis(None), Server::start(&[]));
+    let redis = Cluster::start_redis(None);
+    let server = Server::start(&[]);
     redis.fill((0..3_000).map(|number| (format!("key:{number}"), number.to_string())));
     let unreachable = format!("redis://127.0.0.1:{}", free_port());
     let output = larder(server.address(), &["import", &unreachable, &url(redis.address(4)), "--cut-over"]);
@@ -103,7 +107,8 @@ fn redis_cli_imports_into_a_cluster() {
     fill_strings(&mut redis.connect(), 500, 'a');
     let cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
-    let (target, source) = (cluster.address(0).to_string(), redis.address().to_string());
+    let target = cluster.address(0).to_string();
+    let source = redis.address().to_string();
     let words = ["--cluster", "import", &target, "--cluster-from", &source, "--cluster-copy"];
     let finished = tool::run(Command::new("redis-cli").args(words), b"");
     assert!(finished.status.success(), "{}", finished.all());
@@ -116,7 +121,8 @@ fn redis_cli_imports_into_a_cluster() {
 fn redis_shake_copies_through_the_gateway() {
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
     fill_strings(&mut redis.connect(), 5_000, 'a');
-    let (cluster, (_dir, dir)) = (Cluster::start(2, &["--gateway-port", "6380"]), directory());
+    let cluster = Cluster::start(2, &["--gateway-port", "6380"]);
+    let (_dir, dir) = directory();
     cluster.wait_ok();
     let page = crate::support::pages::read("config/README.md");
     let settings =
@@ -137,8 +143,10 @@ fn a_url_selects_user_database_and_tls() {
     if !tool::is_installed("openssl", &["version"]) {
         return;
     }
-    let ((_dir, dir), port) = (directory(), free_port().to_string());
-    let (certificate, key) = (format!("{dir}/certificate"), format!("{dir}/key"));
+    let (_dir, dir) = directory();
+    let port = free_port().to_string();
+    let certificate = format!("{dir}/certificate");
+    let key = format!("{dir}/key");
     let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
     assert!(
         tool::run(
@@ -202,7 +210,8 @@ fn an_import_stops_if_the_target_is_too_small() {
 fn flushes_and_swaps_of_the_source_are_repeated() {
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
     let server = Server::start(&["--replicaof", "127.0.0.1", &redis.port()]);
-    let (mut source, mut client) = (redis.connect(), server.connect());
+    let mut source = redis.connect();
+    let mut client = server.connect();
     wait_for_info(&mut client, "master_link_status", "up");
     for (round, command) in ["SWAPDB 0 1", "FLUSHDB", "FLUSHALL"].into_iter().enumerate() {
         pipeline(
@@ -219,7 +228,8 @@ fn flushes_and_swaps_of_the_source_are_repeated() {
 fn a_key_that_the_source_has_prolonged_in_time_is_not_lost() {
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
     let server = Server::start(&["--replicaof", "127.0.0.1", &redis.port()]);
-    let (mut source, mut client) = (redis.connect(), server.connect());
+    let mut source = redis.connect();
+    let mut client = server.connect();
     wait_for_info(&mut client, "master_link_status", "up");
     wait_until("the source prolongs the key", || {
         pipeline(&mut source, ["SET session 1 PX 1500", "SET clock 1 PX 1500"].map(String::from));
@@ -238,7 +248,8 @@ fn a_key_that_the_source_has_prolonged_in_time_is_not_lost() {
 #[test]
 fn replicaof_follows_redis_until_no_one() {
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
-    let (server, mut source) = (Server::start(&["--masterauth", "secret"]), redis.connect());
+    let server = Server::start(&["--masterauth", "secret"]);
+    let mut source = redis.connect();
     let mut client = server.connect();
     fill_all_types(&mut source);
     pipeline(&mut source, ["SELECT 1", "SET other database", "MOVE other 2", "SELECT 0"].map(String::from));

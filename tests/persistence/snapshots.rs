@@ -80,7 +80,8 @@ fn a_shutdown_saves_only_if_wanted() {
 
 #[test]
 fn commands_and_metrics_report_each_snapshot() {
-    let ((_dir, dir), metrics_port) = (directory(), free_port());
+    let (_dir, dir) = directory();
+    let metrics_port = free_port();
     let server = start_loaded(&[
         "--dir",
         &dir,
@@ -133,7 +134,9 @@ fn save_points_and_flushall_start_snapshots() {
 #[test]
 fn the_last_complete_snapshot_survives_a_crash_at_any_moment() {
     const KEYS: usize = 10_000;
-    let ((_dir, dir), mut rng, mut interrupted) = (directory(), Rng::seeded(1), 0);
+    let (_dir, dir) = directory();
+    let mut rng = Rng::seeded(1);
+    let mut interrupted = 0;
     let flags = ["--dir", &dir, "--save-max-rate", "10mb"];
     let mut server = start_loaded(&flags);
     fill_strings(&mut server.connect(), KEYS, 'a');
@@ -165,7 +168,8 @@ fn a_slot_is_consistent_although_clients_write_it() {
     const ACCOUNTS: u64 = 20_000;
     let (_dir, dir) = directory();
     let server = start_loaded(&["--dir", &dir, "--save-max-rate", "2mb"]);
-    let (mut client, mut rng) = (server.connect(), Rng::seeded(2));
+    let mut client = server.connect();
+    let mut rng = Rng::seeded(2);
     let account = |number| {
         [format!("SET {{bank}}{number} 100"), format!("RPUSH {{bank}}log an-earlier-transfer-{number}")]
     };
@@ -228,7 +232,8 @@ fn a_failed_snapshot_is_reported_and_harms_no_other() {
 /// Writes a script into `dir` that runs a shell line and then the server, in a mount namespace. Returns its path.
 pub fn with_mounts(dir: &str, line: &str) -> String {
     use std::os::unix::fs::PermissionsExt;
-    let (script, larder) = (format!("{dir}/larder"), crate::data::LARDER);
+    let script = format!("{dir}/larder");
+    let larder = crate::data::LARDER;
     let text = format!("#!/bin/sh\nexec unshare -rm sh -c '{line} && exec \"$0\" \"$@\"' {larder} \"$@\"\n");
     fs::write(&script, text).expect("a file");
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("a mode");
@@ -277,7 +282,8 @@ fn a_load_drops_expired_keys_and_respects_maxmemory() {
         let small = start_loaded(&["--dir", &dir, "--maxmemory", "6mb", "--maxmemory-policy", policy]);
         let mut client = small.connect();
         assert_eq!(info(&mut client, "rdb_last_load_keys_expired"), "1");
-        let (kept, lost) = (keys(&small), info(&mut client, counter).parse::<i64>().expect("a number"));
+        let kept = keys(&small);
+        let lost = info(&mut client, counter).parse::<i64>().expect("a number");
         assert!((10_000..60_000).contains(&kept) && lost >= 40_000, "{policy}: {kept} keys, {lost} lost");
     }
 }

@@ -16,7 +16,8 @@ use crate::support::tool;
 fn redis_replicates_a_server_under_load() {
     let Some(redis) = Server::start_redis(&[]) else { return };
     let server = Server::start(&[]);
-    let (mut client, mut replica) = (server.connect(), redis.connect());
+    let mut client = server.connect();
+    let mut replica = redis.connect();
     fill_all_types(&mut client);
     while_writing(server.address(), |writes| {
         replica.check(&format!("REPLICAOF 127.0.0.1 {}", server.port()), "OK");
@@ -47,7 +48,8 @@ fn redis_cli_fetches_a_snapshot() {
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;
     }
-    let (server, (_dir, dir)) = (Server::start(&[]), directory());
+    let server = Server::start(&[]);
+    let (_dir, dir) = directory();
     fill_all_types(&mut server.connect());
     let fetched = tool::run(
         Command::new("redis-cli").args(["-p", &server.port(), "--rdb", &format!("{dir}/dump.rdb")]),
@@ -63,7 +65,8 @@ fn redis_cli_fetches_a_snapshot() {
 /// Redis refuses a file with a key that appears twice.
 #[test]
 fn an_export_has_each_key_of_a_cluster_once_while_slots_migrate() {
-    let (mut cluster, (_dir, dir)) = (Cluster::start(3, &["--save-max-rate", "1mb"]), directory());
+    let mut cluster = Cluster::start(3, &["--save-max-rate", "1mb"]);
+    let (_dir, dir) = directory();
     cluster.wait_ok();
     cluster.fill((0..20_000).map(|number| (format!("key:{number}"), format!("{number:050}"))));
     let expected = cluster_contents(&cluster);

@@ -20,8 +20,9 @@ use crate::support::tool;
 fn an_upgrade_keeps_process_keys_and_port_without_a_disk() {
     let mut server = Server::start(&[]);
     fill_all_types(&mut server.connect());
-    let (expected, is_over, address) =
-        (contents(&mut server.connect(), 1), AtomicBool::new(false), server.address());
+    let expected = contents(&mut server.connect(), 1);
+    let is_over = AtomicBool::new(false);
+    let address = server.address();
     thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {

@@ -143,7 +143,9 @@ fn metrics_are_as_in_the_catalogue() {
     let mut text = "\n| metric | kind | labels | what it counts |\n|---|---|---|---|\n".to_owned();
     for metric in METRICS {
         let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        let (name, kind, labels) = (metric.name, metric.kind.name(), labels.join(", "));
+        let name = metric.name;
+        let kind = metric.kind.name();
+        let labels = labels.join(", ");
         text.push_str(&format!("| `{name}` | {kind} | {labels} | {} |\n", metric.help));
     }
     text.push('\n');
@@ -156,7 +158,8 @@ fn alerts_are_as_in_the_rules() {
     for alert in deployed::alerts() {
         let of = |pointer: &str| string(&alert, pointer).to_owned();
         let after = if of("/for") == "0m" { "at once".to_owned() } else { of("/for") };
-        let (name, severity) = (of("/alert"), of("/labels/severity"));
+        let name = of("/alert");
+        let severity = of("/labels/severity");
         text.push_str(&format!("| `{name}` | {severity} | {after} | {} |\n", of("/annotations/summary")));
     }
     text.push('\n');

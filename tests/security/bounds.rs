@@ -11,7 +11,8 @@ const MEGABYTE: usize = 1 << 20;
 #[test]
 fn the_largest_clients_are_evicted() {
     let server = Server::start(&["--maxmemory-clients", "8mb", "--client-output-high-watermark", "0"]);
-    let (mut small, value) = (server.connect(), vec![b'x'; MEGABYTE]);
+    let mut small = server.connect();
+    let value = vec![b'x'; MEGABYTE];
     let set = encode(&[b"SET".as_slice(), b"key", &value]);
     small.send_raw(&set);
     small.expect("OK");
@@ -28,7 +29,8 @@ fn the_largest_clients_are_evicted() {
         (0..10).flat_map(|n| encode(&[b"WATCH".as_slice(), &value[n..]])).collect(),
     ];
     for (before, input) in inputs.iter().enumerate() {
-        let (mut hostile, expected) = (server.connect(), format!("evicted_clients:{}\r", before + 1));
+        let mut hostile = server.connect();
+        let expected = format!("evicted_clients:{}\r", before + 1);
         // The server may close the connection before the end.
         let _ = hostile.try_send_raw(input);
         wait_until(&expected, || server.connect().line("INFO stats").text().contains(&expected));
@@ -44,7 +46,8 @@ fn the_largest_clients_are_evicted() {
 #[test]
 fn a_transaction_is_bounded() {
     let server = Server::start(&["--client-query-buffer-limit", "1mb"]);
-    let (mut client, value) = (server.connect(), "x".repeat(MEGABYTE * 2 / 5));
+    let mut client = server.connect();
+    let value = "x".repeat(MEGABYTE * 2 / 5);
     for _ in 0..2 {
         client.check("MULTI", "OK");
         let replies = [(); 3].map(|()| client.cmd(&["SET", "key", &value]).to_string());
@@ -56,9 +59,12 @@ fn a_transaction_is_bounded() {
 #[test]
 fn a_connection_must_authenticate_in_time_and_guesses_slowly() {
     let server = Server::start(&["--requirepass", "secret"]);
-    let (mut known, mut stranger) = (server.connect(), server.connect());
+    let mut known = server.connect();
+    let mut stranger = server.connect();
     let started = std::time::Instant::now();
-    (0..14).for_each(|_| assert!(known.line("AUTH guess").is_error()));
+    for _ in 0..14 {
+        assert!(known.line("AUTH guess").is_error());
+    }
     known.check("AUTH secret", "OK");
     assert!(started.elapsed().as_millis() >= 300);
     assert!(server.output().contains("wrong password for the user default"));
@@ -71,7 +77,8 @@ fn a_connection_must_authenticate_in_time_and_guesses_slowly() {
 #[test]
 fn guesses_that_must_wait_stay_in_the_socket() {
     let server = Server::start(&["--threads", "1", "--requirepass", "secret", "--auth-timeout", "0"]);
-    let (mut observer, mut stranger) = (server.connect(), server.connect());
+    let mut observer = server.connect();
+    let mut stranger = server.connect();
     observer.check("AUTH secret", "OK");
     let sending = std::thread::spawn(move || stranger.try_send_raw(&b"AUTH x\r\n".repeat(4 << 20)).is_ok());
     let mut largest = |name: &str| {
@@ -114,8 +121,8 @@ fn short_requests_cannot_ask_for_endless_work() {
 fn silent_connections_keep_no_node_out() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.wait_ok();
-    let (address, is_over) =
-        ((cluster.address(0).ip(), PEER_PORT), std::sync::atomic::AtomicBool::new(false));
+    let address = (cluster.address(0).ip(), PEER_PORT);
+    let is_over = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _end = crate::support::server::SetOnDrop(&is_over);
         let mut silent: std::collections::VecDeque<_> =
@@ -180,10 +187,12 @@ fn a_reply_is_bounded_while_it_is_built() {
 #[test]
 fn cached_scripts_and_tracked_keys_have_their_share() {
     let server = Server::start(&["--maxmemory-clients", "8mb"]);
-    let (mut client, padding) = (server.connect(), "x".repeat(100_000));
+    let mut client = server.connect();
+    let padding = "x".repeat(100_000);
     let script = |number: usize| format!("return {number} --{padding}");
-    (0..100)
-        .for_each(|number| assert_eq!(client.cmd(&["EVAL", &script(number), "0"]).integer(), number as i64));
+    for number in 0..100 {
+        assert_eq!(client.cmd(&["EVAL", &script(number), "0"]).integer(), number as i64);
+    }
     assert!(info(&server, "number_of_cached_scripts") <= 21);
     let loaded =
         (0..100).take_while(|number| !client.cmd(&["SCRIPT", "LOAD", &script(*number)]).is_error()).count();
@@ -192,7 +201,9 @@ fn cached_scripts_and_tracked_keys_have_their_share() {
     assert_eq!(client.cmd(&["EVAL", &script(99), "0"]).integer(), 99);
 
     client.check("CLIENT TRACKING ON", "OK");
-    (0..100).for_each(|number| drop(client.cmd(&["GET", &script(number)])));
+    for number in 0..100 {
+        client.cmd(&["GET", &script(number)]);
+    }
     wait_until("the table shrinks", || (1..=21).contains(&info(&server, "tracking_total_keys")));
 }
 

@@ -16,7 +16,8 @@ use std::path::Path;
 
 /// Replaces a file in one step, and returns its path.
 fn write(dir: &Path, name: &str, text: &str) -> String {
-    let (temporary, path) = (dir.join("temporary"), dir.join(name));
+    let temporary = dir.join("temporary");
+    let path = dir.join(name);
     fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, &path)).expect("a file");
     path.display().to_string()
 }

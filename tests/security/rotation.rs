@@ -13,7 +13,8 @@ use crate::write;
 
 #[test]
 fn no_client_sees_an_error_and_no_key_is_lost() {
-    let (Some(authority), Some(mut command)) = (Authority::new(), python("load.py")) else { return };
+    let Some(authority) = Authority::new() else { return };
+    let Some(mut command) = python("load.py") else { return };
     let dir = authority.dir.path();
     let [own, accepted, password, of_clients] =
         ["own", "accepted", "password", "of-clients"].map(|name| write(dir, name, "old"));

@@ -36,7 +36,9 @@ impl Authority {
         let authority = Self { dir, files };
         authority.openssl(&format!("req -x509 {NEW_KEY} -subj /CN=authority -keyout ca.key -out ca"));
         let issued = authority.issue("first", "node", 30);
-        issued.iter().zip(&authority.files[1..]).for_each(|(from, to)| fs::rename(from, to).expect("a file"));
+        for (from, to) in issued.iter().zip(&authority.files[1..]) {
+            fs::rename(from, to).expect("a file");
+        }
         Some(authority)
     }
 
@@ -87,7 +89,8 @@ fn start(authority: &Authority) -> (Server, SocketAddr) {
 
 #[test]
 fn clients_need_a_certificate_of_the_authority_if_configured() {
-    let (Some(own), Some(foreign)) = (Authority::new(), Authority::new()) else { return };
+    let Some(own) = Authority::new() else { return };
+    let Some(foreign) = Authority::new() else { return };
     let (server, address) = start(&own);
     for (setting, expected) in
         [("yes", [true, false, false]), ("optional", [true, true, false]), ("no", [true; 3])]
@@ -126,7 +129,8 @@ fn large_values_and_slow_scripts_work() {
 
 #[test]
 fn certificates_are_replaced_while_a_connection_stays() {
-    let (Some(old), Some(new)) = (Authority::new(), Authority::new()) else { return };
+    let Some(old) = Authority::new() else { return };
+    let Some(new) = Authority::new() else { return };
     let (server, address) = start(&old);
     let replace =
         |at: usize, name| write(old.dir.path(), name, &fs::read_to_string(&new.files[at]).expect("a file"));
@@ -198,7 +202,8 @@ fn an_expired_certificate_is_refused() {
 #[test]
 fn certificates_that_clients_or_nodes_would_reject_are_refused() {
     const DAY_MS: u64 = 24 * 3600 * 1000;
-    let (Some(own), Some(foreign)) = (Authority::new(), Authority::new()) else { return };
+    let Some(own) = Authority::new() else { return };
+    let Some(foreign) = Authority::new() else { return };
     // The authority is valid for 30 days.
     let [tls_cert_file, tls_key_file] = own.issue("long", "node", 100);
     let tls_ca_cert_file = own.files[0].clone();
@@ -218,8 +223,8 @@ fn certificates_that_clients_or_nodes_would_reject_are_refused() {
 #[test]
 fn a_missing_malformed_or_mismatched_file_ends_the_start() {
     let Some(own) = Authority::new() else { return };
-    let (text, [_, other_key]) =
-        (crate::write(own.dir.path(), "text", "no PEM"), own.issue("other", "node", 1));
+    let text = crate::write(own.dir.path(), "text", "no PEM");
+    let [_, other_key] = own.issue("other", "node", 1);
     for name in ["tls-cert-file", "tls-key-file", "tls-ca-cert-file"] {
         for path in [text.as_str(), "/missing", other_key.as_str()] {
             let refusal =
@@ -261,7 +266,8 @@ fn metrics_need_a_certificate_and_probes_do_not() {
 
 #[test]
 fn external_clients_get_a_certificate_of_their_own() {
-    let (Some(own), Some(external)) = (Authority::new(), Authority::new()) else { return };
+    let Some(own) = Authority::new() else { return };
+    let Some(external) = Authority::new() else { return };
     let files =
         ["--tls-external-cert-file", &external.files[1], "--tls-external-key-file", &external.files[2]];
     let flags =
@@ -277,7 +283,8 @@ fn external_clients_get_a_certificate_of_their_own() {
 #[test]
 fn all_handshakes_of_a_storm_get_their_turn() {
     let Some(own) = Authority::new() else { return };
-    let ((_server, address), [ca, cert, key]) = (start(&own), &own.files);
+    let (_server, address) = start(&own);
+    let [ca, cert, key] = &own.files;
     // These connections wait for their turn, too, and then fall silent.
     let _silent: Vec<_> = (0..100).map(|_| std::net::TcpStream::connect(address)).collect();
     let mut command = Command::new("redis-benchmark");

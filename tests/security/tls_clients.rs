@@ -23,7 +23,8 @@ pub fn python(script: &str) -> Option<Command> {
 fn libraries() -> Vec<Command> {
     let built = env::var("LARDER_TEST_CLIENTS")
         .unwrap_or_else(|_| concat!(env!("CARGO_MANIFEST_DIR"), "/target/clients").to_owned());
-    let (mut node, mut java) = (Command::new("node"), Command::new("java"));
+    let mut node = Command::new("node");
+    let mut java = Command::new("java");
     node.arg(format!("{SOURCES}/ioredis.js"));
     java.args(["-XX:TieredStopAtLevel=1", "-cp", &format!("{built}/java/*"), &format!("{SOURCES}/Tls.java")]);
     let node = tool::is_installed("node", &["-e", "require('ioredis')"]).then_some(node);

@@ -12,7 +12,8 @@ use crate::{refused_start, write};
 /// A server with the user `ann`, a client of the default user, and one of `ann`.
 fn with_ann(rules: &str) -> (Server, Client, Client) {
     let server = Server::start(&[]);
-    let (mut admin, mut ann) = (server.connect(), server.connect());
+    let mut admin = server.connect();
+    let mut ann = server.connect();
     admin.check(&format!("ACL SETUSER ann on >pw {rules}"), "OK");
     ann.check("AUTH ann pw", "OK");
     (server, admin, ann)
@@ -90,7 +91,8 @@ fn random_rules_mean_what_they_mean_in_redis() {
                             SUBSCRIBE,x1,y PSUBSCRIBE,x* PSUBSCRIBE,x1* SPUBLISH,y,m";
     let Some(redis) = Server::start_redis(&[]) else { return };
     let server = Server::start(&[]);
-    let (mut clients, mut rng) = ([server.connect(), redis.connect()], Rng::seeded(21));
+    let mut clients = [server.connect(), redis.connect()];
+    let mut rng = Rng::seeded(21);
     let rules: Vec<String> = RULES.split_whitespace().map(|rule| rule.replace(',', " ")).collect();
     for _ in 0..300 {
         let chosen: Vec<&str> =
@@ -126,7 +128,8 @@ fn a_file_is_loaded_whole_or_not_at_all() {
     let server = Server::start(&["--aclfile", &path, "--requirepass", "root"]);
     let mut admin = server.connect();
     admin.check_all("AUTH root => OK\nACL SETUSER bob on >pw (+get ~b) => OK\nACL SAVE => OK");
-    let (listed, saved) = (admin.line("ACL LIST"), fs::read_to_string(&path).expect("a file"));
+    let listed = admin.line("ACL LIST");
+    let saved = fs::read_to_string(&path).expect("a file");
     assert!(saved.contains("(~b resetchannels -@all +get)") && !saved.contains(">pw"), "{saved}");
     admin.check_all("ACL DELUSER bob => 1\nACL LOAD => OK");
     write(dir.path(), "users", "user eve on nopass\nnonsense\n");
@@ -161,12 +164,16 @@ fn the_audit_log_cannot_be_silenced_unnoticed() {
         "FUNCTION FLUSH",
         "ACL SETUSER eve on nopass ~* +@all",
     ];
-    logged.iter().for_each(|line| client.check(line, "OK"));
+    for line in logged.iter() {
+        client.check(line, "OK");
+    }
     for line in ["ACL SETUSER eve on hush-1", "CONFIG SET requirepas hush-2"] {
         assert!(client.line(line).is_error());
     }
     // These commands exhaust the rate limit.
-    (0..300).for_each(|_| client.check("CONFIG RESETSTAT", "OK"));
+    for _ in 0..300 {
+        client.check("CONFIG RESETSTAT", "OK");
+    }
     client.check("CONFIG SET audit-log no", "OK");
     wait_until("the end is logged", || server.output().contains("ran CONFIG SET audit-log no"));
     let output = server.output();
@@ -207,8 +214,12 @@ fn users_exist_at_all_nodes_and_survive_a_restart_of_all() {
         cluster.running().into_iter().all(|node| (0..3).all(|password| accepts(cluster, node, password)))
     };
     cluster.wait("no concurrent change is lost", || has_ann(&cluster));
-    (0..3).for_each(|node| cluster.kill(node));
-    (0..3).for_each(|node| cluster.run(node, 3));
+    for node in 0..3 {
+        cluster.kill(node);
+    }
+    for node in 0..3 {
+        cluster.run(node, 3);
+    }
     cluster.wait_ok();
     let newcomer = cluster.join();
     cluster.wait_ok();
@@ -234,7 +245,8 @@ fn the_gateway_checks_the_keys_of_other_nodes() {
         ann.check(&format!("SET own:{number} a"), "OK");
         ann.check(&format!("MGET own:{number} other:{number}"), "-NOPERM No permissions to access a key");
         let script = |key: &str| format!("EVAL \"return redis.pcall('strlen', '{key}')\" 1 own:{number}");
-        let (allowed, denied) = (script(&format!("own:{number}")), script(&format!("{{own:{number}}}")));
+        let allowed = script(&format!("own:{number}"));
+        let denied = script(&format!("{{own:{number}}}"));
         let error = "-ERR ACL failure in script: No permissions to access a key";
         ann.check_all(&format!("{allowed} => 1\n{denied} => {error}"));
         admin.check(&denied, "0");

@@ -296,7 +296,8 @@ fn help_lists_every_flag() {
     let version = larder(&["--version"]);
     assert_eq!(String::from_utf8_lossy(&version.stdout), format!("larder {}\n", with_commit()));
     let printed = |flag: &str| String::from_utf8_lossy(&larder(&[flag]).stdout).into_owned();
-    let (text, all) = (printed("--help"), printed("--help-all"));
+    let text = printed("--help");
+    let all = printed("--help-all");
     for param in PARAMS {
         assert!(all.contains(&format!("--{} ", param.name)), "{}", param.name);
     }

@@ -321,7 +321,9 @@ fn a_monitor_that_does_not_read_is_disconnected() {
     let batch = encode(&["ECHO", &"x".repeat(10_000)]).repeat(100);
     wait_until("the client is disconnected", || {
         client.send_raw(&batch);
-        (0..100).for_each(|_| drop(client.reply()));
+        for _ in 0..100 {
+            client.reply();
+        }
         field(&mut client, id, "id").is_none()
     });
     client.check("PING", "PONG");
@@ -408,7 +410,9 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
         for number in 0..2000 {
             admin.send(&["SET", &format!("k{number}"), &value]);
         }
-        (0..2000).for_each(|_| drop(admin.reply()));
+        for _ in 0..2000 {
+            admin.reply();
+        }
         let removed = |client: &mut Client| {
             let text = client.line("INFO stats").text();
             let removed = text
@@ -427,7 +431,9 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
             "CONFIG SET maxmemory 1mb".to_owned(),
             "GET later".to_owned(),
         ];
-        script.iter().for_each(|line| drop(admin.line(line)));
+        for line in script.iter() {
+            admin.line(line);
+        }
         assert_eq!(admin.line("EXEC").items().last().map(Frame::text), Some("v".to_owned()));
         if kind == "WRITE" {
             wait_until("both keys have expired", || admin.line("EXISTS soon later").integer() == 0);
@@ -510,7 +516,9 @@ fn a_long_pipeline_does_not_starve_other_clients() {
     let work = thread::spawn(move || {
         // Much more than one read, sent at once. The unsent replies stay below the limit.
         busy.send_raw(&encode(&["INCR", "n"]).repeat(COUNT as usize));
-        (0..COUNT).for_each(|_| drop(busy.reply()));
+        for _ in 0..COUNT {
+            busy.reply();
+        }
     });
     let mut seen = Vec::new();
     while seen.last() != Some(&COUNT) {
@@ -543,7 +551,9 @@ fn a_pipeline_of_slow_commands_does_not_starve_other_clients() {
     let seen: Vec<usize> = (0..10).map(|_| counted()).collect();
     let is_soon = |pair: &[usize]| pair[1] < COUNT && pair[1] - pair[0] < SOON;
     assert!(seen.windows(2).any(is_soon), "{seen:?} of {COUNT} were executed");
-    (0..COUNT).for_each(|_| drop(busy.reply()));
+    for _ in 0..COUNT {
+        busy.reply();
+    }
 }
 
 #[test]

@@ -74,7 +74,8 @@ fn mutate(input: &mut Vec<u8>, rng: &mut Rng, known: &[Vec<u8>]) {
 
 /// Runs a target on mutated inputs for [`LIMIT`]. Returns the number of inputs.
 fn fuzz((name, run): targets::Target, seed: u64) -> u64 {
-    let (began, mut rng) = (Instant::now(), Rng::seeded(seed));
+    let began = Instant::now();
+    let mut rng = Rng::seeded(seed);
     let mut known = corpus(name);
     known.push(Vec::new());
     let mut inputs = 0;

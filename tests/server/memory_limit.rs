@@ -121,7 +121,9 @@ fn concurrent_writers_keep_counters_exact_and_memory_bounded() {
                     })
                 })
                 .collect();
-            threads.into_iter().for_each(|thread| thread.join().expect("a thread succeeds"));
+            for thread in threads {
+                thread.join().expect("a thread succeeds");
+            }
             stop.store(true, Ordering::Relaxed);
             watcher.join().expect("the observer succeeds")
         });

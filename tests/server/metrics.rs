@@ -87,7 +87,8 @@ fn sample() -> MetricsSample {
 }
 
 fn counter_samples() -> Vec<CounterSample> {
-    let (cluster, gateway) = (ClusterCounters::default(), GatewayCounters::default());
+    let cluster = ClusterCounters::default();
+    let gateway = GatewayCounters::default();
     let forward = ForwardCounts::default();
     for (counter, count) in [
         (&cluster.leases_refused, 4),
@@ -278,7 +279,9 @@ fn running_killed_and_oversized_scripts_are_counted() {
     let server = Server::start_program(env!("CARGO_BIN_EXE_larder"), &flags);
     let page = || series(&get(&http, "/metrics").1);
     let before = page();
-    let (mut client, mut runner, mut waiting) = (server.connect(), server.connect(), server.connect());
+    let mut client = server.connect();
+    let mut runner = server.connect();
+    let mut waiting = server.connect();
     let digest = client.cmd(&["SCRIPT", "LOAD", "return 1"]).text();
     client.check(&format!("EVALSHA {digest} 0"), "1");
     client.cmd(&[
@@ -333,7 +336,8 @@ fn probes_succeed_and_a_used_port_prevents_the_start() {
 
 #[test]
 fn unresolved_seeds_are_reported() {
-    let (http, peers) = (free_port().to_string(), free_port().to_string());
+    let http = free_port().to_string();
+    let peers = free_port().to_string();
     // The name is invalid, so that no name server is asked.
     let seeds =
         ["--cluster-enabled", "yes", "--cluster-bootstrap-expect", "2", "--cluster-seeds", "no..such"];

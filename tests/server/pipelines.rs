@@ -60,14 +60,17 @@ fn a_pipeline_may_be_written_before_its_replies_are_read() {
     const COUNT: usize = 2_500_000;
     let server = Server::start(&["--threads", "1"]);
     let mut client = server.connect();
-    let (big, small) = ("b".repeat(2 << 20), "s".repeat(1 << 20));
+    let big = "b".repeat(2 << 20);
+    let small = "s".repeat(1 << 20);
     assert_eq!(client.cmd(&["SET", "big", &big]).text(), "OK");
     let reads = encode(&["GET", "big"]).repeat(20);
     client.send_raw(&[reads, encode(&["SET", "small", &small]).repeat(40)].concat());
     for _ in 0..20 {
         assert!(matches!(client.reply(), Frame::Bulk(value) if value.len() == big.len()));
     }
-    (0..40).for_each(|_| assert_eq!(client.reply().text(), "OK"));
+    for _ in 0..40 {
+        assert_eq!(client.reply().text(), "OK");
+    }
     client.send_raw(&encode(&["INCR", "n"]).repeat(COUNT));
     for expected in 1..=COUNT as i64 {
         assert_eq!(client.reply().integer(), expected);

@@ -244,7 +244,8 @@ fn the_log_names_the_node_and_the_reason_for_shutdown() {
         wait_until("the node has started", || server.output().contains("ready to serve"));
         server.connect().send(&["SHUTDOWN"]);
         assert!(server.wait_exit().success());
-        let (output, address) = (server.output(), server.address());
+        let output = server.output();
+        let address = server.address();
         let node = match format {
             "text" => format!("Z node={address} "),
             _ => format!("{{\"node\":\"{address}\",\"timestamp\""),

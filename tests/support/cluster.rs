@@ -93,7 +93,8 @@ impl Cluster {
     #[track_caller]
     pub fn start_on(network: &Arc<Network>, place: usize, count: usize, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster::prepare(flags);
-        (cluster.network, cluster.next_place) = (Some(Arc::clone(network)), place);
+        cluster.network = Some(Arc::clone(network));
+        cluster.next_place = place;
         cluster.bootstrap(count);
         cluster
     }
@@ -102,7 +103,8 @@ impl Cluster {
     #[track_caller]
     pub fn start_redis(network: Option<&Arc<Network>>) -> Cluster {
         let mut cluster = Cluster::prepare(&[]);
-        (cluster.network, cluster.is_redis) = (network.cloned(), true);
+        cluster.network = network.cloned();
+        cluster.is_redis = true;
         cluster.bootstrap(6);
         cluster.wait("all servers listen", || (0..6).all(|number| cluster.dial(number).is_ok()));
         let mut create = cluster.command(0, "redis-cli");
@@ -196,7 +198,8 @@ impl Cluster {
         };
         let node = &mut self.nodes[number];
         assert!(node.child.is_none(), "node {number} runs");
-        (node.place, node.ip) = (place, ip);
+        node.place = place;
+        node.ip = ip;
     }
 
     /// Starts node `number`, which must be stopped. `expect` nodes bootstrap the cluster if none exists.
@@ -221,7 +224,8 @@ impl Cluster {
     }
 
     fn redis_command(&self, number: usize) -> Command {
-        let (mut command, ip) = (self.command(number, "redis-server"), self.nodes[number].ip.to_string());
+        let mut command = self.command(number, "redis-server");
+        let ip = self.nodes[number].ip.to_string();
         command.args(["--bind", &ip, "--bind-source-addr", &ip, "--protected-mode", "no", "--save", ""]);
         command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
         command.args(["--repl-diskless-sync-delay", "0"]);
@@ -231,7 +235,8 @@ impl Cluster {
     fn larder_command(&self, number: usize, expect: usize) -> Command {
         let program =
             self.clock_skew.as_ref().map_or(env!("CARGO_BIN_EXE_larder"), |clock_skew| &clock_skew.program);
-        let (mut command, node) = (self.command(number, program), &self.nodes[number]);
+        let mut command = self.command(number, program);
+        let node = &self.nodes[number];
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("LARDER_")) {
             command.env_remove(name);
         }
@@ -283,7 +288,8 @@ impl Cluster {
             let ip = node.items()[0].text().parse().expect("an address");
             owners[start.integer() as usize..=end.integer() as usize].fill(SocketAddr::new(ip, PORT));
         }
-        let (mut links, mut entries) = (HashMap::new(), entries.peekable());
+        let mut links = HashMap::new();
+        let mut entries = entries.peekable();
         while entries.peek().is_some() {
             let mut batches: HashMap<SocketAddr, Vec<Vec<u8>>> = HashMap::new();
             for (key, value) in entries.by_ref().take(FILL_PIPELINE) {
@@ -294,7 +300,9 @@ impl Cluster {
                 let link =
                     links.entry(owner).or_insert_with(|| Client::connect(owner).expect("a connection"));
                 link.send_raw(&requests.concat());
-                requests.iter().for_each(|_| assert_eq!(link.receive().text(), "OK"));
+                for _ in requests.iter() {
+                    assert_eq!(link.receive().text(), "OK");
+                }
             }
         }
     }
@@ -305,7 +313,8 @@ impl Cluster {
             return false;
         }
         let mut client = self.connect(number);
-        let (nodes, info) = (client.line("CLUSTER NODES").text(), client.line("INFO replication").text());
+        let nodes = client.line("CLUSTER NODES").text();
+        let info = client.line("INFO replication").text();
         !nodes.contains("fail") && (info.contains("state=online") || info.contains("master_link_status:up"))
     }
 

@@ -151,7 +151,8 @@ impl Network {
         }
         let mut ends = String::new();
         for place in 0..places {
-            let (peer, hardware) = (network.namespace(&place.to_string()), hardware(place));
+            let peer = network.namespace(&place.to_string());
+            let hardware = hardware(place);
             let _ = writeln!(
                 ends,
                 "link add name p{place} type veth peer name eth0 address {hardware} netns {peer}\nlink set p{place} up"

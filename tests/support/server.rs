@@ -191,7 +191,8 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 /// Waits until a number has not changed for two seconds, and returns it.
 #[track_caller]
 pub fn steady(what: &str, mut read: impl FnMut() -> i64) -> i64 {
-    let (mut last, mut since) = (read(), Instant::now());
+    let mut last = read();
+    let mut since = Instant::now();
     wait_until(&format!("{what} is steady"), || {
         if std::mem::replace(&mut last, read()) != last {
             since = Instant::now();

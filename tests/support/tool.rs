@@ -80,7 +80,8 @@ pub fn run_for(command: &mut Command, input: &[u8], limit: Duration) -> Result<F
         }
     };
     let join = |thread: JoinHandle<String>| thread.join().unwrap_or_default();
-    let (stdout, stderr) = (join(stdout), join(stderr));
+    let stdout = join(stdout);
+    let stderr = join(stderr);
     let _ = writer.join();
     match status {
         Some(status) => Ok(Finished { status, stdout, stderr }),

@@ -136,7 +136,8 @@ impl ClusterReport {
     /// The keys of a node that will not fit into the others if it leaves. `None` if they fit or are there already, or
     /// if the node does not answer.
     pub fn shortfall(&self, leaving: &NodeEntry) -> Option<Shortfall> {
-        let (mut own, mut targets) = (None, Vec::new());
+        let mut own = None;
+        let mut targets = Vec::new();
         for (node, node_report) in &self.nodes {
             let Ok(node_report) = node_report else { continue };
             let state = node_report.info.get("cluster_node_state").map(String::as_str);
@@ -198,8 +199,8 @@ impl ClusterReport {
                 return Some(format!("{} has a different version of the slot table", node.address));
             }
         }
-        let (migrations, misplaced) =
-            (self.field("cluster_migrations_active"), self.field("cluster_slots_misplaced"));
+        let migrations = self.field("cluster_migrations_active");
+        let misplaced = self.field("cluster_slots_misplaced");
         if migrations != "0" || misplaced != "0" {
             return Some(format!("{misplaced} slots are misplaced, {migrations} migrations are in progress"));
         }
@@ -263,7 +264,8 @@ fn parse_node(line: &str) -> Option<NodeEntry> {
     let [id, address, flags, _, _, _, _, _, ranges @ ..] = words.as_slice() else { return None };
     let slots = |range: &&str| {
         let (start, end) = range.split_once('-').unwrap_or((range, range));
-        let (start, end): (usize, usize) = (start.parse().ok()?, end.parse().ok()?);
+        let start: usize = start.parse().ok()?;
+        let end: usize = end.parse().ok()?;
         (start <= end && end < SLOT_COUNT).then(|| end - start + 1)
     };
     Some(NodeEntry {

@@ -45,7 +45,8 @@ pub fn text(report: &ClusterReport) -> String {
         ),
     );
     if report.has_replicas() {
-        let (wanted, lacking) = (field("cluster_replicas"), field("cluster_slots_under_replicated"));
+        let wanted = field("cluster_replicas");
+        let lacking = field("cluster_slots_under_replicated");
         line("replicas", format!("{wanted} of each slot, {lacking} slots have fewer in sync"));
     }
     for (node, progress) in &report.restarting {
@@ -116,7 +117,9 @@ fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
         ]);
     }
     if !report.has_replicas() {
-        rows.iter_mut().for_each(|row| drop(row.drain(REPLICA_COLUMNS)));
+        for row in rows.iter_mut() {
+            row.drain(REPLICA_COLUMNS);
+        }
     }
     rows
 }
@@ -172,7 +175,9 @@ fn table(rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = Vec::new();
     for row in rows {
         widths.resize(widths.len().max(row.len()), 0);
-        row.iter().zip(&mut widths).for_each(|(cell, width)| *width = (*width).max(cell.chars().count()));
+        for (cell, width) in row.iter().zip(&mut widths) {
+            *width = (*width).max(cell.chars().count());
+        }
     }
     let mut text = String::new();
     for row in rows {

@@ -51,11 +51,13 @@ pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> Res
         report,
     };
     for round in 0.. {
-        let (missing, topology) =
-            (SlotSet::all().without(&export.slots), Topology::discover(std::slice::from_ref(server))?);
+        let missing = SlotSet::all().without(&export.slots);
+        let topology = Topology::discover(std::slice::from_ref(server))?;
         let owners: HashSet<usize> =
             missing.iter().map(|slot| topology.owners[usize::from(slot.number())]).collect();
-        owners.into_iter().try_for_each(|owner| export.add_node(&topology.primaries[owner]))?;
+        for owner in owners {
+            export.add_node(&topology.primaries[owner])?;
+        }
         match SLOT_COUNT - export.slots.len() {
             0 => break,
             count if round == ROUNDS_MAX => {
@@ -71,9 +73,11 @@ pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> Res
 
 impl Export<'_> {
     fn add_node(&mut self, node: &ServerTarget) -> Result<(), String> {
-        let (never, clock, mut added) = (AtomicBool::new(false), Clock::system(), SlotSet::default());
-        let (mut timer, is_first) =
-            (ProgressTimer::new(clock.wall_ms()), !std::mem::replace(&mut self.has_functions, true));
+        let never = AtomicBool::new(false);
+        let clock = Clock::system();
+        let mut added = SlotSet::default();
+        let mut timer = ProgressTimer::new(clock.wall_ms());
+        let is_first = !std::mem::replace(&mut self.has_functions, true);
         let mut link = ReplicationLink::open(node, None, &never)?;
         link.request_snapshot()?;
         let copied = link.read_snapshot(|batch| {

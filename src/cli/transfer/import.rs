@@ -43,8 +43,11 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
     // No key of a damaged file may reach the target.
     let mut reader = open()?;
     while reader.next_batch().map_err(|error| unreadable(&error))?.is_some() {}
-    let (total_bytes, mut reader, clock) = (reader.position(), open()?, Clock::system());
-    let (mut copier, mut keys) = (Copier::new(NetworkTarget::open(server)?, None, true), 0);
+    let total_bytes = reader.position();
+    let mut reader = open()?;
+    let clock = Clock::system();
+    let mut copier = Copier::new(NetworkTarget::open(server)?, None, true);
+    let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
     while let Some(batch) = reader.next_batch().map_err(|error| unreadable(&error))? {
         keys += copier.copy_batch(&batch, clock.wall_ms())?;
@@ -100,7 +103,9 @@ impl LiveImport {
             let cut_over =
                 self.wait_for_cut_over(&sources, &threads, report).then(|| self.cut_over(&sources, report));
             if cut_over.as_ref().is_none_or(Result::is_err) {
-                sources.iter().for_each(|source| source.progress.is_cancelled.store(true, Ordering::Release));
+                for source in sources.iter() {
+                    source.progress.is_cancelled.store(true, Ordering::Release);
+                }
             }
             let outcomes = threads
                 .into_iter()
@@ -110,10 +115,9 @@ impl LiveImport {
         let has_paused = cut_over.is_some() && self.pause_seconds > 0;
         self.summary(&sources, cut_over.unwrap_or(Ok(())), outcomes).inspect_err(|_| {
             // The source stays in use. Its pause also ends without this.
-            sources
-                .iter()
-                .filter(|_| has_paused)
-                .for_each(|source| drop(source.call(&["CLIENT", "UNPAUSE"])));
+            for source in sources.iter().filter(|_| has_paused) {
+                source.call(&["CLIENT", "UNPAUSE"]);
+            }
         })
     }
 
@@ -141,8 +145,10 @@ impl LiveImport {
         threads: &[ScopedJoinHandle<'_, Outcome>],
         report: Report<'_>,
     ) -> bool {
-        let (clock, mut enter) = (Clock::system(), None);
-        let (mut timer, mut is_wanted) = (ProgressTimer::new(clock.wall_ms()), self.cuts_over);
+        let clock = Clock::system();
+        let mut enter = None;
+        let mut timer = ProgressTimer::new(clock.wall_ms());
+        let mut is_wanted = self.cuts_over;
         while !threads.iter().any(ScopedJoinHandle::is_finished) {
             thread::sleep(POLL);
             is_wanted |= enter.as_ref().is_some_and(|enter: &Receiver<()>| enter.try_recv().is_ok());
@@ -193,7 +199,8 @@ impl LiveImport {
         cut_over: Result<(), String>,
         outcomes: Vec<Outcome>,
     ) -> Result<String, String> {
-        let (mut checked, mut skipped) = (0, SkippedKeys::default());
+        let mut checked = 0;
+        let mut skipped = SkippedKeys::default();
         for outcome in outcomes {
             let (keys, own) = outcome?;
             checked += keys;

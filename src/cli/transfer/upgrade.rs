@@ -17,12 +17,14 @@ const CLOSED_MAX_MS: u64 = 60_000;
 pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> Result<String, String> {
     let info = |link: &mut ServerConnection| link.call_fields(&["INFO", "server", "persistence"]);
     let field = |fields: &Fields, name: &str| fields.get(name).cloned().unwrap_or_default();
-    let (mut link, clock) = (ServerConnection::open(server)?, Clock::system());
+    let mut link = ServerConnection::open(server)?;
+    let clock = Clock::system();
     let old_id = field(&info(&mut link)?, "run_id");
     link.call(&["UPGRADE"])?;
     let patient = ServerTarget { timeout: Duration::from_millis(SILENCE_MAX_MS), ..server.clone() };
-    let (mut timer, mut answered_ms, mut has_plan) =
-        (ProgressTimer::new(clock.wall_ms()), clock.wall_ms(), false);
+    let mut timer = ProgressTimer::new(clock.wall_ms());
+    let mut answered_ms = clock.wall_ms();
+    let mut has_plan = false;
     loop {
         thread::sleep(POLL);
         let fields = match ServerConnection::open(&patient).and_then(|mut link| info(&mut link)) {
@@ -43,8 +45,8 @@ pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> Result<String, S
                 report(&format!("loading: {} %", field(&fields, "loading_loaded_perc")));
             }
         } else if field(&fields, "run_id") != old_id {
-            let (version, keys) =
-                (field(&fields, "larder_version"), field(&fields, "rdb_last_load_keys_loaded"));
+            let version = field(&fields, "larder_version");
+            let keys = field(&fields, "rdb_last_load_keys_loaded");
             return Ok(format!("upgraded to larder {version} with {keys} keys\n"));
         }
     }

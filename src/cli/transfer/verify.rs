@@ -23,7 +23,9 @@ pub(super) fn compare_sample(
     copier: &mut Copier<NetworkTarget>,
 ) -> Result<usize, String> {
     let address = || source.clone();
-    let (mut reader, clock, mut equal) = (KeyReader::new(&address), Clock::system(), 0);
+    let mut reader = KeyReader::new(&address);
+    let clock = Clock::system();
+    let mut equal = 0;
     let mut sample = copier.sample().to_vec();
     sample.sort_unstable();
     sample.dedup();
@@ -56,7 +58,8 @@ pub(super) fn compare_sample(
 }
 
 fn read_copy(copier: &mut Copier<NetworkTarget>, (db, key): &DbKey) -> Result<FetchedValue, String> {
-    let (db, slot) = (copier.target_db(*db).unwrap_or(0), Some(slot_of(key)));
+    let db = copier.target_db(*db).unwrap_or(0);
+    let slot = Some(slot_of(key));
     let request = |name: &[u8]| Request {
         db,
         slot,

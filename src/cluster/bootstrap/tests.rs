@@ -91,7 +91,8 @@ impl World {
             created: Vec::new(),
         };
         for (place, &durable) in durable.iter().enumerate() {
-            let (address, id) = (address(place), NodeId::default());
+            let address = address(place);
+            let id = NodeId::default();
             let node = Node {
                 address,
                 durable,
@@ -116,7 +117,9 @@ impl World {
             self.ids += 1;
             // Restarted nodes get ids below and above those of the others.
             let number = if self.ids <= 10 { self.ids } else { 1_000 - self.rng.below(2) * 900 - self.ids };
-            (node.id, node.persisted, node.cluster) = (id(number), PersistedState::default(), None);
+            node.id = id(number);
+            node.persisted = PersistedState::default();
+            node.cluster = None;
             node.log = None;
         }
         node.creation = None;
@@ -152,7 +155,9 @@ impl World {
     }
 
     fn heal(&mut self) {
-        self.linked.iter_mut().flatten().for_each(|linked| *linked = true);
+        for linked in self.linked.iter_mut().flatten() {
+            *linked = true;
+        }
     }
 
     fn peers(&self, place: usize) -> Vec<BootstrapPeer> {
@@ -178,7 +183,8 @@ impl World {
     }
 
     fn describe_progress(&self, place: usize) -> String {
-        let (peers, (seeds, unresolved)) = (self.peers(place), self.seeds(place));
+        let peers = self.peers(place);
+        let (seeds, unresolved) = self.seeds(place);
         let process = self.nodes[place].process.as_ref().expect("a running process");
         process.describe_progress(BootstrapView {
             peers: &peers,
@@ -243,7 +249,9 @@ impl World {
                 .copied()
                 .collect();
             if creation == own {
-                voters.iter().for_each(|&voter| self.nodes[voter].log = Some(creation));
+                for &voter in voters.iter() {
+                    self.nodes[voter].log = Some(creation);
+                }
             }
             let have = voters.iter().filter(|&&voter| self.nodes[voter].log == Some(creation)).count();
             if 2 * have <= self.creations[creation].0.len() {
@@ -264,7 +272,8 @@ impl World {
 
     /// Continues a creation until its proposer knows the cluster.
     fn continue_creation(&mut self, place: usize) {
-        let (peers, (seeds, unresolved)) = (self.peers(place), self.seeds(place));
+        let peers = self.peers(place);
+        let (seeds, unresolved) = self.seeds(place);
         let view = BootstrapView { peers: &peers, seeds: &seeds, unresolved_names: unresolved };
         let node = &mut self.nodes[place];
         if let Some(cluster) = super::find_cluster(view) {
@@ -274,7 +283,8 @@ impl World {
         let given_up = node.process.as_mut().and_then(|process| process.abort_if_voters_lost(view));
         match given_up {
             Some(outputs) => {
-                (node.creation, node.log) = (None, None);
+                node.creation = None;
+                node.log = None;
                 self.execute(place, outputs);
             }
             None => self.try_commit(place),
@@ -304,7 +314,8 @@ impl World {
         place: usize,
         act: impl FnOnce(&mut Bootstrap, u64, BootstrapView<'_>) -> Vec<BootstrapAction>,
     ) {
-        let (peers, (seeds, unresolved)) = (self.peers(place), self.seeds(place));
+        let peers = self.peers(place);
+        let (seeds, unresolved) = self.seeds(place);
         let view = BootstrapView { peers: &peers, seeds: &seeds, unresolved_names: unresolved };
         let now_ms = self.now_ms;
         // A member does not bootstrap, nor does a process that finds its cluster in the data directory.

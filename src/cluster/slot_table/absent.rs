@@ -159,7 +159,8 @@ mod tests {
     fn a_returned_member_gets_its_old_slots() {
         for count in [2, 3, 6] {
             let mut table = table_of(count);
-            let (id, before) = (member(1).id, table.owners());
+            let id = member(1).id;
+            let before = table.owners();
             let range = *table.owned_ranges(id).next().expect("a range");
             table.apply(&TableChange::Leave { id, incarnation: 1 }).expect("a member");
             assert_eq!(table.kept_epoch(range.start, id, 1), Some(range.epoch));
@@ -259,7 +260,8 @@ mod tests {
             let mut copies: Vec<Option<Ownership>> = vec![None; slots.len()];
             let mut was_full = false;
             for (kind, number, slot) in events {
-                let (id, slot) = (member(number).id, slots[usize::from(slot)]);
+                let id = member(number).id;
+                let slot = slots[usize::from(slot)];
                 incarnations[usize::from(number)] += u64::from(kind == 1);
                 let incarnation = incarnations[usize::from(number)];
                 let before = table.clone();

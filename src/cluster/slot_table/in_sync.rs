@@ -81,7 +81,8 @@ impl SlotTable {
             };
             let affected = self.owned_ranges(primary.0).filter(is_affected);
             let slots: Vec<(u16, u16)> = affected.map(|range| (range.start, range.end)).collect();
-            let (replica, replica_incarnation) = (replica.id, replica.incarnation);
+            let replica_incarnation = replica.incarnation;
+            let replica = replica.id;
             (!slots.is_empty()).then_some(ReplicaChange { replica, replica_incarnation, joins: false, slots })
         };
         let changes: Vec<ReplicaChange> = silent.iter().filter_map(removal).collect();
@@ -106,9 +107,12 @@ impl SlotTable {
         changes: &[ReplicaChange],
         known: u64,
     ) -> Result<(), ChangeError> {
-        changes.iter().try_for_each(|change| check_ranges(&change.slots, self.unit_count()))?;
+        for change in changes.iter() {
+            check_ranges(&change.slots, self.unit_count())?;
+        }
         let owner = self.current_index(primary.0, primary.1)?;
-        let (decided_at, mut result) = (self.version + 1, Err(ChangeError::NoChange));
+        let decided_at = self.version + 1;
+        let mut result = Err(ChangeError::NoChange);
         for ReplicaChange { replica, replica_incarnation, joins, slots } in changes {
             let Ok(index) = self.current_index(*replica, *replica_incarnation) else { continue };
             let change = |_, range: &mut SlotRange| {
@@ -262,7 +266,8 @@ mod tests {
         loop {
             let before = table.version;
             for Member { id, incarnation, .. } in table.members.clone() {
-                let (mut changes, known) = (table.replica_plan(&[]).changes(id), table.version);
+                let mut changes = table.replica_plan(&[]).changes(id);
+                let known = table.version;
                 for change in changes.iter_mut().filter(|change| change.joins) {
                     // Copies arrive in batches, and the plan must not change its mind in between.
                     change.slots =
@@ -314,7 +319,8 @@ mod tests {
     fn replicas_take_over_the_slots_of_a_dead_or_restarted_primary() {
         for restarts in [false, true] {
             let mut table = replicated(4, 1);
-            let (before, lost) = (table.clone(), member(1).id);
+            let before = table.clone();
+            let lost = member(1).id;
             let change = match restarts {
                 true => TableChange::Join(Member { incarnation: 2, ..member(1) }),
                 false => TableChange::Leave { id: lost, incarnation: 1 },
@@ -322,9 +328,10 @@ mod tests {
             let version = table.apply(&change).expect("a member");
             table.validate().expect("a valid table");
             for slot in SLOTS {
-                let (old, new) = (range(&before, slot), range(&table, slot));
-                let (old_owner, owner) =
-                    (before.owner(slot).expect("an owner").id, table.owner(slot).expect("an owner").id);
+                let old = range(&before, slot);
+                let new = range(&table, slot);
+                let old_owner = before.owner(slot).expect("an owner").id;
+                let owner = table.owner(slot).expect("an owner").id;
                 if old_owner == lost {
                     assert_eq!(Some(owner), before.in_sync(slot).next().map(|replica| replica.id));
                     assert_eq!((new.continues, new.epoch, new.in_sync), (old.epoch, version, NO_REPLICAS));
@@ -393,7 +400,8 @@ mod tests {
             ] {
                 let version = table.apply(&change).expect("a change that fits");
                 attach_all(&mut table);
-                let (ranges, changes) = (cluster_slots_entries(&table), table.version - version);
+                let ranges = cluster_slots_entries(&table);
+                let changes = table.version - version;
                 assert!(ranges < 40 && changes < 80, "{ranges} ranges after {changes} changes");
             }
         }
@@ -442,7 +450,9 @@ mod tests {
     #[test]
     fn a_primary_hands_all_slots_over_at_once() {
         let mut table = replicated(3, 1);
-        let (before, id, known) = (table.clone(), member(0).id, table.version);
+        let before = table.clone();
+        let id = member(0).id;
+        let known = table.version;
         let target = |range: &SlotRange| before.in_sync(range.start).next().expect("a replica").id;
         let slots: Vec<(u16, u16, NodeId)> =
             before.owned_ranges(id).map(|range| (range.start, range.end, target(range))).collect();
@@ -464,7 +474,8 @@ mod tests {
         );
 
         // A primary that does not know the result proposes the present state.
-        let (mut table, (slot, _, replica)) = (before, slots[0]);
+        let mut table = before;
+        let (slot, _, replica) = slots[0];
         table.apply(&proposal(&table, slot, replica, true, known)).expect("a new decision");
         let late = TableChange::HandOver { id, incarnation: 1, slots: vec![(slot, slot, replica)], known };
         assert_eq!(table.apply(&late), Err(ChangeError::NoChange));
@@ -482,7 +493,8 @@ mod tests {
         table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
         assert!(table.in_sync(slot).map(|replica| replica.id).eq([source, other]));
 
-        let (slots, known) = (vec![(slot, slot, other)], drained.version);
+        let slots = vec![(slot, slot, other)];
+        let known = drained.version;
         drained
             .apply(&TableChange::HandOver { id: source, incarnation: 1, slots, known })
             .expect("a replica in sync");
@@ -512,7 +524,8 @@ mod tests {
         let Member { id, incarnation, .. } = member(0);
         for slots in [vec![(5, 4)], vec![(0, 3), (3, 4)], vec![(8, 9), (0, 1)], vec![(0, SLOT_COUNT as u16)]]
         {
-            let (replica, known) = (member(1).id, table.version);
+            let replica = member(1).id;
+            let known = table.version;
             let targets = slots.iter().map(|(start, end)| (*start, *end, replica)).collect();
             let hand_over = TableChange::HandOver { id, incarnation, slots: targets, known };
             assert_eq!(table.apply(&hand_over), Err(ChangeError::InvalidSlots));
@@ -544,8 +557,10 @@ mod tests {
 
     /// Checks one slot after a change. `known` is the version that a proposal names.
     fn check(before: &SlotTable, table: &SlotTable, slot: u16, known: Option<u64>) {
-        let ((old_owner, old_in_sync), (owner, in_sync)) = (copies(before, slot), copies(table, slot));
-        let (old, new) = (range(before, slot), range(table, slot));
+        let (old_owner, old_in_sync) = copies(before, slot);
+        let (owner, in_sync) = copies(table, slot);
+        let old = range(before, slot);
+        let new = range(table, slot);
         if owner.is_none() || (old_owner, &old_in_sync) == (owner, &in_sync) {
             return;
         }
@@ -577,7 +592,8 @@ mod tests {
             let mut table = new_cluster(5, 2);
             let mut incarnations = [1; 5];
             for (kind, number, slot, age) in events {
-                let (id, slot) = (member(number).id, slots[usize::from(slot)]);
+                let id = member(number).id;
+                let slot = slots[usize::from(slot)];
                 incarnations[usize::from(number)] += u64::from(kind == 1);
                 let incarnation = incarnations[usize::from(number)];
                 let known = table.version.saturating_sub(age);
@@ -602,7 +618,9 @@ mod tests {
                     TableChange::SetInSync { known, .. } | TableChange::HandOver { known, .. } => Some(known),
                     _ => None,
                 };
-                slots.iter().for_each(|slot| check(&before, &table, *slot, known));
+                for slot in slots.iter() {
+                    check(&before, &table, *slot, known);
+                }
             }
         }
     }

@@ -412,7 +412,9 @@ impl SlotTable {
     /// Owner of each slot as an index into [`Self::members`], or [`NO_OWNER`].
     pub fn owners(&self) -> Vec<u16> {
         let mut owners = vec![NO_OWNER; self.unit_count()];
-        self.ranges.iter().for_each(|range| owners[range.numbers()].fill(range.owner));
+        for range in self.ranges.iter() {
+            owners[range.numbers()].fill(range.owner);
+        }
         owners
     }
 

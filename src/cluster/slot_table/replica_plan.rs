@@ -35,8 +35,11 @@ impl SlotTable {
         if self.replicas == 0 {
             return ReplicaPlan { table: self, wanted: present };
         }
-        self.ranges.iter().for_each(|range| present[range.numbers()].fill(range.in_sync));
-        let (owners, targets) = (self.owners(), self.target_owners());
+        for range in self.ranges.iter() {
+            present[range.numbers()].fill(range.in_sync);
+        }
+        let owners = self.owners();
+        let targets = self.target_owners();
         let misplaced: Vec<usize> =
             (0..owners.len()).filter(|slot| owners[*slot] != targets[*slot]).collect();
         for &slot in &misplaced {
@@ -113,7 +116,9 @@ impl Needs {
     fn new(owners: &[u16], candidates: &[Candidate]) -> Self {
         let mut needs =
             Self(placement::unit_quotas(candidates, owners.len()).into_iter().map(i64::from).collect());
-        owners.iter().for_each(|owner| needs.add(*owner, -1));
+        for owner in owners.iter() {
+            needs.add(*owner, -1);
+        }
         needs
     }
 

@@ -56,7 +56,9 @@ impl SlotTable {
         self.check_restart(id)?;
         self.leave(id, incarnation)?;
         let own = self.absent.last_mut().filter(|process| process.removed_at == known + 1);
-        own.into_iter().for_each(|process| process.grace_ms = grace_ms);
+        for process in own {
+            process.grace_ms = grace_ms;
+        }
         Ok(())
     }
 
@@ -73,16 +75,20 @@ impl SlotTable {
             .absent
             .iter_mut()
             .filter(|process| (process.id, process.incarnation) == (member.id, predecessor));
-        inherited.for_each(|process| process.incarnation = member.incarnation);
+        for process in inherited {
+            process.incarnation = member.incarnation;
+        }
         let Some(at) = self.index_of(member.id) else { return self.join(member) };
         self.members[at] = member.clone();
         self.cancel_migrations_of(member.id);
         // The streams have ended with the process, so all its copies and those of its slots must be compared again.
-        let (mut slots, version) = (self.slots(), self.version + 1);
+        let mut slots = self.slots();
+        let version = self.version + 1;
         for slot in &mut slots {
             slot.remove_replica(at, version);
             if usize::from(slot.owner) == at {
-                (slot.in_sync, slot.decided_at) = (NO_REPLICAS, version);
+                slot.in_sync = NO_REPLICAS;
+                slot.decided_at = version;
             }
         }
         self.assign_unowned_slots(&mut slots);
@@ -127,7 +133,8 @@ mod tests {
 
     #[test]
     fn a_member_keeps_its_epochs_only_with_the_snapshot_of_its_last_process() {
-        let (mut table, node) = (table(), member(0));
+        let mut table = table();
+        let node = member(0);
         let before = epochs(&table, &node);
         table.apply(&resume(&node, 1)).expect("a change");
         assert_eq!(epochs(&table, &node), before);
@@ -141,7 +148,8 @@ mod tests {
 
     #[test]
     fn slots_wait_for_the_node_that_has_their_keys() {
-        let (mut table, node) = (table(), member(0));
+        let mut table = table();
+        let node = member(0);
         let own = table.owned_slots(node.id);
         let targets = |table: &SlotTable| -> Vec<_> {
             let all = table.target_owners();
@@ -156,7 +164,8 @@ mod tests {
 
     #[test]
     fn the_next_process_inherits_the_old_copies() {
-        let (mut table, node) = (table(), member(0));
+        let mut table = table();
+        let node = member(0);
         let (slot, epoch) =
             table.owned_ranges(node.id).map(|range| (range.start, range.epoch)).next().expect("slots");
         table.apply(&restart(&table, &node)).expect("a change");

@@ -69,7 +69,8 @@ fn clients_get_addresses_of_their_network() {
         "no other address is announced"
     );
     assert_eq!(client.hostname_for(ClientNetwork::External), Some("one"));
-    (client.external_host, client.external_port) = ("203.0.113.5".to_owned(), 7001);
+    client.external_host = "203.0.113.5".to_owned();
+    client.external_port = 7001;
     assert_eq!(client.endpoint_for(ClientNetwork::Internal), ("10.0.0.1", 6379));
     assert_eq!(client.endpoint_for(ClientNetwork::External), ("203.0.113.5", 7001));
     assert_eq!(client.hostname_for(ClientNetwork::Internal), Some("one"));
@@ -142,7 +143,8 @@ fn a_restarted_member_owns_its_slots_empty() {
 #[test]
 fn late_metadata_does_not_cancel_a_drain() {
     let mut table = table_of(2);
-    let (id, drains) = (member(1).id, MembershipState::Draining);
+    let id = member(1).id;
+    let drains = MembershipState::Draining;
     table.apply(&TableChange::SetMemberState { id, incarnation: 1, state: drains }).expect("a member");
     assert_eq!(table.apply(&TableChange::Join(member(1))), Err(ChangeError::NoChange));
     let moved = Member { zone: "b".to_owned(), ..member(1) };
@@ -157,7 +159,8 @@ fn late_metadata_does_not_cancel_a_drain() {
 #[test]
 fn a_migration_is_committed_once_and_only_between_live_processes() {
     let mut table = table_of(2);
-    let (source, target) = (member(0).id, member(1).id);
+    let source = member(0).id;
+    let target = member(1).id;
     let (start, _) = table.merged_ranges(source)[0];
     let begin = TableChange::StartMigration { start, end: start + 3, source, target };
     let id = table.apply(&begin).expect("a migration");

@@ -65,7 +65,8 @@ fn check_restricted(
             session.closing = Some(Closing::AfterReply);
             return Err(Error::NoAuth);
         };
-        (*user, login.version) = (current, worker.users_version);
+        *user = current;
+        login.version = worker.users_version;
     }
     let Some(user) = login.user.as_deref().filter(|user| !user.is_unrestricted()) else {
         login.unrestricted_version = worker.users_version;

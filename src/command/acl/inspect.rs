@@ -30,7 +30,9 @@ pub(super) fn whoami(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 pub(super) fn cat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let Some(name) = args.get(2) else {
         cx.reply.array(category::NAMES.len());
-        category::NAMES.iter().for_each(|(_, name)| cx.reply.bulk_str(name));
+        for (_, name) in category::NAMES.iter() {
+            cx.reply.bulk_str(name);
+        }
         return Ok(());
     };
     if args.len() > 3 {
@@ -52,14 +54,18 @@ pub(super) fn cat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 pub(super) fn users(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let users = cx.hub.security.users.read(UserSources::all);
     cx.reply.array(users.len());
-    users.keys().for_each(|name| cx.reply.bulk_str(name));
+    for name in users.keys() {
+        cx.reply.bulk_str(name);
+    }
     Ok(())
 }
 
 pub(super) fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let users = cx.hub.security.users.read(UserSources::all);
     cx.reply.array(users.len());
-    users.iter().for_each(|(name, user)| cx.reply.bulk_str(&format!("user {name} {user}")));
+    for (name, user) in users.iter() {
+        cx.reply.bulk_str(&format!("user {name} {user}"));
+    }
     Ok(())
 }
 
@@ -72,14 +78,19 @@ pub(super) fn getuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.null();
         return Ok(());
     };
-    let (reply, flags) = (&mut *cx.reply, user.flags());
+    let reply = &mut *cx.reply;
+    let flags = user.flags();
     reply.map(6);
     reply.bulk_str("flags");
     reply.set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk_str(flag));
+    for flag in flags.iter() {
+        reply.bulk_str(flag);
+    }
     reply.bulk_str("passwords");
     reply.array(user.passwords.len());
-    user.passwords.iter().for_each(|hash| reply.bulk_str(hash));
+    for hash in user.passwords.iter() {
+        reply.bulk_str(hash);
+    }
     write_selector(reply, &user.root);
     reply.bulk_str("selectors");
     reply.array(user.selectors.len());
@@ -100,8 +111,8 @@ fn write_selector(reply: &mut Reply, selector: &Selector) {
 pub(super) fn dryrun(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let not_found =
         |kind: &str, name| Error::err(format_args!("{kind} '{}' not found", String::from_utf8_lossy(name)));
-    let (user, request) =
-        (find_user(cx, &args[2]).ok_or_else(|| not_found("User", &args[2]))?, args.from_index(3));
+    let user = find_user(cx, &args[2]).ok_or_else(|| not_found("User", &args[2]))?;
+    let request = args.from_index(3);
     registry::table().resolve_name(request).map_err(|_| not_found("Command", &args[3]))?;
     let command = registry::table().resolve(request)?;
     let action = match denial(&user, command, request) {
@@ -129,9 +140,12 @@ pub(super) fn genpass(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
              {GENPASS_MAX_BITS}"
         )));
     }
-    let (mut digits, mut password) = (vec![0; (bits as usize).div_ceil(4)], String::new());
+    let mut digits = vec![0; (bits as usize).div_ceil(4)];
+    let mut password = String::new();
     fill_secret(&mut digits).ok_or(Error::Fixed("ERR the system provides no random numbers"))?;
-    digits.iter().for_each(|digit| _ = write!(password, "{:x}", digit & 15));
+    for digit in digits.iter() {
+        write!(password, "{:x}", digit & 15);
+    }
     cx.reply.bulk_str(&password);
     Ok(())
 }
@@ -149,7 +163,9 @@ pub(super) fn log(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let count = args.get(2).map_or(Some(LOG_DEFAULT_COUNT), parse_i64).ok_or(Error::NotAnInteger)?;
     let entries = log.entries.iter().take(count.max(0) as usize);
     cx.reply.array(entries.len());
-    entries.for_each(|entry| write_entry(cx.reply, entry, cx.now_ms));
+    for entry in entries {
+        write_entry(cx.reply, entry, cx.now_ms);
+    }
     Ok(())
 }
 

@@ -46,7 +46,9 @@ pub fn authenticate_certificate(hub: &Hub, session: &mut Session, name: &str) {
 fn set_user(session: &mut Session, user: Arc<User>, is_authenticated: bool) {
     session.client.update_labels(|labels| labels.user.clone_from(&user.name));
     session.authenticated = is_authenticated;
-    (session.login.user, session.login.version, session.login.unrestricted_version) = (Some(user), 0, 0);
+    session.login.user = Some(user);
+    session.login.version = 0;
+    session.login.unrestricted_version = 0;
 }
 
 /// Authenticates the session. A failure leaves its user as it was.

@@ -69,7 +69,8 @@ fn new_selector(initial: InitialChannels) -> Selector {
 
 /// Joins the words of each selector to one rule.
 fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, String> {
-    let (mut rules, mut is_open) = (Vec::<Vec<u8>>::new(), false);
+    let mut rules = Vec::<Vec<u8>>::new();
+    let mut is_open = false;
     for (count, word) in words.enumerate() {
         if count == RULES_MAX {
             return Err(TOO_MANY.to_owned());
@@ -97,8 +98,14 @@ fn apply_to_user(user: &mut User, rule: &[u8], initial: InitialChannels) -> Resu
     match rule.to_ascii_lowercase().as_str() {
         "" => {}
         state @ ("on" | "off") => user.is_enabled = state == "on",
-        "nopass" => (user.has_no_password, user.passwords) = (true, Vec::new()),
-        "resetpass" => (user.has_no_password, user.passwords) = (false, Vec::new()),
+        "nopass" => {
+            user.has_no_password = true;
+            user.passwords = Vec::new();
+        }
+        "resetpass" => {
+            user.has_no_password = false;
+            user.passwords = Vec::new();
+        }
         "sanitize-payload" => user.skips_sanitizing = false,
         "skip-sanitize-payload" => user.skips_sanitizing = true,
         "clearselectors" => user.selectors.clear(),
@@ -108,7 +115,9 @@ fn apply_to_user(user: &mut User, rule: &[u8], initial: InitialChannels) -> Resu
             Some(rules) if rules.split_whitespace().any(|rule| rule.ends_with(')')) => return Err(SYNTAX),
             Some(rules) => {
                 let mut selector = new_selector(initial);
-                rules.split_whitespace().try_for_each(|rule| apply_to_selector(&mut selector, rule))?;
+                for rule in rules.split_whitespace() {
+                    apply_to_selector(&mut selector, rule)?;
+                }
                 push(&mut user.selectors, selector)?;
             }
             None => apply_to_selector(&mut user.root, rule)?,
@@ -153,8 +162,8 @@ fn apply_to_selector(selector: &mut Selector, rule: &str) -> Result<(), &'static
         "allchannels" | "&*" => selector.channels = vec!["*".to_owned()],
         "resetchannels" => selector.channels.clear(),
         "allcommands" | "+@all" | "nocommands" | "-@all" => {
-            let (keys, channels) =
-                (std::mem::take(&mut selector.keys), std::mem::take(&mut selector.channels));
+            let keys = std::mem::take(&mut selector.keys);
+            let channels = std::mem::take(&mut selector.channels);
             *selector = Selector {
                 starts_with_all: lower.starts_with(['a', '+']),
                 keys,
@@ -208,7 +217,9 @@ fn add_channels(selector: &mut Selector, pattern: &str) -> Result<(), &'static s
 
 /// Applies a rule in lower case, such as `+get`, `-config|set`, `+@read` or `+select|0`.
 fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'static str> {
-    let (table, allows, name) = (registry::table(), rule.starts_with('+'), &rule[1..]);
+    let table = registry::table();
+    let allows = rule.starts_with('+');
+    let name = &rule[1..];
     let commands: Vec<&Command> = if let Some(category) = name.strip_prefix('@') {
         let category = category::by_name(category.as_bytes()).ok_or(UNKNOWN)?;
         table.all().iter().filter(|command| command.spec.categories & category != 0).collect()

@@ -91,7 +91,8 @@ pub fn set_default_password(hub: &Hub, password: &str) {
 
 /// Warns if a change of `requirepass` has not revoked the earlier passwords for good.
 fn warn_if_old_password_remains(hub: &Hub) {
-    let (config, user) = (hub.config.load(), hub.security.users.default_user());
+    let config = hub.config.load();
+    let user = hub.security.users.default_user();
     if cluster_defines_default_user(hub) {
         if user.passwords.len() > 1 {
             warn!(
@@ -116,7 +117,8 @@ fn cluster_defines_default_user(hub: &Hub) -> bool {
 
 /// Warns if the user `default` rejects `requirepass` or needs no password.
 fn warn_if_requirepass_is_overridden(hub: &Hub) {
-    let (config, user) = (hub.config.load(), hub.security.users.default_user());
+    let config = hub.config.load();
+    let user = hub.security.users.default_user();
     let password = config.requirepass.expose();
     if password.is_empty() || !user.is_enabled || !user.is_open() && user.accepts(password.as_bytes()) {
         return;
@@ -141,10 +143,11 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
             .then(|| rules::parse(name, text, InitialChannels::None).inspect_err(report).unwrap_or_default());
         (name.clone(), parsed.map(|user| Arc::new(User { name: name.clone(), ..user })))
     };
-    let (users, was_open) =
-        (agreed.entries.iter().map(user).collect(), hub.security.users.default_user().is_open());
+    let users = agreed.entries.iter().map(user).collect();
+    let was_open = hub.security.users.default_user().is_open();
     hub.security.users.change(&hub.clients, NO_CALLER, |sources| {
-        (sources.agreed, sources.agreed_version) = (users, Some(agreed.version));
+        sources.agreed = users;
+        sources.agreed_version = Some(agreed.version);
     });
     warn_if_requirepass_is_overridden(hub);
     if known.is_none() && was_open && !hub.security.users.default_user().is_open() {

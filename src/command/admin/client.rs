@@ -432,7 +432,8 @@ fn get_name(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn set_info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (attribute, value) = (&args[2], &args[3]);
+    let attribute = &args[2];
+    let value = &args[3];
     let shown = String::from_utf8_lossy(attribute);
     let is_name = attribute.eq_ignore_ascii_case(b"lib-name");
     if !is_name && !attribute.eq_ignore_ascii_case(b"lib-ver") {

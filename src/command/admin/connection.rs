@@ -299,7 +299,8 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.hub.clients.set_monitor(client, false);
     client.set(flag::NO_TOUCH | flag::NO_EVICT, false);
     client.update_labels(|labels| labels.name.clear());
-    (cx.session.no_touch, cx.session.reads_replicas) = (false, false);
+    cx.session.no_touch = false;
+    cx.session.reads_replicas = false;
     pubsub::unsubscribe_all(cx.hub, cx.session);
     // As in Redis, CLIENT REPLY SKIP may suppress this reply.
     if cx.session.reply_mode != ReplyMode::Skip {

@@ -79,7 +79,8 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
         Some(how) if how.eq_ignore_ascii_case(b"sync") => false,
         Some(_) => return Err(Error::Syntax),
     };
-    let (mut detached, mut removed) = (Vec::new(), 0);
+    let mut detached = Vec::new();
+    let mut removed = 0;
     cx.data.for_each_shard(|_, shard| {
         for number in numbers.clone() {
             match shard.existing_db_mut(number) {
@@ -98,7 +99,9 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
         locks::release(cx, args);
         drop(detached);
     } else {
-        detached.into_iter().for_each(|db| cx.hub.keyspace.drop_db(db));
+        for db in detached {
+            cx.hub.keyspace.drop_db(db);
+        }
     }
     cx.reply.ok();
     Ok(())

@@ -236,10 +236,12 @@ impl<'a> ListFilter<'a> {
         if args.len() == 2 {
             return Ok(Self::All);
         }
-        let (5, Some(word), Some(kind), Some(value)) = (args.len(), args.get(2), args.get(3), args.get(4))
-        else {
+        if args.len() != 5 {
             return Err(Error::Syntax);
-        };
+        }
+        let word = &args[2];
+        let kind = &args[3];
+        let value = &args[4];
         if !word.eq_ignore_ascii_case(b"filterby") {
             return Err(Error::Syntax);
         }

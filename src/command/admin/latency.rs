@@ -224,7 +224,8 @@ fn graph(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let ago_s = |at: Option<&LatencySample>| {
         at.map_or(0, |sample| (cx.now_ms / 1000).saturating_sub(sample.at_seconds))
     };
-    let (first_s, last_s) = (ago_s(shown.first()), ago_s(shown.last()));
+    let first_s = ago_s(shown.first());
+    let last_s = ago_s(shown.last());
     let _ = writeln!(text, "{} samples, from {first_s} s ago to {last_s} s ago", shown.len());
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())

@@ -183,7 +183,9 @@ fn difference(above: u64, below: u64) -> StatValue {
 
 fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let sums = MemoryTotals::of(cx);
-    let (used, resident, jemalloc) = (sums.used, sums.resident, sums.allocator);
+    let used = sums.used;
+    let resident = sums.resident;
+    let jemalloc = sums.allocator;
     let accounted = cx.hub.process.memory_headroom.accounted_bytes(used);
     let overhead = sums.overhead();
     let dataset = used.saturating_sub(overhead);
@@ -220,14 +222,18 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("fragmentation.bytes", difference(resident, accounted)),
     ];
     cx.reply.map(head.len() + sums.databases.len() + tail.len());
-    head.iter().for_each(|pair| write(cx.reply, pair));
+    for pair in head.iter() {
+        write(cx.reply, pair);
+    }
     for (number, main, expiry) in &sums.databases {
         cx.reply.bulk_str(&format!("db.{number}"));
         cx.reply.map(2);
         write(cx.reply, &("overhead.hashtable.main", StatValue::Bytes(*main)));
         write(cx.reply, &("overhead.hashtable.expires", StatValue::Bytes(*expiry)));
     }
-    tail.iter().for_each(|pair| write(cx.reply, pair));
+    for pair in tail.iter() {
+        write(cx.reply, pair);
+    }
     Ok(())
 }
 

@@ -87,7 +87,9 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(slow.at_seconds as i64);
         cx.reply.integer(slow.took_us as i64);
         cx.reply.array(slow.args.len());
-        slow.args.iter().for_each(|arg| cx.reply.bulk(arg));
+        for arg in slow.args.iter() {
+            cx.reply.bulk(arg);
+        }
         cx.reply.bulk_str(&slow.peer);
         cx.reply.bulk_str(&slow.name);
     }

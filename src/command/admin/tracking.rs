@@ -124,7 +124,8 @@ impl<'a> TrackingRequest<'a> {
     /// Rejects options that conflict with each other, or with the current tracking mode.
     fn check(&self, cx: &Cx<'_>) -> Result<(), Error> {
         let Self { options, optin, optout, prefixes } = self;
-        let (client, caching) = (&cx.session.client, &cx.session.caching);
+        let client = &cx.session.client;
+        let caching = &cx.session.caching;
         let is = |mode| client.has(flag::TRACKING) && caching.mode == mode;
         if !options.bcast && !prefixes.is_empty() {
             return Err(Error::Fixed("ERR PREFIX option requires BCAST mode to be enabled"));
@@ -194,12 +195,15 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
         collect_invalidations(cx);
         send_invalidations(cx, false);
     }
-    let (tracking, client) = (&cx.hub.tracking, &cx.session.client);
+    let tracking = &cx.hub.tracking;
+    let client = &cx.session.client;
     let number = tracking.start(client, request.options);
     if request.options.bcast {
         let all: &[&[u8]] = &[b""];
         let prefixes = if request.prefixes.is_empty() { all } else { &request.prefixes };
-        prefixes.iter().for_each(|prefix| tracking.add_prefix(client, prefix));
+        for prefix in prefixes.iter() {
+            tracking.add_prefix(client, prefix);
+        }
         if cx.session.via_gateway {
             tracking.feeds.open_missing();
         }
@@ -254,7 +258,8 @@ fn caching(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let (client, caching) = (&cx.session.client, cx.session.caching);
+    let client = &cx.session.client;
+    let caching = cx.session.caching;
     let mode = if client.has(flag::TRACKING) { caching.mode } else { CachingMode::All };
     let words = [
         ("on", client.has(flag::TRACKING)),
@@ -271,13 +276,17 @@ fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     reply.map(3);
     reply.bulk_str("flags");
     reply.set(words.iter().filter(|(_, applies)| *applies).count());
-    words.iter().filter(|(_, applies)| *applies).for_each(|(word, _)| reply.bulk_str(word));
+    for (word, _) in words.iter().filter(|(_, applies)| *applies) {
+        reply.bulk_str(word);
+    }
     reply.bulk_str("redirect");
     reply.integer(redirect_of(client));
     reply.bulk_str("prefixes");
     let prefixes = cx.hub.tracking.prefixes_of(client);
     reply.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    for prefix in prefixes.iter() {
+        reply.bulk(prefix);
+    }
     Ok(())
 }
 

@@ -76,7 +76,9 @@ fn migrated_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool
         match word.as_slice() {
             b"keys" if !args[3].is_empty() => return true,
             b"keys" => {
-                (at + 1..args.len()).for_each(|key| visit(key, FLAGS | INCOMPLETE));
+                for key in at + 1..args.len() {
+                    visit(key, FLAGS | INCOMPLETE);
+                }
                 return true;
             }
             b"auth" => at += 2,

@@ -45,7 +45,8 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let Cx { hub, data, reply, now_ms, .. } = cx;
     let shard_map = hub.keyspace.shard_map();
-    let (shard, within) = (shard_map.shard_of(slot), shard_map.slot_in_shard(slot));
+    let shard = shard_map.shard_of(slot);
+    let within = shard_map.slot_in_shard(slot);
     let mark = reply.deferred_array();
     let mut found = 0;
     let mut next = Some(ScanCursor { slot: within, position: ScanPosition::default() });
@@ -84,7 +85,9 @@ pub(super) fn count_entries(cx: &mut Cx<'_>, slots: RangeInclusive<u16>) -> u64 
 fn count_by_slot(cx: &mut Cx<'_>, slots: impl Iterator<Item = Slot>) -> Vec<(Slot, u64)> {
     let shard_map = cx.hub.keyspace.shard_map();
     let mut by_shard: Vec<Vec<Slot>> = vec![Vec::new(); shard_map.shards()];
-    slots.for_each(|slot| by_shard[shard_map.shard_of(slot)].push(slot));
+    for slot in slots {
+        by_shard[shard_map.shard_of(slot)].push(slot);
+    }
     let mut counts = Vec::new();
     for (number, slots) in by_shard.iter().enumerate().filter(|(_, slots)| !slots.is_empty()) {
         cx.data.with_shard(number, |shard| {
@@ -136,7 +139,8 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
     if args.len() == 5 && args[2].eq_ignore_ascii_case(b"slotsrange") {
         const OUT: Error = Error::Fixed("ERR Invalid or out of range slot");
         let slot = |at: usize| parse_i64(&args[at]).and_then(slot_from_number).map(Slot::number).ok_or(OUT);
-        let (start, end) = (slot(3)?, slot(4)?);
+        let start = slot(3)?;
+        let end = slot(4)?;
         if start > end {
             return Err(Error::err(format_args!(
                 "Start slot number {start} is greater than end slot number {end}"
@@ -150,7 +154,8 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
     if !args[3].eq_ignore_ascii_case(b"key-count") {
         return Err(Error::Fixed("ERR Unrecognized sort metric for ORDERBY: only key-count is known."));
     }
-    let (mut limit, mut order) = (None, None);
+    let mut limit = None;
+    let mut order = None;
     let mut rest = args.from_index(4).iter();
     while let Some(option) = rest.next() {
         let is_repeated = if option.eq_ignore_ascii_case(b"limit") {

@@ -181,7 +181,9 @@ pub(super) fn replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let id = parse_member(cx, args)?;
     let lines = replica_lines(cx, &cx.hub.cluster.router.view(), id);
     cx.reply.array(lines.len());
-    lines.iter().for_each(|line| cx.reply.bulk_str(line));
+    for line in lines.iter() {
+        cx.reply.bulk_str(line);
+    }
     Ok(())
 }
 

@@ -49,7 +49,8 @@ pub(super) fn slots(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_lease(cx)?;
     let view = cx.hub.cluster.router.view();
     require_fully_assigned(&view.table)?;
-    let (proto, network) = (cx.reply.proto(), cx.session.network);
+    let proto = cx.reply.proto();
+    let network = cx.session.network;
     let has_replicas = cx.worker.config().cluster_announce_replicas;
     let kind = if has_replicas { SLOTS_WITH_REPLICAS } else { SLOTS };
     let cached = view.cached_replies[cache_index(kind, proto, network)]
@@ -63,7 +64,8 @@ pub(super) fn shards(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let view = cx.hub.cluster.router.view();
     require_fully_assigned(&view.table)?;
     let unreachable = unreachable_members(cx.hub, &view.table);
-    let (proto, network) = (cx.reply.proto(), cx.session.network);
+    let proto = cx.reply.proto();
+    let network = cx.session.network;
     if !unreachable.is_empty() {
         write_shards(cx.reply, &view.table, network, &unreachable);
         return Ok(());
@@ -154,7 +156,9 @@ fn encode_reply(proto: Proto, write: impl FnOnce(&mut Reply)) -> Bytes {
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let filled = reply.slices(&mut slices);
         let start = bytes.len();
-        slices[..filled].iter().for_each(|slice| bytes.extend_from_slice(slice));
+        for slice in slices[..filled].iter() {
+            bytes.extend_from_slice(slice);
+        }
         reply.advance(bytes.len() - start);
     }
     Bytes::from(bytes)
@@ -185,7 +189,9 @@ fn write_slots(reply: &mut Reply, table: &SlotTable, network: ClientNetwork, has
         reply.array(2 + nodes.len());
         reply.integer(start.into());
         reply.integer(end.into());
-        nodes.into_iter().for_each(|node| write_node(reply, node, network));
+        for node in nodes {
+            write_node(reply, node, network);
+        }
     }
 }
 
@@ -258,7 +264,8 @@ fn replicas_of(table: &SlotTable, primary: NodeId) -> Vec<&Member> {
 
 /// Formats a line of CLUSTER REPLICAS for each replica in sync of some slots of a node.
 pub(super) fn replica_lines(cx: &Cx<'_>, view: &RoutingView, primary: NodeId) -> Vec<String> {
-    let (table, me) = (&view.table, my_id(cx.hub, view));
+    let table = &view.table;
+    let me = my_id(cx.hub, view);
     let unreachable = unreachable_members(cx.hub, table);
     let line = |replica: &Member| {
         let role =

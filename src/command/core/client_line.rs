@@ -16,12 +16,13 @@ pub fn client_line(client: &Client, running: Option<&registry::Command>, now_ms:
     let idle_s = client.idle_ms(now_ms) / 1000;
     let age_s = now_ms.saturating_sub(client.connected_ms) / 1000;
     let [channels, patterns, shard_channels] = &client.subscriptions;
-    let (query, query_free, output) =
-        (read(&client.query_bytes), read(&client.query_free_bytes), read(&client.output_bytes));
+    let query = read(&client.query_bytes);
+    let query_free = read(&client.query_free_bytes);
+    let output = read(&client.output_bytes);
     let (frames, outbox) = client.outbox_len();
     let unsent = output + outbox;
-    let (queued, total) =
-        (read(&client.queued_bytes), CONNECTION_BYTES + size_of::<Client>() + client.memory_bytes());
+    let queued = read(&client.queued_bytes);
+    let total = CONNECTION_BYTES + size_of::<Client>() + client.memory_bytes();
     let last = client.last_command.load(Ordering::Relaxed);
     let command = match (running, last) {
         (Some(command), _) => command.full_name.as_str(),

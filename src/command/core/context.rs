@@ -103,13 +103,15 @@ impl WorkerLocal {
 
     /// Creates the state of the thread that runs long scripts.
     pub fn for_script_thread(hub: Arc<Hub>) -> Self {
-        let (number, stats) = (hub.stats.workers.len(), Arc::clone(&hub.stats.script_thread));
+        let number = hub.stats.workers.len();
+        let stats = Arc::clone(&hub.stats.script_thread);
         Self::build(hub, number, stats)
     }
 
     /// Creates the state of the thread that loads functions, or applies the commands of a primary.
     pub fn for_import_thread(hub: Arc<Hub>) -> Self {
-        let (number, stats) = (hub.stats.workers.len() + 1, Arc::clone(&hub.stats.import_thread));
+        let number = hub.stats.workers.len() + 1;
+        let stats = Arc::clone(&hub.stats.import_thread);
         Self::build(hub, number, stats)
     }
 
@@ -379,7 +381,11 @@ impl<'a> Data<'a> {
         match &mut self.locked {
             LockedShards::None => {}
             LockedShards::One(guard) => visit(guard.number(), guard),
-            LockedShards::Many(guards) => guards.iter_mut().for_each(|guard| visit(guard.number(), guard)),
+            LockedShards::Many(guards) => {
+                for guard in guards.iter_mut() {
+                    visit(guard.number(), guard);
+                }
+            }
         }
     }
 
@@ -436,7 +442,9 @@ impl<'a> Data<'a> {
     /// Finds a key to read its value. Counts a hit or miss, and an access.
     #[inline]
     pub fn get(&mut self, key: &Key<'_>) -> Option<Found> {
-        let (now_ms, counts_access, keeps_expired) = (self.now_ms, self.counts_access, self.keeps_expired);
+        let now_ms = self.now_ms;
+        let counts_access = self.counts_access;
+        let keeps_expired = self.keeps_expired;
         let db = self.db(key);
         let found = if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) };
         match found {
@@ -479,7 +487,8 @@ impl<'a> Data<'a> {
     /// Finds a key to change it. Counts neither a hit or miss nor an access.
     #[inline]
     pub fn find_for_update(&mut self, key: &Key<'_>) -> Option<Found> {
-        let (now_ms, keeps_expired) = (self.now_ms, self.keeps_expired);
+        let now_ms = self.now_ms;
+        let keeps_expired = self.keeps_expired;
         let db = self.db(key);
         if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) }
     }

@@ -220,7 +220,8 @@ impl LastCommand {
             && command.spec.subcommands.is_empty()
         {
             place.copy_from_slice(name);
-            (self.length, self.command) = (name.len(), Some(command));
+            self.length = name.len();
+            self.command = Some(command);
         }
         Ok(command)
     }

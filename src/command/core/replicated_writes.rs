@@ -144,13 +144,16 @@ mod tests {
     fn replication(slots: u16) -> Replication {
         let replication = Replication::new(&ShardMap::new(0));
         replication.set_active(true);
-        (0..slots).filter_map(Slot::new).for_each(|slot| replication.set_replicas(slot, &[NODE]));
+        for slot in (0..slots).filter_map(Slot::new) {
+            replication.set_replicas(slot, &[NODE]);
+        }
         replication
     }
 
     #[test]
     fn a_reply_waits_for_earlier_writes_but_not_twice() {
-        let (replication, mut writes) = (replication(3), ReplicatedWrites::default());
+        let replication = replication(3);
+        let mut writes = ReplicatedWrites::default();
         for (slot, waits) in [(0, false), (1, true)] {
             writes.add(&replication, write(slot, 1));
             writes.end_command(waits, true);
@@ -165,7 +168,8 @@ mod tests {
 
     #[test]
     fn a_transaction_waits_only_if_it_has_written() {
-        let (replication, mut writes) = (replication(1), ReplicatedWrites::default());
+        let replication = replication(1);
+        let mut writes = ReplicatedWrites::default();
         writes.add(&replication, write(0, 1));
         writes.end_command(false, false);
         writes.end_command(true, true);
@@ -177,7 +181,8 @@ mod tests {
 
     #[test]
     fn applied_writes_are_dropped_and_still_counted() {
-        let (replication, client) = (replication(100), Client::detached(0));
+        let replication = replication(100);
+        let client = Client::detached(0);
         let mut writes = ReplicatedWrites::default();
         for block in 1..1000 {
             writes.add(&replication, write(block as u16 % 100, block));
@@ -196,7 +201,8 @@ mod tests {
 
     #[test]
     fn a_write_without_replicas_counts_once_the_slot_has_one() {
-        let (replication, client) = (replication(1), Client::detached(0));
+        let replication = replication(1);
+        let client = Client::detached(0);
         let mut writes = ReplicatedWrites::default();
         replication.record_applied(NODE, 0, 9);
         for slot in [0, 1] {
@@ -209,7 +215,8 @@ mod tests {
 
     #[test]
     fn the_list_is_bounded_while_a_replica_lags() {
-        let (replication, mut writes) = (replication(10), ReplicatedWrites::default());
+        let replication = replication(10);
+        let mut writes = ReplicatedWrites::default();
         for block in 1..10_000 {
             writes.add(&replication, write(block as u16 % 10, block));
             assert!(writes.recent.len() <= 2 * DEDUPLICATED_WRITES_MIN);
@@ -218,7 +225,8 @@ mod tests {
 
     #[test]
     fn writes_before_a_failover_do_not_count() {
-        let (replication, client) = (replication(2), Client::detached(0));
+        let replication = replication(2);
+        let client = Client::detached(0);
         let mut writes = ReplicatedWrites::default();
         writes.add(&replication, write(0, 1));
         writes.end_command(false, true);

@@ -114,7 +114,9 @@ impl LinkRefusals {
 
     /// Records a request rejected because of a script. `None` if the slot is unknown.
     pub fn record_busy(&mut self, slot: Option<Slot>) -> Error {
-        slot.into_iter().for_each(|slot| self.record(slot));
+        for slot in slot {
+            self.record(slot);
+        }
         self.is_busy = true;
         Error::SlotBusy
     }

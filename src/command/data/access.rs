@@ -70,7 +70,8 @@ impl Data<'_> {
         create: CreateMissing,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<Option<(R, KeyOutcome)>, Error> {
-        let (now_ms, keeps_expired) = (self.now_ms(), self.keeps_expired);
+        let now_ms = self.now_ms();
+        let keeps_expired = self.keeps_expired;
         let db = self.db(key);
         let found = if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) };
         if found.is_none() && create == CreateMissing::No {
@@ -124,7 +125,8 @@ impl Data<'_> {
             self.delete_key(key);
             return Ok(());
         };
-        let (found, now_ms) = (self.find_for_update(key), self.now_ms());
+        let found = self.find_for_update(key);
+        let now_ms = self.now_ms();
         let stored = self.db(key).set_value(key, found, value, ExpiryUpdate::Clear, now_ms);
         stored.map_err(|_| Error::OutOfMemory)?;
         self.dirty += 1;

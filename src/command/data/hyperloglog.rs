@@ -252,7 +252,9 @@ fn pfdebug(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             cx.reply.integer(i64::from(converted));
         } else {
             cx.reply.array(REGISTERS);
-            registers.iter().for_each(|register| cx.reply.integer(i64::from(*register)));
+            for register in registers.iter() {
+                cx.reply.integer(i64::from(*register));
+            }
         }
     } else {
         let name = String::from_utf8_lossy(&args[1]);

@@ -202,7 +202,8 @@ fn renamenx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Renames `args[1]` to `args[2]`. Returns false if the destination exists and must not be replaced.
 fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Error> {
-    let (from, to) = (cx.data.key(&args[1]), cx.data.key(&args[2]));
+    let from = cx.data.key(&args[1]);
+    let to = cx.data.key(&args[2]);
     if cx.data.find_for_update(&from).is_none() {
         return Err(Error::NoSuchKey);
     }
@@ -225,7 +226,9 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
 }
 
 fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (from_db, mut to_db, mut replace) = (cx.session.db, cx.session.db, false);
+    let from_db = cx.session.db;
+    let mut to_db = cx.session.db;
+    let mut replace = false;
     let mut to_other_in_cluster = false;
     let mut rest = args.from_index(3).iter();
     while let Some(option) = rest.next() {
@@ -245,7 +248,8 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if to_other_in_cluster {
         return Err(Error::Fixed("ERR Copying to another database is not allowed in cluster mode"));
     }
-    let (from, to) = (cx.data.key(&args[1]), cx.data.key(&args[2]));
+    let from = cx.data.key(&args[1]);
+    let to = cx.data.key(&args[2]);
     if from_db == to_db && from.bytes == to.bytes {
         return Err(Error::SameObject);
     }

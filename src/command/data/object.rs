@@ -127,7 +127,8 @@ fn freq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn idletime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (now_ms, is_lfu) = (cx.now_ms, cx.worker.config().maxmemory_policy.is_lfu());
+    let now_ms = cx.now_ms;
+    let is_lfu = cx.worker.config().maxmemory_policy.is_lfu();
     let read = |db: &Db, found: Found| Ok(db.idle_seconds(found, now_ms) as i64);
     reply_number(cx, args, |db, found| if is_lfu { Err(Error::IsLfu) } else { read(db, found) })
 }

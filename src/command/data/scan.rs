@@ -165,8 +165,11 @@ fn walk(
     (mut count, wanted_type): (usize, Option<ValueType>),
     mut visit: impl FnMut(&[u8]),
 ) -> Result<KeyspaceCursor, Error> {
-    let (number, now_ms, shard_map) = (cx.session.db, cx.now_ms, cx.hub.keyspace.shard_map());
-    let (shards, end) = (shard_map.shards(), owned_end.unwrap_or(END));
+    let number = cx.session.db;
+    let now_ms = cx.now_ms;
+    let shard_map = cx.hub.keyspace.shard_map();
+    let shards = shard_map.shards();
+    let end = owned_end.unwrap_or(END);
     // The first slot of each shard that was not visited. Neighbouring slots lie in different shards.
     let mut ahead = [END; SHARDS_MAX];
     for slot in (next.slot..END).take(shards).filter_map(|slot| Slot::new(slot as u16)) {
@@ -247,7 +250,8 @@ impl<'a> KeyOptions<'a> {
 fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let cursor = parse_scan_cursor(&args[1])?;
     let router = &cx.hub.cluster.router;
-    let (view, is_from_gateway) = (router.view(), router.is_clustered() && args.get(2) == Some(OWNED));
+    let view = router.view();
+    let is_from_gateway = router.is_clustered() && args.get(2) == Some(OWNED);
     let options = KeyOptions::parse(args.from_index(if is_from_gateway { 3 } else { 2 }))?;
     let from = KeyspaceCursor::decode(cursor, epoch_of(&view, slot_of_cursor(cursor).number().into()));
     let owned_end = is_from_gateway.then(|| owned_until(&view, from.slot));
@@ -268,7 +272,9 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.array(2);
     cx.reply.bulk_display(next.encode(epoch_of(&view, next.slot)));
     cx.reply.array(found.ends.len());
-    found.for_each(|key| cx.reply.bulk(key));
+    for key in found {
+        cx.reply.bulk(key);
+    }
     Ok(())
 }
 
@@ -297,7 +303,8 @@ impl KeyList {
 fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let pattern = checked_pattern(&args[1])?;
     let all = pattern == b"*";
-    let (number, now_ms) = (cx.session.db, cx.now_ms);
+    let number = cx.session.db;
+    let now_ms = cx.now_ms;
     let mut found = KeyList::default();
     for shard in 0..cx.hub.keyspace.shards() {
         let mut next = Some(ScanCursor::default());
@@ -314,12 +321,15 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
     }
     cx.reply.array(found.ends.len());
-    found.for_each(|key| cx.reply.bulk(key));
+    for key in found {
+        cx.reply.bulk(key);
+    }
     Ok(())
 }
 
 fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    let (number, now_ms) = (cx.session.db, cx.now_ms);
+    let number = cx.session.db;
+    let now_ms = cx.now_ms;
     let mut weights = Vec::with_capacity(cx.hub.keyspace.shards());
     cx.data.for_each_shard(|_, shard| {
         weights.push(shard.existing_db_mut(number).map_or(0, |db| db.entries() as u64));
@@ -364,7 +374,8 @@ mod tests {
         let mut rng = Rng::seeded(5);
         for round in 0..10_000 {
             let position = ScanPosition::from_bits(rng.next_u64());
-            let (slot, epoch) = (rng.below(END.into()) as u32, rng.next_u64());
+            let slot = rng.below(END.into()) as u32;
+            let epoch = rng.next_u64();
             let cursor = KeyspaceCursor { slot, position };
             let bits = cursor.encode(epoch);
             assert_eq!((bits as f64) as u64, bits);

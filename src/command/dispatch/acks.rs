@@ -29,7 +29,8 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if cx.must_retry || cx.must_offload || cx.pending_wait.is_some() {
         return;
     }
-    let (spec, mode) = (command.spec, cx.worker.config().cluster_write_acks);
+    let spec = command.spec;
+    let mode = cx.worker.config().cluster_write_acks;
     // The commands of a transaction or script note their own writes.
     let runs_commands = spec.script.is_some() || spec.multi == MultiRule::Exec;
     let reads = mode == WriteAcks::All && spec.has(READONLY) && spec.has_keys();
@@ -60,12 +61,15 @@ fn note_slots(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     let _ = keys::for_each_key(command.spec, args, |at, _| {
         slots.extend(args.get(at).map(|key| cx.data.key(key).slot));
     });
-    slots.into_iter().for_each(|slot| note_slot(cx, slot));
+    for slot in slots {
+        note_slot(cx, slot);
+    }
 }
 
 fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
     let shard_map = cx.hub.keyspace.shard_map();
-    let (number, slot_in_shard) = (shard_map.shard_of(slot), shard_map.slot_in_shard(slot));
+    let number = shard_map.shard_of(slot);
+    let slot_in_shard = shard_map.slot_in_shard(slot);
     let mut last_change = None;
     cx.data.for_each_locked(|locked, shard| {
         if locked == number {
@@ -80,7 +84,8 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
 }
 
 fn note_all_slots(cx: &mut Cx<'_>) {
-    let (writes, replication) = (&mut cx.session.replicated_writes, &cx.hub.replication);
+    let writes = &mut cx.session.replicated_writes;
+    let replication = &cx.hub.replication;
     cx.data.for_each_locked(|number, shard| {
         if let Some(block) = shard.log_position() {
             let at = WritePosition { slot: None, shard: number as u8, block };

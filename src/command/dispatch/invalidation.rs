@@ -34,7 +34,8 @@ pub fn record_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 /// Collects the changes in the locked shards, if any client tracks keys.
 pub fn collect_invalidations(cx: &mut Cx<'_>) {
     let Cx { hub, worker, data, .. } = cx;
-    let (modified, invalid) = (&mut worker.modified_keys_buffer, &mut worker.invalidations);
+    let modified = &mut worker.modified_keys_buffer;
+    let invalid = &mut worker.invalidations;
     data.for_each_locked(|number, shard| hub.tracking.collect(number, shard, modified, invalid));
 }
 

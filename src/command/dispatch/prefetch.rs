@@ -52,7 +52,8 @@ impl Lookahead {
     /// Guesses from the running command what the next ones access, because pipelines usually repeat commands.
     #[inline]
     pub fn hint(&mut self, depth: PrefetchDepth, is_script: bool) {
-        (self.depth, self.is_script) = (depth, is_script);
+        self.depth = depth;
+        self.is_script = is_script;
     }
 
     /// Prefetches for the requests at the start of `input`. Returns the number of bytes parsed, at least 1.
@@ -132,7 +133,8 @@ impl Lookahead {
         let at = self.keys[self.next_key.min(self.keys.len())..]
             .iter()
             .position(|known| known.address == bytes.as_ptr().addr() && known.length == bytes.len())?;
-        let (known, target) = (self.keys.get(self.next_key + at)?, self.targets.get(self.next_key + at)?);
+        let known = self.keys.get(self.next_key + at)?;
+        let target = self.targets.get(self.next_key + at)?;
         self.next_key += at + 1;
         Some(Key { bytes, slot: known.slot, shard: target.shard, hashed: target.hashed })
     }

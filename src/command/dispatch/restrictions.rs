@@ -29,7 +29,9 @@ pub fn check(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), AdmitError> {
-    let (hub, db, is_exec) = (&*worker.hub, session.db, command.spec.multi == MultiRule::Exec);
+    let hub = &*worker.hub;
+    let db = session.db;
+    let is_exec = command.spec.multi == MultiRule::Exec;
     let queue =
         session.transaction.as_ref().filter(|_| is_exec).map_or(&[][..], |transaction| &transaction.queue);
     let queued = queue.iter().map(|(command, args)| (command.spec, args.as_args()));

@@ -120,7 +120,9 @@ pub fn run(
 fn wake_waiters(cx: &mut Cx<'_>) {
     let released = std::mem::take(&mut cx.worker.released_shards);
     cx.hub.cluster.wake_waiting_clients();
-    cx.hub.clients.blocked.waiters_on_shards(released).iter().for_each(|waiter| waiter.request_retry());
+    for waiter in cx.hub.clients.blocked.waiters_on_shards(released).iter() {
+        waiter.request_retry();
+    }
 }
 
 /// Adds a command's reads and changes to the worker's counters. Most commands change only one counter.

@@ -87,7 +87,9 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Result<(), E
         names.retain(|name| glob::matches(pattern, name, false));
     }
     cx.reply.array(names.len());
-    names.iter().for_each(|name| cx.reply.bulk(name));
+    for name in names.iter() {
+        cx.reply.bulk(name);
+    }
     Ok(())
 }
 

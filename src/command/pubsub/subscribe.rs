@@ -82,7 +82,9 @@ fn subscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn psubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    args.iter().try_for_each(|pattern| checked_pattern(pattern).map(drop))?;
+    for pattern in args.iter() {
+        checked_pattern(pattern).map(drop)?;
+    }
     subscribe_to(cx, args, SubscriptionKind::Pattern);
     Ok(())
 }
@@ -134,7 +136,8 @@ fn change_subscription(
     name: &[u8],
     run: impl FnOnce(&Hub, &Arc<Client>) -> bool,
 ) -> bool {
-    let (hub, client) = (cx.hub, Arc::clone(&cx.session.client));
+    let hub = cx.hub;
+    let client = Arc::clone(&cx.session.client);
     if !cx.data.keeps_locks || !hub.pubsub.may_match_events(kind, name) {
         return run(hub, &client);
     }

@@ -219,7 +219,9 @@ pub fn run_on_engine<'p>(
     (script_run, permissions, reply): (ScriptRun<'p>, ScriptPermissions, Reply),
     run: impl FnOnce(&mut Engine, &mut ScriptHost<'_, '_, 'p>) -> Result<ReturnValue, Failure>,
 ) -> Reply {
-    let (db, slot, kept_locks) = (cx.session.db, cx.slot, cx.data.keeps_locks);
+    let db = cx.session.db;
+    let slot = cx.slot;
+    let kept_locks = cx.data.keeps_locks;
     cx.data.keeps_locks = true;
     let mut host = ScriptHost::new(cx, script_run, permissions, reply);
     let outcome = run(engine, &mut host);
@@ -256,7 +258,9 @@ fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>) {
     let is_error = match outcome {
         Ok(returned) => {
             let errors = returned.write(cx.reply);
-            errors.lines.iter().for_each(|line| count_error(cx, line));
+            for line in errors.lines.iter() {
+                count_error(cx, line);
+            }
             errors.is_error
         }
         Err(failure) => {
@@ -300,7 +304,8 @@ pub fn permissions(
 ) -> Result<ScriptPermissions, Error> {
     let out_of_memory = is_out_of_memory(cx)?;
     let is_compat = flags.has(ScriptFlags::EVAL_COMPAT);
-    let (no_writes, allow_oom) = (flags.has(ScriptFlags::NO_WRITES), flags.has(ScriptFlags::ALLOW_OOM));
+    let no_writes = flags.has(ScriptFlags::NO_WRITES);
+    let allow_oom = flags.has(ScriptFlags::ALLOW_OOM);
     if !is_compat {
         if flags.has(ScriptFlags::NO_CLUSTER) && cx.worker.is_cluster_member {
             return Err(Error::Fixed("ERR Can not run script on cluster, 'no-cluster' flag is set."));

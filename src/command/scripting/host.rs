@@ -174,7 +174,8 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if spec.has(NOSCRIPT) && !self.cx.hub.scripting.cache.allow_all_commands.load(Ordering::Relaxed) {
             return Err(Error::NotFromScript);
         }
-        let (server, session) = ((self.cx.hub, &*self.cx.worker), &mut *self.cx.session);
+        let server = (self.cx.hub, &*self.cx.worker);
+        let session = &mut *self.cx.session;
         let context = ("lua", self.cx.command);
         let allowed = acl::check::check(server, session, (command, args), context)
             .and_then(|()| acl::check::check_script_user(server, session, (command, args), context));
@@ -208,12 +209,14 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     /// In a cluster, checks that this node serves the command's keys, and that they belong to the script's
     /// slot.
     fn check_slot(&mut self, command: &Command, args: Args<'_>) -> Result<(), Error> {
-        let (mut first, mut differ) = (None, false);
+        let mut first = None;
+        let mut differ = false;
         let visited = keys::for_each_key(command.spec, args, |at, _| {
             let slot = slot_of(&args[at]);
             differ |= *first.get_or_insert(slot) != slot;
         });
-        let (Ok(()), Some(slot)) = (visited, first) else { return Ok(()) };
+        let Ok(()) = visited else { return Ok(()) };
+        let Some(slot) = first else { return Ok(()) };
         if differ || !self.is_slot_accessible(slot) {
             return Err(NOT_LOCAL);
         }

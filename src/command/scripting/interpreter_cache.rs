@@ -157,7 +157,8 @@ impl ScriptCache {
         limit_bytes: usize,
         now_ns: u64,
     ) -> Result<ScriptDigest, Error> {
-        let (cache, max_bytes) = (&hub.scripting.cache, hub.config.load().shared_limit_bytes());
+        let cache = &hub.scripting.cache;
+        let max_bytes = hub.config.load().shared_limit_bytes();
         if cache.find(&sha1_hex(body)).is_none_or(|script| !script.is_loaded())
             && !cache.make_room(body.len(), max_bytes)
         {

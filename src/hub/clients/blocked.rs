@@ -86,7 +86,8 @@ pub struct Waiter {
 impl Waiter {
     /// A client whose request another thread runs. It waits for no key and is in no queue.
     pub fn for_offload(client: &Arc<Client>) -> Arc<Self> {
-        let (client, state) = (Arc::clone(client), Mutex::new(WaitState::Registering));
+        let client = Arc::clone(client);
+        let state = Mutex::new(WaitState::Registering);
         Arc::new(Self { ticket: 0, client, kind: WaitKind::List, keys: Vec::new(), shard_mask: 0, state })
     }
 
@@ -235,8 +236,11 @@ impl BlockedClients {
     /// here.
     pub fn register_remote(&self, client: &Arc<Client>) -> Arc<Waiter> {
         let ticket = self.last_ticket.fetch_add(1, Ordering::Relaxed) + 1;
-        let (client, state) = (Arc::clone(client), Mutex::new(WaitState::Waiting(Box::new(()))));
-        let (kind, keys, shards) = (WaitKind::List, Vec::new(), 0);
+        let client = Arc::clone(client);
+        let state = Mutex::new(WaitState::Waiting(Box::new(())));
+        let kind = WaitKind::List;
+        let keys = Vec::new();
+        let shards = 0;
         let waiter = Arc::new(Waiter { ticket, client, kind, keys, shard_mask: shards, state });
         self.by_client.insert(waiter.client.id, Arc::clone(&waiter));
         waiter
@@ -245,7 +249,9 @@ impl BlockedClients {
     /// Wakes the clients that wait for no key of this node, so that they check their permissions again.
     pub fn wake_remote(&self) {
         let remote = self.by_client.iter().filter(|waiter| waiter.keys.is_empty());
-        remote.for_each(|waiter| waiter.client.signal(signal::RESUME));
+        for waiter in remote {
+            waiter.client.signal(signal::RESUME);
+        }
     }
 
     /// Removes a client from all queues.

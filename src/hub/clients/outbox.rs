@@ -89,7 +89,9 @@ impl Outbox {
     pub fn drain(&self, sink: impl FnMut(Bytes), end: impl FnOnce()) {
         let mut frames = self.frames.lock();
         self.bytes.store(0, Ordering::Relaxed);
-        frames.drain(..).for_each(sink);
+        for frame in frames.drain(..) {
+            sink(frame);
+        }
         if frames.capacity() > OUTBOX_RETAINED_FRAMES {
             *frames = VecDeque::new();
         }
@@ -151,7 +153,8 @@ mod tests {
         assert_eq!(push(&outbox, b"a"), EnqueueOutcome::First);
         assert_eq!(push(&outbox, b"b"), EnqueueOutcome::Appended);
         assert_eq!((outbox.frames(), outbox.bytes()), (2, 2 + 2 * size_of::<Bytes>()));
-        let (mut text, mut ended) = (Vec::new(), false);
+        let mut text = Vec::new();
+        let mut ended = false;
         outbox.drain(|frame| text.extend_from_slice(&frame), || ended = true);
         assert!(text == b"ab" && ended);
         assert_eq!((outbox.frames(), outbox.bytes()), (0, 0));

@@ -135,7 +135,9 @@ impl Clients {
     }
 
     pub(super) fn for_each_killed(&self, visit: impl Fn(&Client)) {
-        self.by_id.iter().filter(|entry| entry.is_killed()).for_each(|entry| visit(entry.value()));
+        for entry in self.by_id.iter().filter(|entry| entry.is_killed()) {
+            visit(entry.value());
+        }
     }
 
     pub fn connected(&self) -> usize {

@@ -46,7 +46,9 @@ impl WakeQueue {
         let count = queue.clients.len().min(max_clients);
         let batch: Vec<Arc<Client>> = queue.clients.drain(..count).collect();
         drop(queue);
-        batch.iter().for_each(|client| client.wake_for_outbox());
+        for client in batch.iter() {
+            client.wake_for_outbox();
+        }
         Poll::Ready(())
     }
 }
@@ -74,7 +76,8 @@ mod tests {
     fn clients_are_queued_once_and_woken_in_steps() {
         let limit = OutputLimit::default().into();
         let queue = WakeQueue::default();
-        let (worker_wakes, client_wakes) = (Arc::new(Woken::default()), Arc::new(Woken::default()));
+        let worker_wakes = Arc::new(Woken::default());
+        let client_wakes = Arc::new(Woken::default());
         let waker = Waker::from(Arc::clone(&worker_wakes));
         let cx = Context::from_waker(&waker);
         assert_eq!(queue.poll_wake(&cx, 2), Poll::Pending);
@@ -102,7 +105,8 @@ mod tests {
     #[test]
     fn a_large_outbox_wakes_its_owner_immediately() {
         let limit = OutputLimit::default().into();
-        let (client, client_wakes) = (Client::detached(0), Arc::new(Woken::default()));
+        let client = Client::detached(0);
+        let client_wakes = Arc::new(Woken::default());
         client.set_waker(Waker::from(Arc::clone(&client_wakes)));
         let large = || Bytes::from(vec![0; 10_000]);
         assert_eq!(client.push_without_wake(|_| large(), limit, 0), PushOutcome::NeedsWake);

@@ -424,7 +424,8 @@ pub fn node_memory(keyspace: &Keyspace) -> NodeMemory {
 /// Whether the viewing node owns all slots that the placement assigns to it.
 fn has_share(view: &RoutingView) -> bool {
     let Some(own) = view.table.index_of(view.node_id) else { return false };
-    let (owners, targets) = (view.table.owners(), view.table.target_owners());
+    let owners = view.table.owners();
+    let targets = view.table.target_owners();
     let mut pairs = owners.iter().zip(&targets);
     pairs.all(|(owner, target)| usize::from(*target) != own || owner == target)
 }
@@ -445,7 +446,8 @@ mod tests {
     fn a_rebalance_starts_with_new_members_and_after_an_idle_time() {
         let handle = ClusterHandle::new(SlotRouter::clustered());
         let mut table = table_of(2);
-        let (source, target) = (member(0).id, member(2).id);
+        let source = member(0).id;
+        let target = member(2).id;
         let (start, _) = table.merged_ranges(source)[0];
         let begin = |slot| TableChange::StartMigration { start: slot, end: slot, source, target };
         let mut started_ms = |change: &TableChange, now_ms: u64| {
@@ -463,7 +465,8 @@ mod tests {
 
     #[test]
     fn a_node_has_had_its_share_from_the_last_migration_on() {
-        let (handle, joining) = (ClusterHandle::new(SlotRouter::clustered()), member(2).id);
+        let handle = ClusterHandle::new(SlotRouter::clustered());
+        let joining = member(2).id;
         let mut table = table_of(2);
         let mut apply = |change: &TableChange| {
             let id = table.apply(change).expect("a change");

@@ -52,7 +52,9 @@ impl SubscriberSet {
 
     /// Calls `visit` for every subscriber, under the lock.
     pub fn for_each(&self, visit: impl FnMut(&Arc<Client>)) {
-        self.members.read().by_id.values().for_each(visit);
+        for member in self.members.read().by_id.values() {
+            visit(member);
+        }
     }
 
     fn add(&self, client: &Arc<Client>) -> SubscribeOutcome {

@@ -316,7 +316,8 @@ mod tests {
         for number in 0..50_000u32 {
             queues.publish(b"channel", &number.to_be_bytes());
         }
-        let (mut next, mut batches) = (0u32, 0);
+        let mut next = 0u32;
+        let mut batches = 0;
         while let Some(Batch { messages, records, .. }) = now(queues.next_outgoing()) {
             assert!(records.len() <= PUBSUB_BATCH_BYTES);
             let mut read = Records::new(&records);

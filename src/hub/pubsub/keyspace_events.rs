@@ -220,7 +220,9 @@ impl EventDispatcher {
     fn publish(&self, changes: &[KeyspaceEvent]) {
         let listeners = self.listeners.read();
         for change in changes {
-            listeners.iter().for_each(|listener| listener(change));
+            for listener in listeners.iter() {
+                listener(change);
+            }
         }
     }
 }

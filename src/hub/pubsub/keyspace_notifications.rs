@@ -23,22 +23,27 @@ pub fn create_pubsub(
     clock: &Clock,
     workers: usize,
 ) -> Arc<PubSub> {
-    let (weak_events, weak_keyspace) = (Arc::downgrade(events), Arc::downgrade(keyspace));
+    let weak_events = Arc::downgrade(events);
+    let weak_keyspace = Arc::downgrade(keyspace);
     let hook = Box::new(move |has_subscribers| {
         if let (Some(events), Some(keyspace)) = (weak_events.upgrade(), weak_keyspace.upgrade()) {
             events.set_has_subscribers(&keyspace, has_subscribers);
         }
     });
     let pubsub = Arc::new(PubSub::new(hook, workers));
-    let (publisher, config, clock) = (Arc::clone(&pubsub), Arc::clone(config), clock.clone());
+    let publisher = Arc::clone(&pubsub);
+    let config = Arc::clone(config);
+    let clock = clock.clone();
     events.add_listener(Box::new(move |change| publish(&publisher, &config, clock.wall_ms(), change)));
     pubsub
 }
 
 fn publish(pubsub: &PubSub, config: &ConfigStore, now_ms: u64, change: &KeyspaceEvent) {
     let config = config.load();
-    let (enabled, limits) = (config.notify_keyspace_events.0, &config.client_output_buffer_limit);
-    let (event, key) = (change.name.as_bytes(), &*change.key);
+    let enabled = config.notify_keyspace_events.0;
+    let limits = &config.client_output_buffer_limit;
+    let event = change.name.as_bytes();
+    let key = &*change.key;
     for (bit, prefix, name, message) in [
         (KeyspaceEvents::KEYSPACE, &b"__keyspace@"[..], key, event),
         (KeyspaceEvents::KEYEVENT, &b"__keyevent@"[..], event, key),

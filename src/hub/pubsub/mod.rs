@@ -257,7 +257,9 @@ impl PubSub {
         let with_subscribers = |name: Box<[u8]>| {
             let mut subscribers = Vec::new();
             if let Some(set) = self.shard_channels.find(&name) {
-                set.for_each(|client| subscribers.push(Arc::clone(client)));
+                for client in set {
+                    subscribers.push(Arc::clone(client));
+                }
             }
             (name, subscribers)
         };

@@ -75,9 +75,9 @@ mod tests {
             (&three, ["{b}2", "{b}3"]),
             (&gateway, ["{a}4", "{b}4"]),
         ] {
-            names
-                .iter()
-                .for_each(|name| assert!(pubsub.subscribe(SubscriptionKind::Shard, name.as_bytes(), client)));
+            for name in names.iter() {
+                assert!(pubsub.subscribe(SubscriptionKind::Shard, name.as_bytes(), client));
+            }
         }
         assert!(pubsub.subscribe(SubscriptionKind::Channel, b"{a}1", &one));
         three.set_protocol(3, drop);

@@ -39,7 +39,8 @@ fn text(client: &Client) -> String {
 
 #[test]
 fn each_protocol_and_pattern_has_its_frame() {
-    let (pubsub, clients) = (PubSub::default(), clients(2));
+    let pubsub = PubSub::default();
+    let clients = clients(2);
     clients[1].set_protocol(3, drop);
     for client in &clients {
         assert!(pubsub.subscribe(SubscriptionKind::Channel, b"news", client));
@@ -69,7 +70,8 @@ fn each_protocol_and_pattern_has_its_frame() {
 
 #[test]
 fn slow_subscribers_are_disconnected() {
-    let (pubsub, clients) = (PubSub::default(), clients(2));
+    let pubsub = PubSub::default();
+    let clients = clients(2);
     let hard_bytes = 1000;
     let pubsub_limit = OutputLimit { hard_bytes, soft_bytes: 0, soft_seconds: 0 };
     let limits = OutputLimits { pubsub: pubsub_limit, ..NO_LIMITS };
@@ -88,7 +90,8 @@ fn slow_subscribers_are_disconnected() {
 
 #[test]
 fn shard_channels_are_found_by_their_slots() {
-    let (pubsub, clients) = (PubSub::default(), clients(2));
+    let pubsub = PubSub::default();
+    let clients = clients(2);
     pubsub.subscribe(SubscriptionKind::Shard, b"{a}1", &clients[0]);
     pubsub.subscribe(SubscriptionKind::Shard, b"{a}1", &clients[1]);
     pubsub.subscribe(SubscriptionKind::Shard, b"{b}2", &clients[1]);
@@ -133,7 +136,8 @@ fn events_are_enabled_while_a_subscription_matches() {
 #[test]
 fn only_matching_patterns_get_a_message() {
     const PATTERNS: usize = 5_000;
-    let (pubsub, clients) = (PubSub::default(), clients(1));
+    let pubsub = PubSub::default();
+    let clients = clients(1);
     let pattern = |number: usize| format!("{}:{number}:*", "x".repeat(number % 7));
     for number in 0..PATTERNS {
         assert!(pubsub.subscribe(SubscriptionKind::Pattern, pattern(number).as_bytes(), &clients[0]));
@@ -216,7 +220,8 @@ proptest! {
     /// Counts and deliveries equal those of a plain set of subscriptions.
     #[test]
     fn pubsub_behaves_like_a_set_of_subscriptions(steps in steps()) {
-        let (pubsub, clients) = (PubSub::default(), clients(CLIENTS));
+        let pubsub = PubSub::default();
+        let clients = clients(CLIENTS);
         let mut model: BTreeSet<(usize, usize, &str)> = BTreeSet::new();
         for step in steps {
             match step {
@@ -249,7 +254,9 @@ proptest! {
                     prop_assert_eq!(receivers, model.iter().filter(gets).count());
                 }
             }
-            clients.iter().for_each(|client| client.clear_outbox());
+            for client in clients.iter() {
+                client.clear_outbox();
+            }
             for kind in SubscriptionKind::ALL {
                 let names: BTreeSet<&str> =
                     model.iter().filter(|entry| entry.0 == kind as usize).map(|entry| entry.2).collect();

@@ -150,7 +150,9 @@ impl SharedScriptCache {
     /// Removes all scripts. Returns them, so that the caller can drop them elsewhere.
     pub fn flush(&self) -> impl Send + use<> {
         let cached = std::mem::take(&mut *self.cached.lock());
-        cached.scripts.values().for_each(|script| script.removed.store(true, Ordering::Relaxed));
+        for script in cached.scripts.values() {
+            script.removed.store(true, Ordering::Relaxed);
+        }
         self.version.fetch_add(1, Ordering::Relaxed);
         cached.scripts
     }

@@ -246,7 +246,8 @@ mod tests {
         let keyspace = Keyspace::new(ShardMap::new(3), Policy::NoEviction, 0, 1, 0);
         let running = RunningScripts::default();
         assert_eq!(running.kill(ScriptKind::Script), Err(Error::NotBusy));
-        let (first, second) = (run(ScriptKind::Script, 1), run(ScriptKind::Script, 2));
+        let first = run(ScriptKind::Script, 1);
+        let second = run(ScriptKind::Script, 2);
         running.register(&first);
         running.register(&second);
         assert_eq!(running.kill(ScriptKind::Function), Err(Error::BusyScript));

@@ -35,7 +35,9 @@ impl Admission {
 
     fn displace(&mut self) {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-        self.admitted.iter().for_each(|(from, _)| *counts.entry(*from).or_default() += 1);
+        for (from, _) in self.admitted.iter() {
+            *counts.entry(*from).or_default() += 1;
+        }
         let most = counts.values().max();
         if let Some(oldest) = self.admitted.iter().position(|(from, _)| counts.get(from) == most) {
             self.admitted.remove(oldest);
@@ -54,7 +56,8 @@ mod tests {
     #[test]
     fn the_oldest_is_displaced_only_if_no_place_is_free() {
         let mut admission = Admission::new(2);
-        let (mut oldest, ended) = (admission.admit(HOST), admission.admit(HOST));
+        let mut oldest = admission.admit(HOST);
+        let ended = admission.admit(HOST);
         drop(ended);
         let mut second = admission.admit(HOST);
         assert_eq!(oldest.try_recv(), Err(TryRecvError::Empty));

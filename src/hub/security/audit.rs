@@ -39,7 +39,8 @@ impl RateLimit {
     /// Returns the number of events omitted since the last line, or `None` if this one is omitted, too.
     fn admit(&mut self, second: u64, max: u64) -> Option<u64> {
         if self.second != second {
-            (self.second, self.lines) = (second, 0);
+            self.second = second;
+            self.lines = 0;
         }
         if self.lines >= max {
             self.omitted += 1;
@@ -70,7 +71,8 @@ impl AuditLog {
         }
         let max = if is_enabled { LINES_PER_SECOND } else { 1 };
         let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else { return };
-        let (address, user) = (&client.peer, client.labels().user);
+        let address = &client.peer;
+        let user = client.labels().user;
         match (is_enabled, event) {
             (false, _) => warn!(client = %address, %user, omitted, "audit: {text}"),
             (_, AuditEvent::Denial) => {

@@ -98,7 +98,8 @@ pub fn password_hash(password: &[u8]) -> String {
 impl User {
     /// The default user, who may do everything, with the value of `requirepass`.
     pub fn with_all_permissions(password: &str) -> Self {
-        let (keys, channels) = (vec![("*".to_owned(), permission::BOTH)], vec!["*".to_owned()]);
+        let keys = vec![("*".to_owned(), permission::BOTH)];
+        let channels = vec!["*".to_owned()];
         let root = Selector { starts_with_all: true, keys, channels, ..Selector::default() };
         Self { name: DEFAULT_USER.to_owned(), is_enabled: true, root, ..Self::default() }
             .with_password(password)
@@ -152,7 +153,9 @@ impl User {
 impl fmt::Display for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.flags().join(" "))?;
-        self.passwords.iter().try_for_each(|hash| write!(f, " #{hash}"))?;
+        for hash in self.passwords.iter() {
+            write!(f, " #{hash}")?;
+        }
         write!(f, " {}", self.root)?;
         self.selectors.iter().try_for_each(|selector| write!(f, " ({selector})"))
     }

@@ -80,7 +80,8 @@ impl Users {
     /// channel pattern. The client with the ID `caller` is spared, so that it gets its reply.
     pub fn change<T>(&self, clients: &Clients, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
         let mut sources = self.sources.write();
-        let (before, result) = (sources.all(), change(&mut sources));
+        let before = sources.all();
+        let result = change(&mut sources);
         let after = sources.all();
         self.version.fetch_add(1, Ordering::Release);
         drop(sources);

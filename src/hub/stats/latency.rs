@@ -66,7 +66,8 @@ impl LatencyMonitor {
         match events.iter_mut().find(|event| event.name == name) {
             Some(event) => event.add(sample),
             None => {
-                let (longest_ms, samples) = (sample.took_ms, VecDeque::from([sample]));
+                let longest_ms = sample.took_ms;
+                let samples = VecDeque::from([sample]);
                 events.push(LatencyEvent { name, longest_ms, samples });
             }
         }

@@ -274,7 +274,9 @@ impl Tracking {
             let prefixes = self.prefixes_by_client.lock().remove(&client.id).unwrap_or_default();
             client.prefix_bytes.store(0, Ordering::Relaxed);
             let mut known = self.prefixes.write();
-            prefixes.iter().for_each(|prefix| known.remove(prefix, client));
+            for prefix in prefixes.iter() {
+                known.remove(prefix, client);
+            }
             self.broadcast_clients.fetch_sub(1, Ordering::SeqCst);
         }
         if client.has(flag::TRACKING) {
@@ -343,7 +345,8 @@ impl Tracking {
 
     /// Publishes the size and the oldest age of a table after a change, under its lock.
     fn publish(&self, shard: usize, table: &TrackingTable) {
-        let (published, bytes) = (&self.shards[shard].used_bytes, table.used_bytes());
+        let published = &self.shards[shard].used_bytes;
+        let bytes = table.used_bytes();
         if published.load(Ordering::Relaxed) != bytes {
             let before = published.swap(bytes, Ordering::Relaxed);
             self.used_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);

@@ -125,7 +125,9 @@ impl Tracking {
             return self.send_invalidations(&mut pending, None, delivery);
         }
         let mut changed = ModifiedKeys::default();
-        keys.iter().for_each(|key| changed.push(key, false));
+        for key in keys.iter() {
+            changed.push(key, false);
+        }
         if changed.is_overflowed() {
             return self.invalidate_gateway_broadcasts(delivery);
         }
@@ -137,6 +139,8 @@ impl Tracking {
         let mut clients: Vec<_> = self.clients_by_id.read().values().cloned().collect();
         clients.retain(|client| client.has(flag::GATEWAY) && client.has(flag::TRACKING_BCAST));
         let mut sender = InvalidationSender::new(delivery);
-        clients.iter().for_each(|client| sender.invalidate_all(client));
+        for client in clients.iter() {
+            sender.invalidate_all(client);
+        }
     }
 }

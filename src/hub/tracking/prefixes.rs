@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn all_prefixes_of_a_key_are_found_and_no_others() {
-        let (mut prefixes, client) = (Prefixes::default(), Client::detached(0));
+        let mut prefixes = Prefixes::default();
+        let client = Client::detached(0);
         let mut rng = Rng::seeded(7);
         let mut word = |longest: u64| -> Vec<u8> {
             let length = rng.below(longest);
@@ -124,7 +125,8 @@ mod tests {
 
     #[test]
     fn the_cover_has_the_shortest_prefixes_of_the_wanted_clients() {
-        let (mut prefixes, [wanted, other]) = (Prefixes::default(), [0, 1].map(Client::detached));
+        let mut prefixes = Prefixes::default();
+        let [wanted, other] = [0, 1].map(Client::detached);
         wanted.set(flag::GATEWAY, true);
         for prefix in ["ab", "abc", "b", "ca", "cb"] {
             prefixes.add(prefix.as_bytes(), &wanted);
@@ -145,8 +147,8 @@ mod tests {
             descriptor: 0,
             now_ms: 0,
         };
-        let (one, two) =
-            (clients.register(new(), 9).expect("room"), clients.register(new(), 9).expect("room"));
+        let one = clients.register(new(), 9).expect("room");
+        let two = clients.register(new(), 9).expect("room");
         let mut prefixes = Prefixes::default();
         assert!(prefixes.add(b"p", &two) && prefixes.add(b"p", &one));
         assert_eq!(

@@ -52,7 +52,8 @@ impl Tracking {
             if chunks.end < table.chunks() {
                 progress.chunk = chunks.end;
             } else {
-                (progress.shard, progress.chunk) = (progress.shard + 1, 0);
+                progress.shard += 1;
+                progress.chunk = 0;
             }
             removed
         };

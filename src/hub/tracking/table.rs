@@ -227,7 +227,8 @@ impl TrackingTable {
             return self.add_reader(at, reader, is_gone);
         }
         let Some(at) = self.allocate_entry() else { return CountDelta::default() };
-        let (older, age) = (self.youngest, age());
+        let older = self.youngest;
+        let age = age();
         let entry = self.entry_mut(at);
         let key = KeyName::new(key);
         let heap_bytes = key.heap_bytes();
@@ -415,8 +416,12 @@ impl TrackingTable {
     /// Checks all links and sums, for tests.
     #[cfg(test)]
     pub fn validate(&self) {
-        let (mut at, mut older, mut age) = (self.oldest, NONE, 0);
-        let (mut keys, mut items, mut heap_bytes) = (0, 0, 0);
+        let mut at = self.oldest;
+        let mut older = NONE;
+        let mut age = 0;
+        let mut keys = 0;
+        let mut items = 0;
+        let mut heap_bytes = 0;
         while at != NONE {
             let entry = self.entry(at);
             assert!(entry.used && entry.older == older && (keys == 0 || entry.age > age));
@@ -428,8 +433,12 @@ impl TrackingTable {
                     .as_ref()
                     .is_none_or(|more| more.0.is_sorted() && !more.0.contains(&entry.first_reader))
             );
-            (keys, items, heap_bytes) = (keys + 1, items + entry.items(), heap_bytes + entry.heap_bytes());
-            (age, older, at) = (entry.age, at, entry.younger);
+            keys += 1;
+            items += entry.items();
+            heap_bytes += entry.heap_bytes();
+            age = entry.age;
+            older = at;
+            at = entry.younger;
         }
         assert_eq!(self.youngest, older);
         assert_eq!((self.keys, self.items, self.heap_bytes), (keys, items, heap_bytes));

@@ -31,7 +31,8 @@ fn hasher() -> RandomState {
 
 #[test]
 fn the_table_is_a_map_in_order_of_age() {
-    let (mut table, mut rng) = (TrackingTable::new(hasher()), Rng::seeded(3));
+    let mut table = TrackingTable::new(hasher());
+    let mut rng = Rng::seeded(3);
     let mut model: BTreeMap<u64, (Vec<u8>, Vec<u32>)> = BTreeMap::new();
     let mut gone = Vec::new();
     for age in 0..30_000u64 {
@@ -166,7 +167,8 @@ impl Simulation {
         };
         let client = self.clients.register(new, 100).expect("room");
         client.protocol.store(3, std::sync::atomic::Ordering::Relaxed);
-        let (bcast, noloop) = (rng.below(3) == 0, rng.below(3) == 0);
+        let bcast = rng.below(3) == 0;
+        let noloop = rng.below(3) == 0;
         let reader =
             Reader { client, number: 0, bcast, noloop, on: false, cache: HashMap::new(), invalidations: 0 };
         self.readers.push(reader);
@@ -190,7 +192,8 @@ impl Simulation {
     fn stop(&mut self, at: usize) {
         let reader = &mut self.readers[at];
         self.tracking.stop(&reader.client);
-        (reader.on, reader.bcast) = (false, false);
+        reader.on = false;
+        reader.bcast = false;
         reader.cache.clear();
     }
 
@@ -252,9 +255,11 @@ impl Simulation {
                 reader.invalidations += 1;
                 match names(&frame) {
                     None => reader.cache.clear(),
-                    Some(names) => names.iter().for_each(|name| {
-                        reader.cache.remove(name);
-                    }),
+                    Some(names) => {
+                        for name in names.iter() {
+                            reader.cache.remove(name);
+                        }
+                    }
                 }
             }
         }
@@ -274,7 +279,9 @@ impl Simulation {
         assert_eq!((totals.keys, totals.items), (keys as u64, items as u64));
         assert_eq!(totals.clients, self.readers.iter().filter(|reader| reader.on).count() as u64);
         assert!(self.max_keys == 0 || keys <= self.max_keys, "{keys} keys");
-        self.tracking.shards.iter().for_each(|part| part.table.lock().validate());
+        for part in self.tracking.shards.iter() {
+            part.table.lock().validate();
+        }
     }
 
     fn lose_slots(&self, is_lost: impl Fn(Slot) -> bool) {
@@ -304,8 +311,11 @@ fn names(frame: &Bytes) -> Option<Vec<Vec<u8>>> {
 
 /// Runs a random sequence of reads, writes, invalidations, and changes of the clients.
 fn simulate(seed: u64, max_keys: usize) {
-    let (mut simulation, mut rng) = (Simulation::new(max_keys), Rng::seeded(seed));
-    (0..4).for_each(|_| simulation.join(&mut rng));
+    let mut simulation = Simulation::new(max_keys);
+    let mut rng = Rng::seeded(seed);
+    for _ in 0..4 {
+        simulation.join(&mut rng);
+    }
     for _ in 0..1_200 {
         let name = rng.below(KEYS).to_string().into_bytes();
         let at = rng.below(simulation.readers.len() as u64) as usize;
@@ -357,7 +367,9 @@ fn simulate(seed: u64, max_keys: usize) {
     while !simulation.readers.is_empty() {
         simulation.leave(0);
     }
-    (0..100).for_each(|_| simulation.maintain());
+    for _ in 0..100 {
+        simulation.maintain();
+    }
     simulation.deliver(None);
     assert_eq!(simulation.tracking.totals().keys, 0);
     assert!(!simulation.tracking.needs_maintenance() && simulation.tracking.clients_by_id.read().is_empty());
@@ -367,13 +379,18 @@ fn simulate(seed: u64, max_keys: usize) {
 
 #[test]
 fn clients_never_cache_stale_values() {
-    (0..4).for_each(|seed| simulate(seed, 0));
+    for seed in 0..4 {
+        simulate(seed, 0);
+    }
 }
 
 #[test]
 fn a_full_table_invalidates_the_oldest_keys() {
-    (10..14).for_each(|seed| simulate(seed, 12));
-    let (mut simulation, mut rng) = (Simulation::new(3), Rng::seeded(1));
+    for seed in 10..14 {
+        simulate(seed, 12);
+    }
+    let mut simulation = Simulation::new(3);
+    let mut rng = Rng::seeded(1);
     while simulation.readers.first().is_none_or(|reader| reader.bcast) {
         simulation.readers.clear();
         simulation.join(&mut rng);
@@ -402,7 +419,9 @@ fn many_lost_keys_cause_one_invalidation_of_all() {
         simulation.join(&mut rng);
     }
     for (count, all) in [(LOST_KEYS_MAX, false), (LOST_KEYS_MAX + 1, true)] {
-        (0..count).for_each(|number| simulation.read(0, number.to_string().as_bytes()));
+        for number in 0..count {
+            simulation.read(0, number.to_string().as_bytes());
+        }
         simulation.lose_slots(|_| true);
         let mut frames = Vec::new();
         simulation.readers[0].client.drain_outbox(|frame| frames.push(frame));
@@ -415,7 +434,8 @@ fn many_lost_keys_cause_one_invalidation_of_all() {
 #[test]
 fn changes_on_other_nodes_concern_gateway_clients_only() {
     let keyspace = Keyspace::new(ShardMap::seeded(2, 1), Policy::AllkeysLru, 0, 1, NOW_MS);
-    let (tracking, clients) = (Tracking::new(keyspace.shards()), Clients::new());
+    let tracking = Tracking::new(keyspace.shards());
+    let clients = Clients::new();
     let join = |flags: u32, bcast: bool| {
         let new = NewClient {
             peer: String::new(),
@@ -448,7 +468,8 @@ fn changes_on_other_nodes_concern_gateway_clients_only() {
         })
     };
     tracking.record_read(id, &keyspace.shard_map().key(b"k1"));
-    let (none, all) = (Vec::new(), vec![b"k1".to_vec()]);
+    let none = Vec::new();
+    let all = vec![b"k1".to_vec()];
     let keys: &[&[u8]] = &[b"k1", b"other"];
     assert_eq!(heard(FeedKind::Prefixes, keys), [none.clone(), all.clone(), none.clone()]);
     assert_eq!(heard(FeedKind::ReadKeys, keys), [all, none.clone(), none.clone()]);

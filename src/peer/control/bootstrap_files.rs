@@ -84,7 +84,8 @@ fn write_file(
     content: impl FnOnce() -> io::Result<Vec<u8>>,
 ) -> Result<(), BootstrapFileError> {
     let Some(dir) = dir else { return Ok(()) };
-    let (path, new_path) = (dir.join(name), dir.join(format!("{name}.new")));
+    let path = dir.join(name);
+    let new_path = dir.join(format!("{name}.new"));
     let write = || -> io::Result<()> {
         let mut file = File::create(&new_path)?;
         file.write_all(&content()?)?;

@@ -108,7 +108,8 @@ fn now_ms(node: &Node) -> u64 {
 /// those that have left on request. Their last clients would otherwise read outdated slots from them.
 pub async fn broadcast_table(node: Arc<Node>) {
     let mut agreed = node.consensus().table();
-    let (mut draining, mut departed) = (Vec::new(), Vec::new());
+    let mut draining = Vec::new();
+    let mut departed = Vec::new();
     loop {
         let table = Arc::clone(&agreed.borrow_and_update());
         node.tables().install(Arc::clone(&table));
@@ -183,7 +184,8 @@ async fn start_migrations(
             .await;
         let Ok(Ok(id)) = begun else { break };
         let incarnation = |id| table.member(id).map_or(0, |member| member.incarnation);
-        let (from_incarnation, to_incarnation) = (incarnation(from), incarnation(to));
+        let from_incarnation = incarnation(from);
+        let to_incarnation = incarnation(to);
         backoff.record_started(SlotMigration {
             id,
             start,

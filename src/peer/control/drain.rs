@@ -209,7 +209,8 @@ fn is_superseded(node: &Arc<Node>) -> bool {
 /// the node may join and drain again.
 pub async fn leave_when_drained(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
-    let (mut linger, mut deadline_ms) = (None, None);
+    let mut linger = None;
+    let mut deadline_ms = None;
     let mut has_drained = false;
     loop {
         let table = tables.borrow_and_update().clone();
@@ -235,7 +236,8 @@ pub async fn leave_when_drained(node: Arc<Node>) {
             if node.local().departed().wait_for(|departed| !*departed).await.is_err() {
                 return;
             }
-            (linger, has_drained) = (None, false);
+            linger = None;
+            has_drained = false;
             continue;
         }
         let pause_ms = if linger.is_some() { RETRY_MS } else { CHECK_MS };

@@ -42,7 +42,8 @@ impl Linger {
 
     fn is_over_at(&mut self, now_ms: u64, redirects: u64, deadline_ms: Option<u64>) -> bool {
         if redirects != self.redirects {
-            (self.redirects, self.redirected_at_ms) = (redirects, now_ms);
+            self.redirects = redirects;
+            self.redirected_at_ms = now_ms;
         }
         let is_quiet = now_ms >= self.redirected_at_ms + QUIET_MS;
         let is_late = deadline_ms.is_some_and(|deadline_ms| now_ms + RESERVE_MS >= deadline_ms);
@@ -57,7 +58,8 @@ mod tests {
     /// Returns the duration of a linger. The other arguments count from its start, too.
     fn duration_ms(last_redirect_ms: u64, deadline_ms: Option<u64>) -> Option<u64> {
         let start_ms = 500_000;
-        let (mut linger, deadline_ms) = (Linger::new(start_ms), deadline_ms.map(|ms| start_ms + ms));
+        let mut linger = Linger::new(start_ms);
+        let deadline_ms = deadline_ms.map(|ms| start_ms + ms);
         let is_over =
             |ms: &u64| linger.is_over_at(start_ms + ms, 77 + last_redirect_ms.min(*ms), deadline_ms);
         (0..60_000).step_by(100).find(is_over)

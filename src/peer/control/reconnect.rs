@@ -20,7 +20,8 @@ use crate::peer::node::Node;
 pub async fn run(node: Arc<Node>) {
     for round in 0.. {
         sleep(Duration::from_millis(GOSSIP_SEED_PERIOD_MS)).await;
-        let (table, view) = (node.ownership().table(), node.gossip().view().borrow().clone());
+        let table = node.ownership().table();
+        let view = node.gossip().view().borrow().clone();
         for (id, address) in silent_members(&table, &view, node.id(), round) {
             // The last address from gossip may belong to another node now.
             node.rpc().set_address(id, address);

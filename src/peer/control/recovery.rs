@@ -89,7 +89,8 @@ async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
     let limit = response_timeout(node);
     let mut requests = JoinSet::new();
     for id in table.members.iter().map(|member| member.id).filter(|id| *id != node.id()) {
-        let (rpc, encoded) = (Arc::clone(node.rpc()), Arc::clone(&encoded));
+        let rpc = Arc::clone(node.rpc());
+        let encoded = Arc::clone(&encoded);
         requests.spawn(timeout(limit, async move {
             loop {
                 match rpc.call(id, &RpcRequest::TableUpdate, &encoded, limit).await {

@@ -21,7 +21,8 @@ pub async fn register(node: Arc<Node>) {
     let local = node.local();
     loop {
         drop(timeout(Duration::from_millis(CHECK_MS), local.registration_requested()).await);
-        let (table, member) = (node.ownership().table(), node.member());
+        let table = node.ownership().table();
+        let member = node.member();
         if !table.cluster.is_bootstrapped() || local.has_left() || table.member(node.id()) == Some(&member) {
             continue;
         }

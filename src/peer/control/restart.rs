@@ -109,11 +109,14 @@ async fn propose(node: &Node, table: &SlotTable) -> bool {
 
 /// Waits a moment until all members have the current table.
 async fn install_everywhere(node: &Arc<Node>) {
-    let (table, limit, mut calls) =
-        (node.ownership().table(), Duration::from_millis(ANNOUNCE_MS), JoinSet::new());
+    let table = node.ownership().table();
+    let limit = Duration::from_millis(ANNOUNCE_MS);
+    let mut calls = JoinSet::new();
     let encoded: Arc<[u8]> = postcard::to_allocvec(&*table).unwrap_or_default().into();
     for member in &table.members {
-        let (node, id, encoded) = (Arc::clone(node), member.id, Arc::clone(&encoded));
+        let node = Arc::clone(node);
+        let id = member.id;
+        let encoded = Arc::clone(&encoded);
         // The leader sends the table, too.
         calls.spawn(
             async move { drop(node.rpc().call(id, &RpcRequest::InstallTable, &encoded, limit).await) },

@@ -36,7 +36,8 @@ const MEMORY_PERIOD_MS: u64 = 1_000;
 /// Updates the status periodically. `queues` hold published messages that wait for their connection.
 pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
-    let (mut memory_at_ns, mut replicas) = (0, MissingReplicas::default());
+    let mut memory_at_ns = 0;
+    let mut replicas = MissingReplicas::default();
     loop {
         let lacking = node.ownership().table().under_replicated();
         let status = node_status(&node, &queues, replicas.are_coming(lacking, node.clock().boot_ns()));
@@ -90,7 +91,8 @@ fn log_state(status: &NodeStatus, before: NodeState, version: u64) {
 }
 
 fn copy_gossip_counters(node: &Arc<Node>) {
-    let (from, to) = (node.gossip().counters(), &node.hub().cluster.counters);
+    let from = node.gossip().counters();
+    let to = &node.hub().cluster.counters;
     for (from, to) in [
         (&from.sent, &to.gossip_sent_messages),
         (&from.received, &to.gossip_received_messages),
@@ -198,7 +200,8 @@ fn status_reason(node: &Arc<Node>, state: NodeState, raft: &RaftStatus, view: &M
 
 /// The reason that the node has not joined, with a misconfiguration that keeps it apart from other nodes.
 fn not_joined_reason(node: &Arc<Node>) -> String {
-    let (mut reason, cluster) = (node.local().status_reason(), node.ownership().table().cluster);
+    let mut reason = node.local().status_reason();
+    let cluster = node.ownership().table().cluster;
     if reason.is_empty() && cluster.is_bootstrapped() && node.consensus().status().borrow().leader.is_none() {
         // The slot table comes from the node's own Raft state.
         reason = no_leader_reason(cluster);
@@ -242,7 +245,8 @@ fn connection_status(node: &Arc<Node>, queues: &PeerQueues) -> Vec<PeerConnectio
 
 fn migration_status(node: &Arc<Node>) -> Vec<MigrationStatus> {
     let table = node.ownership().table();
-    let (exports, imports) = (node.exports().progress(), node.receiver().imports().progress());
+    let exports = node.exports().progress();
+    let imports = node.receiver().imports().progress();
     let is_own = |source: NodeId, target: NodeId| source == node.id() || target == node.id();
     let own = table.migrations.iter().filter(|migration| is_own(migration.source, migration.target));
     own.map(|migration| {
@@ -269,7 +273,8 @@ mod tests {
 
     #[test]
     fn replicas_without_room_keep_no_node_unready() {
-        let (mut replicas, stall_ns) = (MissingReplicas::default(), REPLICATION_STALL_MS * 1_000_000);
+        let mut replicas = MissingReplicas::default();
+        let stall_ns = REPLICATION_STALL_MS * 1_000_000;
         assert!(!replicas.are_coming(0, stall_ns));
         assert!(replicas.are_coming(9, 2 * stall_ns) && replicas.are_coming(9, 3 * stall_ns - 1));
         assert!(replicas.are_coming(8, 3 * stall_ns) && replicas.are_coming(8, 4 * stall_ns - 1));

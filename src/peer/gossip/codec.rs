@@ -80,7 +80,9 @@ fn try_decode(body: &[u8], may_know: impl Fn(&ChitchatId) -> bool) -> Option<Chi
             if may_know(&id) {
                 known += 1;
                 id.serialize(&mut plain);
-                numbers.iter().for_each(|number| number.serialize(&mut plain));
+                for number in numbers.iter() {
+                    number.serialize(&mut plain);
+                }
             }
         }
         plain[at..at + 2].copy_from_slice(&known.to_le_bytes());

@@ -82,7 +82,8 @@ pub fn decode<'a>(
     values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Result<(NodeId, u64, NodeMetadata), MetadataError> {
     let mut member = NodeMetadata::default();
-    let (mut id, mut incarnation) = (None, None);
+    let mut id = None;
+    let mut incarnation = None;
     for (key, value) in values {
         if !is_safe_text(value) {
             return Err(MetadataError::Malformed);

@@ -301,7 +301,8 @@ impl ResolveLoop {
         } else if errors.is_empty() && self.logged_ms.take().is_some() {
             info!("all seeds resolve now");
         }
-        let (addresses, unresolved) = (all.len(), count_unresolved(&self.seeds));
+        let addresses = all.len();
+        let unresolved = count_unresolved(&self.seeds);
         self.addresses.send_if_modified(|shown| {
             let is_new = *shown != all;
             *shown = all;
@@ -406,7 +407,8 @@ mod tests {
         let seeds = seeds.iter().filter_map(|seed| Seed::parse(seed, 7).ok()).collect();
         let joined = watch::Sender::new(false);
         let seeds = Seeds::start(seeds, names.clone(), joined.subscribe(), Clock::system());
-        let (mut addresses, status) = (seeds.addresses(), seeds.status());
+        let mut addresses = seeds.addresses();
+        let status = seeds.status();
         assert_eq!(*addresses.borrow_and_update(), [addr("10.0.0.9:9")], "an address needs no resolver");
         assert_eq!(status.borrow().unresolved_names, 3, "the names are not resolved yet");
         assert!(addresses.changed().await.is_ok());

@@ -231,7 +231,8 @@ impl LeaseGrantor {
             increment(&self.hub.cluster.counters.leases_issued);
             let voters = self.consensus.status().borrow().voters.clone();
             let unknown_voters = Some(voters).filter(|voters| voters_digest(voters) != request.voters_digest);
-            let (lease_ns, table_version) = (member.lease_ns(), table.full_version());
+            let lease_ns = member.lease_ns();
+            let table_version = table.full_version();
             (RpcResponse::LeaseGranted { lease_ns, table_version, voters: unknown_voters }, newer)
         } else {
             (RpcResponse::Refused("the lease has expired and the node is being removed".to_owned()), None)
@@ -268,7 +269,8 @@ async fn run_confirmations(
     mut requests: mpsc::Receiver<oneshot::Sender<bool>>,
     lease_ns: u64,
 ) {
-    let (mut round, table) = (Vec::new(), consensus.table());
+    let mut round = Vec::new();
+    let table = consensus.table();
     while requests.recv_many(&mut round, CLUSTER_NODES_MAX).await > 0 {
         let (members, shortest_ns) = {
             let table = table.borrow();

@@ -47,7 +47,8 @@ impl RenewalPath {
 pub async fn renew_forever(node: Arc<Node>) {
     let lease = Duration::from_nanos(node.local().lease_ns());
     let mut attempts = JoinSet::new();
-    let (mut redundant_rounds, mut had_lease) = (0_u32, false);
+    let mut redundant_rounds = 0_u32;
+    let mut had_lease = false;
     loop {
         let began_ns = node.clock().boot_ns();
         // Finished attempts have had their effect.
@@ -63,7 +64,8 @@ pub async fn renew_forever(node: Arc<Node>) {
         };
         if is_granted && !had_lease {
             // Missing responses from the time without a leader say nothing about the network.
-            (redundant_rounds, had_lease) = (0, true);
+            redundant_rounds = 0;
+            had_lease = true;
         }
         let counters = &node.hub().cluster.counters;
         increment(if is_granted { &counters.leases_granted } else { &counters.leases_refused });
@@ -106,8 +108,12 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
         let newer_table = decode_table(&payload).map(Arc::new);
         match response {
             RpcResponse::LeaseGranted { lease_ns, table_version, voters } => {
-                voters.into_iter().for_each(|voters| tables.leader_hint().set_voters(voters));
-                newer_table.into_iter().for_each(|table| tables.install(table));
+                for voters in voters {
+                    tables.leader_hint().set_voters(voters);
+                }
+                for table in newer_table {
+                    tables.install(table);
+                }
                 let installed = node.ownership().table().full_version();
                 // A later generation, installed since the request, voids the lease.
                 if installed.generation == table_version.generation && installed >= table_version {
@@ -115,9 +121,15 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
                     return true;
                 }
             }
-            RpcResponse::StaleTable => newer_table.into_iter().for_each(|table| tables.install(table)),
+            RpcResponse::StaleTable => {
+                for table in newer_table {
+                    tables.install(table);
+                }
+            }
             RpcResponse::UnknownMember => {
-                newer_table.into_iter().for_each(|table| tables.install(table));
+                for table in newer_table {
+                    tables.install(table);
+                }
                 node.local().request_registration();
                 return false;
             }
@@ -139,7 +151,8 @@ async fn send_request(
     if leader == node.id() {
         return Some(node.handle_lease_request(request).await);
     }
-    let (timeout, message) = (Duration::from_nanos(node.local().lease_ns()), RpcRequest::RenewLease(request));
+    let timeout = Duration::from_nanos(node.local().lease_ns());
+    let message = RpcRequest::RenewLease(request);
     let direct = match path {
         RenewalPath::Direct => Some(node.rpc().call(leader, &message, &[], timeout).await),
         RenewalPath::Bulk => Some(node.rpc().call_bulk(leader, &message, &[], timeout).await),

@@ -71,7 +71,8 @@ async fn transfer(node: &Arc<Node>, migration: &SlotMigration) -> Result<(), Tra
     let slots = SlotSet::from_ranges(&[(migration.start, migration.end)]);
     let target = (migration.target, migration.target_incarnation);
     let hand_over = HandOver::new(node, BTreeMap::from([(target, slots.clone())]));
-    let (mut pause, mut completes_copy) = (None, false);
+    let mut pause = None;
+    let mut completes_copy = false;
     let missing = slots.without(&node.streams().slots(target));
     if !missing.is_empty() {
         let mut copy = FirstCopy::begin(node, target, missing, Some(*migration)).await?;

@@ -366,7 +366,10 @@ impl Consensus {
         let old = self.raft();
         // The watcher would report the shutdown as a failure.
         shared.core.read().watcher.abort();
-        shared.status.send_modify(|status| (status.is_leader, status.leader) = (false, None));
+        shared.status.send_modify(|status| {
+            status.is_leader = false;
+            status.leader = None;
+        });
         let _ = self.with_rng_seed(old.shutdown()).await;
         let failed = |error: ConsensusError| {
             shared.status.send_modify(|status| status.failure = Some(error.to_string()));

@@ -112,8 +112,8 @@ impl Consensus {
     /// Makes these nodes ineligible for a while, see [`Self::exclude_unreachable`].
     fn skip_for_now(&self, late: Vec<NodeId>) {
         self.shared.unreachable.lock().extend(&late);
-        let (unreachable, pause) =
-            (Arc::clone(&self.shared.unreachable), UNREACHABLE_TIMEOUTS * self.shared.timing.node_timeout());
+        let unreachable = Arc::clone(&self.shared.unreachable);
+        let pause = UNREACHABLE_TIMEOUTS * self.shared.timing.node_timeout();
         tokio::spawn(async move {
             tokio::time::sleep(pause).await;
             unreachable.lock().retain(|id| !late.contains(id));
@@ -124,9 +124,9 @@ impl Consensus {
     /// leader cannot reach, and it would be chosen again and again.
     pub fn exclude_unreachable(&self, mut candidates: Vec<VoterCandidate>) -> Vec<VoterCandidate> {
         let unreachable = self.shared.unreachable.lock();
-        candidates
-            .iter_mut()
-            .for_each(|candidate| candidate.is_eligible &= !unreachable.contains(&candidate.id));
+        for candidate in candidates.iter_mut() {
+            candidate.is_eligible &= !unreachable.contains(&candidate.id);
+        }
         candidates
     }
 

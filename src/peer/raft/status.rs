@@ -59,7 +59,8 @@ pub(super) fn watch_metrics(
         last_count: leader_messages.load(Relaxed),
         silent_periods: SILENT_PERIODS,
     };
-    let (storage, status) = (storage.clone(), status.clone());
+    let storage = storage.clone();
+    let status = status.clone();
     let task = async move {
         let mut period = tokio::time::interval(timing.leader_lease() / SILENT_PERIODS);
         loop {
@@ -122,7 +123,8 @@ impl LeaderLiveness {
     fn is_alive(&mut self) -> bool {
         let count = self.messages.load(Relaxed);
         if count != self.last_count {
-            (self.last_count, self.silent_periods) = (count, 0);
+            self.last_count = count;
+            self.silent_periods = 0;
         }
         // The first period may be a short one.
         self.silent_periods <= SILENT_PERIODS

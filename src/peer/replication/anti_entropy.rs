@@ -47,9 +47,11 @@ pub async fn run(node: Arc<Node>) {
 }
 
 fn next_slots(node: &Node, left: &SlotSet) -> SlotSet {
-    let (keyspace, mut keys) = (&node.hub().keyspace, 0);
+    let keyspace = &node.hub().keyspace;
+    let mut keys = 0;
     let fits = |slot: &Slot| {
-        let (before, shard) = (keys, keyspace.try_lock(keyspace.shard_map().shard_of(*slot)));
+        let before = keys;
+        let shard = keyspace.try_lock(keyspace.shard_map().shard_of(*slot));
         let number = keyspace.shard_map().slot_in_shard(*slot);
         keys += shard.map_or(0, |mut shard| {
             let db = shard.db(MIGRATION_DB);
@@ -83,7 +85,8 @@ pub async fn verify(node: &Node, replica: Process, slots: &SlotSet) {
 
 /// The differences between the checksums, for the in-sync slots that have one and were at rest.
 async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap<Slot, u64> {
-    let (streams, seed) = (node.streams(), digest_seed(node.id(), node.incarnation()));
+    let streams = node.streams();
+    let seed = digest_seed(node.id(), node.incarnation());
     let in_sync = slots.intersection(&node.ownership().table().in_sync_slots(replica.0));
     let before: Vec<(Slot, u64)> =
         in_sync.iter().filter_map(|slot| Some((slot, last_change(node, slot)?))).collect();
@@ -117,6 +120,7 @@ async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap
 
 /// The block with the last change of a slot; `None` while a command holds its shard.
 fn last_change(node: &Node, slot: Slot) -> Option<u64> {
-    let (keyspace, shard_map) = (&node.hub().keyspace, node.hub().keyspace.shard_map());
+    let keyspace = &node.hub().keyspace;
+    let shard_map = node.hub().keyspace.shard_map();
     keyspace.try_lock(shard_map.shard_of(slot))?.last_change(shard_map.slot_in_shard(slot))
 }

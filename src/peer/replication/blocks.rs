@@ -48,7 +48,8 @@ impl<'a> BlockPart<'a> {
     /// The first bytes of the part, for changes that are in their place already.
     pub fn head(&self) -> [u8; PART_HEAD_BYTES] {
         let mut head = [0; PART_HEAD_BYTES];
-        (head[0], head[1]) = (self.shard, u8::from(self.ends_unit));
+        head[0] = self.shard;
+        head[1] = u8::from(self.ends_unit);
         head[2..10].copy_from_slice(&self.number.to_le_bytes());
         head[10..].copy_from_slice(&(self.changes.len() as u32).to_le_bytes());
         head
@@ -158,7 +159,9 @@ mod tests {
     fn parts_and_changes_survive_a_round_trip() {
         let slots = [0, 7, 16_383].map(|number| Slot::new(number).expect("a slot"));
         let mut unit = Vec::new();
-        slots.iter().for_each(|slot| put_change(*slot, &slot.number().to_be_bytes(), &mut unit));
+        for slot in slots.iter() {
+            put_change(*slot, &slot.number().to_be_bytes(), &mut unit);
+        }
         let (first, second) = unit.split_at(5);
         let sent = [
             BlockPart { shard: 3, ends_unit: false, number: 1 << 40, changes: first },
@@ -166,7 +169,9 @@ mod tests {
             BlockPart { shard: 255, ends_unit: true, number: 0, changes: &[] },
         ];
         let mut payload = Vec::new();
-        sent.iter().for_each(|part| part.encode_into(&mut payload));
+        for part in sent.iter() {
+            part.encode_into(&mut payload);
+        }
         let received: Option<Vec<BlockPart<'_>>> = parts(&payload).collect();
         assert_eq!(received.as_deref(), Some(&sent[..]));
         let found: Option<Vec<(Slot, &[u8])>> = changes(&unit).collect();
@@ -190,7 +195,9 @@ mod tests {
         }
         for part_bytes in [7, 1_000, CHUNK_BYTES + 1] {
             let mut unit = PartialUnit::default();
-            sent.chunks(part_bytes).for_each(|part| unit.push(part));
+            for part in sent.chunks(part_bytes) {
+                unit.push(part);
+            }
             assert_eq!(unit.bytes(), sent.len());
             let chunks = unit.into_chunks();
             assert!(chunks.concat() == sent);

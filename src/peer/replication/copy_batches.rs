@@ -59,10 +59,12 @@ impl CopyBatches {
             Err(TransferError::Outdated) => self.next_ns = now_ns + RETRY_MS * 1_000_000,
             Err(error) if slots.len() > 1 => {
                 tracing::debug!("cannot copy {} slots to node {}: {error}", slots.len(), to.short());
-                (self.slots_max, self.next_ns) = (Some(slots.len() / 2), now_ns + RETRY_MS * 1_000_000);
+                self.slots_max = Some(slots.len() / 2);
+                self.next_ns = now_ns + RETRY_MS * 1_000_000;
             }
             Err(error) => {
-                (self.failed, self.next_ns) = (slots.iter().next(), now_ns + BACKOFF_MS * 1_000_000);
+                self.failed = slots.iter().next();
+                self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
                 if now_ns >= self.log_ns {
                     tracing::info!("cannot copy slots to their replica on node {}: {error}", to.short());
                     self.log_ns = now_ns + LOG_PERIOD_MS * 1_000_000;

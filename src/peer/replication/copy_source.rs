@@ -73,7 +73,8 @@ impl<'a> FirstCopy<'a> {
         slots: SlotSet,
         migration: Option<SlotMigration>,
     ) -> Result<Self, TransferError> {
-        let (streams, table) = (node.streams(), node.ownership().table());
+        let streams = node.streams();
+        let table = node.ownership().table();
         let turn = streams.copy_turn(to.0).lock_owned().await;
         let slots = slots.without(&streams.slots(to));
         let list: Vec<Slot> = slots.iter().collect();
@@ -119,8 +120,8 @@ impl<'a> FirstCopy<'a> {
     }
 
     async fn prepare(&mut self) -> Result<(), TransferError> {
-        let (keyspace, seed) =
-            (&self.node.hub().keyspace, digest_seed(self.node.id(), self.node.incarnation()));
+        let keyspace = &self.node.hub().keyspace;
+        let seed = digest_seed(self.node.id(), self.node.incarnation());
         let mut request = RpcRequest::PrepareCopy(CopyRequest {
             copy: self.number,
             slots: self.slots.to_ranges(),
@@ -136,8 +137,9 @@ impl<'a> FirstCopy<'a> {
             };
             for keys in keys.chunks(COMPARED_PER_STEP) {
                 let now_ms = self.node.clock().wall_ms();
-                keys.iter()
-                    .for_each(|key| self.export.compare(keyspace, key, seed, now_ms, &mut self.send_buffer));
+                for key in keys.iter() {
+                    self.export.compare(keyspace, key, seed, now_ms, &mut self.send_buffer);
+                }
                 yield_to_others().await;
             }
             if !has_more {
@@ -154,8 +156,10 @@ impl<'a> FirstCopy<'a> {
     /// # Errors
     /// A message failed.
     pub async fn send_rounds(&mut self) -> Result<Option<Duration>, TransferError> {
-        let (began_ns, bytes_before) = (self.node.clock().mono_ns(), self.sent_bytes);
-        let (mut smallest, mut stalled) = (u64::MAX, 0);
+        let began_ns = self.node.clock().mono_ns();
+        let bytes_before = self.sent_bytes;
+        let mut smallest = u64::MAX;
+        let mut stalled = 0;
         while stalled < STALLED_ROUNDS_MAX {
             let before = self.sent_bytes;
             self.send_round().await?;
@@ -177,7 +181,8 @@ impl<'a> FirstCopy<'a> {
 
     /// Sends the rest of the scan, and the keys that changed before this round.
     async fn send_round(&mut self) -> Result<(), TransferError> {
-        let (keyspace, clock) = (&self.node.hub().keyspace, self.node.clock());
+        let keyspace = &self.node.hub().keyspace;
+        let clock = self.node.clock();
         let shards = keyspace.shard_map().shards_of(self.slots.iter());
         wait_for_shards(keyspace, shards).await;
         let mut left = self.export.changes_left(keyspace);
@@ -206,7 +211,8 @@ impl<'a> FirstCopy<'a> {
             if self.buffer.len() < least {
                 return Ok(());
             }
-            let (copy, sequence) = (self.number, self.sent_messages);
+            let copy = self.number;
+            let sequence = self.sent_messages;
             let request = RpcRequest::CopyRecords { copy, sequence, now_ms: self.node.clock().wall_ms() };
             match self.call(&request, &self.buffer).await? {
                 RpcResponse::Done => self.record_sent(),
@@ -216,7 +222,8 @@ impl<'a> FirstCopy<'a> {
     }
 
     fn record_sent(&mut self) {
-        let (keys, bytes) = (self.send_buffer.entries() - self.sent_keys, self.buffer.len() as u64);
+        let keys = self.send_buffer.entries() - self.sent_keys;
+        let bytes = self.buffer.len() as u64;
         self.buffer.clear();
         self.sent_messages += 1;
         self.sent_keys += keys;
@@ -239,7 +246,8 @@ impl<'a> FirstCopy<'a> {
     }
 
     async fn switch_to_log(&mut self) -> Result<(), TransferError> {
-        let (hub, streams) = (self.node.hub(), self.node.streams());
+        let hub = self.node.hub();
+        let streams = self.node.streams();
         let shards = hub.keyspace.shard_map().shards_of(self.slots.iter());
         for shard in (0..hub.keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
             loop {

@@ -45,8 +45,8 @@ impl IncomingCopy {
         let slots = SlotSet::from_ranges(&request.slots);
         let unlisted = ownership.begin_copies(primary, &slots, request.completes_copy);
         let unlisted = unlisted.ok_or("the other node has another slot table")?.iter().collect();
-        let (import, position) =
-            (SlotImport::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>()), ScanPosition::default());
+        let import = SlotImport::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
+        let position = ScanPosition::default();
         Ok(Self {
             shards: hub.keyspace.shard_map().shards_of(slots.iter()),
             hub,
@@ -73,7 +73,8 @@ impl IncomingCopy {
         for _ in 0..LIST_STEPS_MAX {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
-            let (Some(&slot), now_ms) = (self.unlisted.last(), self.hub.clock.wall_ms()) else { break };
+            let Some(&slot) = self.unlisted.last() else { break };
+            let now_ms = self.hub.clock.wall_ms();
             let next = self.hub.keyspace.with_slot(slot, |db, number| {
                 db.list_outdated_step((number, self.position), seed, now_ms, &mut keys)
             });
@@ -90,7 +91,8 @@ impl IncomingCopy {
             return Err("records of the copy are missing".to_owned());
         }
         self.import.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
-        let (mut rest, before) = (records, self.import.entries());
+        let mut rest = records;
+        let before = self.import.entries();
         while !rest.is_empty() {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;

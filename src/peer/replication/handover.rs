@@ -74,8 +74,8 @@ impl<'a> HandOver<'a> {
         let limit = Duration::from_millis(PAUSE_MAX_MS);
         let table = self.node.ownership().table().full_version();
         let requests = self.successors.iter().map(|(successor, slots)| {
-            let (to, request) =
-                (successor.0, RpcRequest::PrepareHandOver { slots: slots.to_ranges(), table });
+            let to = successor.0;
+            let request = RpcRequest::PrepareHandOver { slots: slots.to_ranges(), table };
             async move {
                 match self.node.rpc().call(to, &request, &[], 2 * limit).await?.response {
                     RpcResponse::Done => Ok(()),
@@ -121,7 +121,8 @@ impl<'a> HandOver<'a> {
         change: TableChange,
         is_decided: impl Fn(&SlotTable) -> bool,
     ) -> Result<(), TransferError> {
-        let (ownership, tables) = (self.node.ownership(), self.node.tables());
+        let ownership = self.node.ownership();
+        let tables = self.node.tables();
         ownership.note_replicated(&self.slots);
         while !is_decided(&ownership.table()) {
             match tables.submit(change.clone()).await {
@@ -162,7 +163,8 @@ pub async fn run(node: Arc<Node>) {
 /// The in-sync members that can take own slots over. A slot goes to the member that the placement names, if possible.
 fn successors(node: &Node, table: &SlotTable) -> BTreeMap<Process, SlotSet> {
     let own = node.hub().cluster.router.served().without(&table.migrating_slots(|_| true));
-    let (mut successors, mut targets) = (BTreeMap::<Process, SlotSet>::new(), None);
+    let mut successors = BTreeMap::<Process, SlotSet>::new();
+    let mut targets = None;
     for slot in own.intersection(&table.slots_with_successor()).iter() {
         let target = targets.get_or_insert_with(|| table.target_owners())[usize::from(slot.number())];
         let target = table.members.get(usize::from(target)).map(|member| member.id);
@@ -180,7 +182,8 @@ async fn drain(hand_over: &HandOver<'_>, table: &SlotTable) -> Result<(), Transf
         slots.extend(set.to_ranges().into_iter().map(|(start, end)| (start, end, to.0)));
     }
     slots.sort_unstable();
-    let (node, known) = (hand_over.node, table.version);
+    let node = hand_over.node;
+    let known = table.version;
     let change = TableChange::HandOver { id: node.id(), incarnation: node.incarnation(), slots, known };
     let is_decided = |table: &SlotTable| {
         let undecided = table.slots_where(|range| range.decided_at <= known);

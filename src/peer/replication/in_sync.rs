@@ -144,7 +144,8 @@ impl InSyncSets {
         if table.full_version() == self.table.full_version() {
             return false;
         }
-        let (before, id) = (std::mem::replace(&mut self.table, Arc::clone(&table)), self.node.id());
+        let before = std::mem::replace(&mut self.table, Arc::clone(&table));
+        let id = self.node.id();
         let owned = table
             .current_member(id, self.node.incarnation())
             .map(|_| table.owned_slots(id))
@@ -155,7 +156,9 @@ impl InSyncSets {
             .intersection(&owned)
             .intersection(&self.owned);
         let changed = self.owned.union(&owned).without(&unchanged);
-        changed.iter().for_each(|slot| self.node.hub().replication.record_new_owner(slot));
+        for slot in changed.iter() {
+            self.node.hub().replication.record_new_owner(slot);
+        }
         let in_sync = table.owned_ranges(id).flat_map(|range| table.in_sync(range.start));
         let targets = table
             .migrations
@@ -179,7 +182,8 @@ impl InSyncSets {
             });
             self.node.streams().remove_slots(*process, &changed.union(&cancelled));
         }
-        (self.owned, self.planned) = (owned, None);
+        self.owned = owned;
+        self.planned = None;
         self.update_streams();
         true
     }
@@ -198,7 +202,8 @@ impl InSyncSets {
     }
 
     fn step(&mut self) {
-        let (now_ns, avoided) = (self.node.clock().mono_ns(), self.out_of_memory.len());
+        let now_ns = self.node.clock().mono_ns();
+        let avoided = self.out_of_memory.len();
         self.out_of_memory.retain(|_, until_ns| now_ns < *until_ns);
         self.planned.take_if(|_| self.out_of_memory.len() < avoided);
         let planned = self.planned.take().unwrap_or_else(|| self.plan());
@@ -247,8 +252,10 @@ impl InSyncSets {
 
     /// Makes replies wait for each replica in its in-sync slots, and in those that it should join and has a copy of.
     fn update_counted(&mut self) {
-        let (streams, replication) = (self.node.streams(), &self.node.hub().replication);
-        let (mut changed, mut awaited) = (SlotSet::default(), SlotSet::default());
+        let streams = self.node.streams();
+        let replication = &self.node.hub().replication;
+        let mut changed = SlotSet::default();
+        let mut awaited = SlotSet::default();
         for (process, replica) in &mut self.replicas {
             replica.is_stalled = streams.is_stalled(*process, self.node.local().lease_ns() / 2);
             let attached = streams.slots(*process);
@@ -264,8 +271,8 @@ impl InSyncSets {
                 changed.union(&counted.without(&replica.counted)).union(&replica.counted.without(&counted));
             awaited = awaited.union(&counted);
             let valid = counted.intersection(&attached);
-            (replica.ready, replica.waiting) =
-                (replica.ready.intersection(&valid), replica.waiting.intersection(&valid));
+            replica.ready = replica.ready.intersection(&valid);
+            replica.waiting = replica.waiting.intersection(&valid);
             replica.counted = counted;
         }
         replication
@@ -286,7 +293,9 @@ impl InSyncSets {
 
     /// Proposes the replicas that should leave the in-sync members of some slots, and those that can join.
     fn propose(&mut self) {
-        let (now_ns, mut changes, mut is_urgent) = (self.node.clock().mono_ns(), Vec::new(), false);
+        let now_ns = self.node.clock().mono_ns();
+        let mut changes = Vec::new();
+        let mut is_urgent = false;
         for (process, replica) in &self.replicas {
             let healthy =
                 if replica.is_stalled { SlotSet::default() } else { self.node.streams().slots(*process) };
@@ -315,8 +324,10 @@ impl InSyncSets {
             let replica = self.replicas.entry((change.replica, change.replica_incarnation)).or_default();
             replica.proposed = replica.proposed.union(&SlotSet::from_ranges(&change.slots));
         }
-        (self.proposed_on, self.proposed_ns) = (self.table.version, now_ns);
-        let (node, known) = (Arc::clone(&self.node), self.table.version);
+        self.proposed_on = self.table.version;
+        self.proposed_ns = now_ns;
+        let node = Arc::clone(&self.node);
+        let known = self.table.version;
         let change =
             TableChange::SetInSync { id: node.id(), incarnation: node.incarnation(), changes, known };
         self.proposal.spawn(async move {
@@ -346,7 +357,8 @@ impl InSyncSets {
 
     /// Whether a node is expected back with its copies, so that new ones would be needless.
     fn awaits_restart(&mut self) -> bool {
-        let (now_ns, Some(last)) = (self.node.clock().mono_ns(), self.table.restarting().last()) else {
+        let now_ns = self.node.clock().mono_ns();
+        let Some(last) = self.table.restarting().last() else {
             return false;
         };
         if self.grace.0 != last.removed_at {
@@ -362,7 +374,8 @@ impl InSyncSets {
         {
             return;
         }
-        let (hub, streams) = (self.node.hub(), self.node.streams());
+        let hub = self.node.hub();
+        let streams = self.node.streams();
         let copying = self.replicas.values().map(|replica| replica.batches.current());
         let mut free = copying.fold(hub.cluster.router.served(), |free, copying| free.without(copying));
         for (&process, replica) in &mut self.replicas {
@@ -383,9 +396,10 @@ impl InSyncSets {
     }
 
     fn end_copy(&mut self, process: Process, result: Result<(), TransferError>) {
-        let (Some(replica), now_ns) = (self.replicas.get_mut(&process), self.node.clock().mono_ns()) else {
+        let Some(replica) = self.replicas.get_mut(&process) else {
             return;
         };
+        let now_ns = self.node.clock().mono_ns();
         if matches!(result, Err(TransferError::NoRoom)) && replica.batches.current().len() == 1 {
             self.out_of_memory.insert(process.0, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
             self.planned = None;

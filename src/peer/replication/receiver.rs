@@ -289,9 +289,12 @@ impl ReplicaReceiver {
         if stream <= copies.stream {
             return Err("a later stream is open".to_owned());
         }
-        (copies.stream, copies.messages, copies.first_missing) = (stream, 0, 0);
+        copies.stream = stream;
+        copies.messages = 0;
+        copies.first_missing = 0;
         copies.units.clear();
-        let (wanted, kept) = (SlotSet::from_ranges(slots), SlotSet::from_ranges(kept));
+        let wanted = SlotSet::from_ranges(slots);
+        let kept = SlotSet::from_ranges(kept);
         let from = primary.process.0;
         let present = self.ownership.copies_of(from);
         let last_copy = primary.last_copy.load(Ordering::Relaxed);
@@ -366,7 +369,8 @@ impl ReplicaReceiver {
         stream: u64,
         mut queue: mpsc::Receiver<QueuedBlocks>,
     ) {
-        let (mut idle_ms, mut pressure_bytes) = (0, 0);
+        let mut idle_ms = 0;
+        let mut pressure_bytes = 0;
         loop {
             let wait_ms = if pressure_bytes > 0 { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
             let next = timeout(Duration::from_millis(wait_ms), queue.recv()).await;
@@ -382,7 +386,9 @@ impl ReplicaReceiver {
             };
             if let Err(Some(error)) = result {
                 let address = self.rpc.address(primary.process.0);
-                address.into_iter().for_each(|peer| self.rpc.pool().peer_errors().record(error, peer));
+                for peer in address {
+                    self.rpc.pool().peer_errors().record(error, peer);
+                }
             }
             let is_growing = self.hub.clock.mono_ns() < copies.pressure_until_ns;
             pressure_bytes = if is_growing { self.hub.keyspace.pressure_bytes() } else { 0 };
@@ -488,10 +494,13 @@ impl ReplicaReceiver {
             // The primary may not know yet that the slot has a new owner.
             return Err(Some(PeerError::ForeignSlot).filter(|_| !copies.promised.contains(slot)));
         }
-        let (is_split, mut in_unit) = (unit.len() > 1, None);
+        let is_split = unit.len() > 1;
+        let mut in_unit = None;
         for chunk in unit.iter_mut().map(std::mem::take) {
             let mut records = Vec::with_capacity(chunk.len());
-            blocks::changes(&chunk).flatten().for_each(|(_, change)| records.extend_from_slice(change));
+            for (_, change) in blocks::changes(&chunk).flatten() {
+                records.extend_from_slice(change);
+            }
             if in_unit.is_some() {
                 yield_to_others().await;
                 wait_for_shards(&self.hub.keyspace, shards).await;
@@ -524,8 +533,9 @@ impl ReplicaReceiver {
             steps += 1;
             let now_ms = self.hub.clock.wall_ms();
             let done = if import.is_long_step(&records) {
-                let (hub, mut moved, records) =
-                    (Arc::clone(&self.hub), std::mem::take(import), records.clone());
+                let hub = Arc::clone(&self.hub);
+                let mut moved = std::mem::take(import);
+                let records = records.clone();
                 let result;
                 (result, *import) =
                     run_blocking(move || (moved.apply(&hub.keyspace, &records, now_ms), moved)).await;

@@ -36,8 +36,10 @@ const RETRY_MS: u64 = 50;
 
 /// Seals the changes of all replicated slots.
 pub async fn seal_blocks(node: Arc<Node>) {
-    let (hub, streams) = (node.hub(), node.streams());
-    let (mut unsealed, mut changed_ns) = (UnsealedShards::default(), 0);
+    let hub = node.hub();
+    let streams = node.streams();
+    let mut unsealed = UnsealedShards::default();
+    let mut changed_ns = 0;
     loop {
         streams.wait_until_logging().await;
         if unsealed.unfinished == 0 {

@@ -118,7 +118,8 @@ impl Stream {
 
     /// Ends the present stream. Messages on their way do not count any more.
     pub fn close(&mut self) {
-        (self.is_open, self.opening) = (false, 0);
+        self.is_open = false;
+        self.opening = 0;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.split_block = None;
@@ -137,10 +138,16 @@ impl Stream {
             }
         }
         for position in self.shards.iter_mut().filter(|known| known.next != 0) {
-            (position.next, position.is_unit_open) = (position.applied + 1, false);
+            position.next = position.applied + 1;
+            position.is_unit_open = false;
         }
-        (0..self.shards.len()).for_each(|shard| self.report_applied(shard));
-        (self.number, self.is_open, self.credit, self.next_sequence) = (number, true, credit, 0);
+        for shard in 0..self.shards.len() {
+            self.report_applied(shard);
+        }
+        self.number = number;
+        self.is_open = true;
+        self.credit = credit;
+        self.next_sequence = 0;
     }
 
     /// Removes slots from the stream.
@@ -168,7 +175,9 @@ impl Stream {
 
     /// Sends held blocks, without those of the slots that were to join.
     pub fn release(&mut self) {
-        self.shards.iter_mut().for_each(|position| position.held = None);
+        for position in self.shards.iter_mut() {
+            position.held = None;
+        }
     }
 
     /// Adds slots of which the replica has a copy up to the held blocks. Returns false while earlier blocks are
@@ -184,7 +193,8 @@ impl Stream {
             let position = &mut self.shards[shard];
             if let Some(first) = position.held.take() {
                 if position.next == 0 {
-                    (position.next, position.applied) = (first, first - 1);
+                    position.next = first;
+                    position.applied = first - 1;
                 }
                 self.report_applied(shard);
             }
@@ -254,9 +264,9 @@ impl Stream {
     pub fn excuse(&mut self, paused_ns: u64, now_ns: u64) {
         if !std::mem::replace(&mut self.is_excused, true) {
             let times = self.in_flight.iter_mut().map(|message| &mut message.sent_ns);
-            times
-                .chain([&mut self.progress_ns, &mut self.checkpoint.1])
-                .for_each(|time| *time = now_ns.min(*time + paused_ns));
+            for time in times.chain([&mut self.progress_ns, &mut self.checkpoint.1]) {
+                *time = now_ns.min(*time + paused_ns);
+            }
         }
     }
 
@@ -364,7 +374,8 @@ impl Stream {
             put_change(slot, record, payload);
             payload.len() < MESSAGE_BYTES
         });
-        let (number, ends_unit) = (reader.block().number, is_complete && reader.block().ends_unit);
+        let number = reader.block().number;
+        let ends_unit = is_complete && reader.block().ends_unit;
         self.split_block = (!is_complete).then_some((shard, reader));
         let position = &mut self.shards[shard];
         position.next = number + 1;
@@ -385,7 +396,8 @@ impl Stream {
             let Some(message) = self.in_flight.pop_front() else { break };
             self.in_flight_bytes -= message.bytes;
             self.count_applied(&message.blocks);
-            (self.progress_ns, self.is_caught_up) = (now_ns, self.in_flight.is_empty());
+            self.progress_ns = now_ns;
+            self.is_caught_up = self.in_flight.is_empty();
             self.is_excused = false;
         }
         self.credit = credit;
@@ -405,7 +417,9 @@ impl Stream {
         let lacking =
             counted.without(&self.slots).iter().fold(0, |shards, slot| shards | 1 << shard_of(slot));
         if std::mem::replace(&mut self.lacking, lacking) != lacking {
-            (0..self.shards.len()).for_each(|shard| self.report_applied(shard));
+            for shard in 0..self.shards.len() {
+                self.report_applied(shard);
+            }
         }
     }
 
@@ -476,7 +490,8 @@ mod tests {
             let value = vec![b'v'; length];
             let mut shard = self.keyspace.lock(0);
             let db = shard.db(0);
-            let (found, value) = (db.peek(&key), NewString { bytes: &value, raw: false });
+            let found = db.peek(&key);
+            let value = NewString { bytes: &value, raw: false };
             db.set_string(&key, found, value, ExpiryUpdate::Clear, 0).expect("room");
             shard.seal().expect("a change").number
         }
@@ -488,7 +503,8 @@ mod tests {
         /// Sends the next message. The replica receives it, unless it is lost. Returns the length of its
         /// payload.
         fn send(&mut self, is_lost: bool) -> Option<usize> {
-            let (sealed, mut payload) = ([self.sealed()], Vec::new());
+            let sealed = [self.sealed()];
+            let mut payload = Vec::new();
             let sequence = self.stream.next_sequence;
             self.stream.next_message(&self.keyspace, &sealed, self.now_ns, &mut payload).then_some(())?;
             if !is_lost {
@@ -516,7 +532,8 @@ mod tests {
         }
 
         fn reopen(&mut self) {
-            let (slots, blocks) = (self.stream.slots.clone(), self.applied.map(|number| (0, number)));
+            let slots = self.stream.slots.clone();
+            let blocks = self.applied.map(|number| (0, number));
             self.stream.open(self.stream.number + 1, &slots, blocks.as_slice(), CREDIT);
             self.messages = 0;
         }
@@ -588,7 +605,9 @@ mod tests {
     fn no_block_counts_while_the_replica_lacks_a_counted_slot() {
         let mut scene = Scene::new();
         let mut counted = SlotSet::default();
-        scene.slots.iter().for_each(|slot| counted.insert(*slot));
+        for slot in scene.slots.iter() {
+            counted.insert(*slot);
+        }
         scene.stream.set_counted(&counted, |_| 0);
         let block = scene.write("a", 1);
         assert!(scene.send(false).is_some());

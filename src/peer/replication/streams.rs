@@ -68,7 +68,9 @@ impl StreamsState {
         let paused_ns = now_ns.saturating_sub(self.seen_ns);
         self.seen_ns = now_ns;
         if paused_ns > SUSPENDED_MS * 1_000_000 {
-            self.streams.values_mut().for_each(|(stream, _)| stream.excuse(paused_ns, now_ns));
+            for (stream, _) in self.streams.values_mut() {
+                stream.excuse(paused_ns, now_ns);
+            }
         }
     }
 }
@@ -119,7 +121,8 @@ impl ReplicaStreams {
 
     /// Ends the streams to all other processes than these, and returns those that have no stream yet.
     pub fn set_replicas(&self, replicas: &[Process]) -> Vec<Process> {
-        let (mut state, now_ns) = (self.state.lock(), self.hub.clock.mono_ns());
+        let mut state = self.state.lock();
+        let now_ns = self.hub.clock.mono_ns();
         let before = state.streams.len();
         state.streams.retain(|id, (stream, wake)| {
             let is_current = replicas.contains(&(*id, stream.incarnation));
@@ -236,7 +239,8 @@ impl ReplicaStreams {
     /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream without responses is
     /// closed instead.
     pub fn next_message(&self, to: Process, out: &mut Vec<u8>) -> bool {
-        let (keyspace, now_ns) = (&self.hub.keyspace, self.hub.clock.mono_ns());
+        let keyspace = &self.hub.keyspace;
+        let now_ns = self.hub.clock.mono_ns();
         self.state.lock().note_time(now_ns);
         self.with_stream(to, |(stream, sealed, _)| {
             let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
@@ -310,12 +314,14 @@ impl ReplicaStreams {
 
     /// Seals the changes of these shards, given as bits, and wakes the tasks that send them.
     pub fn seal(&self, shards: u64) -> UnsealedShards {
-        let (mut state, keyspace) = (self.state.lock(), &self.hub.keyspace);
+        let mut state = self.state.lock();
+        let keyspace = &self.hub.keyspace;
         state.note_time(self.hub.clock.mono_ns());
         let StreamsState { streams, sealed, backlog, unreleased, .. } = &mut *state;
         // Applied blocks are released here, too.
         let shards = shards | *unreleased;
-        let (mut unsealed, mut has_changes) = (UnsealedShards::default(), false);
+        let mut unsealed = UnsealedShards::default();
+        let mut has_changes = false;
         for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
             let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
             let Some(mut guard) = guard.filter(|_| keyspace.reserved_shards() >> shard & 1 == 0) else {
@@ -330,7 +336,8 @@ impl ReplicaStreams {
             // Another thread may have sealed blocks, and the log may have dropped its changes.
             let end = guard.open_block();
             if end > sealed[shard] {
-                (sealed[shard], has_changes) = (end, true);
+                sealed[shard] = end;
+                has_changes = true;
             }
             let needed =
                 streams.values().filter_map(|(stream, _)| stream.first_needed(shard)).min().unwrap_or(end);
@@ -346,7 +353,9 @@ impl ReplicaStreams {
             *unreleased = *unreleased & !(1 << shard) | u64::from(needed < end) << shard;
         }
         if has_changes {
-            streams.values().for_each(|(_, wake)| wake.notify_one());
+            for (_, wake) in streams.values() {
+                wake.notify_one();
+            }
         }
         unsealed
     }
@@ -368,7 +377,8 @@ impl ReplicaStreams {
     /// Begins the log of slots that this node has taken over and does not serve yet. The `replicas` have the same keys
     /// in their slots, so their streams continue without a copy.
     pub fn adopt(&self, slots: &SlotSet, replicas: &[(Process, SlotSet)]) {
-        let (keyspace, mut first) = (&self.hub.keyspace, Vec::new());
+        let keyspace = &self.hub.keyspace;
+        let mut first = Vec::new();
         for (shard, numbers) in self.by_shard(slots) {
             first.push((shard, keyspace.lock(shard).log_slots(&numbers)));
         }
@@ -384,18 +394,24 @@ impl ReplicaStreams {
     /// Records that slots are logged from the blocks in `first` on: shards and numbers.
     fn note_logged(&self, slots: &SlotSet, first: &[(usize, u64)]) {
         let mut state = self.state.lock();
-        first.iter().for_each(|&(shard, first)| state.sealed[shard] = state.sealed[shard].max(first));
+        for &(shard, first) in first.iter() {
+            state.sealed[shard] = state.sealed[shard].max(first);
+        }
         state.logged = state.logged.union(slots);
         self.is_logging.send_replace(true);
         // Earlier blocks may have been sealed just now.
-        state.streams.values().for_each(|(_, wake)| wake.notify_one());
+        for (_, wake) in state.streams.values() {
+            wake.notify_one();
+        }
     }
 
     /// The shards of some slots, each with the numbers that the slots have there.
     fn by_shard(&self, slots: &SlotSet) -> impl Iterator<Item = (usize, Vec<u32>)> + use<> {
         let shard_map = self.hub.keyspace.shard_map();
         let mut shards = vec![Vec::new(); shard_map.shards()];
-        slots.iter().for_each(|slot| shards[shard_map.shard_of(slot)].push(shard_map.slot_in_shard(slot)));
+        for slot in slots.iter() {
+            shards[shard_map.shard_of(slot)].push(shard_map.slot_in_shard(slot));
+        }
         shards.into_iter().enumerate().filter(|(_, numbers)| !numbers.is_empty())
     }
 

@@ -44,7 +44,9 @@ impl SlotLossNotifier {
     /// Notifies the clients of lost slots. No command may run in these slots any more.
     pub fn notify_lost(&self, slots: &SlotSet) {
         let mut pending = self.slots.lock();
-        slots.iter().for_each(|slot| pending.lost.insert(slot));
+        for slot in slots.iter() {
+            pending.lost.insert(slot);
+        }
         drop(pending);
         self.wake.notify_one();
     }
@@ -52,7 +54,9 @@ impl SlotLossNotifier {
     /// Makes blocked clients retry: a push just before the pause of these slots may not have reached them.
     pub fn notify_resumed(&self, slots: &SlotSet) {
         let mut pending = self.slots.lock();
-        slots.iter().for_each(|slot| pending.resumed.insert(slot));
+        for slot in slots.iter() {
+            pending.resumed.insert(slot);
+        }
         drop(pending);
         self.wake.notify_one();
     }
@@ -80,7 +84,9 @@ pub async fn run(hub: Arc<Hub>, notifier: Arc<SlotLossNotifier>) {
 
 async fn wake_blocked(hub: &Hub, is_affected: impl Fn(&[u8]) -> bool) {
     for batch in hub.clients.blocked.waiters_on_keys(is_affected).chunks(CLIENTS_PER_BATCH) {
-        batch.iter().for_each(|waiter| waiter.request_retry());
+        for waiter in batch.iter() {
+            waiter.request_retry();
+        }
         sleep(Duration::from_millis(PAUSE_MS)).await;
     }
 }

@@ -28,9 +28,9 @@ impl Copies {
     /// Turns the copy of a slot into the node's own keys. Returns whether there was one.
     pub fn take(&mut self, slot: Slot) -> bool {
         let is_complete = self.complete.contains(slot);
-        [&mut self.followed, &mut self.complete, &mut self.arriving]
-            .into_iter()
-            .for_each(|set| set.remove(slot));
+        for set in [&mut self.followed, &mut self.complete, &mut self.arriving] {
+            set.remove(slot);
+        }
         is_complete
     }
 }

@@ -38,13 +38,16 @@ impl SlotOwnership {
         lost: &SlotSet,
         stale: &SlotSet,
     ) {
-        let (table, id) = (Arc::clone(&state.view.table), self.process.0);
-        let (mut unchanged, mut continued) = (SlotSet::default(), SlotSet::default());
+        let table = Arc::clone(&state.view.table);
+        let id = self.process.0;
+        let mut unchanged = SlotSet::default();
+        let mut continued = SlotSet::default();
         // A recovery may continue from an older table, which does not know all later owners.
         for range in table.ranges.iter().filter(|_| table.generation == before.generation) {
             let earlier = &before.ranges[before.ranges.partition_point(|old| old.end < range.start)..];
             for old in earlier.iter().take_while(|old| old.start <= range.end) {
-                let (start, end) = (old.start.max(range.start), old.end.min(range.end));
+                let start = old.start.max(range.start);
+                let end = old.end.min(range.end);
                 if old.epoch == range.epoch {
                     unchanged.insert_range(start, end);
                 } else if range.continues != 0 {
@@ -53,10 +56,14 @@ impl SlotOwnership {
                 }
             }
         }
-        let (owned, in_sync, copies) = (table.owned_slots(id), table.in_sync_slots(id), &mut state.copies);
+        let owned = table.owned_slots(id);
+        let in_sync = table.in_sync_slots(id);
+        let copies = &mut state.copies;
         let continued = continued.intersection(&owned.union(&in_sync));
         let demoted = lost.intersection(&continued);
-        demoted.iter().for_each(|slot| self.hub.keyspace.follow_slot(slot, true));
+        for slot in demoted.iter() {
+            self.hub.keyspace.follow_slot(slot, true);
+        }
         copies.followed = copies.followed.union(&demoted);
         copies.complete = copies.complete.union(&demoted);
         let carried = copies.complete.intersection(&continued);
@@ -94,7 +101,8 @@ impl SlotOwnership {
     /// Tells the router which copies clients may read, and which slots are about to be served here. Call it after
     /// each change of the copies.
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
-        let (router, copies) = (&self.hub.cluster.router, &mut state.copies);
+        let router = &self.hub.cluster.router;
+        let copies = &mut state.copies;
         copies.revision += 1;
         let in_sync = state.view.table.in_sync_slots(self.process.0);
         router.set_copies(&copies.complete.intersection(&in_sync).without(&copies.in_unit));
@@ -140,7 +148,8 @@ impl SlotOwnership {
     /// Whether there is room for copies of slots that need `growth_bytes`. If not, some outdated copies of other slots
     /// are purged. Outdated copies only speed up a later transfer, so they must not block this one.
     pub fn admits_copies(&self, slots: &SlotSet, growth_bytes: u64) -> bool {
-        let (mut state, keyspace) = (self.state.lock(), &self.hub.keyspace);
+        let mut state = self.state.lock();
+        let keyspace = &self.hub.keyspace;
         let copies = &state.copies;
         let stored = copies.followed.union(&copies.outdated).len() as u64;
         let missing = (copies.planned.len() as u64).saturating_sub(stored);
@@ -165,7 +174,8 @@ impl SlotOwnership {
     pub fn begin_copies(&self, primary: NodeId, slots: &SlotSet, completes_copy: bool) -> Option<SlotSet> {
         let mut state = self.state.lock();
         self.drop_flushed_copies(&mut state);
-        let (table, keyspace) = (&state.view.table, &self.hub.keyspace);
+        let table = &state.view.table;
+        let keyspace = &self.hub.keyspace;
         let busy = table.in_sync_slots(self.process.0).union(&state.copies.in_unit);
         if primary == self.process.0 || !slots.is_subset(&table.owned_slots(primary).without(&busy)) {
             return None;
@@ -196,7 +206,8 @@ impl SlotOwnership {
 
     /// The copies of the slots that a node owns by the current table.
     pub fn copies_of(&self, primary: NodeId) -> CopiesOf {
-        let (revision, state) = (self.copies_revision(), self.state.lock());
+        let revision = self.copies_revision();
+        let state = self.state.lock();
         let followed = state.copies.followed.intersection(&state.view.table.owned_slots(primary));
         CopiesOf { revision, complete: state.copies.complete.intersection(&followed), followed }
     }
@@ -211,7 +222,8 @@ impl SlotOwnership {
     /// Ends the copies of a primary's slots except the `kept` ones, because it does not send their changes any more.
     /// Copies also stay while this node may still become their owner.
     pub fn release_copies(&self, primary: NodeId, kept: &SlotSet) {
-        let (followed, mut state) = (self.copies_of(primary).followed, self.state.lock());
+        let followed = self.copies_of(primary).followed;
+        let mut state = self.state.lock();
         let needed = state.view.table.in_sync_slots(self.process.0).union(&state.copies.arriving);
         self.retire(&mut state, &followed.without(kept).without(&needed));
         self.publish_copies(&mut state);

@@ -153,7 +153,9 @@ impl SlotOwnership {
             self.hub.replication.record_failover();
         }
         // DBSIZE and SCAN must not show stale keys until they are purged.
-        lost.iter().for_each(|slot| self.hub.keyspace.hide_slot(slot));
+        for slot in lost.iter() {
+            self.hub.keyspace.hide_slot(slot);
+        }
         if !lost.is_empty() {
             self.hub.keyspace.invalidate_watched(|slot| lost.contains(slot));
         }
@@ -184,7 +186,8 @@ impl SlotOwnership {
     /// are not stale while the table names them as the old copy of this process.
     fn revoke(&self, state: &mut OwnershipState, view: &RoutingView) -> (SlotSet, SlotSet) {
         let (id, incarnation) = self.process;
-        let (mut lost, mut stale) = (SlotSet::default(), SlotSet::default());
+        let mut lost = SlotSet::default();
+        let mut stale = SlotSet::default();
         let mut present = vec![0; SLOT_COUNT];
         for range in view.table.owned_ranges(id) {
             present[range.numbers()].fill(range.epoch);
@@ -233,7 +236,8 @@ impl SlotOwnership {
     /// Takes over slots whose keys are in place: empty ones, those that no process has served since this one, and
     /// those of which this node has a complete copy. Returns all slots that this node may serve.
     pub(super) fn acquire(&self, state: &mut OwnershipState) -> SlotSet {
-        let (view, mut ready) = (Arc::clone(&state.view), SlotSet::default());
+        let view = Arc::clone(&state.view);
+        let mut ready = SlotSet::default();
         let busy = state.dirty.union(&state.copies.in_unit);
         for range in view.table.owned_ranges(self.process.0) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
@@ -250,7 +254,8 @@ impl SlotOwnership {
     }
 
     fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange) {
-        let (keyspace, number) = (&self.hub.keyspace, usize::from(slot.number()));
+        let keyspace = &self.hub.keyspace;
+        let number = usize::from(slot.number());
         state.epochs[number] = range.epoch;
         let has_copy = state.copies.take(slot);
         let is_kept = std::mem::take(&mut state.kept[number]) != 0;
@@ -325,7 +330,9 @@ impl SlotOwnership {
         if !slots.iter().all(|slot| served.contains(slot)) {
             return false;
         }
-        slots.iter().for_each(|slot| state.paused.insert(slot));
+        for slot in slots.iter() {
+            state.paused.insert(slot);
+        }
         self.hub.cluster.router.set_has_paused_slots(true);
         self.stop_serving(slots);
         self.suspend_eviction(slots, true);
@@ -335,7 +342,9 @@ impl SlotOwnership {
     /// Records that all in-sync members have every write of paused slots, so that none is lost with the slots.
     pub fn note_replicated(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        slots.iter().for_each(|slot| state.replicated.insert(slot));
+        for slot in slots.iter() {
+            state.replicated.insert(slot);
+        }
     }
 
     /// Ends the pause of slots. This node serves those that it still owns.

@@ -16,7 +16,8 @@ impl SlotOwnership {
     pub fn save(&self) -> (SavedNode, SlotSet) {
         let mut state = self.state.lock();
         self.drop_flushed_copies(&mut state);
-        let (table, copies) = (&state.view.table, &state.copies);
+        let table = &state.view.table;
+        let copies = &state.copies;
         let is_owned = |slot: &Slot| state.epochs[usize::from(slot.number())] != 0;
         let kept: Vec<(u16, u64)> =
             (0..).zip(state.kept.iter().copied()).filter(|(_, epoch)| *epoch != 0).collect();
@@ -43,15 +44,16 @@ impl SlotOwnership {
     /// Takes over the state of an earlier process whose keys are loaded. Call it before any other table is installed.
     /// If the state is that of another node or cluster, it purges the keys and returns false.
     pub fn restore(&self, saved: &SavedNode) -> bool {
-        let (keyspace, owned) = (&self.hub.keyspace, saved.table.owned_slots(saved.id));
+        let keyspace = &self.hub.keyspace;
+        let owned = saved.table.owned_slots(saved.id);
         let is_own = saved.id == self.process.0 && saved.incarnation < self.process.1;
         let is_restored = is_own && self.install(Arc::new(saved.table.clone()));
         let mut state = self.state.lock();
         let others = if is_restored { SlotSet::all().without(&owned) } else { SlotSet::all() };
-        others.iter().filter(|slot| keyspace.slot_len(*slot) > 0).for_each(|slot| {
+        for slot in others.iter().filter(|slot| keyspace.slot_len(*slot) > 0) {
             keyspace.hide_slot(slot);
             state.dirty.insert(slot);
-        });
+        }
         self.has_dirty_slots.notify_one();
         if !is_restored {
             return false;
@@ -69,10 +71,13 @@ impl SlotOwnership {
         let [complete, outdated] =
             [&saved.complete, &saved.outdated].map(|slots| SlotSet::from_ranges(slots).intersection(&others));
         let copies = complete.union(&outdated);
-        copies.iter().for_each(|slot| keyspace.follow_slot(slot, true));
+        for slot in copies.iter() {
+            keyspace.follow_slot(slot, true);
+        }
         state.dirty = state.dirty.without(&copies);
-        (state.copies.followed, state.copies.complete, state.copies.outdated) =
-            (complete.clone(), complete, outdated);
+        state.copies.followed = complete.clone();
+        state.copies.complete = complete;
+        state.copies.outdated = outdated;
         self.publish_copies(&mut state);
         self.restore_removals(saved);
         true
@@ -80,7 +85,8 @@ impl SlotOwnership {
 
     /// The saved table has begun a new record in each slot with an old copy. Only a saved record is complete.
     fn restore_removals(&self, saved: &SavedNode) {
-        let (keyspace, recording) = (&self.hub.keyspace, SlotSet::from_ranges(&saved.recording));
+        let keyspace = &self.hub.keyspace;
+        let recording = SlotSet::from_ranges(&saved.recording);
         keyspace.retain_removals(|slot| recording.contains(slot));
         for key in saved.removals.iter().map(|name| keyspace.shard_map().key(name)) {
             keyspace.lock(key.shard).note_missed_delete(&key, 0);

@@ -222,14 +222,16 @@ impl InboundReader<'_> {
             return self.reply(MessageKind::Busy, id).await;
         };
         let serving = self.handler.call(&self.peer, body);
-        let (replies, backlog) = (self.replies.clone(), self.backlog.clone());
+        let replies = self.replies.clone();
+        let backlog = self.backlog.clone();
         let body_max_bytes = self.peer.class.body_max_bytes();
         tokio::spawn(async move {
             let mut body = serving.await;
             let mut kind = MessageKind::Reply;
             if body.len() > body_max_bytes {
                 error!(bytes = body.len(), "dropped a reply to a peer: too long");
-                (kind, body) = (MessageKind::Busy, Vec::new());
+                kind = MessageKind::Busy;
+                body = Vec::new();
             }
             let _queued = backlog.queue(body.len());
             // After the end of the connection no peer waits for the reply.

@@ -132,7 +132,8 @@ pub fn stretch(secret: &str, cluster_name: &str) -> Vec<u8> {
     if secret.len() == 64 && secret.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return secret.into();
     }
-    let (mut key, salt) = (vec![0; 32], format!("larder cluster-secret {cluster_name}"));
+    let mut key = vec![0; 32];
+    let salt = format!("larder cluster-secret {cluster_name}");
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, salt.as_bytes(), secret.as_bytes(), &mut key);
     key
 }

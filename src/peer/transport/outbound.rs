@@ -198,7 +198,8 @@ impl OutboundConnection<'_> {
         };
         let has_received = self.receiver.has_received();
         let has_lasted = AtomicBool::new(false);
-        let (peer_id, key) = (self.peer.node_id, self.sender.key());
+        let peer_id = self.peer.node_id;
+        let key = self.sender.key();
         let sending = OutboundWriter {
             shared: &shared,
             peer_id,
@@ -349,7 +350,9 @@ async fn monitor_liveness(
     has_lasted: &AtomicBool,
 ) -> DisconnectReason {
     let mut ticks = interval(Duration::from_millis(PEER_TICK_MS));
-    let (mut silent_ms, mut quiet_ms, mut idle_ms) = (0, 0, 0);
+    let mut silent_ms = 0;
+    let mut quiet_ms = 0;
+    let mut idle_ms = 0;
     ticks.tick().await;
     loop {
         ticks.tick().await;
@@ -364,7 +367,8 @@ async fn monitor_liveness(
         quiet_ms += PEER_TICK_MS;
         if has_received.swap(false, Ordering::Relaxed) {
             has_lasted.store(true, Ordering::Relaxed);
-            (silent_ms, quiet_ms) = (0, 0);
+            silent_ms = 0;
+            quiet_ms = 0;
         } else if is_waiting || is_doubted || is_used && quiet_ms >= PEER_PROBE_AFTER_MS || silent_ms > 0 {
             silent_ms += PEER_TICK_MS;
             shared.ping.notify_one();
@@ -395,7 +399,8 @@ mod tests {
 
     /// Number of pings on a connection in constant use, or `None` if the connection ends.
     async fn pings(shared: &Shared, is_answered: bool) -> Option<u64> {
-        let (has_received, has_lasted) = (AtomicBool::new(true), AtomicBool::new(false));
+        let has_received = AtomicBool::new(true);
+        let has_lasted = AtomicBool::new(false);
         let pings = Cell::new(0);
         let using = async {
             loop {

@@ -96,8 +96,8 @@ impl KeysArgv {
     /// # Errors
     /// Out of memory.
     pub fn new(lua: &Lua, globals: &Table) -> Result<Self, Error> {
-        let (keys, argv) =
-            (ArgumentTable::new(lua, globals, "KEYS")?, ArgumentTable::new(lua, globals, "ARGV")?);
+        let keys = ArgumentTable::new(lua, globals, "KEYS")?;
+        let argv = ArgumentTable::new(lua, globals, "ARGV")?;
         Ok(Self { globals: globals.clone(), keys, argv, runs: 0 })
     }
 

@@ -79,7 +79,8 @@ impl LuaReplyWriter<'_> {
             self.put(value);
             return;
         }
-        let (mut stack, mut depth): (Vec<TableWalk>, usize) = (Vec::new(), 0);
+        let mut stack: Vec<TableWalk> = Vec::new();
+        let mut depth: usize = 0;
         let mut next = Some(value);
         loop {
             if let Some(value) = next.take() {

@@ -143,7 +143,8 @@ impl<'a> ReplyReader<'a> {
     }
 
     fn status(&mut self) -> Result<Value, Error> {
-        let (line, common) = (self.line(), self.common);
+        let line = self.line();
+        let common = self.common;
         let table = match line {
             b"OK" => self.lua.create_table_from([(&common.ok, &common.ok_status)]),
             _ => self.lua.create_table_from([(&common.ok, self.lua.create_string(line)?)]),

@@ -81,7 +81,8 @@ fn run_on(engine: &mut Engine, host: &mut MockHost, source: &str, proto: Proto) 
         Ok(script) => script,
         Err(error) => return Err(Failure::new(error)),
     };
-    let (keys, argv) = (OwnedArgs::from_slices(&["k1", "k2"]), OwnedArgs::from_slices(&["a1"]));
+    let keys = OwnedArgs::from_slices(&["k1", "k2"]);
+    let argv = OwnedArgs::from_slices(&["a1"]);
     let run = RunInput { name: "sha", keys: keys.as_args(), argv: argv.as_args() };
     let returned = engine.run(host, &script, run)?;
     let mut reply = Reply::new(proto);

@@ -32,7 +32,8 @@ pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, String> {
     // As in C, a NUL ends the text.
     let end = memchr::memchr2(b'\n', 0, source).filter(|end| source[*end] == b'\n' && *end <= LINE_MAX_BYTES);
     let (line, code) = source.split_at(end.ok_or(INVALID)?);
-    let (mut bytes, mut ranges) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut ranges = Vec::new();
     inline::split(line, &mut bytes, &mut ranges).map_err(|_| INVALID)?;
     let words = Args::new(&bytes, &ranges);
     let engine = words.get(0).and_then(|word| word.get(2..)).ok_or(INVALID)?;

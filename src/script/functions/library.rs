@@ -101,7 +101,9 @@ impl FunctionInterpreter {
     /// Removes functions by number.
     pub fn unregister(&mut self, numbers: impl Iterator<Item = i64>) {
         let mut functions = self.registry.functions.borrow_mut();
-        numbers.for_each(|number| functions.remove(number));
+        for number in numbers {
+            functions.remove(number);
+        }
     }
 
     /// The function with this number, ready for [`Engine::run`]; `None` if it was unregistered.
@@ -203,7 +205,10 @@ impl RegisterCall<'_> {
 
     /// Parses `register_function{function_name=…, callback=…, …}`.
     fn named_arguments(&self, arguments: &Table) -> Result<FunctionDraft, Error> {
-        let (mut name, mut description, mut function, mut flags) = (None, None, None, ScriptFlags::default());
+        let mut name = None;
+        let mut description = None;
+        let mut function = None;
+        let mut flags = ScriptFlags::default();
         for pair in arguments.pairs::<Value, Value>() {
             let (key, value) = pair?;
             let key = self.text(&key, "named argument key given to @ is not a string")?;

@@ -175,7 +175,10 @@ impl<'a> Matcher<'a> {
                 (b'(', _) => return self.start_capture(at, item + 1, Capture::Open(at)),
                 (b')', _) => return self.end_capture(at, item + 1),
                 (ESCAPE, b'b') => match self.match_balance(at, item + 2)? {
-                    Some(end) => (at, item) = (end, item + 4),
+                    Some(end) => {
+                        at = end;
+                        item += 4;
+                    }
                     None => return Ok(None),
                 },
                 (ESCAPE, b'f') => match self.match_frontier(at, item + 2)? {
@@ -183,7 +186,10 @@ impl<'a> Matcher<'a> {
                     None => return Ok(None),
                 },
                 (ESCAPE, digit @ b'0'..=b'9') => match self.match_capture(at, digit)? {
-                    Some(end) => (at, item) = (end, item + 2),
+                    Some(end) => {
+                        at = end;
+                        item += 2;
+                    }
                     None => return Ok(None),
                 },
                 (b'$', _) if item + 1 == self.pattern.len() => {
@@ -203,7 +209,10 @@ impl<'a> Matcher<'a> {
                         b'+' => return if single { self.max_expand(at + 1, item, end) } else { Ok(None) },
                         b'-' => return self.min_expand(at, item, end),
                         _ if !single => return Ok(None),
-                        _ => (at, item) = (at + 1, end),
+                        _ => {
+                            at += 1;
+                            item = end;
+                        }
                     }
                 }
             }
@@ -271,7 +280,8 @@ impl<'a> Matcher<'a> {
             None | Some(Capture::Open(_)) => Err(MatchError::Malformed("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Text(start, end)) => {
-                let (text, rest) = (&self.subject[*start..*end], &self.subject[at..]);
+                let text = &self.subject[*start..*end];
+                let rest = &self.subject[at..];
                 Ok(rest.starts_with(text).then_some(at + text.len()))
             }
         }
@@ -279,7 +289,8 @@ impl<'a> Matcher<'a> {
 
     /// `%bxy`: balanced text between `x` and `y`.
     fn match_balance(&mut self, at: usize, item: usize) -> MatchResult {
-        let (open, close) = (self.byte(item), self.byte(item + 1));
+        let open = self.byte(item);
+        let close = self.byte(item + 1);
         if open == 0 || close == 0 {
             return Err(MatchError::Malformed("unbalanced pattern"));
         }

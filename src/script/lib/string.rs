@@ -112,9 +112,11 @@ fn search(lua: &Lua, bridge: &Rc<HostBridge>, args: &[Value], find: bool) -> Res
 fn gmatch_iterator(lua: &Lua, bridge: &Rc<HostBridge>, args: &[Value]) -> Result<Function, Error> {
     let subject = string_value(lua, args, 0, "gmatch")?;
     let pattern = string_value(lua, args, 1, "gmatch")?;
-    let (bridge, at) = (Rc::clone(bridge), Cell::new(0));
+    let bridge = Rc::clone(bridge);
+    let at = Cell::new(0);
     lua.create_function(move |lua, ()| {
-        let (subject, pattern) = (subject.as_bytes(), pattern.as_bytes());
+        let subject = subject.as_bytes();
+        let pattern = pattern.as_bytes();
         if at.get() > subject.len() {
             return Ok(Variadic::new());
         }
@@ -181,7 +183,8 @@ pub fn substitute(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Function, Error>
     let bridge = Rc::clone(bridge);
     lua.create_function(move |lua, args: Variadic<Value>| {
         let substitution = Rc::new(RefCell::new(begin_substitution(lua, &args)?));
-        let (own, bridge) = (Rc::clone(&substitution), Rc::clone(&bridge));
+        let own = Rc::clone(&substitution);
+        let bridge = Rc::clone(&bridge);
         let step = lua.create_function(move |lua, replacement: Value| {
             let mut substitution = own.borrow_mut();
             substitution.replace(lua, replacement)?;
@@ -225,7 +228,8 @@ impl Substitution {
             self.end();
             return Ok(None);
         }
-        let (at, result) = (&mut self.at, &mut self.result);
+        let at = &mut self.at;
+        let result = &mut self.result;
         let found = matching(lua, bridge, (&self.subject, &self.pattern, true), |matcher| {
             loop {
                 if let Some(end) = matcher.match_at(*at)? {

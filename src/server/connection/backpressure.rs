@@ -83,8 +83,11 @@ impl Connection {
     pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
         worker.hub.clients.evict_client(&self.guard.client, reply.pending_bytes());
         reply.discard();
-        self.pipeline.iter_mut().for_each(|pipeline| pipeline.discard_batch());
-        (self.held, self.state) = (None, ConnectionState::Aborted);
+        for pipeline in self.pipeline.iter_mut() {
+            pipeline.discard_batch();
+        }
+        self.held = None;
+        self.state = ConnectionState::Aborted;
     }
 
     /// Whether the connection keeps a buffer or a transaction while it waits, or did so the last time.
@@ -103,7 +106,8 @@ impl Connection {
         self.publish_input_size();
         self.use_certificate(worker);
         let limit_bytes = worker.state.config().clients_limit_bytes();
-        let (client, is_in_handshake) = (&self.guard.client, self.stream.is_in_handshake());
+        let client = &self.guard.client;
+        let is_in_handshake = self.stream.is_in_handshake();
         client.set(flag::HANDSHAKE, is_in_handshake);
         self.must_report = worker.hub.count_client_memory(client, limit_bytes) || is_in_handshake;
     }

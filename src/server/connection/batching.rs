@@ -62,7 +62,8 @@ impl ReadBatch {
             self.unbatched_reads.set(self.unbatched_reads.get() - 1);
             return None;
         }
-        let (start, end) = (self.used.get(), self.used.get() + input.len());
+        let start = self.used.get();
+        let end = self.used.get() + input.len();
         self.bytes.borrow_mut().get_mut(start..end)?.copy_from_slice(input);
         self.used.set(end);
         self.pending.set(self.pending.get() + 1);
@@ -120,7 +121,9 @@ mod tests {
             assert!(batch.add(&[1; BATCHING_REQUEST_MAX_BYTES]).is_some());
         }
         assert!(batch.add(&[1; BATCHING_REQUEST_MAX_BYTES]).is_none());
-        (0..limit).for_each(|_| batch.release());
+        for _ in 0..limit {
+            batch.release();
+        }
         assert!(batch.add(&[1]).is_some(), "the buffer is free again");
     }
 

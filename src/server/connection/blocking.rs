@@ -37,8 +37,10 @@ impl Connection {
     /// Blocks the client: parks its session and the request that was just executed.
     #[cold]
     pub(super) fn block(&mut self, worker: &mut WorkerLocal, reply: &Reply, args: OwnedArgs) {
-        let (wait, command) = (worker.state.pending_wait.take(), worker.state.waiting_command.take());
-        let (Some(wait), Some((entry, slot))) = (wait, command) else { return };
+        let wait = worker.state.pending_wait.take();
+        let command = worker.state.waiting_command.take();
+        let Some(wait) = wait else { return };
+        let Some((entry, slot)) = command else { return };
         let Some(waiter) = wait.waiter else { return };
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
         let parked = Box::new(ParkedCommand {

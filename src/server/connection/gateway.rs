@@ -77,7 +77,8 @@ impl Connection {
         slot: Option<Slot>,
         command: RemoteBlockingCommand,
     ) {
-        let (Some(pipeline), Some(slot)) = (&mut self.pipeline, slot) else { return };
+        let Some(pipeline) = &mut self.pipeline else { return };
+        let Some(slot) = slot else { return };
         let Scratch { worker, output, .. } = scratch;
         let reply = reply_buffer(&mut self.unsent, output, self.protocol);
         let mut context =

@@ -256,7 +256,9 @@ mod tests {
     fn the_number_of_held_batches_is_bounded() {
         let mut connection = Connection::new();
         let blocks = 3 * HELD_BATCHES_MAX as u64;
-        (1..=blocks).for_each(|block| connection.write(0, block, true));
+        for block in 1..=blocks {
+            connection.write(0, block, true);
+        }
         assert_eq!(connection.held.0.len(), HELD_BATCHES_MAX);
         connection.replication.record_applied(NODES[0], 0, blocks - 1);
         assert_eq!(connection.send().map(|sent| sent.len()), Ok(HELD_BATCHES_MAX - 1));

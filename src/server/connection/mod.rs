@@ -405,7 +405,8 @@ impl Connection {
             pipeline.begin_batch(&worker.hub, reply, pause_bytes);
         }
         // The first request is executed at once. Any further ones are a pipeline, for which prefetching pays.
-        let (mut at, mut prefetched_until) = (0, 1);
+        let mut at = 0;
+        let mut prefetched_until = 1;
         worker.state.lookahead.clear();
         while at < input.len()
             && budget.requests > 0
@@ -418,7 +419,8 @@ impl Connection {
                     budget.requests = 0;
                     break;
                 }
-                let (lookahead, keyspace) = (&mut worker.state.lookahead, &worker.hub.keyspace);
+                let lookahead = &mut worker.state.lookahead;
+                let keyspace = &worker.hub.keyspace;
                 prefetched_until = at + lookahead.prefetch_batch(keyspace, self.session.db, &input[at..]);
             }
             let limits = RequestLimits::new(bulk_max, self.session.authenticated);

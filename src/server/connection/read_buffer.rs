@@ -129,7 +129,8 @@ impl Connection {
         if self.blocked.is_some() || self.awaits_remote_replies() {
             return NextStep::Close;
         }
-        (self.input, self.consumed) = (Vec::new(), 0);
+        self.input = Vec::new();
+        self.consumed = 0;
         let reply = reply_buffer(&mut self.unsent, &mut scratch.output, self.protocol);
         reply.error(&ProtocolError::TooMuchInput.into());
         self.state = ConnectionState::Closing;

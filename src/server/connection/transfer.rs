@@ -51,7 +51,8 @@ impl ConnectionSlot {
     /// The slot of a new connection.
     pub fn new(connection: Connection) -> Rc<Self> {
         let ClientGuard { client, context, .. } = &connection.guard;
-        let (client, context) = (Arc::clone(client), Rc::clone(context));
+        let client = Arc::clone(client);
+        let context = Rc::clone(context);
         Rc::new(Self { client, context, connection: RefCell::new(Some(connection)) })
     }
 

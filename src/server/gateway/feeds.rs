@@ -151,7 +151,9 @@ impl Feed {
             &["CLIENT", "ID"],
         ];
         let mut bytes = Vec::new();
-        requests.iter().for_each(|words| OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes));
+        for words in requests.iter() {
+            OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+        }
         let mut track = vec![b"CLIENT".as_slice(), b"TRACKING", b"ON"];
         if self.kind == FeedKind::ReadKeys {
             track.push(b"OPTIN");

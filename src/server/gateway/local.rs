@@ -64,7 +64,9 @@ fn take_output(reply: &mut Reply) -> Vec<u8> {
         let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
         let filled = reply.slices(&mut slices);
         let before = bytes.len();
-        slices[..filled].iter().for_each(|slice| bytes.extend_from_slice(slice));
+        for slice in slices[..filled].iter() {
+            bytes.extend_from_slice(slice);
+        }
         let length = bytes.len() - before;
         reply.advance(length);
     }

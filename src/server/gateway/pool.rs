@@ -82,8 +82,11 @@ impl UpstreamPool {
 
     /// Closes the upstreams that several clients share. Their pending requests fail.
     pub fn close_shared(&self) {
-        let (shared, for_scripts) = (self.shared.take(), self.for_scripts.take());
-        shared.values().chain(for_scripts.values().flatten()).for_each(|upstream| upstream.close());
+        let shared = self.shared.take();
+        let for_scripts = self.for_scripts.take();
+        for upstream in shared.values().chain(for_scripts.values().flatten()) {
+            upstream.close();
+        }
     }
 
     /// Closes upstreams that are unused, or whose node is silent or has left the cluster.

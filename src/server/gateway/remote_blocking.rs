@@ -142,7 +142,9 @@ impl RemoteBlock {
                 self.command.resolve_last_id(at, &reply);
             }
         }
-        (self.sent_ms, self.unblock_request, self.unblock_was_early) = (now_ms, None, false);
+        self.sent_ms = now_ms;
+        self.unblock_request = None;
+        self.unblock_was_early = false;
         dedicated.upstream.begin_wait(
             slot,
             self.command.deadline_ms().map(|deadline_ms| deadline_ms.saturating_sub(now_ms)),
@@ -160,7 +162,8 @@ impl RemoteBlock {
             return;
         }
         context.worker.refresh_now();
-        let (worker, command) = ((&*context.worker.hub, &context.worker.state), self.command.command());
+        let worker = (&*context.worker.hub, &context.worker.state);
+        let command = self.command.command();
         let request = (command, self.command.args());
         self.denial = acl::check::check(worker, context.session, request, ("toplevel", command)).err();
         if self.denial.is_some() {

@@ -87,7 +87,8 @@ pub fn fail_overtaken_reads<'a>(
     let mut lost = SlotSet::default();
     for request in pending.rev() {
         for part in &mut request.parts {
-            let (Some(slot), PartState::Sent(call)) = (part.slot(), &part.state) else { continue };
+            let Some(slot) = part.slot() else { continue };
+            let PartState::Sent(call) = &part.state else { continue };
             if !call.is_lost() {
                 continue;
             }

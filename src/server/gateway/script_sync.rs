@@ -20,7 +20,8 @@ use crate::server::gateway::upstream::{ScriptKey, Upstream};
 /// Sends the scripts and libraries that `requests` need, unless they were sent over this upstream before.
 /// `requests` must be complete.
 pub fn sync_needed(hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>, requests: &[u8]) {
-    let (mut scanner, limits) = (Scanner::new(), RequestLimits::new(REQUEST_MAX_BYTES, true));
+    let mut scanner = Scanner::new();
+    let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
     let mut rest = requests;
     while let Scan::Request { consumed_bytes } = scanner.scan(rest, &limits) {
         sync_needed_by(hub, upstream, notifier, scanner.args(rest));
@@ -45,7 +46,8 @@ pub fn sync_all(hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) ->
 }
 
 fn sync_needed_by(hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>, args: Args<'_>) {
-    let (Ok(entry), Some(name)) = (registry::table().resolve(args), args.get(1)) else { return };
+    let Ok(entry) = registry::table().resolve(args) else { return };
+    let Some(name) = args.get(1) else { return };
     match entry.spec.script {
         Some(ScriptSource::Digest) => {
             let Ok(digest) = ScriptDigest::try_from(name) else { return };

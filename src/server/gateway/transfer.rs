@@ -43,7 +43,8 @@ enum StepError {
 
 /// Starts the command. The reply completes the returned call.
 pub fn start(pool: &Rc<UpstreamPool>, client: &Rc<ReplyNotifier>, transfer: KeyTransfer) -> Rc<UpstreamCall> {
-    let (pool, call) = (Rc::clone(pool), UpstreamCall::new(client));
+    let pool = Rc::clone(pool);
+    let call = UpstreamCall::new(client);
     let result = Rc::clone(&call);
     spawn_local(async move {
         let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;

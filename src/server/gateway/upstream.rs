@@ -220,7 +220,9 @@ impl Upstream {
         state.script_user = user.cloned();
         let words = ["CLIENT", "CAPA", GATEWAY_USER].into_iter().chain(user.map(|name| &**name));
         state.push_own(&words.collect::<Vec<_>>(), false);
-        state.waker.iter().for_each(Waker::wake_by_ref);
+        for waker in state.waker.iter() {
+            waker.wake_by_ref();
+        }
     }
 
     /// Whether the script or library was sent over this upstream.
@@ -294,7 +296,9 @@ impl Upstream {
         let mut state = self.state.borrow_mut();
         let purpose = state.purpose;
         let mut send = |words: &[&str]| state.push_own(words, false);
-        login_request(proto, &config).iter().for_each(|words| send(words));
+        for words in login_request(proto, &config).iter() {
+            send(words);
+        }
         // The capabilities come first, because a slow script could delay the name.
         send(capabilities(purpose));
         send(&["CLIENT", "SETNAME", "larder-gateway"]);
@@ -423,7 +427,8 @@ impl UpstreamState {
     #[cold]
     fn acknowledge_refusal(&mut self) {
         if !self.refusal_ack_pending {
-            (self.refusal_ack_pending, self.refusal_ack_unwritten) = (true, true);
+            self.refusal_ack_pending = true;
+            self.refusal_ack_unwritten = true;
             self.refusal_acks += 1;
             self.push_own(capabilities(self.purpose), true);
         }
@@ -473,7 +478,8 @@ impl UpstreamState {
             return Err(io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned()));
         };
         front.replies -= 1;
-        let (is_last, refused) = (front.replies == 0, is_slot_refusal(reply));
+        let is_last = front.replies == 0;
+        let refused = is_slot_refusal(reply);
         if !is_last && refused && front.refusal.is_none() {
             front.refusal = Some(reply.to_vec());
         }
@@ -548,8 +554,8 @@ mod tests {
 
     #[test]
     fn unused_and_silent_upstreams_are_stale() {
-        let (idle_ns, silent_ns) =
-            ((GATEWAY_IDLE_MS + 1) * 1_000_000, (GATEWAY_RESPONSE_TIMEOUT_MS + 1) * 1_000_000);
+        let idle_ns = (GATEWAY_IDLE_MS + 1) * 1_000_000;
+        let silent_ns = (GATEWAY_RESPONSE_TIMEOUT_MS + 1) * 1_000_000;
         for (purpose, ends_idle, ends_silent) in
             [(Purpose::Requests, true, true), (Purpose::Scripts, true, false), (Purpose::Watch, false, true)]
         {

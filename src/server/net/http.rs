@@ -173,7 +173,8 @@ pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl F
         while connections.try_join_next().is_some() {}
         match accepted {
             Ok((stream, from)) => {
-                let (pages, displaced) = (pages.clone(), admission.admit(from.ip()));
+                let pages = pages.clone();
+                let displaced = admission.admit(from.ip());
                 connections.spawn(async move {
                     tokio::select! {
                         biased;
@@ -202,8 +203,8 @@ struct Pages {
 
 impl Pages {
     async fn metrics(&self) -> Response<Full<Bytes>> {
-        let (turn, render) =
-            (Arc::clone(&self.render_turn).lock_owned().await, Arc::clone(&self.sources.metrics));
+        let turn = Arc::clone(&self.render_turn).lock_owned().await;
+        let render = Arc::clone(&self.sources.metrics);
         let rendered = spawn_blocking(move || {
             let _turn = turn;
             render()

@@ -77,7 +77,8 @@ impl FifoSegment {
     /// Removes stale handles if there are many.
     fn prune_if_stale(&mut self, arena: &Arena, holds: impl Fn(&[u8]) -> bool) {
         if self.remaining() > self.live + self.live / 2 + STALE_MIN + self.duplicates {
-            let (mut kept, from) = (0, self.consumed);
+            let mut kept = 0;
+            let from = self.consumed;
             for at in from..self.handles.len() {
                 if let Some(&ahead) = self.handles.get(at + PREFETCH_DISTANCE) {
                     arena.peek(ahead).inspect(|slot| cpu::prefetch(&slot[..entry::HEADER_BYTES]));
@@ -115,7 +116,8 @@ pub(in crate::store) struct Fifo {
 
 impl Fifo {
     pub(in crate::store) fn new(queue: Queue) -> Self {
-        let (segments, vacant) = (Vec::new(), Vec::new());
+        let segments = Vec::new();
+        let vacant = Vec::new();
         Self {
             queue,
             segments,
@@ -157,7 +159,8 @@ impl Fifo {
 
     /// Follows an entry of this queue that moved to another slot with its header.
     pub(in crate::store) fn relocated(&mut self, arena: &Arena, handle: Handle) {
-        let (queue, segment_id) = (self.queue, entry::segment_id(arena.slot(handle)));
+        let queue = self.queue;
+        let segment_id = entry::segment_id(arena.slot(handle));
         self.edit_segment(segment_id, |segment| {
             segment.push(handle);
             segment.prune_if_stale(arena, |slot| belongs_to(slot, queue, segment_id));
@@ -167,14 +170,16 @@ impl Fifo {
     /// Removes an entry from this queue.
     pub(in crate::store) fn remove(&mut self, arena: &mut Arena, handle: Handle) {
         let slot = arena.slot_mut(handle);
-        let (queue, segment_id) = (self.queue, entry::segment_id(slot));
+        let queue = self.queue;
+        let segment_id = entry::segment_id(slot);
         entry::set_queue(slot, Queue::None);
         self.entries -= 1;
         self.edit_segment(segment_id, |segment| {
             segment.live -= 1;
             if segment.live == 0 {
                 segment.handles = Vec::new();
-                (segment.consumed, segment.duplicates) = (0, 0);
+                segment.consumed = 0;
+                segment.duplicates = 0;
             } else {
                 segment.prune_if_stale(arena, |slot| belongs_to(slot, queue, segment_id));
             }
@@ -186,7 +191,8 @@ impl Fifo {
 
     /// Reads the oldest entry. The caller must remove it from the queue at once, because its handle is consumed.
     pub(in crate::store) fn oldest(&mut self, arena: &Arena) -> Option<Handle> {
-        let (queue, segment_id) = (self.queue, self.oldest);
+        let queue = self.queue;
+        let segment_id = self.oldest;
         let segment = self.segments.get_mut(segment_id as usize)?;
         while let Some(&handle) = segment.handles.get(segment.consumed) {
             segment.consumed += 1;
@@ -284,7 +290,9 @@ impl Fifo {
     pub(in crate::store) fn validate(&self, arena: &Arena) -> Vec<Handle> {
         let mut all = Vec::new();
         assert_eq!(self.handle_bytes, self.segments.iter().map(FifoSegment::bytes).sum::<usize>());
-        let (mut segment_id, mut older, mut seen) = (self.oldest, NO_SEGMENT, 0);
+        let mut segment_id = self.oldest;
+        let mut older = NO_SEGMENT;
+        let mut seen = 0;
         while let Some(segment) = self.segments.get(segment_id as usize) {
             assert_eq!(segment.older, older);
             assert!(segment.live > 0 || segment_id == self.youngest);
@@ -297,7 +305,9 @@ impl Fifo {
             handles.dedup();
             assert_eq!(handles.len(), segment.live);
             all.extend(handles);
-            (older, segment_id, seen) = (segment_id, segment.younger, seen + 1);
+            older = segment_id;
+            segment_id = segment.younger;
+            seen += 1;
         }
         assert_eq!((older, seen + self.vacant.len()), (self.youngest, self.segments.len()));
         assert_eq!(all.len(), self.entries);
@@ -341,7 +351,9 @@ mod tests {
 
     #[test]
     fn entries_leave_in_insertion_order() {
-        let (mut arena, mut fifo, mut rng) = (Arena::default(), Fifo::new(Queue::Main), Rng::seeded(1));
+        let mut arena = Arena::default();
+        let mut fifo = Fifo::new(Queue::Main);
+        let mut rng = Rng::seeded(1);
         let handles: Vec<Handle> = (0..30_000).map(|number| entry_of(&mut arena, number)).collect();
         let mut expected = Vec::new();
         for (number, &handle) in handles.iter().enumerate() {
@@ -371,8 +383,11 @@ mod tests {
     /// A few permanent entries keep many segments alive: these are merged in order.
     #[test]
     fn permanent_entries_do_not_use_up_the_segments() {
-        let (mut arena, mut fifo, mut rng) = (Arena::default(), Fifo::new(Queue::Small), Rng::seeded(2));
-        let (mut permanent, mut temporary) = (Vec::new(), Vec::new());
+        let mut arena = Arena::default();
+        let mut fifo = Fifo::new(Queue::Small);
+        let mut rng = Rng::seeded(2);
+        let mut permanent = Vec::new();
+        let mut temporary = Vec::new();
         for number in 0..200_000u32 {
             let handle = entry_of(&mut arena, number);
             fifo.push(&mut arena, handle);
@@ -407,14 +422,19 @@ mod tests {
 
     #[test]
     fn a_relocated_entry_keeps_its_position_roughly() {
-        let (mut arena, mut fifo, mut rng) = (Arena::default(), Fifo::new(Queue::Main), Rng::seeded(3));
+        let mut arena = Arena::default();
+        let mut fifo = Fifo::new(Queue::Main);
+        let mut rng = Rng::seeded(3);
         let mut handles: Vec<Handle> = (0..10_000).map(|number| entry_of(&mut arena, number)).collect();
-        handles.iter().for_each(|&handle| fifo.push(&mut arena, handle));
+        for &handle in handles.iter() {
+            fifo.push(&mut arena, handle);
+        }
         for _ in 0..100_000 {
             let at = rng.below(handles.len() as u64) as usize;
             let old = handles[at];
             let new = arena.allocate(20).expect("room");
-            let (header, number) = (entry::header(arena.slot(old)), number_of(&arena, old));
+            let header = entry::header(arena.slot(old));
+            let number = number_of(&arena, old);
             entry::copy_access_stats(arena.slot_mut(new), &header);
             let slot = arena.slot_mut(new);
             slot[0] |= 1;

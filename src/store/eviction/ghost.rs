@@ -103,7 +103,9 @@ mod tests {
         ghost.resize(8000);
         let mut rng = Rng::seeded(3);
         let hashes: Vec<u64> = (0..20_000).map(|_| rng.next_u64()).collect();
-        hashes.iter().for_each(|&hash| ghost.insert(hash));
+        for &hash in hashes.iter() {
+            ghost.insert(hash);
+        }
         let recent = hashes[17_000..].iter().filter(|&&hash| ghost.take(hash)).count();
         assert!(recent > 2_700, "{recent}");
         let old = hashes[..5_000].iter().filter(|&&hash| ghost.take(hash)).count();
@@ -122,10 +124,10 @@ mod tests {
         }
         let remembered = hashes[36_000..].iter().filter(|&&hash| ghost.take(hash)).count();
         assert!(remembered > 3_600, "{remembered}");
-        (0..20_000).for_each(|_| {
+        for _ in 0..20_000 {
             ghost.resize(8000);
             ghost.insert(rng.next_u64());
-        });
+        }
         assert!(
             ghost.entries() <= 9_100 && ghost.bytes() < 8000 * 5 / 2,
             "{} {}",

@@ -227,7 +227,9 @@ mod tests {
             let new = NewString { bytes: b"value", raw: false };
             shard.db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
             let found = shard.db(0).find(&key, NOW_MS).expect("it was stored");
-            (0..FREQUENCY_MAX).for_each(|_| shard.db(0).touch(found, NOW_MS));
+            for _ in 0..FREQUENCY_MAX {
+                shard.db(0).touch(found, NOW_MS);
+            }
         }
         keyspace
     }
@@ -308,7 +310,9 @@ mod tests {
             assert_eq!(evict_all(&mut shard), copies, "{policy:?}: only the primaries evict");
             assert_eq!(shard.db(0).entries() > 0, policy.is_volatile());
             // The node becomes the primary of these slots.
-            followed.for_each(|slot| shard.db(0).show_slot(slot));
+            for slot in followed {
+                shard.db(0).show_slot(slot);
+            }
             assert_eq!(evict_all(&mut shard), 0);
             let lasting = if policy.is_volatile() { ENTRIES / 2 } else { 0 };
             assert_eq!(shard.db(0).entries(), lasting, "{policy:?}");

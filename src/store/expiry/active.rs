@@ -33,7 +33,8 @@ impl Db {
     pub fn expire(&mut self, now_ms: u64, max: usize) -> usize {
         let mut expired = std::mem::take(&mut self.handle_buffer);
         expired.clear();
-        let (arena, origin_ms) = (&self.arena, self.expiry_origin_ms);
+        let arena = &self.arena;
+        let origin_ms = self.expiry_origin_ms;
         let expiry_of = |handle| entry::expires_at_ms(arena.slot(handle), origin_ms).unwrap_or(0);
         self.expiry.take_expired(now_ms, max, &mut expired, expiry_of);
         let count = expired.len();
@@ -64,14 +65,18 @@ impl Db {
     fn remove_expired(&mut self, expired: Vec<Handle>, has_more: bool) {
         self.has_changed |= !expired.is_empty();
         let mode = if has_more { ShrinkMode::Lazy } else { ShrinkMode::Eager };
-        expired.chunks(EXPIRED_PER_SLICE).for_each(|batch| self.remove_batch(batch, mode));
+        for batch in expired.chunks(EXPIRED_PER_SLICE) {
+            self.remove_batch(batch, mode);
+        }
         self.handle_buffer = expired;
     }
 
     /// Removes up to [`EXPIRED_PER_SLICE`] of them. The steps run for the whole batch in turn, so that cache
     /// misses overlap: entries first, then the path to their index buckets, then the tags, then the handles.
     fn remove_batch(&mut self, expired: &[Handle], mode: ShrinkMode) {
-        expired.iter().for_each(|&handle| self.prefetch_entry_bytes(handle, EXPIRED_PREFETCH_BYTES));
+        for &handle in expired.iter() {
+            self.prefetch_entry_bytes(handle, EXPIRED_PREFETCH_BYTES);
+        }
         let mut entries: SmallVec<[ExpiredEntry; EXPIRED_PER_SLICE]> = SmallVec::new();
         for &handle in expired {
             let hashed = self.key_hash(handle);
@@ -79,10 +84,16 @@ impl Db {
             entries.push(ExpiredEntry { handle, hashed, place: None });
         }
         for step in 1..INDEX_PATH_STEPS {
-            entries.iter().for_each(|entry| self.index.prefetch_path(entry.hashed, step));
+            for entry in entries.iter() {
+                self.index.prefetch_path(entry.hashed, step);
+            }
         }
-        entries.iter().for_each(|entry| self.index.prefetch_tags(entry.hashed));
-        entries.iter_mut().for_each(|entry| entry.place = self.index.guess_location(entry.hashed));
+        for entry in entries.iter() {
+            self.index.prefetch_tags(entry.hashed);
+        }
+        for entry in entries.iter_mut() {
+            entry.place = self.index.guess_location(entry.hashed);
+        }
         for ExpiredEntry { handle, hashed, place } in entries {
             if let Some(place) = self.index.locate(hashed, handle, place) {
                 self.count_expired(hashed);

@@ -91,7 +91,8 @@ impl HandleSet {
     /// Whether [`HandleSet::shrink_to_fit`] would release memory: a quarter is unused, or half where size classes
     /// are coarse.
     pub(in crate::store) fn is_sparse(&self) -> bool {
-        let (used, room) = (self.bytes.len(), self.bytes.capacity());
+        let used = self.bytes.len();
+        let room = self.bytes.capacity();
         room > GROWTH_MIN_BYTES && used <= if room <= COARSE_BYTES { room / 2 } else { room / 4 * 3 }
     }
 
@@ -165,10 +166,14 @@ mod tests {
     #[test]
     fn a_wide_handle_widens_the_whole_set() {
         let mut set = HandleSet::default();
-        (0..256).for_each(|number| set.push(Handle::from_bits(number)));
+        for number in 0..256 {
+            set.push(Handle::from_bits(number));
+        }
         assert_eq!((set.len(), set.heap_bytes()), (256, 768));
         let wide = [NARROW_MAX - 1, NARROW_MAX, u32::MAX - 1];
-        wide.iter().for_each(|&number| set.push(Handle::from_bits(number)));
+        for &number in wide.iter() {
+            set.push(Handle::from_bits(number));
+        }
         assert_eq!(numbers(&set), (0..256).chain(wide).collect::<Vec<u32>>());
         assert!(set.remove(Handle::from_bits(NARROW_MAX)) && !set.remove(Handle::from_bits(NARROW_MAX)));
         set.retain(|handle| handle.bits() % 2 == 1);

@@ -263,7 +263,8 @@ mod tests {
         for seed in 0..5 {
             let mut rng = Rng::seeded(seed);
             let mut db = Db::new(ShardMap::seeded(0, seed), Policy::AllkeysLru, START_MS);
-            let (mut model, mut now_ms) = (Model::new(), START_MS);
+            let mut model = Model::new();
+            let mut now_ms = START_MS;
             for at in 0..1500u64 {
                 now_ms += rng.below(10);
                 step(&mut db, &mut model, &mut rng, now_ms);

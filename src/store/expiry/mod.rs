@@ -237,7 +237,9 @@ impl ExpiryIndex {
             // The previous set takes over the range of an empty one.
             Some(earlier) if set.is_empty() || earlier.len() + set.len() <= MERGE_MAX => {
                 self.set_bytes -= earlier.heap_bytes();
-                set.iter().for_each(|handle| earlier.push(handle));
+                for handle in set.iter() {
+                    earlier.push(handle);
+                }
                 self.set_bytes += earlier.heap_bytes();
                 if self.last == bound {
                     self.last = before;

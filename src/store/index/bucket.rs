@@ -214,7 +214,8 @@ impl Bucket {
     ) -> Result<(), ArenaFull> {
         let mut resized = Self::with_room(arena, owner, entries)?;
         if self.handle != Handle::NONE {
-            let (tags, handles) = (2 * self.len(), 4 * self.len());
+            let tags = 2 * self.len();
+            let handles = 4 * self.len();
             let old = arena.slot(self.handle);
             let from = head_of(old);
             let mut copied: SmallVec<[u8; 1024]> = SmallVec::from_slice(&old[from..from + tags]);
@@ -256,7 +257,8 @@ impl Bucket {
     ) {
         let cells = arena.slot_mut(self.handle);
         let last = self.len() - 1;
-        let (head, capacity) = (head_of(cells), capacity_of(cells));
+        let head = head_of(cells);
+        let capacity = capacity_of(cells);
         let handles = head + 2 * capacity;
         cells.copy_within(head + 2 * last..head + 2 * last + 2, head + 2 * at);
         cells.copy_within(handles + 4 * last..handles + 4 * last + 4, handles + 4 * at);

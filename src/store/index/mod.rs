@@ -149,8 +149,8 @@ impl SlotDirectory {
         let sides: Vec<bool> = old.entries(arena).map(|(_, handle)| upper(hash_of(handle))).collect();
         let highs = sides.iter().filter(|&&high| high).count();
         let sibling = self.vacant.last().copied().unwrap_or(self.branches.len() as u32);
-        let (low_owner, high_owner) =
-            (BucketOwner { slot: key.slot, branch: number }, BucketOwner { slot: key.slot, branch: sibling });
+        let low_owner = BucketOwner { slot: key.slot, branch: number };
+        let high_owner = BucketOwner { slot: key.slot, branch: sibling };
         let mut low =
             Bucket::with_room(arena, low_owner, sides.len() - highs + spare_capacity(BUCKET_MAX / 2))?;
         let high = Bucket::with_room(arena, high_owner, highs + spare_capacity(BUCKET_MAX / 2));

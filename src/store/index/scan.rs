@@ -41,7 +41,8 @@ impl Db {
         (now_ms, wanted): (u64, Option<ValueType>),
         mut visit: impl FnMut(&[u8]),
     ) -> (Option<ScanCursor>, usize) {
-        let (mut next, mut seen) = (Some(from), 0);
+        let mut next = Some(from);
+        let mut seen = 0;
         while let Some(step) = next
             && seen < count
         {
@@ -168,7 +169,8 @@ mod tests {
                 db.set_string(&key, None, new, ExpiryUpdate::Clear, 0).expect("room");
             }
         }
-        let (mut rng, mut drawn) = (Rng::seeded(2), HashMap::new());
+        let mut rng = Rng::seeded(2);
+        let mut drawn = HashMap::new();
         for _ in 0..DRAWS {
             let slot = shard_map.key(db.random_key(&mut rng, 0).expect("there are keys")).hashed.slot;
             *drawn.entry(slot).or_insert(0) += 1;

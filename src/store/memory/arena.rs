@@ -284,7 +284,8 @@ impl Arena {
             slot
         };
         block.live += 1;
-        let (full, class) = (block.is_full(), block.class as usize);
+        let full = block.is_full();
+        let class = block.class as usize;
         self.live_bytes += slot_bytes;
         self.live_count += 1;
         self.classes.get_mut(class).free -= 1;
@@ -336,8 +337,9 @@ impl Arena {
         block.live -= 1;
         self.live_bytes -= slot_bytes;
         self.live_count -= 1;
-        let (empty, listed, class) =
-            (block.live == 0, block.partial_index != NOT_PARTIAL, block.class as usize);
+        let empty = block.live == 0;
+        let listed = block.partial_index != NOT_PARTIAL;
+        let class = block.class as usize;
         if was_full {
             self.enter_partial(number);
         } else if listed {
@@ -400,7 +402,8 @@ impl Arena {
     }
 
     fn can_be_emptied(&self, block: &Block) -> bool {
-        let (class, live) = (block.class as usize, block.live as usize);
+        let class = block.class as usize;
+        let live = block.live as usize;
         // Half of the touched memory is free, so new blocks, which are small, would suffice.
         let sparse = live * 2 < block.bump as usize;
         if !sparse && block.bump < block.slots {
@@ -511,7 +514,9 @@ impl Arena {
     /// Recounts everything; for tests.
     #[cfg(test)]
     pub fn validate(&self, retired: Option<usize>) {
-        let (mut live, mut live_bytes, mut touched) = (0, 0, 0);
+        let mut live = 0;
+        let mut live_bytes = 0;
+        let mut touched = 0;
         for (number, block) in self.blocks.iter().enumerate().filter(|(_, block)| block.is_allocated()) {
             let used = self.used_slots(number, 0).count();
             assert_eq!(used, block.live as usize);

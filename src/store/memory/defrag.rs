@@ -33,7 +33,8 @@ impl Db {
         let bytes = self.entry_length(old);
         let Ok(new) = self.arena.allocate(bytes) else { return false };
         self.has_changed = true;
-        let (footprint_before, fields_ms) = (self.footprint(old), self.next_field_expiry_ms(old));
+        let footprint_before = self.footprint(old);
+        let fields_ms = self.next_field_expiry_ms(old);
         let mut copied = std::mem::take(&mut self.scratch);
         copied.clear();
         copied.extend_from_slice(&self.arena.slot(old)[..bytes]);

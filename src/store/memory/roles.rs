@@ -70,7 +70,8 @@ impl Keyspace {
         if !self.roles.has_copies.load(Ordering::Relaxed) {
             return;
         }
-        let (mut own, mut copies) = (Fill::default(), Fill::default());
+        let mut own = Fill::default();
+        let mut copies = Fill::default();
         for number in 0..self.shards() {
             let shard = self.lock(number);
             if let Some(db) = shard.existing_db(MIGRATION_DB).filter(|db| db.follows_any()) {
@@ -215,8 +216,8 @@ mod tests {
             let name = number.to_string();
             let key = keyspace.shard_map().key(name.as_bytes());
             if is_stored(number, key.hashed.slot % 2 == 1) {
-                let (new, expiry) =
-                    (NewString { bytes: &[b'v'; 100], raw: false }, ExpiryUpdate::At(NOW_MS + 10));
+                let new = NewString { bytes: &[b'v'; 100], raw: false };
+                let expiry = ExpiryUpdate::At(NOW_MS + 10);
                 keyspace.lock(0).db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
             }
         }
@@ -272,7 +273,9 @@ mod tests {
         let (own, copies) = entries(&keyspace);
         keyspace.evict_for_import(0, 1000).expect("a small excess");
         assert_eq!(entries(&keyspace), (own, copies), "the primary's removals may be on their way");
-        (0..100).for_each(|_| keyspace.evict_for(0, 0).expect("the node has keys of its own"));
+        for _ in 0..100 {
+            keyspace.evict_for(0, 0).expect("the node has keys of its own");
+        }
         let (left, followed) = entries(&keyspace);
         assert!(left < own && followed == copies && !keyspace.is_over_limit());
 
@@ -300,7 +303,9 @@ mod tests {
         let is_tight = || keyspace.pressure_bytes() > LIMIT_BYTES / 64;
         fill(&keyspace, 1_000_000..2_000_000, |_, is_own| !is_own, is_tight);
         let (_, copies) = entries(&keyspace);
-        (0..100).for_each(|_| keyspace.evict_for_import(0, 1000).expect("the node has keys of its own"));
+        for _ in 0..100 {
+            keyspace.evict_for_import(0, 1000).expect("the node has keys of its own");
+        }
         let (left, followed) = entries(&keyspace);
         assert!(left < own && followed == copies);
         assert!(!is_tight());

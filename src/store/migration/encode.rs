@@ -36,7 +36,8 @@ impl Db {
     ) -> Option<ScanPosition> {
         let number = self.shard_map.slot_in_shard(slot);
         let mut handles = std::mem::take(&mut self.handle_buffer);
-        let (mut entries, mut bytes) = (0, 0);
+        let mut entries = 0;
+        let mut bytes = 0;
         let next = loop {
             handles.clear();
             let next = self.index.scan(number, from, ENTRIES_PER_SCAN, &mut handles);
@@ -101,7 +102,8 @@ impl Db {
             (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
             (value, None) => (BodyKind::Encoded, value.encode().into()),
         };
-        let (meta, bytes) = (EntryMeta { body, ..meta }, value.len());
+        let meta = EntryMeta { body, ..meta };
+        let bytes = value.len();
         out.push_shared(key, slot, meta, value);
         bytes
     }
@@ -127,7 +129,8 @@ impl Db {
     /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.
     #[inline]
     pub(in crate::store) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
-        let (bytes, expires_at_ms) = (self.arena.slot(handle), self.handle_expires_at_ms(handle));
+        let bytes = self.arena.slot(handle);
+        let expires_at_ms = self.handle_expires_at_ms(handle);
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
             return None;
         }
@@ -152,7 +155,8 @@ impl Db {
     ) -> Option<rdb::PartStart> {
         let found = self.peek_live(key, now_ms);
         let meta = found.and_then(|found| self.entry_meta(self.handle(found), now_ms));
-        let (mut part, is_first) = (Vec::new(), from.is_none());
+        let mut part = Vec::new();
+        let is_first = from.is_none();
         let encode = |value: &mut Value| {
             (!is_first && value.packed().is_none() || rdb::needs_parts(value))
                 .then(|| rdb::encode_part(value, from, &mut part))

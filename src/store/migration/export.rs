@@ -207,7 +207,9 @@ impl SlotExport {
             let next = db.export_part(&key, from, now_ms, out);
             self.partial_send = next.map(|from| PartialSend { key: name.clone(), from: Some(from) });
             if self.partial_send.is_none() && self.tracked.len() > TRACKED_COLLECTIONS_MAX {
-                self.tracked.remove(&name).into_iter().for_each(|tracker| db.stop_tracking(&key, tracker));
+                for tracker in self.tracked.remove(&name) {
+                    db.stop_tracking(&key, tracker);
+                }
             }
         }
         Some(key.shard)
@@ -279,7 +281,8 @@ impl SlotExport {
             }
             self.overflows += u64::from(changes.overflowed);
         }
-        let (mut keys, mut elements) = (0, PartSize::default());
+        let mut keys = 0;
+        let mut elements = PartSize::default();
         for name in &changes.keys {
             let key = shard_map.key(name);
             let tracked = self.tracked.get(name).copied().filter(|_| !elements.is_full());
@@ -361,7 +364,9 @@ impl SlotExport {
         while shard.seal().is_some_and(|block| !block.ends_unit) {}
         let first = shard.log_slots(&slots);
         let deferred = self.deferred.iter().map(|name| keyspace.shard_map().key(name));
-        deferred.filter(|key| key.shard == number).for_each(|key| shard.log_key(&key));
+        for key in deferred.filter(|key| key.shard == number) {
+            shard.log_key(&key);
+        }
         Some(first)
     }
 

@@ -108,7 +108,8 @@ struct PartialEntry {
 impl PartialEntry {
     /// Reserves memory for the whole entry, or fails.
     fn new(meta: EntryMeta, slot: Slot, [key_bytes, value_bytes]: [usize; 2]) -> Result<Self, OutOfMemory> {
-        let (mut key, mut value) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
+        let mut value = Vec::new();
         let reserved = key.try_reserve_exact(key_bytes).and_then(|()| value.try_reserve_exact(value_bytes));
         reserved.map_err(|_| OutOfMemory)?;
         Ok(Self { meta, slot, key, key_bytes, value, value_bytes })
@@ -153,7 +154,9 @@ enum ImportedChange<'a> {
 impl SlotImport {
     /// Hides slots and accepts their records. They keep their keys until a record replaces or removes them.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
-        slots.iter().for_each(|&slot| keyspace.hide_slot(slot));
+        for &slot in slots.iter() {
+            keyspace.hide_slot(slot);
+        }
         let mut import = Self::default();
         import.set_slots(slots.iter().copied());
         import
@@ -226,7 +229,8 @@ impl SlotImport {
         let unfinished = self.partial_entry.take();
         match record {
             Record::Entry { meta, key, value } if !meta.body.is_whole() => {
-                let (key, meta) = (keyspace.shard_map().key(key), self.localized(meta));
+                let key = keyspace.shard_map().key(key);
+                let meta = self.localized(meta);
                 self.append_elements(keyspace, &key, meta, value, now_ms)?;
                 Ok(length)
             }
@@ -389,8 +393,10 @@ impl SlotImport {
         now_ms: u64,
     ) -> Result<usize, ImportError> {
         let mut run = Vec::with_capacity(RECORDS_PER_STEP);
-        let (mut done, mut wanted) = (0, 0);
-        let (mut shard, is_long) = (None, self.is_long_step(records));
+        let mut done = 0;
+        let mut wanted = 0;
+        let mut shard = None;
+        let is_long = self.is_long_step(records);
         while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
             // The next call handles a record of another kind first.
             let Ok((record, length)) = Record::decode(&records[done..]) else { break };

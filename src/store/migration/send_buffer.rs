@@ -52,7 +52,8 @@ impl SharedEntry {
     /// Appends the record that follows `sent` bytes of key and value. Returns the bytes sent after it, or `None` if it
     /// was the last record.
     pub fn encode_into(&self, sent: usize, out: &mut Vec<u8>) -> Option<usize> {
-        let (Self { meta, slot, key, value }, total) = (self, self.bytes());
+        let Self { meta, slot, key, value } = self;
+        let total = self.bytes();
         if total <= PART_BYTES {
             Record::Entry { meta: *meta, key, value }.encode_into(out);
             return None;
@@ -69,7 +70,8 @@ impl SharedEntry {
             &joined[..]
         };
         let record = if sent == 0 {
-            let (key_bytes, value_bytes) = (key.len(), value.len());
+            let key_bytes = key.len();
+            let value_bytes = value.len();
             Record::FirstPart { meta: *meta, slot: *slot, key_bytes, value_bytes, part }
         } else {
             Record::Part { part }

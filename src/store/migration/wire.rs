@@ -226,7 +226,8 @@ impl<'a> Record<'a> {
         let record = match head & ((1 << KIND_BITS) - 1) {
             ENTRY => {
                 let meta = EntryMeta::decode(&mut input)?;
-                let (key, value) = (input.length(PART_BYTES as u64)?, input.length(PART_BYTES as u64)?);
+                let key = input.length(PART_BYTES as u64)?;
+                let value = input.length(PART_BYTES as u64)?;
                 if key + value > PART_BYTES {
                     return Err(RecordError::TooLong);
                 }
@@ -235,8 +236,10 @@ impl<'a> Record<'a> {
             ABSENT => Self::Absent { key: input.bytes(PART_BYTES)? },
             CLEAR => Self::Clear { slot: input.slot()? },
             FIRST => {
-                let (meta, slot) = (EntryMeta::decode(&mut input)?, input.slot()?);
-                let (key_bytes, value_bytes) = (input.length(BODY_BYTES_MAX)?, input.length(BODY_BYTES_MAX)?);
+                let meta = EntryMeta::decode(&mut input)?;
+                let slot = input.slot()?;
+                let key_bytes = input.length(BODY_BYTES_MAX)?;
+                let value_bytes = input.length(BODY_BYTES_MAX)?;
                 let part = input.bytes(PART_BYTES)?;
                 // The sum of two 32-bit lengths fits into 64 bits.
                 if part.len() as u64 > key_bytes as u64 + value_bytes as u64 {
@@ -246,11 +249,13 @@ impl<'a> Record<'a> {
             }
             PART => Self::Part { part: input.bytes(PART_BYTES)? },
             PATCH => {
-                let (key, offset) = (input.bytes(PART_BYTES)?, input.length(BODY_BYTES_MAX)?);
+                let key = input.bytes(PART_BYTES)?;
+                let offset = input.length(BODY_BYTES_MAX)?;
                 Self::Patch { key, offset, bytes: input.bytes(PART_BYTES)? }
             }
             EXPIRY => {
-                let (key, expires_at_ms) = (input.bytes(PART_BYTES)?, input.varint()?);
+                let key = input.bytes(PART_BYTES)?;
+                let expires_at_ms = input.varint()?;
                 Self::Expiry { key, expires_at_ms: Some(expires_at_ms).filter(|&ms| ms > 0) }
             }
             _ => return Err(RecordError::Unknown),
@@ -278,7 +283,8 @@ impl EntryMeta {
     }
 
     fn decode(input: &mut RecordReader<'_>) -> Result<Self, RecordError> {
-        let (flags, body) = (input.byte()?, BodyKind::from_number(input.byte()?)?);
+        let flags = input.byte()?;
+        let body = BodyKind::from_number(input.byte()?)?;
         let queue = match flags >> QUEUE_SHIFT & 0b11 {
             0 => Queue::None,
             1 => Queue::Small,

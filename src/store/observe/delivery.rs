@@ -13,7 +13,9 @@ impl Shard {
     /// Enables or disables the recording of events.
     fn set_events_enabled(&mut self, on: bool) {
         self.events_enabled = on;
-        self.dbs_mut().for_each(|db| db.set_events_enabled(on));
+        for db in self.dbs_mut() {
+            db.set_events_enabled(on);
+        }
     }
 
     /// Takes the recorded events with their database numbers.
@@ -38,7 +40,9 @@ impl Shard {
     pub fn set_modified_keys_enabled(&mut self, on: bool) {
         if self.modified_keys_enabled != on {
             self.modified_keys_enabled = on;
-            self.dbs_mut().for_each(|db| db.set_modified_keys_enabled(on));
+            for db in self.dbs_mut() {
+                db.set_modified_keys_enabled(on);
+            }
         }
     }
 

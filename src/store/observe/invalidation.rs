@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn names_keep_their_order() {
-        let (mut modified, mut other) = (ModifiedKeys::default(), ModifiedKeys::default());
+        let mut modified = ModifiedKeys::default();
+        let mut other = ModifiedKeys::default();
         assert!(modified.is_empty());
         modified.push(b"a", false);
         other.push(b"", true);

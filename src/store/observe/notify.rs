@@ -40,7 +40,8 @@ impl Db {
     #[cold]
     fn notify_observed_edit(&mut self, key: &Key<'_>, found: Found, edit: Edit) {
         let state = KeyState::of(self.expires_at_ms(found));
-        let (slot, entry) = (key.hashed.slot, Some(self.handle(found)));
+        let slot = key.hashed.slot;
+        let entry = Some(self.handle(found));
         self.notify_change(Change { slot, key: key.bytes, before: state, after: state, entry, edit });
     }
 }

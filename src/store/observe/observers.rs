@@ -164,7 +164,9 @@ impl Observers {
             return self.notify_except_watchers(change);
         }
         if let Some(flags) = self.watched.get(change.key) {
-            flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
+            for flag in flags.iter() {
+                flag.store(true, Ordering::Relaxed);
+            }
         }
         let recorded = self.modified_keys_enabled && self.flags_of(change.slot) & HIDDEN == 0;
         if recorded {
@@ -181,7 +183,8 @@ impl Observers {
         {
             self.ready_keys.push(key.into());
         }
-        let (cause, flags) = (self.removal_cause.take(), self.flags_of(slot));
+        let cause = self.removal_cause.take();
+        let flags = self.flags_of(slot);
         // The owner of a hidden slot publishes its events.
         let has_event =
             self.events_enabled && flags & HIDDEN == 0 && self.record_event(cause, key, before, after);

@@ -52,7 +52,11 @@ impl Db {
     fn invalidate_watched(&self, is_lost: impl Fn(&[u8]) -> bool) {
         let watched = self.observers.iter().flat_map(|observers| &observers.watched);
         let lost = watched.filter(|(key, _)| is_lost(key));
-        lost.for_each(|(_, flags)| flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed)));
+        for (_, flags) in lost {
+            for flag in flags.iter() {
+                flag.store(true, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Treats all watched, blocking and cached keys as modified, because the database lost its entries.
@@ -195,7 +199,9 @@ impl Db {
         for (key, flags) in &taken.watched {
             let key = self.shard_map.key(key);
             if self.peek(&key).is_some_and(is_live) || other.is_some_and(|db| db.peek(&key).is_some()) {
-                flags.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
+                for flag in flags.iter() {
+                    flag.store(true, Ordering::Relaxed);
+                }
             }
         }
         let Observers { blocking_keys: blocking, ready_keys: changed, .. } = &mut *taken;
@@ -210,13 +216,12 @@ impl Db {
             changed.push(key.clone());
         }
         let empty = self.index.entries() == 0;
-        taken
-            .dirty_keys
-            .iter_mut()
-            .chain([&mut taken.changed_keys])
-            .flatten()
-            .for_each(|set| if empty { set.mark_flushed() } else { set.mark_replaced() });
-        taken.open_slot.iter_mut().for_each(|open| open.is_broken = true);
+        for set in taken.dirty_keys.iter_mut().chain([&mut taken.changed_keys]).flatten() {
+            if empty { set.mark_flushed() } else { set.mark_replaced() }
+        }
+        for open in taken.open_slot.iter_mut() {
+            open.is_broken = true;
+        }
         if let Some(log) = &mut taken.log {
             if empty {
                 log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot));
@@ -226,7 +231,8 @@ impl Db {
         }
         // Old copies of the slots on other nodes are outdated as a whole.
         taken.retain_removals(|_| false);
-        (taken.hidden_entries, taken.hidden_with_ttl) = (0, 0);
+        taken.hidden_entries = 0;
+        taken.hidden_with_ttl = 0;
         for (&slot, with_ttl) in &mut taken.hidden {
             *with_ttl = self
                 .index
@@ -249,7 +255,9 @@ impl Db {
         let number = observers.dirty_keys.iter().position(Option::is_none).filter(|_| !taken);
         if let Some(number) = number {
             observers.dirty_keys[number] = Some(Box::default());
-            slots.for_each(|slot| *observers.flags_mut(slot, slot_count) |= number as u8 + 1);
+            for slot in slots {
+                *observers.flags_mut(slot, slot_count) |= number as u8 + 1;
+            }
         }
         self.release_idle_observers();
         number.map(|number| DirtyKeysId(number as u8))
@@ -285,7 +293,9 @@ impl Db {
     pub fn close_dirty_keys(&mut self, set: DirtyKeysId) {
         let slots: Vec<u32> = self.dirty_keys_slots(set).collect();
         let observers = self.observers_mut();
-        slots.into_iter().for_each(|slot| observers.slot_flags[slot as usize] &= !DIRTY_KEY_SET);
+        for slot in slots {
+            observers.slot_flags[slot as usize] &= !DIRTY_KEY_SET;
+        }
         observers.dirty_keys[usize::from(set.0)] = None;
         self.release_idle_observers();
     }
@@ -300,9 +310,15 @@ impl Db {
         let is_member = |flags: u8| flags & DIRTY_KEY_SET == set.0 + 1;
         let is_complete = slot_flags.iter().all(|&flags| !is_member(flags) || flags & RECORDS_REMOVALS != 0);
         let set = dirty_keys[usize::from(set.0)].as_deref_mut();
-        let (Some(set), Some(removals), true) = (set, removals, is_complete) else { return false };
+        let Some(set) = set else { return false };
+        let Some(removals) = removals else { return false };
+        if !(is_complete) {
+            return false;
+        }
         let own = removals.iter().filter(|&(_, slot)| is_member(slot_flags[slot as usize]));
-        own.for_each(|(key, _)| set.record(key));
+        for (key, _) in own {
+            set.record(key);
+        }
         true
     }
 
@@ -345,7 +361,9 @@ impl Db {
             .checked_div(self.index.entries() as u128)
             .unwrap_or(0) as usize;
         let observers = self.observers_mut();
-        observers.log.iter_mut().for_each(|log| log.remove_slot(slot));
+        for log in observers.log.iter_mut() {
+            log.remove_slot(slot);
+        }
         let flags = observers.flags_mut(slot, slot_count);
         if *flags & HIDDEN == 0 {
             // From now on, another node decides which keys the slot has.
@@ -445,18 +463,23 @@ impl Db {
         let entries = self.entries();
         // The caller invalidates all client-side caches, and the log gets one record for each slot.
         let observers = self.observers_mut();
-        let (mut log, was_enabled) =
-            (observers.log.take(), std::mem::take(&mut observers.modified_keys_enabled));
+        let mut log = observers.log.take();
+        let was_enabled = std::mem::take(&mut observers.modified_keys_enabled);
         observers.retain_removals(|_| false);
         let mut next = 0;
         while let Some(slot) = self.next_visible_slot(next) {
             self.purge_slot(slot, entries);
             next = slot;
         }
-        log.iter_mut().for_each(|log| log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot)));
+        for log in log.iter_mut() {
+            log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot));
+        }
         let observers = self.observers_mut();
-        observers.dirty_keys.iter_mut().flatten().for_each(|set| set.mark_flushed());
-        (observers.log, observers.modified_keys_enabled) = (log, was_enabled);
+        for set in observers.dirty_keys.iter_mut().flatten() {
+            set.mark_flushed();
+        }
+        observers.log = log;
+        observers.modified_keys_enabled = was_enabled;
         self.release_idle_observers();
         entries
     }
@@ -532,7 +555,8 @@ impl Keyspace {
 
     /// The slots that record their removals, and the recorded keys. A restart passes them on to the next process.
     pub fn recorded_removals(&self) -> (Vec<Slot>, Vec<Vec<u8>>) {
-        let (mut slots, mut keys) = (Vec::new(), Vec::new());
+        let mut slots = Vec::new();
+        let mut keys = Vec::new();
         for number in 0..self.shards() {
             let mut shard = self.lock(number);
             let db = shard.db(MIGRATION_DB);
@@ -604,7 +628,8 @@ mod tests {
         const KEY_BYTES: usize = 100_000;
         let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, 0, 1, 0);
         keyspace.lock(0).db(1);
-        let (before, name) = (keyspace.used_bytes(), vec![b'k'; KEY_BYTES]);
+        let before = keyspace.used_bytes();
+        let name = vec![b'k'; KEY_BYTES];
         let flags = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         for flag in &flags {
             keyspace.lock(0).db(0).watch(&name, Arc::clone(flag));

@@ -63,7 +63,9 @@ impl Db {
             return;
         }
         let offset = old.len();
-        self.log_mut().into_iter().for_each(|log| log.next_patch = Some((offset, new.len() - offset)));
+        for log in self.log_mut() {
+            log.next_patch = Some((offset, new.len() - offset));
+        }
     }
 
     /// Returns the announced part as an edit, once.
@@ -87,7 +89,9 @@ impl Db {
         }
         if !is_recorded || matches!(change.edit, Edit::Elements | Edit::Unwatched) {
             let cost = if is_recorded { SealCost::Unknown } else { SealCost::High };
-            change.entry.into_iter().for_each(|handle| self.raise_seal_cost(handle, cost));
+            for handle in change.entry {
+                self.raise_seal_cost(handle, cost);
+            }
         }
         self.has_changed |= unchanged_bytes != self.log().map(ReplicationLog::bytes);
     }
@@ -98,7 +102,9 @@ impl Db {
         if value
             .is_some_and(|value| !matches!(value, Value::Str(_)) && value.heap_bytes() >= LONG_VALUE_BYTES)
         {
-            self.log_mut().into_iter().for_each(|log| log.seal_cost = log.seal_cost.max(cost));
+            for log in self.log_mut() {
+                log.seal_cost = log.seal_cost.max(cost);
+            }
         }
     }
 
@@ -240,13 +246,13 @@ impl Db {
         if self.log().is_some_and(|log| log.has_slot(slot)) {
             self.stop_log_tracker(key);
             self.has_changed = true;
-            self.log_mut().into_iter().for_each(|log| {
+            for log in self.log_mut() {
                 log.mark_changed(slot);
                 log.list(key.bytes);
-            });
-            self.peek(key)
-                .into_iter()
-                .for_each(|found| self.raise_seal_cost(self.handle(found), SealCost::High));
+            }
+            for found in self.peek(key) {
+                self.raise_seal_cost(self.handle(found), SealCost::High);
+            }
         }
     }
 
@@ -257,7 +263,9 @@ impl Db {
         log.drop_blocks();
         self.has_changed = true;
         let shard_map = self.shard_map.clone();
-        listed.iter().for_each(|name| self.stop_log_tracker(&shard_map.key(name)));
+        for name in listed.iter() {
+            self.stop_log_tracker(&shard_map.key(name));
+        }
     }
 
     /// Seals the open block, and keeps about `sealed_bytes_max` of sealed blocks. `None` if nothing has changed.
@@ -277,14 +285,18 @@ impl Db {
                 .log()
                 .is_some_and(|log| log.unsealed_bytes() > BLOCK_BYTES_MAX || !is_last && log.is_full())
             {
-                listed.for_each(|name| self.stop_log_tracker(&shard_map.key(&name)));
+                for name in listed {
+                    self.stop_log_tracker(&shard_map.key(&name));
+                }
                 self.drop_log_blocks();
                 return None;
             }
         }
         self.has_changed = true;
         let log = self.log_mut()?;
-        listed.for_each(|name| log.list(&name));
+        for name in listed {
+            log.list(&name);
+        }
         Some(log.seal(sealed_bytes_max))
     }
 
@@ -325,14 +337,17 @@ impl Db {
     /// and not to one that has just received a copy.
     pub(super) fn stop_list_trackers(&mut self) {
         let Some(log) = self.log_mut() else { return };
-        let (listed, shard_map) = (log.take_listed(), self.shard_map.clone());
+        let listed = log.take_listed();
+        let shard_map = self.shard_map.clone();
         for name in listed {
             self.with_object(&shard_map.key(&name), 0, |value| {
                 if let Value::List(_) = value {
                     value.stop_tracking(Tracker::Log);
                 }
             });
-            self.log_mut().into_iter().for_each(|log| log.list(&name));
+            for log in self.log_mut() {
+                log.list(&name);
+            }
         }
     }
 }

@@ -58,7 +58,8 @@ impl SlotChecksum {
 impl Db {
     /// Digest of an entry; `None` if it has expired.
     pub(in crate::store) fn entry_digest(&self, found: Found, seed: u64, now_ms: u64) -> Option<EntryDigest> {
-        let (key, value) = (self.key_of(self.handle(found)), self.value(found));
+        let key = self.key_of(self.handle(found));
+        let value = self.value(found);
         let expires_at_ms = self.expires_at_ms(found);
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
             return None;

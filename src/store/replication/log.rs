@@ -108,8 +108,12 @@ impl ReplicationLog {
     /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
     #[inline]
     pub(super) fn prefetch(&self, slot: u32) {
-        self.slots.get(slot as usize).into_iter().for_each(cpu::prefetch_start);
-        self.records.last().into_iter().for_each(cpu::prefetch_start);
+        for slot in self.slots.get(slot as usize) {
+            cpu::prefetch_start(slot);
+        }
+        for record in self.records.last() {
+            cpu::prefetch_start(record);
+        }
     }
 
     /// Records that a logged slot changes.
@@ -175,7 +179,9 @@ impl ReplicationLog {
         if let Some(kept) = filtered(records, is_logged) {
             *records = kept;
         }
-        sealed.iter_mut().for_each(|block| *block = Arc::new(block.filtered(is_logged)));
+        for block in sealed.iter_mut() {
+            *block = Arc::new(block.filtered(is_logged));
+        }
         self.sealed_bytes = sealed.iter().map(|block| block.bytes()).sum();
         self.shared_bytes = sealed.iter().map(|block| block.shared_bytes()).sum();
     }
@@ -219,7 +225,8 @@ impl ReplicationLog {
 
     /// Seals the open block, and drops the oldest blocks beyond `sealed_bytes_max`.
     pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Block> {
-        let (ends_unit, mut segments) = (self.listed.is_empty(), std::mem::take(&mut self.segments));
+        let ends_unit = self.listed.is_empty();
+        let mut segments = std::mem::take(&mut self.segments);
         if !self.records.is_empty() {
             segments.reserve_exact(1);
             segments.push(Segment::Frames(self.take_records()));
@@ -276,14 +283,21 @@ impl ReplicationLog {
     /// keys.
     pub(in crate::store) fn drop_blocks(&mut self) {
         self.clear_listed();
-        (self.records, self.segments, self.segment_bytes) = (Vec::new(), Vec::new(), 0);
+        self.records = Vec::new();
+        self.segments = Vec::new();
+        self.segment_bytes = 0;
         self.sealed.clear();
-        (self.sealed_bytes, self.shared_bytes, self.longest_bytes, self.unit_blocks) = (0, 0, 0, 0);
+        self.sealed_bytes = 0;
+        self.shared_bytes = 0;
+        self.longest_bytes = 0;
+        self.unit_blocks = 0;
         self.open_block += 1;
     }
 
     fn clear_listed(&mut self) {
-        (self.listed, self.listed_bytes, self.seal_cost) = (HashSet::default(), 0, SealCost::Low);
+        self.listed = HashSet::default();
+        self.listed_bytes = 0;
+        self.seal_cost = SealCost::Low;
     }
 
     /// Records that all logged slots were emptied at once. `slot_at` returns the slot with a number within a

@@ -35,8 +35,9 @@ impl ShardGuard<'_> {
     /// Logs the changes of slots (numbered within the shard) from now on. Returns the first block with them: a new
     /// replica has all earlier ones. Call it again for each further replica of a slot.
     pub fn log_slots(&mut self, slots: &[u32]) -> u64 {
-        let (number, first_block, slot_count) =
-            (self.number(), self.next_block, self.keyspace.shard_map().slots_per_shard());
+        let number = self.number();
+        let first_block = self.next_block;
+        let slot_count = self.keyspace.shard_map().slots_per_shard();
         self.has_log = true;
         self.db(MIGRATION_DB).log_slots(slots, || ReplicationLog::new(number, slot_count, first_block))
     }
@@ -124,7 +125,9 @@ impl Db {
         let open_block = log.open_block;
         let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
         log.drop_unlogged_changes();
-        slots.iter().for_each(|&slot| log.add_slot(slot));
+        for &slot in slots.iter() {
+            log.add_slot(slot);
+        }
         if has_other_replica {
             self.stop_list_trackers();
         }
@@ -134,7 +137,9 @@ impl Db {
     /// Removes slots from the log. Returns the number of the next log's first block if no slot is left.
     fn unlog_slots(&mut self, slots: &[u32]) -> Option<u64> {
         let log = self.log_mut()?;
-        slots.iter().for_each(|&slot| log.remove_slot(slot));
+        for &slot in slots.iter() {
+            log.remove_slot(slot);
+        }
         if !log.is_unused() {
             return None;
         }

@@ -69,7 +69,9 @@ impl Replica {
                 let mut records = Vec::new();
                 for block in &blocks {
                     let wanted = changes(block).into_iter().filter(|(slot, _)| is_wanted(*slot));
-                    wanted.for_each(|(_, record)| records.extend(record));
+                    for (_, record) in wanted {
+                        records.extend(record);
+                    }
                 }
                 deliver(&mut self.import, &self.keyspace, &records, now_ms).expect("the records are valid");
                 bytes += records.len();
@@ -93,7 +95,8 @@ impl Replica {
             });
             found
         };
-        let (expected, mut found) = (live(primary), live(&self.keyspace));
+        let expected = live(primary);
+        let mut found = live(&self.keyspace);
         for (key, entry) in &expected {
             let name = String::from_utf8_lossy(&key[..key.len().min(20)]);
             let other = found.remove(key).unwrap_or_else(|| panic!("{name} is missing"));
@@ -106,7 +109,8 @@ impl Replica {
 
 /// The records of a block with their slots, read one at a time.
 fn changes(block: &Arc<Block>) -> Vec<(u32, Vec<u8>)> {
-    let (mut reader, mut changes) = (BlockReader::new(Arc::clone(block)), Vec::new());
+    let mut reader = BlockReader::new(Arc::clone(block));
+    let mut changes = Vec::new();
     let mut put = |slot, record: &[u8]| {
         assert!(record.len() < PART_BYTES + 1024, "a record of {} bytes", record.len());
         changes.push((slot, record.to_vec()));
@@ -127,7 +131,9 @@ impl Copying {
     fn begin(primary: &Keyspace, seed: u64) -> Self {
         let slots = migrating_slots();
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
-        slots.iter().for_each(|&slot| keyspace.follow_slot(slot, true));
+        for &slot in slots.iter() {
+            keyspace.follow_slot(slot, true);
+        }
         Self {
             export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
             import: SlotImport::begin(&keyspace, &slots),
@@ -136,7 +142,8 @@ impl Copying {
     }
 
     fn step(&mut self, primary: &Keyspace, now_ms: u64) {
-        let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
+        let mut buffer = SendBuffer::default();
+        let mut records = Vec::new();
         self.export.scan_step(primary, now_ms, &mut buffer);
         self.export.dirty_keys_step(primary, now_ms, &mut buffer);
         while buffer.fill(&mut records, usize::MAX) {}
@@ -219,7 +226,8 @@ impl World {
             Some(_) => {
                 if let Some(copy) = self.copy.take() {
                     self.replica = Replica::new(&self.primary, copy, self.now_ms);
-                    (self.has_joined, self.replicas) = (true, self.replicas + 1);
+                    self.has_joined = true;
+                    self.replicas += 1;
                 }
             }
         }
@@ -245,7 +253,9 @@ impl World {
     /// Ends the replication, which must leave nothing behind.
     fn finish(mut self) -> u32 {
         self.compare();
-        self.copy.take().into_iter().for_each(|copy| copy.export.end(&self.primary));
+        for copy in self.copy.take() {
+            copy.export.end(&self.primary);
+        }
         for shard in 0..self.primary.shards() {
             let slots: Vec<u32> = (0..self.primary.shard_map().slots_per_shard() as u32).collect();
             self.primary.lock(shard).unlog_slots(&slots);
@@ -264,7 +274,9 @@ impl World {
 fn a_replica_has_the_same_keys_after_each_unit() {
     each_seed(0..24, |seed| {
         let mut world = World::new(seed);
-        (0..8_000).for_each(|_| world.step());
+        for _ in 0..8_000 {
+            world.step();
+        }
         assert!(world.finish() > 3, "few replicas have joined");
     });
 }
@@ -297,7 +309,8 @@ fn writes_of_other_threads_are_replicated() {
 fn only_the_changes_of_large_collections_are_sent() {
     /// At most two chunks of the list, a node of the stream, and names.
     const CHANGE_BYTES: usize = 40_000;
-    let (primary, mut rng) = (source(), Rng::seeded(1));
+    let primary = source();
+    let mut rng = Rng::seeded(1);
     let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     for _ in 0..50 {
         change_elements(&primary, &mut rng, 1);
@@ -312,13 +325,15 @@ fn only_the_changes_of_large_collections_are_sent() {
 /// Clients read the copies of a replica while changes arrive.
 #[test]
 fn a_collection_is_never_shown_without_its_value() {
-    let (primary, mut rng) = (source(), Rng::seeded(1));
+    let primary = source();
+    let mut rng = Rng::seeded(1);
     let Replica { keyspace, mut import, .. } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     for slot in migrating_slots() {
         let shard = keyspace.shard_map().shard_of(slot);
         keyspace.lock(shard).db(0).set_followed(number_of(&keyspace, slot), true);
     }
-    let (name, is_over) = (format!("{}set", MIGRATING[0]), AtomicBool::new(false));
+    let name = format!("{}set", MIGRATING[0]);
+    let is_over = AtomicBool::new(false);
     let key = keyspace.shard_map().key(name.as_bytes());
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
@@ -345,8 +360,10 @@ fn a_collection_is_never_shown_without_its_value() {
 /// Such a key has no records of its own for an expiration, and here no element changes in the same block.
 #[test]
 fn a_new_expiration_of_a_long_key_is_replicated() {
-    let (primary, name) = (keyspace(0, Policy::NoEviction, 1), MIGRATING[0].repeat(INLINE_KEY_MAX));
-    let (key, bounds) = (primary.shard_map().key(name.as_bytes()), Thresholds::default());
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let name = MIGRATING[0].repeat(INLINE_KEY_MAX);
+    let key = primary.shard_map().key(name.as_bytes());
+    let bounds = Thresholds::default();
     let add = |members: Range<u32>| {
         let mut shard = primary.lock(0);
         let found = shard.db(0).peek(&key);
@@ -373,14 +390,17 @@ fn number_of(keyspace: &Keyspace, slot: Slot) -> u32 {
 
 #[test]
 fn a_long_unit_is_sealed_in_steps() {
-    let (primary, slot) = (keyspace(0, Policy::NoEviction, 1), migrating_slots()[0]);
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let slot = migrating_slots()[0];
     let first = primary.lock(0).log_slots(&[number_of(&primary, slot)]);
     assert_eq!(primary.lock(0).log_position(), Some(first - 1), "nothing to wait for");
     let mut write = |number: u32| {
         let name = format!("{}{number}", MIGRATING[0]);
         set(&primary, name.as_bytes(), &[b'v'; 10_000], ExpiryUpdate::Clear, START_MS);
     };
-    (0..100).for_each(&mut write);
+    for number in 0..100 {
+        write(number);
+    }
     assert_eq!(primary.lock(0).log_position(), Some(first));
     let mut blocks = Vec::new();
     while blocks.last().is_none_or(|block: &Arc<Block>| !block.ends_unit) {
@@ -429,7 +449,8 @@ fn replicate_block(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usiz
     let block = primary.lock(0).seal().expect("a change");
     assert!(block.ends_unit && primary.lock(0).seal_cost() == SealCost::Low);
     let records: Vec<u8> = changes(&block).into_iter().flat_map(|(_, record)| record).collect();
-    let (mut rest, mut steps) = (&records[..], 0);
+    let mut rest = &records[..];
+    let mut steps = 0;
     while !rest.is_empty() {
         steps += usize::from(replica.import.is_long_step(rest));
         rest = &rest[replica.import.apply(&replica.keyspace, rest, START_MS).expect("valid records")..];
@@ -448,9 +469,9 @@ fn slow_encoding_and_decoding_are_detected_in_advance() {
         let key = primary.shard_map().key(name.as_bytes());
         let added = primary.with_slot(key.slot, |db, _| {
             db.edit_value(&key, db.peek(&key), START_MS, |set: &mut Set| {
-                members.for_each(|number| {
-                    _ = set.add(format!("m{number:0999}").as_bytes(), &Thresholds::default())
-                });
+                for number in members {
+                    _ = set.add(format!("m{number:0999}").as_bytes(), &Thresholds::default());
+                }
                 EditOutcome::changed(())
             })
         });
@@ -472,7 +493,8 @@ fn slow_encoding_and_decoding_are_detected_in_advance() {
 
 #[test]
 fn changes_of_other_slots_are_not_logged() {
-    let (primary, slots) = (keyspace(0, Policy::NoEviction, 1), migrating_slots());
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let slots = migrating_slots();
     let first = primary.lock(0).log_slots(&[number_of(&primary, slots[0])]);
     set(&primary, MIGRATING[1].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
     assert_eq!(primary.lock(0).seal(), None);
@@ -489,9 +511,11 @@ fn changes_of_other_slots_are_not_logged() {
 
 #[test]
 fn a_small_node_keeps_blocks_for_a_short_pause() {
-    let (primary, slot) = (keyspace(4, Policy::NoEviction, 1), migrating_slots()[0]);
+    let primary = keyspace(4, Policy::NoEviction, 1);
+    let slot = migrating_slots()[0];
     primary.set_limit_bytes(64 << 20);
-    let (shard, number) = (primary.shard_map().shard_of(slot), number_of(&primary, slot));
+    let shard = primary.shard_map().shard_of(slot);
+    let number = number_of(&primary, slot);
     let first = primary.lock(shard).log_slots(&[number]);
     for _ in 0..50 {
         set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 4_000], ExpiryUpdate::Clear, START_MS);
@@ -502,7 +526,8 @@ fn a_small_node_keeps_blocks_for_a_short_pause() {
 
 #[test]
 fn only_a_long_backlog_counts_towards_maxmemory() {
-    let (primary, slot) = (keyspace(0, Policy::AllkeysLru, 1), migrating_slots()[0]);
+    let primary = keyspace(0, Policy::AllkeysLru, 1);
+    let slot = migrating_slots()[0];
     primary.lock(0).log_slots(&[number_of(&primary, slot)]);
     let overwrite = |times: usize| {
         for _ in 0..times {
@@ -529,7 +554,8 @@ fn only_a_long_backlog_counts_towards_maxmemory() {
 fn a_log_beyond_its_bounds_is_dropped() {
     // Longer values of a hot key are not logged for each write.
     const VALUE_BYTES: usize = 200;
-    let (primary, slot) = (keyspace(0, Policy::NoEviction, 1), migrating_slots()[0]);
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let slot = migrating_slots()[0];
     let number = number_of(&primary, slot);
     set(&primary, MIGRATING[0].as_bytes(), &[b'v'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
     let before = primary.used_bytes();

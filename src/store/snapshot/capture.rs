@@ -58,7 +58,8 @@ impl Db {
                 open.is_broken = open.bytes() > OPEN_SLOT_MAX_BYTES;
                 open.handled.insert(hashed.hash);
                 let begun = handle.and_then(|handle| db.begin_record(handle, open.time, &mut open.preserved));
-                let (mut next, value) = (begun, handle.and_then(|handle| db.large_value(handle)));
+                let mut next = begun;
+                let value = handle.and_then(|handle| db.large_value(handle));
                 while let (Some(from), Some(value)) = (next, value) {
                     next = rdb::encode_step(value, Some(from), &mut open.preserved.tail);
                 }
@@ -129,7 +130,8 @@ impl Db {
 
     fn capture_buckets(&mut self, open: &mut OpenSlot, out: &mut RecordBuffer) {
         let mut handles = std::mem::take(&mut self.handle_buffer);
-        let (end_bytes, mut entries) = (out.bytes() + STEP_BYTES, 0);
+        let end_bytes = out.bytes() + STEP_BYTES;
+        let mut entries = 0;
         while let Some(from) = open.next_hash.filter(|_| entries < STEP_ENTRIES) {
             handles.clear();
             let next = self.index.scan_whole_bucket(open.slot, from, &mut handles);
@@ -152,9 +154,12 @@ impl Db {
                 break;
             }
             if !open.handled.is_empty() {
-                handles.iter().for_each(|handle| _ = open.handled.remove(&hash_of(handle)));
+                for handle in handles.iter() {
+                    open.handled.remove(&hash_of(handle));
+                }
             }
-            (open.next_hash, entries) = (next, entries + handles.len().max(1));
+            open.next_hash = next;
+            entries += handles.len().max(1);
         }
         self.handle_buffer = handles;
     }
@@ -162,13 +167,15 @@ impl Db {
     /// Appends the record of an entry, unless it has expired. Returns the start of the next step if the value is a
     /// large collection.
     fn begin_record(&self, handle: Handle, time: WalkTime, out: &mut RecordBuffer) -> Option<StepStart> {
-        let (slot, expires_at_ms) = (self.arena.slot(handle), self.handle_expires_at_ms(handle));
+        let slot = self.arena.slot(handle);
+        let expires_at_ms = self.handle_expires_at_ms(handle);
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= time.expired_ms) {
             return None;
         }
         let idle_seconds = self.idle_seconds_at(handle, time.now_ms);
         let counter = KeyMeta::counter_of(entry::queue(slot), entry::frequency(slot));
-        let (meta, key) = (KeyMeta { expires_at_ms, idle_seconds, counter }, self.key_of(handle));
+        let meta = KeyMeta { expires_at_ms, idle_seconds, counter };
+        let key = self.key_of(handle);
         match self.object_of(slot).map(|object| &object.value) {
             Some(Value::Str(string)) if string.len() >= STEP_BYTES => {
                 out.push_shared(meta, key, string.clone())

@@ -58,7 +58,9 @@ impl<'a> ChangedKeys<'a> {
     /// # Errors
     /// See [`ChangesLost`].
     pub fn take(&self, shard: usize, now_ms: u64) -> Result<Vec<ChangedKey>, ChangesLost> {
-        let (mut guard, mut changed, mut bytes) = (self.keyspace.lock(shard), Vec::new(), 0);
+        let mut guard = self.keyspace.lock(shard);
+        let mut changed = Vec::new();
+        let mut bytes = 0;
         if self.keyspace.reserved_shards() >> shard & 1 != 0 {
             return Ok(changed);
         }
@@ -73,10 +75,14 @@ impl<'a> ChangedKeys<'a> {
                 let mut batch = keys.take(1);
                 let name =
                     batch.keys.pop().filter(|_| !batch.flushed && !batch.overflowed).ok_or(ChangesLost)?;
-                let (found, mut value) = (db.peek_live(&db.shard_map.key(&name), now_ms), Vec::new());
-                found.into_iter().for_each(|found| rdb::encode(db.value(found), Dialect::Redis, &mut value));
+                let found = db.peek_live(&db.shard_map.key(&name), now_ms);
+                let mut value = Vec::new();
+                for found in found {
+                    rdb::encode(db.value(found), Dialect::Redis, &mut value);
+                }
                 let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));
-                (bytes, db.has_changed) = (bytes + value.len(), true);
+                bytes += value.len();
+                db.has_changed = true;
                 changed.push(ChangedKey { db: number, name, value, expires_at_ms });
             }
         }

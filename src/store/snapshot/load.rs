@@ -47,7 +47,8 @@ impl Keyspace {
         if self.evict_for(shard, keys.iter().map(LoadedKey::bytes).sum()) == Err(OutOfMemory) {
             return keys.drain(..).count();
         }
-        let (mut guard, mut refused) = (self.lock(shard), 0);
+        let mut guard = self.lock(shard);
+        let mut refused = 0;
         for LoadedKey { db, name, meta, value } in keys.drain(..) {
             refused +=
                 usize::from(!guard.db(db).put_loaded(&self.shard_map().key(&name), meta, value, now_ms));
@@ -59,8 +60,8 @@ impl Keyspace {
 impl Db {
     /// Returns whether the key was stored.
     fn put_loaded(&mut self, key: &Key<'_>, meta: KeyMeta, value: LoadedValue<'_>, now_ms: u64) -> bool {
-        let (found, expiry) =
-            (self.peek(key), meta.expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At));
+        let found = self.peek(key);
+        let expiry = meta.expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
         // The access clock cannot tell longer idle times apart.
         let accessed_ms = now_ms.saturating_sub(meta.idle_seconds.min(u64::from(u16::MAX)) * 1000);
         let stored = match value {

@@ -64,7 +64,9 @@ impl RecordBuffer {
     /// The first error of `write`.
     pub fn drain<E>(&mut self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         self.chunk_bytes = 0;
-        self.chunks.drain(..).try_for_each(|chunk| write(&chunk))?;
+        for chunk in self.chunks.drain(..) {
+            write(&chunk)?;
+        }
         write(&self.tail)?;
         self.tail.clear();
         Ok(())
@@ -119,7 +121,9 @@ impl RecordBuffer {
     /// Moves the items of `other`, which selects no database, behind these.
     pub(in crate::store) fn append(&mut self, other: Self) {
         self.keys += other.keys;
-        other.chunks.into_iter().chain([other.tail.into()]).for_each(|chunk| self.push_chunk(chunk));
+        for chunk in other.chunks.into_iter().chain([other.tail.into()]) {
+            self.push_chunk(chunk);
+        }
     }
 
     fn push_chunk(&mut self, chunk: Bytes) {

@@ -38,7 +38,9 @@ fn set_string(db: &mut Db, name: &[u8], bytes: &[u8]) {
 fn add_members(db: &mut Db, name: &[u8], members: std::ops::Range<u64>) {
     let key = db.shard_map.key(name);
     let add = |set: &mut Set| {
-        members.for_each(|member| _ = set.add(format!("member:{member}").as_bytes(), &Thresholds::default()));
+        for member in members {
+            set.add(format!("member:{member}").as_bytes(), &Thresholds::default());
+        }
         EditOutcome::changed(())
     };
     // The key may hold a string by now.
@@ -49,8 +51,12 @@ fn filled() -> Keyspace {
     let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, 0, 1, 0);
     for db in [0, 3] {
         let mut shard = keyspace.lock(0);
-        (0..LARGE_SETS).for_each(|number| add_members(shard.db(db), &name(number), 0..20_000));
-        (LARGE_SETS..KEYS).for_each(|number| set_string(shard.db(db), &name(number), &name(number)));
+        for number in 0..LARGE_SETS {
+            add_members(shard.db(db), &name(number), 0..20_000);
+        }
+        for number in LARGE_SETS..KEYS {
+            set_string(shard.db(db), &name(number), &name(number));
+        }
     }
     keyspace
 }
@@ -86,7 +92,9 @@ fn write(keyspace: &Keyspace, rng: &mut Rng) {
 
 /// Decodes records of strings and sets. Panics if a key appears twice.
 fn decode(records: &mut RecordBuffer) -> Contents {
-    let (mut bytes, mut found, mut db) = (Vec::new(), Contents::new(), 0);
+    let mut bytes = Vec::new();
+    let mut found = Contents::new();
+    let mut db = 0;
     records.drain(|chunk| std::io::Write::write_all(&mut bytes, chunk)).expect("no error");
     let mut reader = RdbReader::new(&bytes);
     while let Ok(first) = reader.byte() {
@@ -94,9 +102,12 @@ fn decode(records: &mut RecordBuffer) -> Contents {
             opcode::SELECT_DB => db = reader.length().expect("a database"),
             opcode::FREQUENCY => _ = reader.byte(),
             kind => {
-                let (name, body) = (reader.string().expect("a key").into_owned(), reader.rest());
+                let name = reader.string().expect("a key").into_owned();
+                let body = reader.rest();
                 let strings = if kind == kind::SET { reader.number().expect("a length") } else { 1 };
-                (0..strings).for_each(|_| reader.skip_string().expect("a string"));
+                for _ in 0..strings {
+                    reader.skip_string().expect("a string");
+                }
                 let value =
                     rdb::decode_body(kind, &body[..body.len() - reader.rest().len()], &Thresholds::default());
                 assert_eq!(found.insert((db, name), of_value(value.expect("a value").as_ref(), 1, 0)), None);
@@ -116,10 +127,15 @@ fn open<'a>(keyspace: &'a Keyspace, records: &mut RecordBuffer) -> SnapshotWalk<
 #[test]
 fn a_slot_is_saved_as_it_was_at_its_first_step() {
     for seed in 0..6 {
-        let (keyspace, mut rng, mut records) = (filled(), Rng::seeded(seed), RecordBuffer::default());
-        let (expected, mut walk) = (contents(&keyspace), open(&keyspace, &mut records));
+        let keyspace = filled();
+        let mut rng = Rng::seeded(seed);
+        let mut records = RecordBuffer::default();
+        let expected = contents(&keyspace);
+        let mut walk = open(&keyspace, &mut records);
         while keyspace.open_slot().is_some() {
-            (0..rng.below(10 << seed)).for_each(|_| write(&keyspace, &mut rng));
+            for _ in 0..rng.below(10 << seed) {
+                write(&keyspace, &mut rng);
+            }
             walk.step(TIME, |_| true, &mut records).expect("no interruption");
         }
         assert!(decode(&mut records) == expected, "seed {seed}");
@@ -133,8 +149,10 @@ fn a_slot_is_saved_as_it_was_at_its_first_step() {
 
 #[test]
 fn a_large_collection_is_saved_next_if_a_writer_waits_for_it() {
-    let (keyspace, mut records) = (filled(), RecordBuffer::default());
-    let (mut walk, names) = (open(&keyspace, &mut records), Vec::from_iter((0..=LARGE_SETS).map(name)));
+    let keyspace = filled();
+    let mut records = RecordBuffer::default();
+    let mut walk = open(&keyspace, &mut records);
+    let names = Vec::from_iter((0..=LARGE_SETS).map(name));
     let delays =
         |number: u64| keyspace.lock(0).db(0).delays_write(&keyspace.shard_map().key(&names[number as usize]));
     assert!(!delays(LARGE_SETS), "a string is copied at once");
@@ -149,7 +167,8 @@ fn a_large_collection_is_saved_next_if_a_writer_waits_for_it() {
 
 #[test]
 fn a_flush_interrupts_an_open_slot() {
-    let (keyspace, mut records) = (filled(), RecordBuffer::default());
+    let keyspace = filled();
+    let mut records = RecordBuffer::default();
     let mut walk = open(&keyspace, &mut records);
     drop(keyspace.lock(0).take_db(0));
     assert_eq!(walk.step(TIME, |_| true, &mut records), Err(WalkInterrupted));
@@ -161,10 +180,14 @@ fn a_flush_interrupts_an_open_slot() {
 fn a_changed_key_is_reported_once_and_within_the_bound() {
     let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, 0, 1, 0);
     let changed = ChangedKeys::begin(&keyspace, 2, 1_000);
-    [b"old", b"new"].iter().for_each(|value| set_string(keyspace.lock(0).db(1), b"key", *value));
+    for value in [b"old", b"new"].iter() {
+        set_string(keyspace.lock(0).db(1), b"key", *value);
+    }
     let keys = changed.take(0, 0).expect("no loss");
     assert_eq!(Vec::from_iter(keys.iter().map(|key| (key.db, &key.value[..]))), [(1, &b"\x00\x03new"[..])]);
     assert_eq!(changed.take(0, 0), Ok(Vec::new()));
-    (0..100).for_each(|number| set_string(keyspace.lock(0).db(0), &name(number), b""));
+    for number in 0..100 {
+        set_string(keyspace.lock(0).db(0), &name(number), b"");
+    }
     assert_eq!(changed.take(0, 0), Err(ChangesLost));
 }

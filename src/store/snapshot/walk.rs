@@ -59,7 +59,8 @@ impl<'a> SnapshotWalk<'a> {
         out: &mut RecordBuffer,
     ) -> Result<WalkStep, WalkInterrupted> {
         let Some(slot) = Slot::new(self.next_slot) else { return Ok(WalkStep::Done) };
-        let (keyspace, shard_map) = (self.keyspace, self.keyspace.shard_map());
+        let keyspace = self.keyspace;
+        let shard_map = self.keyspace.shard_map();
         let mut shard = keyspace.lock(shard_map.shard_of(slot));
         let progress = if self.open_dbs != 0 {
             self.continue_slot(&mut shard, out)?
@@ -90,7 +91,8 @@ impl<'a> SnapshotWalk<'a> {
             shard.dbs().filter(|(_, db)| db.index.slot_len(slot) > 0).map(|(number, _)| number).collect();
         let mut progress = SlotProgress::Done;
         for &number in &used {
-            let (db, mut open) = (shard.db(number), OpenSlot::new(slot, time));
+            let db = shard.db(number);
+            let mut open = OpenSlot::new(slot, time);
             if number == used[0] {
                 out.select(number);
                 progress = db.capture_step(&mut open, out);
@@ -128,7 +130,9 @@ impl Drop for SnapshotWalk<'_> {
     fn drop(&mut self) {
         let Some(slot) = Slot::new(self.next_slot).filter(|_| self.open_dbs != 0) else { return };
         let mut shard = self.keyspace.lock(self.keyspace.shard_map().shard_of(slot));
-        shard.dbs_mut().for_each(|db| db.set_open_slot(None));
+        for db in shard.dbs_mut() {
+            db.set_open_slot(None);
+        }
         self.keyspace.set_open_slot(None);
     }
 }

@@ -42,9 +42,21 @@ fn for_each_element(value: ValueRef<'_>, now_ms: u64, mut visit: impl FnMut(u64,
         |number: u64, element: Element<'_>| element.with_bytes(|bytes| visit(number, bytes, &[]));
     match value {
         ValueRef::Str(bytes) => visit(0, bytes, &[]),
-        ValueRef::List(list) => (0..).zip(list.iter()).for_each(|(index, element)| single(index, element)),
-        ValueRef::Set(set) => set.iter().for_each(|member| single(0, member)),
-        ValueRef::SortedSet(set) => set.iter().for_each(|(member, score)| single(score_bits(score), member)),
+        ValueRef::List(list) => {
+            for (index, element) in (0..).zip(list.iter()) {
+                single(index, element);
+            }
+        }
+        ValueRef::Set(set) => {
+            for member in set.iter() {
+                single(0, member);
+            }
+        }
+        ValueRef::SortedSet(set) => {
+            for (member, score) in set.iter() {
+                single(score_bits(score), member);
+            }
+        }
         ValueRef::Hash(hash) => hash.for_each(now_ms, |field, value| {
             field.with_bytes(|field| value.with_bytes(|value| visit(0, field, value)));
         }),

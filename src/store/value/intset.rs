@@ -75,7 +75,8 @@ impl<'a> Ints<'a> {
     /// Binary search: the index of `value`, or where it would be inserted.
     #[inline]
     pub fn find(self, value: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         // Integers are often added in ascending order.
         if high > 0 && value > self.get(high - 1) {
             return Err(high);
@@ -195,7 +196,8 @@ impl IntBuf {
     /// Removes the integer at `index`, if there is one.
     pub fn remove_at(&mut self, index: usize) {
         let ints = self.as_ints();
-        let (count, width) = (ints.len(), ints.width);
+        let count = ints.len();
+        let width = ints.width;
         if index >= count {
             return;
         }
@@ -244,7 +246,8 @@ mod tests {
     fn intsets_match_ordered_sets() {
         let mut rng = Rng::seeded(5);
         for round in 0..60 {
-            let (mut ints, mut model) = (IntBuf::default(), BTreeSet::new());
+            let mut ints = IntBuf::default();
+            let mut model = BTreeSet::new();
             let spread: u64 = [40, 1 << 16, 1 << 40][round % 3];
             for _ in 0..300 {
                 let value = rng.below(spread) as i64 - (spread / 2) as i64;

@@ -382,7 +382,8 @@ impl Value {
             (Self::List(list), Tracker::Copy) => Some(list.chunks_mut()?.track_copy()),
             (Self::Stream(stream), _) => Some(stream.track_changes(tracker)),
             (other, _) => {
-                let (dirty, id) = (other.dirty_elements()?, TrackerId::unique());
+                let dirty = other.dirty_elements()?;
+                let id = TrackerId::unique();
                 dirty.start_tracking(tracker, id);
                 Some(id)
             }
@@ -398,7 +399,11 @@ impl Value {
                 (None, _) => {}
             },
             Self::Stream(stream) => stream.stop_tracking(tracker),
-            other => other.dirty_elements().into_iter().for_each(|dirty| dirty.stop_tracking(tracker)),
+            other => {
+                for dirty in other.dirty_elements() {
+                    dirty.stop_tracking(tracker);
+                }
+            }
         }
     }
 

@@ -28,7 +28,9 @@ impl SmallBytes {
         let len = parts.iter().map(|part| part.len()).sum();
         if len > INLINE_MAX {
             let mut heap = Vec::with_capacity(len);
-            parts.iter().for_each(|part| heap.extend_from_slice(part));
+            for part in parts.iter() {
+                heap.extend_from_slice(part);
+            }
             return Self(SmallBytesRepr::Heap(heap.into_boxed_slice()));
         }
         let mut bytes = [0; INLINE_MAX];
@@ -119,7 +121,9 @@ mod tests {
             assert_eq!(text.clone(), text);
             let (head, tail) = bytes.split_at(len / 3);
             assert_eq!(SmallBytes::concat(&[head, &[], tail]), text);
-            text.iter_mut().for_each(|byte| *byte = !*byte);
+            for byte in text.iter_mut() {
+                *byte = !*byte;
+            }
             assert!(text.iter().zip(&bytes).all(|(new, old)| *new == !old));
         }
         assert_eq!(SmallBytes::default().len(), 0);

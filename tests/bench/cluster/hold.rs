@@ -31,7 +31,8 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
     let stop = Arc::new(AtomicBool::new(false));
     let load: Vec<_> = (0..CLIENTS)
         .map(|number| {
-            let (stop, client) = (Arc::clone(&stop), cluster.client());
+            let stop = Arc::clone(&stop);
+            let client = cluster.client();
             thread::spawn(move || read_and_write(client, &stop, (number, keys), rate))
         })
         .collect();
@@ -50,11 +51,14 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
     }
     stop.store(true, Ordering::Relaxed);
     let mut took: Vec<Duration> = Vec::new();
-    let (mut misses, mut failures, seconds) = (0, 0, began.elapsed().as_secs_f64());
+    let mut misses = 0;
+    let mut failures = 0;
+    let seconds = began.elapsed().as_secs_f64();
     for client in load {
         let requests = client.join().expect("the load ends");
         took.extend(requests.latencies);
-        (misses, failures) = (misses + requests.misses, failures + requests.failures);
+        misses += requests.misses;
+        failures += requests.failures;
     }
     let pauses = pauses(&cluster);
     println!(
@@ -98,13 +102,16 @@ fn read_and_write(
     (number, keys): (usize, usize),
     rate: usize,
 ) -> Requests {
-    let (value, first) = ("w".repeat(VALUE_BYTES), Instant::now());
+    let value = "w".repeat(VALUE_BYTES);
+    let first = Instant::now();
     let interval = Duration::from_secs(CLIENTS as u64).checked_div(rate as u32).unwrap_or_default();
-    let (mut requests, mut at) = (Requests::default(), number * 1_000);
+    let mut requests = Requests::default();
+    let mut at = number * 1_000;
     while !stop.load(Ordering::Relaxed) {
         thread::sleep((interval * requests.latencies.len() as u32).saturating_sub(first.elapsed()));
         at = (at + 7919) % keys;
-        let (key, began) = (format!("key:{at}"), Instant::now());
+        let key = format!("key:{at}");
+        let began = Instant::now();
         let reply = match at % 4 {
             0 => client.cmd(&["SET", &key, &value]),
             _ => client.cmd(&["GET", &key]),

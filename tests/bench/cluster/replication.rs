@@ -123,9 +123,13 @@ fn measure(clusters: &[(Cluster, usize); 2]) -> [Cost; 2] {
 /// Sends pipelines, and waits until a replica has them, if there is one.
 fn write(clients: &mut [Client], pipelines: &[Vec<u8>]) {
     for round in pipelines.chunks(CONNECTIONS) {
-        clients.iter_mut().zip(round).for_each(|(client, pipeline)| client.send_raw(pipeline));
+        for (client, pipeline) in clients.iter_mut().zip(round) {
+            client.send_raw(pipeline);
+        }
         for client in &mut clients[..round.len()] {
-            (0..PIPELINE).for_each(|_| assert!(!client.receive().is_error()));
+            for _ in 0..PIPELINE {
+                assert!(!client.receive().is_error());
+            }
         }
     }
     clients[0].line("WAIT 1 20");

@@ -63,14 +63,17 @@ pub fn run(options: &Options) -> io::Result<()> {
         }
     }
     table.print();
-    verdicts.into_iter().for_each(|(what, measured, goal)| verdict(what, measured, goal));
+    for (what, measured, goal) in verdicts {
+        verdict(what, measured, goal);
+    }
     Ok(())
 }
 
 fn churn(server: &Server, client: &mut Client, total_bytes: u64) -> io::Result<(Tally, u64)> {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        let (probe, stopped) = (server.probe(), &stop);
+        let probe = server.probe();
+        let stopped = &stop;
         let watcher = scope.spawn(move || peak(probe, stopped));
         let written = write(client, total_bytes);
         stop.store(true, Ordering::Relaxed);

@@ -138,7 +138,9 @@ impl Client {
     /// Sends one control command (RESP only) and returns its reply.
     pub fn ask(&mut self, words: &[&str]) -> io::Result<Value> {
         let mut request = format!("*{}\r\n", words.len());
-        words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
+        for word in words.iter() {
+            request += &format!("${}\r\n{word}\r\n", word.len());
+        }
         self.stream.write_all(request.as_bytes())?;
         loop {
             if let Some((value, length)) = value(&self.input[self.taken..], DEPTH_MAX)? {

@@ -99,7 +99,9 @@ pub fn run(options: &Options) -> io::Result<()> {
     }
     table.print();
     machine::print_others(others);
-    verdicts.into_iter().for_each(|(what, measured, goal)| verdict(what, measured, goal));
+    for (what, measured, goal) in verdicts {
+        verdict(what, measured, goal);
+    }
     Ok(())
 }
 
@@ -154,7 +156,8 @@ fn load(client: &mut Client, keys: u64, due_ms: u64) -> io::Result<()> {
 fn watch(server: &Server, client: &mut Client, due: Instant) -> io::Result<Watched> {
     thread::sleep((due - Duration::from_millis(50)).saturating_duration_since(Instant::now()));
     let full_bytes = server.probe().resident_bytes()?;
-    let (started, usage) = (Instant::now(), Usage::now(server.probe())?);
+    let started = Instant::now();
+    let usage = Usage::now(server.probe())?;
     let mut gone_seconds = None;
     while due.elapsed() < GIVE_UP {
         if client.items()? <= LASTING {

@@ -33,7 +33,8 @@ pub fn run(options: &Options) -> io::Result<()> {
         let server = Server::start(system, None, VALUE.len())?;
         let mut client = Client::connect(&server)?;
         client.ask(&["CONFIG", "SET", "latency-tracking-info-percentiles", "50 99 99.9 100"])?;
-        let (started, usage) = (Instant::now(), Usage::now(server.probe())?);
+        let started = Instant::now();
+        let usage = Usage::now(server.probe())?;
         let batch_ms = fill(&mut client, keys)?;
         let seconds = started.elapsed().as_secs_f64();
         others = others.max(Usage::now(server.probe())?.others_percent(&usage, seconds));

@@ -130,10 +130,12 @@ impl Load {
         self.run_for(warm_up)?;
         self.mix.tally = Tally::default();
         self.mix.latency_us.reset();
-        let (started, cpu_before) = (Instant::now(), server.probe().cpu_us()?);
+        let started = Instant::now();
+        let cpu_before = server.probe().cpu_us()?;
         let usage_before = Usage::now(server.probe())?;
         self.run_for(window)?;
-        let (elapsed, cpu_after) = (started.elapsed(), server.probe().cpu_us()?);
+        let elapsed = started.elapsed();
+        let cpu_after = server.probe().cpu_us()?;
         let usage = Usage::now(server.probe())?;
         let tally = self.mix.tally;
         if tally.other + tally.out_of_memory > 0 {
@@ -191,7 +193,8 @@ impl Connection {
     }
 
     fn take_replies(&mut self, mix: &mut Mix) -> io::Result<()> {
-        let (mut taken, mut replies) = (0, 0);
+        let mut taken = 0;
+        let mut replies = 0;
         while let Some((answer, length)) = mix.protocol.answer(&self.input[taken..self.filled])? {
             mix.tally.count(answer);
             taken += length;
@@ -253,7 +256,8 @@ pub fn new_histogram() -> Histogram<u64> {
 /// Key numbers from a normal distribution over `0..keys` (Box-Muller). Numbers outside are drawn again.
 fn normal_keys(keys: u64) -> Vec<u32> {
     let mut random = Random::seeded(SEED);
-    let (mean, deviation) = (keys as f64 / 2.0, keys as f64 / 6.0);
+    let mean = keys as f64 / 2.0;
+    let deviation = keys as f64 / 6.0;
     let mut samples = Vec::with_capacity(SAMPLES);
     while samples.len() < SAMPLES {
         let radius = (-2.0 * (1.0 - random.unit()).ln()).sqrt();

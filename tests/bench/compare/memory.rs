@@ -59,7 +59,9 @@ pub fn run(options: &Options) -> io::Result<()> {
         row(&systems, label, goal, measure, &mut table, &mut verdicts)?;
     }
     table.print();
-    verdicts.into_iter().for_each(|(what, measured, goal)| verdict(&what, measured, goal));
+    for (what, measured, goal) in verdicts {
+        verdict(&what, measured, goal);
+    }
     Ok(())
 }
 
@@ -125,7 +127,9 @@ fn churned(system: &System, entries: u64, sets: u64, sizes: (u64, u64), expiry: 
 
 /// Resident memory after a batch of GETs, which includes code and connection buffers but no entries.
 fn awake(server: &Server, client: &mut Client) -> io::Result<u64> {
-    (0..FILL_BATCH).for_each(|number| client.get(number));
+    for number in 0..FILL_BATCH {
+        client.get(number);
+    }
     client.flush(|_, _| ())?;
     settled(server)
 }

@@ -127,14 +127,18 @@ fn replay(system: &System, keys: &[u32], limit_bytes: u64, per_second: Option<f6
             let due = started + Duration::from_secs_f64((index * BATCH) as f64 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
         }
-        batch.iter().for_each(|number| client.get(u64::from(*number)));
+        for number in batch.iter() {
+            client.get(u64::from(*number));
+        }
         client.flush(|position, answer| {
             tally.count(answer);
             if answer == Answer::Miss {
                 missed.push(batch[position]);
             }
         })?;
-        missed.drain(..).for_each(|number| client.set(u64::from(number), &value, Expiry::Never));
+        for number in missed.drain(..) {
+            client.set(u64::from(number), &value, Expiry::Never);
+        }
         client.flush(|_, answer| tally.count(answer))?;
     }
     Ok(Replay {

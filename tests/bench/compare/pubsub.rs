@@ -78,7 +78,9 @@ pub fn run(options: &Options) -> io::Result<()> {
         table.row(cells);
     }
     table.print();
-    verdicts.into_iter().for_each(|(what, ratio)| verdict(&what, ratio, CPU_GOAL));
+    for (what, ratio) in verdicts {
+        verdict(&what, ratio, CPU_GOAL);
+    }
     Ok(())
 }
 
@@ -141,7 +143,8 @@ impl Load {
     /// Publishes for `time`, then waits for all deliveries. Returns the number of messages.
     fn run_for(&mut self, time: Duration, rhythm: Rhythm) -> io::Result<u64> {
         let until = Instant::now() + time;
-        (self.received_bytes, self.answered) = (0, 0);
+        self.received_bytes = 0;
+        self.answered = 0;
         let mut sent = 0;
         while Instant::now() < until {
             let count = if rhythm == Rhythm::Pipelined { PIPELINE } else { 1 };

@@ -86,7 +86,8 @@ const WORKS: [Work; 12] = [
         name: "HSET",
         filling: Filling::Hashes,
         command: |random, out| {
-            let (hash, field) = (random.below(HASHES), random.below(FIELDS));
+            let hash = random.below(HASHES);
+            let field = random.below(FIELDS);
             write(out, &["HSET", &format!("hash:{hash}"), &format!("field:{field}"), "a value of 20 bytes "]);
         },
     },
@@ -94,7 +95,8 @@ const WORKS: [Work; 12] = [
         name: "HGET",
         filling: Filling::Hashes,
         command: |random, out| {
-            let (hash, field) = (random.below(HASHES), random.below(FIELDS));
+            let hash = random.below(HASHES);
+            let field = random.below(FIELDS);
             write(out, &["HGET", &format!("hash:{hash}"), &format!("field:{field}")]);
         },
     },
@@ -133,7 +135,8 @@ const WORKS: [Work; 12] = [
         name: "ZADD",
         filling: Filling::SortedSet,
         command: |random, out| {
-            let (score, member) = (random.below(1 << 32), random.below(MEMBERS));
+            let score = random.below(1 << 32);
+            let member = random.below(MEMBERS);
             write(out, &["ZADD", "zset", &score.to_string(), &format!("member:{member:08}")]);
         },
     },
@@ -194,7 +197,9 @@ pub fn measure_all(options: &Options, section: &str, works: &[Work], goal: f64) 
         row(&mut table, &mut verdicts, work.name, &systems, &figures, 3, goal);
     }
     table.print();
-    verdicts.into_iter().for_each(|(what, measured, goal)| verdict(&what, measured, goal));
+    for (what, measured, goal) in verdicts {
+        verdict(&what, measured, goal);
+    }
     Ok(systems)
 }
 
@@ -222,7 +227,9 @@ fn memory(systems: &[System]) -> io::Result<()> {
         row(&mut table, &mut verdicts, &name, systems, &figures, 1, MEMORY_GOAL);
     }
     table.print();
-    verdicts.into_iter().for_each(|(what, measured, goal)| verdict(&what, measured, goal));
+    for (what, measured, goal) in verdicts {
+        verdict(&what, measured, goal);
+    }
     Ok(())
 }
 
@@ -286,7 +293,9 @@ impl Load {
         while Instant::now() < until {
             for at in 0..self.streams.len() {
                 self.out.clear();
-                (0..PIPELINE).for_each(|_| (work.command)(random, &mut self.out));
+                for _ in 0..PIPELINE {
+                    (work.command)(random, &mut self.out);
+                }
                 self.streams[at].write_all(&self.out)?;
             }
             for at in 0..self.streams.len() {
@@ -299,7 +308,9 @@ impl Load {
 
     /// Reads this number of replies.
     fn take(&mut self, at: usize, replies: usize) -> io::Result<()> {
-        let (mut filled, mut taken, mut missing) = (0, 0, replies);
+        let mut filled = 0;
+        let mut taken = 0;
+        let mut missing = replies;
         while missing > 0 {
             if filled == self.input.len() {
                 return Err(io::Error::other("replies are longer than expected"));
@@ -404,7 +415,8 @@ pub fn write(out: &mut Vec<u8>, words: &[&str]) {
 
 /// Length of the complete reply at the start of `input`; `None` if it is incomplete.
 fn reply(input: &[u8]) -> io::Result<Option<usize>> {
-    let (mut at, mut missing) = (0, 1);
+    let mut at = 0;
+    let mut missing = 1;
     while missing > 0 {
         let Some((text, length)) = line(&input[at..])? else { return Ok(None) };
         at += length;

@@ -57,7 +57,9 @@ fn clients_stay_served() {
         Load::start(name, program.args([&address.to_string(), &single, &gateway]))
     };
     let mut loads: Vec<Load> = programs.iter_mut().map(start).collect();
-    loads.iter_mut().for_each(|load| load.wait_for("filled"));
+    for load in loads.iter_mut() {
+        load.wait_for("filled");
+    }
 
     let joined = cluster.join();
     cluster.wait("the new node has its share", || {
@@ -66,10 +68,16 @@ fn clients_stay_served() {
     cluster.wait_ok();
     assert_eq!(cluster.stop(1), Some(0), "{}", cluster.output());
     cluster.wait_ok();
-    loads.iter_mut().for_each(Load::end_phase);
-    loads.iter_mut().for_each(|load| load.wait_for("served"));
+    for load in loads.iter_mut() {
+        load.end_phase();
+    }
+    for load in loads.iter_mut() {
+        load.wait_for("served");
+    }
 
     cluster.kill(2);
     cluster.wait_ok();
-    loads.into_iter().for_each(Load::finish);
+    for load in loads {
+        load.finish();
+    }
 }

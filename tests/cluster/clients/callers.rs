@@ -97,17 +97,22 @@ pub fn under_load(address: SocketAddr, change: impl FnOnce()) {
     if !has_python() || !has_node() {
         return;
     }
-    let (is_over, (filled, is_filled)) = (AtomicBool::new(false), channel());
+    let is_over = AtomicBool::new(false);
+    let (filled, is_filled) = channel();
     let mut loads = [["python", "redis_py.py", "sync"], ["node", "node.js", "ioredis"]]
         .map(|client| Load::start(client[1], &mut script((address, 3), client, "2", "load")));
     thread::scope(|scope| {
         let end = SetOnDrop(&is_over);
         let redis_rs = scope.spawn(|| load_blocking(address, filled, &is_over));
         is_filled.recv().expect("redis-rs writes all keys");
-        loads.iter_mut().for_each(|load| load.wait_for("filled"));
+        for load in loads.iter_mut() {
+            load.wait_for("filled");
+        }
         change();
         drop(end);
-        loads.into_iter().for_each(Load::finish);
+        for load in loads {
+            load.finish();
+        }
         redis_rs.join().expect("redis-rs sees no error");
     });
 }

@@ -13,7 +13,8 @@ const WRITTEN_KEYS: usize = 150_000;
 
 /// Fills three nodes until they evict, and runs `restart` while the clients read and overwrite their own keys.
 fn restart_full_nodes(flags: &[&str], restart: impl FnOnce(&mut Cluster)) {
-    let (_turn, port) = (shared_turn(), METRICS_PORT.to_string());
+    let _turn = shared_turn();
+    let port = METRICS_PORT.to_string();
     let common = ["--metrics-bind", "{ip}", "--metrics-port", &port, "--maxmemory", "24mb"];
     let mut cluster = Cluster::start(3, &[&common, flags].concat());
     cluster.wait_ok();

@@ -71,13 +71,16 @@ fn redis_cli_follows_every_slot_and_checks_the_cluster() {
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;
     }
-    SIZES.into_iter().for_each(cli_works);
+    for size in SIZES {
+        cli_works(size);
+    }
 }
 
 fn cli_works(nodes: usize) {
     let cluster = cluster_of(nodes);
     let address = cluster.address(0);
-    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     let on = ["-c", "-h", &host, "-p", &port];
     let written: String = (0..KEYS).map(|number| format!("SET key:{number} v{number}\n")).collect();
     let said = cli(&cluster, &on, written.as_bytes());
@@ -109,13 +112,16 @@ fn redis_benchmark_loads_all_nodes() {
     if !tool::is_installed("redis-benchmark", &["--version"]) {
         return;
     }
-    SIZES.into_iter().for_each(benchmark_works);
+    for size in SIZES {
+        benchmark_works(size);
+    }
 }
 
 fn benchmark_works(nodes: usize) {
     let cluster = cluster_of(nodes);
     let address = cluster.address(1);
-    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     for options in [vec!["-P", "16"], vec!["--threads", "2", "-P", "4"], vec!["-3"]] {
         let mut command = Command::new("redis-benchmark");
         command.args(["--cluster", "-h", &host, "-p", &port, "-t", "set,get,incr", "-q", "--csv"]);
@@ -179,14 +185,18 @@ fn no_caller_notices_nodes_that_join_leave_and_restart() {
         Load::start(&name, &mut script(&cluster, *client, protocol, "load"))
     };
     let mut loads: Vec<Load> = clients.iter().map(start).collect();
-    loads.iter_mut().for_each(|load| load.wait_for("filled"));
+    for load in loads.iter_mut() {
+        load.wait_for("filled");
+    }
     cluster.join();
     println!("a fourth node serves after {:?}", cluster.wait_ok());
     // The second node leaves, because the clients know the cluster through the first.
     assert_eq!(cluster.stop(1), Some(0), "{}", cluster.output());
     cluster.wait_ok();
     cluster.restart_in_turn();
-    loads.into_iter().for_each(Load::finish);
+    for load in loads {
+        load.finish();
+    }
     if !clients.is_empty() {
         assert_eq!(keys(&cluster).iter().sum::<i64>(), 16_384);
     }

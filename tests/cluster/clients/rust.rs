@@ -99,7 +99,8 @@ async fn exchange(client: &impl Asynchronous, keys: &[String]) {
 async fn check(client: &impl Asynchronous, keys: &[String]) {
     let mut reads = JoinSet::new();
     for key in keys {
-        let (client, key) = (client.clone(), key.clone());
+        let client = client.clone();
+        let key = key.clone();
         reads.spawn(async move { (client.get(key.clone()).await, value(&key)) });
     }
     for (found, expected) in reads.join_all().await {
@@ -258,7 +259,8 @@ fn no_caller_notices_nodes_that_join_leave_and_restart() {
     let address = cluster.address(0);
     let is_over = Arc::new(AtomicBool::new(false));
     let (filled, is_filled) = channel();
-    let (sender, over) = (filled.clone(), Arc::clone(&is_over));
+    let sender = filled.clone();
+    let over = Arc::clone(&is_over);
     let redis_rs = thread::spawn(move || load_blocking(address, sender, &over));
     let over = Arc::clone(&is_over);
     let fred = thread::spawn(move || {

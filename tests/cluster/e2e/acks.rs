@@ -47,7 +47,9 @@ fn granted_locks_survive_the_death_of_their_node() {
             .map(|(owner, client)| scope.spawn(move || take_locks(client, owner, LOCKS_BEFORE..LOCKS)))
             .collect();
         cluster.kill(2);
-        takers.into_iter().for_each(|taker| granted.extend(taker.join().expect("the client ends")));
+        for taker in takers {
+            granted.extend(taker.join().expect("the client ends"));
+        }
     });
     cluster.wait_ok();
     let mut client = cluster.client();

@@ -100,7 +100,8 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
     }
 
     for (node, clock) in CLOCKS.iter().enumerate() {
-        let (stopped, other) = (cluster.address(node).to_string(), (node + 1) % cluster.len());
+        let stopped = cluster.address(node).to_string();
+        let other = (node + 1) % cluster.len();
         cluster.signal(node, "STOP");
         let took = cluster.wait("other nodes serve its slots", || {
             !cluster.connect(other).line("CLUSTER NODES").text().contains(&stopped)

@@ -45,7 +45,9 @@ fn a_crash_during_migrations_loses_only_keys_of_that_node() {
     cluster.wait_ok();
     let mut client = cluster.client();
     let mut known: HashMap<u64, u64> = HashMap::new();
-    let (mut value, mut lost, mut longest) = (0, 0, Duration::ZERO);
+    let mut value = 0;
+    let mut lost = 0;
+    let mut longest = Duration::ZERO;
     for kill in 0..kills {
         // A killed node returns, and slots migrate to it.
         let newcomer = rng.below(4) as usize;

@@ -37,7 +37,8 @@ fn a_new_node_receives_its_share_of_slots_and_keys() {
     let mut client = cluster.client();
     let mut known = HashMap::new();
     for number in 0..20_000 {
-        let (key, value) = (format!("key:{number}"), format!("value {number}"));
+        let key = format!("key:{number}");
+        let value = format!("value {number}");
         client.cmd(&["SET", &key, &value, "EX", "1000"]);
         known.insert(key, value);
     }
@@ -47,7 +48,8 @@ fn a_new_node_receives_its_share_of_slots_and_keys() {
     while cluster.info(2, "cluster_state") != "ok" || !cluster.nodes_agree() {
         rounds += 1;
         for number in (0..20_000).step_by(37) {
-            let (key, value) = (format!("key:{number}"), format!("value {number} in round {rounds}"));
+            let key = format!("key:{number}");
+            let value = format!("value {number} in round {rounds}");
             assert_eq!(client.cmd(&["GET", &key]).text(), known[&key]);
             client.cmd(&["SET", &key, &value, "EX", "1000"]);
             known.insert(key, value);
@@ -300,7 +302,9 @@ fn a_node_joins_only_the_cluster_with_its_name_and_secret() {
         founded(&["--cluster-secret", "two"]),
         founded(&["--cluster-secret", "one", "--cluster-name", "other"]),
     ];
-    others.iter().for_each(|other| ours.add_seeds_of(other));
+    for other in others.iter() {
+        ours.add_seeds_of(other);
+    }
     ours.join();
     ours.wait_ok();
     for other in &others {
@@ -398,7 +402,8 @@ fn external_clients_get_external_addresses() {
                     nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1)).collect();
                 shown.sort();
                 assert_eq!(shown, told, "by NODES at {address}");
-                let (slots, shards) = (client.line("CLUSTER SLOTS"), client.line("CLUSTER SHARDS"));
+                let slots = client.line("CLUSTER SLOTS");
+                let shards = client.line("CLUSTER SHARDS");
                 for address in &told {
                     let (host, port) = address.split_once(':').expect("a port");
                     assert!(format!("{slots}").contains(&format!("[\"{host}\", {port}, ")), "{slots}");
@@ -445,7 +450,9 @@ fn values_of_every_type_migrate_and_blocked_clients_are_redirected() {
             if command == "XADD" {
                 words.push(String::from("7-*"));
             }
-            elements.iter().for_each(|element| each(element, &mut words));
+            for element in elements.iter() {
+                each(element, &mut words);
+            }
             client.cmd(&words.iter().map(String::as_str).collect::<Vec<_>>());
             known.insert(key.clone(), content(&mut client, &key));
         };

@@ -96,7 +96,8 @@ fn every_subscriber_gets_all_messages_in_order() {
         let mut next = [0; 3];
         for _ in 0..3 * MESSAGES {
             let heard = words(&listener.receive());
-            let (kind, text) = (heard[0].as_str(), heard.last().expect("a message"));
+            let kind = heard[0].as_str();
+            let text = heard.last().expect("a message");
             match kind {
                 "message" => assert_eq!(heard[1], "news"),
                 _ => assert_eq!((kind, heard[1].as_str(), heard[2].as_str()), ("pmessage", "n?ws", "news")),
@@ -107,7 +108,9 @@ fn every_subscriber_gets_all_messages_in_order() {
             *next += 1;
         }
     }
-    publishers.into_iter().for_each(|publisher| publisher.join().expect("all messages are sent"));
+    for publisher in publishers {
+        publisher.join().expect("all messages are sent");
+    }
     let mut client = cluster.connect(1);
     client.check("PUBLISH news x", "3");
     client.check("PUBLISH unused x", "0");
@@ -162,7 +165,8 @@ fn listen_on(address: SocketAddr, final_messages: Arc<AtomicUsize>) -> JoinHandl
     let client = Client::connect(address).expect("a connection");
     let mut client = subscriber(client, true, "SUBSCRIBE", "news");
     thread::spawn(move || {
-        let (mut heard, mut ended) = (Heard::new(), HashSet::new());
+        let mut heard = Heard::new();
+        let mut ended = HashSet::new();
         while let Ok(frame) = client.try_receive() {
             let text = words(&frame).pop().expect("a message");
             if let Some(name) = text.strip_prefix("stop ") {
@@ -173,10 +177,12 @@ fn listen_on(address: SocketAddr, final_messages: Arc<AtomicUsize>) -> JoinHandl
                 continue;
             }
             let (publisher, number) = text.split_once(' ').expect("two numbers");
-            let (publisher, number) = (publisher.parse().expect("a name"), number.parse().expect("a number"));
+            let publisher = publisher.parse().expect("a name");
+            let number = number.parse().expect("a number");
             let (last, count) = heard.entry(publisher).or_default();
             assert!(number > *last, "{number} of publisher {publisher} after {last}");
-            (*last, *count) = (number, *count + 1);
+            *last = number;
+            *count += 1;
         }
         heard
     })
@@ -348,7 +354,9 @@ fn a_migrated_slot_ends_its_shard_subscriptions() {
     let stop = Arc::new(AtomicBool::new(false));
     let busy: Vec<JoinHandle<HashSet<String>>> = (0..2)
         .map(|number| {
-            let (client, mine, stop) = (cluster.connect(0).hello3(), mine.clone(), Arc::clone(&stop));
+            let client = cluster.connect(0).hello3();
+            let mine = mine.clone();
+            let stop = Arc::clone(&stop);
             thread::spawn(move || resubscribe_until(client, &mine, number, &stop))
         })
         .collect();
@@ -433,7 +441,9 @@ fn resubscribe_until(
             }
         }
     }
-    push_messages(&mut client).into_iter().for_each(|words| note(&mut held, words));
+    for words in push_messages(&mut client) {
+        note(&mut held, words);
+    }
     held
 }
 

@@ -36,13 +36,17 @@ fn fill(mut client: Client, elements: usize) {
             .enumerate()
             .map(|(at, job)| format!("XADD {STREAM} 1-{} job {job}\r\n", from + at + 1));
         client.send_raw(entries.collect::<String>().as_bytes());
-        (0..ELEMENTS_A_COMMAND).for_each(|_| assert!(!client.receive().is_error()));
+        for _ in 0..ELEMENTS_A_COMMAND {
+            assert!(!client.receive().is_error());
+        }
     }
 }
 
 /// Pushes jobs at one end of the list and pops them at the other.
 fn process_list(mut client: ClusterClient, elements: usize, stop: &AtomicBool) {
-    let (mut put, mut taken, mut worst) = (elements, 0, Duration::ZERO);
+    let mut put = elements;
+    let mut taken = 0;
+    let mut worst = Duration::ZERO;
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
         let length = client.cmd(&["RPUSH", LIST, &format!("job:{put:010}")]).integer();
@@ -67,7 +71,9 @@ fn process_list(mut client: ClusterClient, elements: usize, stop: &AtomicBool) {
 
 /// As [`process_list`], for a stream. A consumer group acknowledges each entry once ten more have been read.
 fn process_stream(mut client: ClusterClient, elements: usize, stop: &AtomicBool) {
-    let (mut put, mut read, mut worst) = (elements, 0, Duration::ZERO);
+    let mut put = elements;
+    let mut read = 0;
+    let mut worst = Duration::ZERO;
     let mut pending = VecDeque::new();
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();

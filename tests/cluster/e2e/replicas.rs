@@ -127,7 +127,8 @@ fn a_node_that_stops_hands_its_slots_over() {
     let total = thread::scope(|scope| {
         let running = SetOnDrop(&is_over);
         let counting = scope.spawn(|| {
-            let (mut client, mut total) = (cluster.client(), 0);
+            let mut client = cluster.client();
+            let mut total = 0;
             while !is_over.load(Ordering::Relaxed) {
                 client.cmd(&["INCR", &key(total % COUNTERS)]);
                 total += 1;
@@ -158,7 +159,8 @@ fn a_node_that_stops_hands_its_slots_over() {
 
 #[test]
 fn a_node_that_was_declared_dead_receives_only_the_difference() {
-    let (cluster, keys) = (start(3), 30_000);
+    let cluster = start(3);
+    let keys = 30_000;
     let entries = |count: usize, value: &'static str| {
         (0..count).map(move |number| (format!("key:{number}"), value.to_owned()))
     };
@@ -192,7 +194,8 @@ fn a_node_that_was_declared_dead_receives_only_the_difference() {
 /// Two of five nodes share a tenth of the slots.
 #[test]
 fn two_dead_nodes_cost_only_the_slots_that_they_share() {
-    let (mut cluster, keys) = (start(5), 10_000);
+    let mut cluster = start(5);
+    let keys = 10_000;
     cluster.fill((0..keys).map(|number| (format!("key:{number}"), "value".to_owned())));
     let voters = cluster.info(0, "cluster_voters");
     for number in 0..5 {

@@ -41,7 +41,8 @@ fn a_node_is_ready_with_its_share() {
     let status = larder(&cluster, joined, &["status"]).stdout;
     let row = |part: &str| status.lines().rfind(|line| line.contains(part)).unwrap_or_default().split("  ");
     let cells = |part: &str| row(part).map(str::trim).filter(|cell| !cell.is_empty()).collect::<Vec<_>>();
-    let (names, own) = (cells("address"), cells("*"));
+    let names = cells("address");
+    let own = cells("*");
     let cell = |name: &str| own[names.iter().position(|other| *other == name).expect("a column")];
     assert!(cell("copies").parse::<usize>().is_ok() && cell("lag").ends_with(" s"), "{status}");
     assert!(status.contains("1 of each slot, 0 slots have fewer in sync"), "{status}");

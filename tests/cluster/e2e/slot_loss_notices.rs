@@ -120,7 +120,9 @@ fn blocked_subscribed_and_caching_clients_learn_of_a_lost_slot() {
         let words: Vec<String> = frame.items().iter().map(Frame::to_string).collect();
         assert_eq!(words, ["\"sunsubscribe\"".to_owned(), format!("\"{name}\""), "0".to_owned()]);
     }
-    caching.iter_mut().for_each(|(name, client)| wait_for_invalidation(client, name));
+    for (name, client) in caching.iter_mut() {
+        wait_for_invalidation(client, name);
+    }
     operator.expect("OK");
     let held = |field: &str| cluster.info(0, &format!("cluster_stats_migration_pauses{field}"));
     println!(

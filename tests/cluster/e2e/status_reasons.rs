@@ -17,7 +17,9 @@ fn serves(cluster: &Cluster) {
 fn a_node_without_a_lease_names_the_missing_voters() {
     let cluster = Cluster::start(3, &[]);
     serves(&cluster);
-    [1, 2].iter().for_each(|other| cluster.signal(*other, "STOP"));
+    for other in [1, 2].iter() {
+        cluster.signal(*other, "STOP");
+    }
     let mut why = String::new();
     cluster.wait("the reason names the missing voters", || {
         why = cluster.info(0, "cluster_node_state_reason");
@@ -27,7 +29,9 @@ fn a_node_without_a_lease_names_the_missing_voters() {
     });
     assert_eq!(cluster.info(0, "cluster_node_state"), "lease_expired");
     assert!(!cluster.output().contains("until it is renewed: 3 of 3"), "{}", cluster.output());
-    [1, 2].iter().for_each(|other| cluster.signal(*other, "CONT"));
+    for other in [1, 2].iter() {
+        cluster.signal(*other, "CONT");
+    }
     serves(&cluster);
 }
 

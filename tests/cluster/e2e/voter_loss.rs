@@ -47,7 +47,9 @@ fn recovery_after_the_loss_of_most_voters_needs_an_operator() {
         for number in 0..300 {
             client.cmd(&["SET", &format!("key:{number}"), "before"]);
         }
-        let (survivor, before, cluster_id) = (0, ids(&cluster), cluster.info(0, "cluster_id"));
+        let survivor = 0;
+        let before = ids(&cluster);
+        let cluster_id = cluster.info(0, "cluster_id");
         let own = my_id(&cluster, survivor);
         let kept = served_by(&cluster, survivor, 300);
         assert!(!kept.is_empty());
@@ -103,7 +105,8 @@ fn a_restarted_voter_with_a_disk_restores_quorum() {
     cluster.join();
     cluster.join();
     cluster.wait_ok();
-    let (founder, cluster_id) = (my_id(&cluster, 0), cluster.info(1, "cluster_id"));
+    let founder = my_id(&cluster, 0);
+    let cluster_id = cluster.info(1, "cluster_id");
     let kept = served_by(&cluster, 1, 300);
     let mut client = cluster.client();
     for key in &kept {
@@ -130,7 +133,8 @@ fn a_restarted_voter_with_a_disk_restores_quorum() {
 fn voters_that_crash_one_after_the_other_are_replaced() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
-    let (founders, cluster_id) = (ids(&cluster), cluster.info(0, "cluster_id"));
+    let founders = ids(&cluster);
+    let cluster_id = cluster.info(0, "cluster_id");
     for victim in 0..3 {
         cluster.kill(victim);
         println!("two nodes serve all slots after {:?}", cluster.wait_ok());
@@ -166,7 +170,8 @@ fn voters_that_crash_one_after_the_other_are_replaced() {
 fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
     let mut cluster = Cluster::start(3, &["--dir", "{dir}"]);
     cluster.wait_ok();
-    let (full, other) = (my_id(&cluster, 1), my_id(&cluster, 2));
+    let full = my_id(&cluster, 1);
+    let other = my_id(&cluster, 2);
     // A folder in the place of the new state file makes every write fail, like a full disk.
     fs::create_dir(cluster.dir(1).join("cluster.state.new")).expect("a directory");
     cluster.join();

@@ -28,7 +28,8 @@ const CLIENTS: usize = 100_000;
 const NOTICES_MAX: Duration = Duration::from_secs(5);
 
 fn blpop(worker: &mut WorkerLocal, session: &mut Session) -> (CommandOutcome, String) {
-    let (mut reply, mut text) = (Reply::new(Proto::Resp2), Vec::new());
+    let mut reply = Reply::new(Proto::Resp2);
+    let mut text = Vec::new();
     let request = OwnedArgs::from_slices(&["BLPOP", "queue", "0"].map(str::as_bytes));
     worker.refresh_now();
     let outcome = execute(worker, session, &mut reply, request.as_args());
@@ -37,7 +38,8 @@ fn blpop(worker: &mut WorkerLocal, session: &mut Session) -> (CommandOutcome, St
 }
 
 fn block_client(worker: &mut WorkerLocal) -> Arc<Waiter> {
-    let (peer, local) = (String::new(), String::new());
+    let peer = String::new();
+    let local = String::new();
     let new = NewClient { peer, local, unix: false, worker: 0, descriptor: -1, now_ms: 0 };
     let client = worker.hub.clients.register(new, CLIENTS).expect("the limit allows the client");
     let mut session = Session::new(client, true);
@@ -49,7 +51,9 @@ fn block_client(worker: &mut WorkerLocal) -> Arc<Waiter> {
 
 #[tokio::test(start_paused = true)]
 async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
-    let (hub, source, target) = (hub(), member(0, 7000), member(1, 7001));
+    let hub = hub();
+    let source = member(0, 7000);
+    let target = member(1, 7001);
     let ownership = SlotOwnership::new(Arc::clone(&hub), (source.id, 1), ClusterId::default());
     let mut table = bootstrapped_table(vec![source.clone()]);
     let mut change = |change: TableChange| {
@@ -65,7 +69,8 @@ async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
     let mut worker = WorkerLocal::new(Arc::clone(&hub), 0);
     let waiters: Vec<Arc<Waiter>> = (0..CLIENTS).map(|_| block_client(&mut worker)).collect();
 
-    let (slots, began) = (SlotSet::from_ranges(&[(slot, slot)]), Instant::now());
+    let slots = SlotSet::from_ranges(&[(slot, slot)]);
+    let began = Instant::now();
     let pause = Pause::begin(&ownership, &slots).expect("the node serves the slot");
     change(TableChange::CommitMigration { id });
     drop(pause);

@@ -15,11 +15,16 @@ fn run(server: &mut EmbeddedServer, line: &str) {
 /// The checksum of the slot of `key` after a command for each number, and the number of steps.
 fn checksum(add: &str, numbers: impl Iterator<Item = usize>, edit: &[&str]) -> (u64, usize) {
     let mut server = EmbeddedServer::new(Config::default());
-    numbers.for_each(|number| run(&mut server, &add.replace('#', &number.to_string())));
-    edit.iter().for_each(|line| run(&mut server, line));
+    for number in numbers {
+        run(&mut server, &add.replace('#', &number.to_string()));
+    }
+    for line in edit.iter() {
+        run(&mut server, line);
+    }
     let keyspace = &server.hub.keyspace;
     keyspace.with_slot(keyspace.shard_map().key(b"key").slot, |db, slot| {
-        let (mut checksum, mut steps) = (SlotChecksum::new(slot, 7), 0);
+        let mut checksum = SlotChecksum::new(slot, 7);
+        let mut steps = 0;
         while !checksum.is_complete() {
             db.checksum_step(&mut checksum, 0);
             steps += 1;

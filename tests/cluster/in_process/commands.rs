@@ -70,7 +70,8 @@ fn adjacent_ranges_of_one_owner_are_merged() {
         .iter()
         .map(|range| (range.items()[0].integer(), range.items()[1].integer()))
         .collect();
-    let (start, end) = (i64::from(start), i64::from(end));
+    let start = i64::from(start);
+    let end = i64::from(end);
     assert!(ranges.contains(&(start + 10, start + 11)) && ranges.contains(&(start + 12, end)), "{ranges:?}");
     let nodes = text(&mut client, "CLUSTER NODES");
     assert!(nodes.contains(&format!(" {start}-{} {}-{end}\n", start + 9, start + 12)), "{nodes}");

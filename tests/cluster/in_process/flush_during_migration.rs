@@ -29,7 +29,8 @@ fn key_of(node: &Node) -> String {
 fn all_wait(node: &Node, set: impl Fn(bool)) {
     let key = key_of(node);
     let held = || node.hub.cluster.counters.commands_paused.load(Ordering::Relaxed);
-    let (mut client, mut other) = (node.connect(false), node.connect(false));
+    let mut client = node.connect(false);
+    let mut other = node.connect(false);
     for (before, flush) in WAYS {
         other.check(&format!("SET {key} v"), "OK");
         for line in before {

@@ -68,10 +68,12 @@ type Policy = dyn Fn(&Log, &str) -> Answer + Send + Sync;
 fn fake_node(log: &Arc<Log>, policy: impl Fn(&Log, &str) -> Answer + Send + Sync + 'static) -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let port = listener.local_addr().expect("an address").port();
-    let (log, policy): (_, Arc<Policy>) = (Arc::clone(log), Arc::new(policy));
+    let log = Arc::clone(log);
+    let policy: Arc<Policy> = Arc::new(policy);
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (log, policy) = (Arc::clone(&log), Arc::clone(&policy));
+            let log = Arc::clone(&log);
+            let policy = Arc::clone(&policy);
             thread::spawn(move || serve_connection(stream, &log, &*policy));
         }
     });
@@ -165,7 +167,8 @@ fn forwarded_requests_keep_their_order() {
     // The first owner forwards both requests, as it has lost the slot. The next owner learns of its slot
     // between them: it would return the first and execute the second.
     let log = Arc::new(Log::default());
-    let (first, second) = (Arc::new(Port::default()), Arc::new(Port::default()));
+    let first = Arc::new(Port::default());
+    let second = Arc::new(Port::default());
     let to_second = Arc::clone(&second);
     let first_port = fake_node(&log, move |log, request| {
         log.note(format!("first: {request}"));
@@ -181,7 +184,8 @@ fn forwarded_requests_keep_their_order() {
             reply_text(&format!(":{place}"))
         }
     });
-    (*first.0.lock().expect("no panic"), *second.0.lock().expect("no panic")) = (first_port, second_port);
+    *first.0.lock().expect("no panic") = first_port;
+    *second.0.lock().expect("no panic") = second_port;
     let stage = TestGateway::new([first_port, second_port]);
     let mut client = stage.connect();
     let requests: Vec<String> = (0..5).map(|number| format!("APPEND # {number}")).collect();
@@ -301,13 +305,15 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let of_first =
         |key: &String| table.owner(slot_of(key.as_bytes()).number()).map(|owner| owner.id) == Some(id(0));
     let mut keys = (0..).map(|number| format!("k{number}")).filter(of_first);
-    let (key, other) = (keys.next().expect("every node owns slots"), keys.next().expect("and another"));
+    let key = keys.next().expect("every node owns slots");
+    let other = keys.next().expect("and another");
     let slot = slot_of(key.as_bytes()).number();
     let mut without = SlotTable::clone(&table);
     let begin = TableChange::StartMigration { start: slot, end: slot, source: id(0), target: id(1) };
     let movement = without.apply(&begin).expect("a migration");
     without.apply(&TableChange::CommitMigration { id: movement }).expect("the same");
-    let (mut link, mut plain) = (nodes[0].connect(false), nodes[0].connect(false));
+    let mut link = nodes[0].connect(false);
+    let mut plain = nodes[0].connect(false);
     link.check("CLIENT CAPA larder-gateway-order", "OK");
     link.check(&format!("APPEND {key} a"), "1");
     nodes[0].follow(&Arc::new(without));

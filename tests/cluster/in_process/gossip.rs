@@ -93,7 +93,8 @@ impl Node {
         let member = NodeMetadata { client_port: 7000, weight: 1, cluster, ..NodeMetadata::default() };
         let seeds = watch::Sender::new(seeds.to_vec());
         let gossip = Gossip::start(config, links.clone(), member, seeds.subscribe());
-        let (serving, route) = (links.clone(), Arc::new(Route { gossip: gossip.clone() }));
+        let serving = links.clone();
+        let route = Arc::new(Route { gossip: gossip.clone() });
         tokio::spawn(async move { serving.serve(listener, route).await });
         Self { id, addr, links, gossip }
     }

@@ -75,16 +75,20 @@ pub fn begin_copy(
     (target, ownership): (&Arc<Hub>, &Arc<SlotOwnership>),
     slot: Slot,
 ) -> (IncomingCopy, Vec<u8>) {
-    let (keyspace, now_ms) = (&source.keyspace, source.clock.wall_ms());
+    let keyspace = &source.keyspace;
+    let now_ms = source.clock.wall_ms();
     let mut export = SlotExport::begin(keyspace, &[slot]).expect("the slot does not migrate yet");
     let slots = vec![(slot.number(), slot.number())];
     let request = CopyRequest { slots, completes_copy: export.completes_copy(), ..CopyRequest::default() };
     let mut copy = IncomingCopy::begin(Arc::clone(target), Arc::clone(ownership), id, request)
         .expect("the source owns the slot");
-    let (mut buffer, mut records) = (SendBuffer::default(), Vec::new());
+    let mut buffer = SendBuffer::default();
+    let mut records = Vec::new();
     while copy.has_old_keys() {
         let Ok(RpcResponse::OldKeys { keys, .. }) = finish(copy.list_old_keys(1)) else { panic!("no list") };
-        keys.iter().for_each(|key| export.compare(keyspace, key, 1, now_ms, &mut buffer));
+        for key in keys.iter() {
+            export.compare(keyspace, key, 1, now_ms, &mut buffer);
+        }
     }
     while export.scan_step(keyspace, now_ms, &mut buffer) {}
     while export.dirty_keys_step(keyspace, now_ms, &mut buffer) > 0 {}
@@ -110,8 +114,10 @@ pub fn finish<T>(future: impl Future<Output = T>) -> T {
 #[test]
 fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let slot = slot_of(b"{moved}");
-    let (source, me) = (member(1), member(2));
-    let (hub, empty) = (hub(), hub());
+    let source = member(1);
+    let me = member(2);
+    let empty = hub();
+    let hub = hub();
     hub.cluster.router.extend_lease(u64::MAX);
     let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), (me.id, 1), ClusterId::default()));
     let mut table = SlotTable::default();
@@ -122,7 +128,8 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     };
     change(TableChange::Bootstrap { cluster: ClusterId(7), members: vec![source.clone()], replicas: 0 });
     change(TableChange::Join(me.clone()));
-    let (start, end) = (slot.number(), slot.number());
+    let start = slot.number();
+    let end = slot.number();
     let begin = TableChange::StartMigration { start, end, source: source.id, target: me.id };
     let first = change(begin.clone());
     let (mut copy, records) = begin_copy((source.id, &source_with_keys()), (&hub, &ownership), slot);

@@ -53,7 +53,9 @@ impl Node {
         let view = Arc::new(RoutingView::new(Arc::clone(table), self.id));
         let mut mine = SlotSet::default();
         for (start, end) in table.merged_ranges(self.id) {
-            (start..=end).filter_map(larder::base::slot::Slot::new).for_each(|slot| mine.insert(slot));
+            for slot in (start..=end).filter_map(larder::base::slot::Slot::new) {
+                mine.insert(slot);
+            }
         }
         routes.install_view(view);
         routes.serve(&mine);
@@ -128,7 +130,9 @@ pub fn cluster(count: u8) -> (Vec<Node>, Arc<SlotTable>) {
     let nodes: Vec<Node> = (0..count).map(start_node).collect();
     let members = nodes.iter().zip(0..).map(|(node, number)| member(number, node.address.port())).collect();
     let table = Arc::new(bootstrapped_table(members));
-    nodes.iter().for_each(|node| node.follow(&table));
+    for node in nodes.iter() {
+        node.follow(&table);
+    }
     (nodes, table)
 }
 
@@ -163,7 +167,8 @@ fn try_start_node(number: u8, port: u16, gateway: u16) -> Result<Node, String> {
         text: text.to_owned(),
         origin: "test".to_owned(),
     };
-    let (port_text, gateway) = (port.to_string(), gateway.to_string());
+    let port_text = port.to_string();
+    let gateway = gateway.to_string();
     let settings = [
         setting("cluster-enabled", "yes"),
         setting("port", &port_text),

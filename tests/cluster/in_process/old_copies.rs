@@ -61,7 +61,8 @@ const KEYS: [&str; 6] = ["kept", "awaited", "deleted", "overwritten", "expired",
 
 impl Scene {
     fn new() -> Self {
-        let (own, other) = (Process::start(0), Process::start(1));
+        let own = Process::start(0);
+        let other = Process::start(1);
         let table = bootstrapped_table(vec![own.member(0), other.member(1)]);
         let is_own = |tag: &String| {
             let owner = table.owner(slot_of(tag.as_bytes()).number());
@@ -96,8 +97,10 @@ impl Scene {
 
     /// Starts to migrate the slot to the first node, which is a member again.
     fn start_return(&mut self) -> u64 {
-        let (start, end) = (self.slot.number(), self.slot.number());
-        let (source, target) = (self.other.node.id, self.own.node.id);
+        let start = self.slot.number();
+        let end = self.slot.number();
+        let source = self.other.node.id;
+        let target = self.own.node.id;
         let id = self.change(&TableChange::StartMigration { start, end, source, target });
         self.own.install(&self.table);
         self.other.install(&self.table);
@@ -124,7 +127,8 @@ impl Scene {
 #[test]
 fn keys_that_clients_invalidate_without_del_do_not_return() {
     let mut scene = Scene::new();
-    let (string, hash) = ("SET @ old", "HSET @ field old");
+    let string = "SET @ old";
+    let hash = "HSET @ field old";
     let cases = [
         (string, "GETDEL @", 0),
         (string, "EXPIRE @ 0", 0),
@@ -182,8 +186,12 @@ fn a_returned_node_has_all_keys_that_were_not_changed() {
     assert_eq!(client.cmd(&["DEL", &overwritten]).integer(), 1);
 
     scene.return_slot();
-    ["kept", "awaited"].iter().for_each(|name| scene.check(name, "\"old\""));
-    ["deleted", "overwritten", "expired", "deleted later"].iter().for_each(|name| scene.check(name, "nil"));
+    for name in ["kept", "awaited"].iter() {
+        scene.check(name, "\"old\"");
+    }
+    for name in ["deleted", "overwritten", "expired", "deleted later"].iter() {
+        scene.check(name, "nil");
+    }
     // The returned node is an owner like any other: keys of its next absence return as well.
     let written = scene.key("written");
     assert_eq!(scene.own.client.cmd(&["SET", &written, "later"]).text(), "OK");
@@ -205,7 +213,9 @@ fn a_flush_during_the_absence_deletes_all_keys() {
     assert_eq!(scene.other.client.cmd(&["SET", &written, "new"]).text(), "OK");
     scene.change(&TableChange::Join(scene.own.member(0)));
     scene.return_slot();
-    KEYS.iter().for_each(|name| scene.check(name, "nil"));
+    for name in KEYS.iter() {
+        scene.check(name, "nil");
+    }
     scene.check("written", "\"new\"");
 }
 
@@ -220,7 +230,9 @@ fn a_restart_of_the_interim_owner_ends_the_copy() {
     scene.change(&TableChange::Join(restarted));
     scene.change(&TableChange::Join(scene.own.member(0)));
     scene.return_slot();
-    KEYS.iter().for_each(|name| scene.check(name, "nil"));
+    for name in KEYS.iter() {
+        scene.check(name, "nil");
+    }
 }
 
 /// The recovered table may be older than the failover. The changes of the interim owner are then unknown.
@@ -233,5 +245,7 @@ fn a_recovery_ends_the_copy() {
     scene.change(&TableChange::Recover { generation: Generation(1), table });
     scene.own.install(&scene.table);
     scene.own.node.hub.cluster.router.extend_lease(u64::MAX - 1);
-    KEYS.iter().for_each(|name| scene.check(name, "nil"));
+    for name in KEYS.iter() {
+        scene.check(name, "nil");
+    }
 }

@@ -112,13 +112,15 @@ fn replies_match_redis_in_cluster_mode() {
             their = their.hello3();
         }
         for line in ALIKE {
-            let (our, their) = (our.line(line), their.line(line));
+            let our = our.line(line);
+            let their = their.line(line);
             if our != their {
                 bad.push(format!("{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"));
             }
         }
         for line in BUILT_ALIKE {
-            let (our, their) = (outline(&our.line(line)), outline(&their.line(line)));
+            let our = outline(&our.line(line));
+            let their = outline(&their.line(line));
             // Redis knows its own address only after it has met another node.
             if our.replace("bulk", "") != their.replace("bulk", "") {
                 bad.push(format!("{line} (RESP3: {resp3})\n  ours:  {our}\n  redis: {their}"));

@@ -27,7 +27,9 @@ fn replicated_cluster() -> (Vec<Node>, SlotTable) {
     };
     table.apply(&in_sync).expect("a replica");
     let shared = Arc::new(table.clone());
-    nodes.iter().for_each(|node| node.follow(&shared));
+    for node in nodes.iter() {
+        node.follow(&shared);
+    }
     (nodes, table)
 }
 
@@ -74,13 +76,15 @@ fn a_replica_serves_reads_after_readonly() {
     let is_replicated =
         |key: &String| table.owner(slot_of(key.as_bytes()).number()).is_some_and(|owner| owner.id == id(0));
     let key = (0..).map(|number| format!("key{number}")).find(is_replicated).expect("a key of the primary");
-    let (hub, slot) = (&nodes[1].hub, slot_of(key.as_bytes()));
+    let hub = &nodes[1].hub;
+    let slot = slot_of(key.as_bytes());
     let shard_map = hub.keyspace.shard_map();
     hub.keyspace.set_expiry_delay_ms(3_600_000);
     hub.keyspace.hide_slot(slot);
     hub.keyspace.lock(shard_map.shard_of(slot)).db(0).set_followed(shard_map.slot_in_shard(slot), true);
     let store = |name: &str, expiry: ExpiryUpdate| {
-        let (key, new) = (shard_map.key(name.as_bytes()), NewString { bytes: b"copy", raw: false });
+        let key = shard_map.key(name.as_bytes());
+        let new = NewString { bytes: b"copy", raw: false };
         let mut shard = hub.keyspace.lock(key.shard);
         shard.db(0).set_string(&key, None, new, expiry, hub.clock.wall_ms()).expect("room");
     };

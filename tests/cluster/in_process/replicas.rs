@@ -104,7 +104,8 @@ impl Pair {
     /// Writes keys of the first node.
     fn write(&mut self, prefix: &str, count: usize) {
         let [primary, _] = &self.nodes;
-        let (hub, table) = (primary.hub(), primary.ownership().table());
+        let hub = primary.hub();
+        let table = primary.ownership().table();
         for number in 0..count {
             let name = format!("{prefix}{number}");
             let key = hub.keyspace.shard_map().key(name.as_bytes());
@@ -144,7 +145,8 @@ impl Pair {
     async fn attach(&self) -> u64 {
         let [primary, replica] = &self.nodes;
         let stream = primary.streams().next_number();
-        let (slots, table) = (vec![(0, 16_383)], primary.ownership().table().full_version());
+        let slots = vec![(0, 16_383)];
+        let table = primary.ownership().table().full_version();
         let request = RpcRequest::Attach { stream, slots, kept: Vec::new(), copy: 0, table };
         let from = (primary.id(), primary.incarnation());
         let response = replica.receiver().handle(from, &request, &[]).await;
@@ -186,7 +188,8 @@ fn a_replica_has_the_keys_of_its_primary() {
         pair.wait_until_equal().await;
         assert_eq!(pair.nodes[1].hub().keyspace.entries(0), 0, "copies are hidden");
         // A value that is longer than a message.
-        let (name, value) = (pair.keys.keys().next().expect("a key").clone(), "v".repeat(3 * MESSAGE_BYTES));
+        let name = pair.keys.keys().next().expect("a key").clone();
+        let value = "v".repeat(3 * MESSAGE_BYTES);
         let hub = pair.nodes[0].hub();
         let key = hub.keyspace.shard_map().key(name.as_bytes());
         let mut shard = hub.keyspace.lock(key.shard);
@@ -207,7 +210,9 @@ fn a_flushed_replica_gets_its_copies_again() {
         pair.write("key", 5_000);
         pair.wait_until_equal().await;
         let keyspace = &pair.nodes[1].hub().keyspace;
-        (0..keyspace.shards()).for_each(|shard| drop(keyspace.lock(shard).take_db(0)));
+        for shard in 0..keyspace.shards() {
+            keyspace.lock(shard).take_db(0);
+        }
         assert!(!pair.is_equal());
         eventually("the copies are back", || {
             pair.write("busy", 100);
@@ -257,7 +262,8 @@ fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
         let [primary, replica] = &pair.nodes;
         let table = primary.ownership().table().full_version();
         let table = TableVersion { version: table.version + 100, ..table };
-        let (stream, none) = (primary.streams().next_number(), Vec::new());
+        let stream = primary.streams().next_number();
+        let none = Vec::new();
         let request = RpcRequest::Attach { stream, slots: none.clone(), kept: none, copy: 0, table };
         let from = (primary.id(), primary.incarnation());
         let response = replica.receiver().handle(from, &request, &[]).await;
@@ -284,7 +290,8 @@ fn invalid_messages_are_counted_and_change_nothing() {
             (PeerError::Undecodable, 0, truncated),
         ];
         for (number, (error, sequence, payload)) in cases.into_iter().enumerate() {
-            let (before, stream) = (pair.errors(error), pair.attach().await);
+            let before = pair.errors(error);
+            let stream = pair.attach().await;
             assert_eq!(pair.send(stream, sequence, payload), Ok(()), "it is checked later");
             eventually("the message is refused", || pair.errors(error) > before).await;
             pair.write(&format!("after{number}:"), 1_000);
@@ -324,7 +331,8 @@ struct Copied {
 
 impl Copied {
     fn new() -> Self {
-        let (primary, replica) = (nodes::start_node(0), nodes::start_node(1));
+        let primary = nodes::start_node(0);
+        let replica = nodes::start_node(1);
         let members = [(0, &primary), (1, &replica)];
         let members = members.map(|(number, node)| nodes::member(number, node.address.port()));
         let table = nodes::bootstrapped_table(members.to_vec());
@@ -402,7 +410,8 @@ fn an_in_sync_replica_takes_over_with_the_keys() {
 #[test]
 fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
     let mut copied = Copied::new();
-    let (id, ownership) = (copied.primary.id, Arc::clone(&copied.ownership));
+    let id = copied.primary.id;
+    let ownership = Arc::clone(&copied.ownership);
     run(async {
         let rpc = Arc::clone(Pair::start(2, free_port(), Vec::new()).await.rpc());
         let receiver = ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
@@ -413,7 +422,8 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
 
         copied.declare_dead();
         copied.change(&TableChange::Join(Member { incarnation: 2, ..nodes::member(0, 1) }));
-        let (number, source) = (copied.slot.number(), copied.replica.id);
+        let number = copied.slot.number();
+        let source = copied.replica.id;
         let start = TableChange::StartMigration { start: number, end: number, source, target: id };
         let migration = copied.table.apply(&start).expect("the slot can migrate");
         copied.change(&TableChange::CommitMigration { id: migration });
@@ -434,7 +444,9 @@ fn a_former_owner_that_missed_its_hand_over_takes_over_with_the_keys() {
     copied.copy();
     copied.set_in_sync();
     copied.change(&TableChange::SetReplicas(1));
-    let (slot, first, second) = (copied.slot.number(), copied.primary.id, copied.replica.id);
+    let slot = copied.slot.number();
+    let first = copied.primary.id;
+    let second = copied.replica.id;
     let hand_over =
         |id, to| TableChange::HandOver { id, incarnation: 1, slots: vec![(slot, slot, to)], known: u64::MAX };
     copied.change(&hand_over(first, second));
@@ -497,14 +509,18 @@ fn a_copy_waits_for_the_end_of_a_unit() {
 #[test]
 fn an_outdated_copy_receives_only_the_difference() {
     let mut copied = Copied::new();
-    let (mut primary, tag) = (copied.primary.connect(false), format!("{{{}}}", copied.key));
+    let mut primary = copied.primary.connect(false);
+    let tag = format!("{{{}}}", copied.key);
     let mut run = |lines: &[&str]| {
-        lines.iter().for_each(|line| assert!(!primary.line(&line.replace('@', &tag)).is_error(), "{line}"));
+        for line in lines.iter() {
+            assert!(!primary.line(&line.replace('@', &tag)).is_error(), "{line}");
+        }
         primary.line("DEBUG DIGEST").text()
     };
     for number in 0..3_000 {
         let name = format!("{tag}{number}");
-        let (keyspace, value) = (&copied.primary.hub.keyspace, NewString { bytes: b"v", raw: false });
+        let keyspace = &copied.primary.hub.keyspace;
+        let value = NewString { bytes: b"v", raw: false };
         let key = keyspace.shard_map().key(name.as_bytes());
         keyspace.lock(key.shard).db(0).set_string(&key, None, value, ExpiryUpdate::Clear, 0).expect("room");
     }
@@ -539,15 +555,18 @@ fn an_outdated_copy_receives_only_the_difference() {
 #[test]
 fn a_full_replica_can_resync_its_outdated_copies() {
     let mut copied = Copied::new();
-    let (hubs, ownership) =
-        ([&copied.primary.hub, &copied.replica.hub].map(Arc::clone), Arc::clone(&copied.ownership));
+    let hubs = [&copied.primary.hub, &copied.replica.hub].map(Arc::clone);
+    let ownership = Arc::clone(&copied.ownership);
     let slots: SlotSet = copied.table.owned_slots(copied.primary.id).iter().take(100).collect();
     copied.change(&TableChange::SetReplicas(1));
     ownership.set_planned_copies(&slots);
-    let (mut client, value) = (copied.primary.connect(false), "v".repeat(1_000));
+    let mut client = copied.primary.connect(false);
+    let value = "v".repeat(1_000);
     let keys =
         (0..).map(|number| format!("key{number}")).filter(|key| slots.contains(slot_of(key.as_bytes())));
-    keys.take(10_000).for_each(|key| assert_eq!(client.cmd(&["SET", &key, &value]).text(), "OK"));
+    for key in keys.take(10_000) {
+        assert_eq!(client.cmd(&["SET", &key, &value]).text(), "OK");
+    }
     for slot in slots.iter() {
         copy_slot((copied.primary.id, &hubs[0]), (&hubs[1], &ownership), slot);
     }
@@ -587,11 +606,15 @@ fn a_flush_keeps_the_copies_of_other_nodes() {
 #[test]
 fn a_migration_after_a_failover_does_not_hide_it() {
     let mut copied = Copied::new();
-    let (own, other) = (copied.replica.id, copied.primary.id);
-    let (ranges, mut slots) = (copied.table.merged_ranges(own), SlotSet::default());
+    let own = copied.replica.id;
+    let other = copied.primary.id;
+    let ranges = copied.table.merged_ranges(own);
+    let mut slots = SlotSet::default();
     for &(start, end) in &ranges {
         copied.change(&TableChange::StartMigration { start, end, source: own, target: other });
-        (start..=end).filter_map(Slot::new).for_each(|slot| slots.insert(slot));
+        for slot in (start..=end).filter_map(Slot::new) {
+            slots.insert(slot);
+        }
     }
     assert!(copied.ownership.pause(&slots));
     let replication = &copied.replica.hub.replication;

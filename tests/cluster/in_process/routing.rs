@@ -77,10 +77,9 @@ impl Node {
         let routes = &node.hub.cluster.router;
         routes.install_view(Arc::clone(&view));
         let mut mine = SlotSet::default();
-        (0..16384)
-            .filter_map(Slot::new)
-            .filter(|slot| view.is_local(*slot))
-            .for_each(|slot| mine.insert(slot));
+        for slot in (0..16384).filter_map(Slot::new).filter(|slot| view.is_local(*slot)) {
+            mine.insert(slot);
+        }
         routes.serve(&mine);
         routes.extend_lease(u64::MAX);
         node
@@ -131,7 +130,8 @@ fn slot_set_of(key: &str) -> SlotSet {
 #[test]
 fn a_foreign_key_is_redirected_to_its_owner() {
     let mut node = Node::serving();
-    let (mine, other) = (node.key_of(1), node.key_of(2));
+    let mine = node.key_of(1);
+    let other = node.key_of(2);
     let slot = slot_of(other.as_bytes()).number();
     node.assert_reply(&["SET", &mine, "v"], "+OK\r\n");
     node.assert_reply(&["GET", &mine], "$1\r\nv\r\n");
@@ -213,7 +213,8 @@ fn commands_for_a_paused_slot_wait() {
 #[test]
 fn a_transaction_is_redirected_as_a_whole() {
     let mut node = Node::serving();
-    let (mine, other) = (node.key_of(1), node.key_of(3));
+    let mine = node.key_of(1);
+    let other = node.key_of(3);
     let slot = slot_of(other.as_bytes()).number();
     let moved = format!("-MOVED {slot} 10.0.0.3:7003\r\n");
     node.assert_reply(&["MULTI"], "+OK\r\n");
@@ -251,7 +252,8 @@ fn a_transaction_is_redirected_if_its_slot_is_lost_in_between() {
     table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 }).expect("a member");
     let slot = slot_of(mine.as_bytes()).number();
     let address = table.owner(slot).expect("an owner").client_address.clone();
-    let (router, table) = (Arc::clone(&node.hub.cluster.router), Arc::new(table));
+    let router = Arc::clone(&node.hub.cluster.router);
+    let table = Arc::new(table);
     node.hub.config.on_change(Box::new(move |_, _| {
         router.stop_serving(&router.served());
         router.install_view(Arc::new(RoutingView::new(Arc::clone(&table), member(1).id)));
@@ -300,7 +302,8 @@ fn try_in_gap<W: AsRef<[u8]>>(
 ) -> Option<Option<String>> {
     let hub = Arc::clone(&node.hub);
     let layout = hub.keyspace.shard_map();
-    let (own, other) = (layout.key(key.as_bytes()), 1 - layout.key(key.as_bytes()).shard);
+    let own = layout.key(key.as_bytes());
+    let other = 1 - layout.key(key.as_bytes()).shard;
     // The command removes this expired entry before it evicts, which tells the other thread that it has
     // started.
     node.assert_reply(&["SET", key, "v", "PX", "1"], "+OK\r\n");
@@ -308,7 +311,8 @@ fn try_in_gap<W: AsRef<[u8]>>(
     while hub.clock.wall_ms() <= set_ms + 1 {
         thread::yield_now();
     }
-    let ((locked, is_locked), has_ended) = (mpsc::channel(), AtomicBool::new(false));
+    let (locked, is_locked) = mpsc::channel();
+    let has_ended = AtomicBool::new(false);
     thread::scope(|scope| {
         let keyspace = &hub.keyspace;
         let has_entered = scope.spawn(|| {
@@ -341,7 +345,8 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
     node.assert_reply(&["CONFIG", "SET", "maxmemory", "8mb"], "+OK\r\n");
     let mine = node.key_of(1);
     let shard = |key: &str| node.hub.keyspace.shard_map().key(key.as_bytes()).shard;
-    let (own, value) = (shard(&mine), "v".repeat(100_000));
+    let own = shard(&mine);
+    let value = "v".repeat(100_000);
     let is_beside = |key: &String| shard(key) != own && node.owner(key) == member(1).id;
     let fillers: Vec<String> =
         (0..).map(|index| format!("filler:{index}")).filter(is_beside).take(70).collect();
@@ -350,7 +355,9 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
         &["SETBIT", &mine, "32000000", "1"],
         &["BITFIELD", &mine, "SET", "u8", "32000000", "1"],
     ] {
-        fillers.iter().for_each(|key| node.assert_reply(&["SET", key, &value], "+OK\r\n"));
+        for key in fillers.iter() {
+            node.assert_reply(&["SET", key, &value], "+OK\r\n");
+        }
         let withdrawn = run_in_gap(&mut node, &mine, words, |hub, _| {
             hub.cluster.router.stop_serving(&slot_set_of(&mine))
         });
@@ -358,7 +365,9 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
         node.hub.cluster.router.serve(&slot_set_of(&mine));
         node.assert_reply(&["EXISTS", &mine], ":0\r\n");
 
-        fillers.iter().for_each(|key| node.assert_reply(&["SET", key, &value], "+OK\r\n"));
+        for key in fillers.iter() {
+            node.assert_reply(&["SET", key, &value], "+OK\r\n");
+        }
         let reserved = run_in_gap(&mut node, &mine, words, |hub, _| hub.keyspace.reserve_shards(1 << own));
         assert_eq!(reserved, None, "{words:?} while a script keeps the shard");
         node.hub.keyspace.end_reservation(1 << own);
@@ -373,10 +382,14 @@ fn a_transaction_that_changes_the_configuration_is_atomic() {
     let mut node = Node::serving();
     let mine = node.key_of(1);
     let refused = Arc::new(AtomicUsize::new(0));
-    let (hub, client) = (Arc::clone(&node.hub), Arc::clone(&node.session.client));
-    let (table, key, count) = (node.table.clone(), mine.clone(), Arc::clone(&refused));
+    let hub = Arc::clone(&node.hub);
+    let client = Arc::clone(&node.session.client);
+    let table = node.table.clone();
+    let key = mine.clone();
+    let count = Arc::clone(&refused);
     node.hub.config.on_change(Box::new(move |_, _| {
-        let (hub, table) = (Arc::clone(&hub), table.clone());
+        let hub = Arc::clone(&hub);
+        let table = table.clone();
         let worker = WorkerLocal::new(Arc::clone(&hub), 0);
         let mut other = Node { hub, table, worker, session: Session::new(Arc::clone(&client), true) };
         count.fetch_add(usize::from(other.reply_to(&["GET", &key]).is_none()), Ordering::Relaxed);
@@ -395,7 +408,8 @@ fn a_transaction_that_changes_the_configuration_is_atomic() {
 fn restore_decodes_payloads_without_a_lock() {
     let mut node = Node::serving();
     let mine = node.key_of(1);
-    let (thresholds, mut set) = (Thresholds::default(), Set::default());
+    let thresholds = Thresholds::default();
+    let mut set = Set::default();
     for number in 0..500_000 {
         set.add(format!("member:{number}").as_bytes(), &thresholds);
     }

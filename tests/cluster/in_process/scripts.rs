@@ -87,7 +87,9 @@ fn a_running_script_cannot_access_slots_that_its_node_lost() {
     let table_without_first = nodes::bootstrapped_table(table.members.iter().skip(1).cloned().collect());
     // Another node has owned the slot in between.
     let mut later = SlotTable::clone(&table);
-    let (slot, first, second) = (slot_of(key.as_bytes()).number(), nodes[0].id, nodes[1].id);
+    let slot = slot_of(key.as_bytes()).number();
+    let first = nodes[0].id;
+    let second = nodes[1].id;
     for (source, target) in [(first, second), (second, first)] {
         let begin = TableChange::StartMigration { start: slot, end: slot, source, target };
         let id = later.apply(&begin).expect("a possible migration");

@@ -101,7 +101,8 @@ impl Node {
         let links =
             ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), (secret, None), Clock::system());
         let echo = Arc::new(Echo::default());
-        let (serving, handler) = (links.clone(), echo.clone());
+        let serving = links.clone();
+        let handler = echo.clone();
         tokio::spawn(async move { serving.serve(listener, handler).await });
         Self { links, identity, echo, addr }
     }
@@ -179,7 +180,8 @@ async fn relay(near: TcpStream, far: TcpStream, rule: Rule) {
 #[test]
 fn requests_share_a_connection_and_get_their_own_replies() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         let mut calls = Vec::new();
         for number in 0..500u32 {
             let links = a.links.clone();
@@ -237,12 +239,14 @@ fn connections_report_their_peer_and_queued_bytes() {
     run(async {
         let clock = Clock::system();
         let started_ms = clock.wall_ms();
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         assert!(a.links.connections().is_empty());
         let gate = watch::Sender::new(true);
         let through = gated_proxy(b.addr, gate.subscribe()).await;
         assert_eq!(a.ask(through, b"x").await, Ok(b"x".to_vec()));
-        let (near, far) = (a.links.connections(), b.links.connections());
+        let near = a.links.connections();
+        let far = b.links.connections();
         assert_eq!((near.len(), far.len()), (1, 1));
         assert_eq!((near[0].node, near[0].outgoing, near[0].class), (b.id(), true, LinkClass::Control));
         assert_eq!((far[0].node, far[0].outgoing, far[0].class), (a.id(), false, LinkClass::Control));
@@ -280,7 +284,8 @@ fn connections_report_their_peer_and_queued_bytes() {
 #[test]
 fn long_messages_are_split_and_reassembled() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         for length in [0, 1, 65_509, 65_510, 65_511, 131_029, PEER_CONTROL_MAX_BYTES] {
             let body: Vec<u8> = (0..length).map(|at| at as u8 | 128).collect();
             assert!(a.ask(b.addr, &body).await == Ok(body), "{length}");
@@ -300,7 +305,8 @@ fn long_messages_are_split_and_reassembled() {
 #[test]
 fn notifications_arrive_in_order() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         for number in 0..200u8 {
             assert!(a.links.notify(b.addr, vec![number]));
         }
@@ -317,7 +323,8 @@ fn notifications_arrive_in_order() {
 #[test]
 fn a_delivery_reports_whether_the_message_was_sent() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         let to = Destination::node(b.addr, b.id()).with_class(LinkClass::Publish);
         for number in 0..100u8 {
             assert_eq!(a.links.notify_with_backpressure(to, vec![number].into()).await, Ok(()));
@@ -399,7 +406,8 @@ fn connections_with_another_protocol_are_closed() {
 
 /// Calls through a proxy with `rule`. The serving side must count `fault`.
 async fn dropped_for(rule: Rule, fault: PeerError) {
-    let (a, b) = (Node::new(1).await, Node::new(2).await);
+    let a = Node::new(1).await;
+    let b = Node::new(2).await;
     let through = proxy(b.addr, rule).await;
     let outcome = timeout(DEADLINE, async {
         loop {
@@ -452,7 +460,8 @@ fn replayed_changed_or_cut_frames_close_the_connection() {
 }
 
 async fn dropped_for_cut(rule: Rule, halved: &AtomicUsize) {
-    let (a, b) = (Node::new(1).await, Node::new(2).await);
+    let a = Node::new(1).await;
+    let b = Node::new(2).await;
     let through = proxy(b.addr, rule).await;
     assert_eq!(a.ask(through, b"x").await, Ok(b"x".to_vec()));
     let links = a.links.clone();
@@ -467,11 +476,13 @@ async fn dropped_for_cut(rule: Rule, halved: &AtomicUsize) {
 #[test]
 fn a_recorded_connection_cannot_be_replayed() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         let record: Arc<Mutex<Vec<u8>>> = Arc::default();
         let listener = TcpListener::bind(any_port()).await.unwrap();
         let through = listener.local_addr().unwrap();
-        let (recording, to) = (record.clone(), b.addr);
+        let recording = record.clone();
+        let to = b.addr;
         tokio::spawn(async move {
             let (near, _) = listener.accept().await.unwrap();
             let (mut near_read, mut near_write) = near.into_split();
@@ -496,8 +507,10 @@ fn a_recorded_connection_cannot_be_replayed() {
 #[test]
 fn requests_to_a_dead_peer_fail_at_once() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
-        let (links, to) = (a.links.clone(), b.addr);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
+        let links = a.links.clone();
+        let to = b.addr;
         let waiting = tokio::spawn(async move { links.call(to, b"never".to_vec(), DEADLINE).await });
         eventually("the request is served", || b.echo.calls.load(Ordering::Relaxed) == 1).await;
         b.links.close();
@@ -540,7 +553,8 @@ fn a_peer_that_returns_is_reconnected() {
 #[test]
 fn a_request_for_another_node_is_not_sent() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         let wanted = NodeId::random(&mut Rng::seeded(9));
         let outcome = a.ask(Destination::node(b.addr, wanted), b"x").await;
         assert_eq!(outcome, Err(LinkError::WrongNode(b.id())));
@@ -554,9 +568,13 @@ fn a_request_for_another_node_is_not_sent() {
 #[test]
 fn a_new_node_at_the_address_of_a_vanished_one_is_reached() {
     run(async {
-        let (a, old, new) = (Node::new(1).await, Node::new(2).await, Node::new(3).await);
+        let a = Node::new(1).await;
+        let old = Node::new(2).await;
+        let new = Node::new(3).await;
         let listener = TcpListener::bind(any_port()).await.unwrap();
-        let (addr, old_addr, new_addr) = (listener.local_addr().unwrap(), old.addr, new.addr);
+        let addr = listener.local_addr().unwrap();
+        let old_addr = old.addr;
+        let new_addr = new.addr;
         let (vanish, mut vanished) = watch::channel(false);
         tokio::spawn(async move {
             let (mut near, _) = listener.accept().await.unwrap();
@@ -588,7 +606,8 @@ fn a_new_node_at_the_address_of_a_vanished_one_is_reached() {
 #[test]
 fn a_connection_closes_once_its_peers_belong_to_different_clusters() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         assert_eq!(a.ask(b.addr, b"x").await, Ok(b"x".to_vec()));
         a.identity.send_modify(|identity| identity.cluster = ClusterId(1));
         let is_told = async {
@@ -612,10 +631,12 @@ fn a_connection_closes_once_its_peers_belong_to_different_clusters() {
 #[test]
 fn too_many_requests_return_busy() {
     run(async {
-        let (a, b) = (Node::new(1).await, Node::new(2).await);
+        let a = Node::new(1).await;
+        let b = Node::new(2).await;
         let mut calls = Vec::new();
         for _ in 0..600 {
-            let (links, to) = (a.links.clone(), b.addr);
+            let links = a.links.clone();
+            let to = b.addr;
             calls.push(tokio::spawn(async move { links.call(to, b"never".to_vec(), SECOND).await }));
         }
         let mut busy = 0;

@@ -61,7 +61,8 @@ where
             _ => {}
         }
     }
-    let (unique, generated) = (checker.unique_state_count(), checker.state_count());
+    let unique = checker.unique_state_count();
+    let generated = checker.state_count();
     println!(
         "{name}: {unique} states, {generated} generated, depth {}, {:?}",
         checker.max_depth(),

@@ -366,7 +366,9 @@ impl Replicas {
                 state.wire.insert(Message::Applied { by: node, epoch: table.epoch, value: this.value });
             }
 
-            (this.epoch, this.unanswered, this.pause) = (0, 0, Pause::None);
+            this.epoch = 0;
+            this.unanswered = 0;
+            this.pause = Pause::None;
             if this.follows != table.epoch && self.keeps(Rule::FenceStream) {
                 this.follows = 0;
             }
@@ -376,7 +378,9 @@ impl Replicas {
             if !is_continued {
                 this.value = 0;
             }
-            (this.epoch, this.unanswered, this.pause) = (table.epoch, 0, Pause::None);
+            this.epoch = table.epoch;
+            this.unanswered = 0;
+            this.pause = Pause::None;
             this.waits_for = if self.keeps(Rule::WaitAfterHandOver) { table.in_sync } else { 0 };
             // A replica confirms its copy when it has seen this table.
             this.applied = [None; NODES_MAX];
@@ -396,7 +400,8 @@ impl Replicas {
         state.writes += 1;
         let value = state.writes;
         let this = &mut state.nodes[node];
-        (this.value, this.unanswered) = (value, value);
+        this.value = value;
+        this.unanswered = value;
         for to in (0..NODES_MAX).filter(|to| has(this.waits_for, *to)) {
             let incarnation = table.incarnation[to];
             let content = Message::Content { to, incarnation, epoch: table.epoch, value, is_first: false };
@@ -414,7 +419,8 @@ impl Replicas {
             this.waits_for |= 1 << to;
             this.applied[to] = None;
         }
-        let (incarnation, value) = (table.incarnation[to], this.value);
+        let incarnation = table.incarnation[to];
+        let value = this.value;
         state.wire.insert(Message::Content { to, incarnation, epoch: table.epoch, value, is_first: true });
     }
 
@@ -437,7 +443,8 @@ impl Replicas {
         let this = &mut state.nodes[node];
         match message {
             Message::Content { epoch, value, .. } => {
-                (this.follows, this.value) = (epoch, value);
+                this.follows = epoch;
+                this.value = value;
                 state.wire.insert(Message::Applied { by: node, epoch, value });
             }
             Message::Applied { by, value, .. } => {

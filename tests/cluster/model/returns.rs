@@ -275,7 +275,8 @@ impl Returns {
         }
         this.paused = if this.paused == id { id } else { 0 };
         if this.sent != id {
-            (this.sent, this.has_changed_since) = (0, false);
+            this.sent = 0;
+            this.has_changed_since = false;
         }
         this.has_lease = table.is_member[node] && is_current;
         this.table = Some(table);
@@ -292,7 +293,8 @@ impl Returns {
                 let records = table.old_copy.is_some() && self.keeps(Rule::RecordBeforeServing);
                 this.removals = records.then_some(false);
             }
-            (this.epoch, this.kept_epoch) = (table.epoch, 0);
+            this.epoch = table.epoch;
+            this.kept_epoch = 0;
         } else if table.old_copy.is_none() {
             this.removals = None;
         }
@@ -310,7 +312,8 @@ impl Returns {
             this.value = 0;
         }
         this.kept_epoch = if is_kept { epoch } else { 0 };
-        (this.epoch, this.removals) = (0, None);
+        this.epoch = 0;
+        this.removals = None;
     }
 
     /// Removes the key by a command or an eviction. `is_found`: the node has it.
@@ -354,7 +357,8 @@ impl Returns {
                 let older = table.old_copy.filter(|_| !self.keeps(Rule::OneOwnerSince));
                 table.old_copy = older.or(Some(copy));
                 table.owner = table.is_member[other].then_some(other);
-                (table.epoch, table.by_migration) = (version, 0);
+                table.epoch = version;
+                table.by_migration = 0;
             }
         });
         if is_owner {
@@ -368,20 +372,23 @@ impl Returns {
         let incarnation = state.nodes[node].incarnation;
         state.change(|table, version| {
             let is_new = table.incarnation[node] != incarnation;
-            (table.is_member[node], table.incarnation[node]) = (true, incarnation);
+            table.is_member[node] = true;
+            table.incarnation[node] = incarnation;
             if is_new {
                 table.migration = None;
                 table.old_copy = table.old_copy.filter(|copy| copy.node != node);
             }
             if is_new && table.owner == Some(node) {
-                (table.epoch, table.by_migration) = (version, 0);
+                table.epoch = version;
+                table.by_migration = 0;
                 table.old_copy = table.old_copy.filter(|_| !self.keeps(Rule::OneProcessSince));
             }
             if table.owner.is_none() {
                 table.owner = Some(node);
                 table.epoch = version;
                 if let Some(epoch) = table.kept_epoch(node, incarnation) {
-                    (table.epoch, table.old_copy) = (epoch, None);
+                    table.epoch = epoch;
+                    table.old_copy = None;
                 }
             }
         });
@@ -492,7 +499,8 @@ impl Model for Returns {
             Action::Install(node) => self.install(&mut state, node),
             Action::Write(node) => {
                 state.writes += 1;
-                (state.latest, state.required) = (state.writes, state.writes);
+                state.latest = state.writes;
+                state.required = state.writes;
                 let this = &mut state.nodes[node];
                 this.value = state.writes;
                 this.has_changed_since |= this.sent != 0;
@@ -501,7 +509,8 @@ impl Model for Returns {
                 if matches!(action, Action::Delete(_)) {
                     state.latest = 0;
                 }
-                (state.has_removed, state.required) = (true, 0);
+                state.has_removed = true;
+                state.required = 0;
                 let is_found = state.nodes[node].value != 0;
                 self.remove(&mut state.nodes[node], is_found);
             }
@@ -528,7 +537,9 @@ impl Model for Returns {
             }),
             Action::Commit => state.change(|table, version| {
                 if let Some(Migration { id, source }) = table.migration.take() {
-                    (table.owner, table.epoch, table.by_migration) = (Some(1 - source), version, id);
+                    table.owner = Some(1 - source);
+                    table.epoch = version;
+                    table.by_migration = id;
                     table.old_copy = None;
                 }
             }),

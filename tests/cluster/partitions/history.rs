@@ -123,7 +123,9 @@ fn unexplained_returns(seen: &[Observation]) -> impl Iterator<Item = (Observatio
     let mut first_seen: BTreeMap<u64, u64> = BTreeMap::new();
     for one in &answered {
         let first_end = one.value.map(|value| first_seen.entry(value).or_insert(NEVER));
-        first_end.into_iter().for_each(|first_end| *first_end = one.answered_ns.min(*first_end));
+        for first_end in first_end {
+            *first_end = one.answered_ns.min(*first_end);
+        }
     }
     let pairs: Vec<(Observation, Observation)> = answered.windows(2).map(|pair| (pair[0], pair[1])).collect();
     pairs.into_iter().filter(move |(missing, back)| {
@@ -162,7 +164,9 @@ pub fn stale_answers(history: &[Observation]) -> Vec<String> {
 
 fn by_key(history: &[Observation]) -> BTreeMap<usize, Vec<Observation>> {
     let mut keys: BTreeMap<usize, Vec<Observation>> = BTreeMap::new();
-    history.iter().for_each(|seen| keys.entry(seen.key).or_default().push(*seen));
+    for seen in history.iter() {
+        keys.entry(seen.key).or_default().push(*seen);
+    }
     keys
 }
 

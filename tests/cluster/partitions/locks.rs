@@ -41,12 +41,15 @@ pub struct Grant {
 /// Pairs of conflicting grants of one lock. The nodes in `lost` lost all their locks once.
 pub fn conflicting_grants(grants: &[Grant], lost: &[usize]) -> Vec<(Grant, Grant)> {
     let mut by_lock: BTreeMap<usize, Vec<Grant>> = BTreeMap::new();
-    grants.iter().for_each(|grant| by_lock.entry(grant.lock).or_default().push(*grant));
+    for grant in grants.iter() {
+        by_lock.entry(grant.lock).or_default().push(*grant);
+    }
     let mut found = Vec::new();
     for mut grants in by_lock.into_values() {
         grants.sort_by_key(|grant| grant.answered_ns);
         for pair in grants.windows(2) {
-            let (first, second) = (pair[0], pair[1]);
+            let first = pair[0];
+            let second = pair[1];
             let ran_out = second.answered_ns >= first.sent_ns + (LIFETIME - GRAIN).as_nanos() as u64;
             let went_with_its_node = lost.contains(&first.node) && !lost.contains(&second.node);
             if !ran_out && !went_with_its_node {
@@ -67,10 +70,14 @@ pub struct LockClients {
 impl LockClients {
     /// Starts one client at each running node. All times count from `began`.
     pub fn start(network: &Arc<Network>, cluster: &Cluster, began: Instant) -> LockClients {
-        let (is_over, grants) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
+        let is_over = Arc::new(AtomicBool::new(false));
+        let grants = Arc::new(Mutex::new(Vec::new()));
         let start = |node: usize| {
-            let (network, is_over, grants) = (Arc::clone(network), Arc::clone(&is_over), Arc::clone(&grants));
-            let (place, address) = (cluster.place(node), cluster.address(node));
+            let network = Arc::clone(network);
+            let is_over = Arc::clone(&is_over);
+            let grants = Arc::clone(&grants);
+            let place = cluster.place(node);
+            let address = cluster.address(node);
             thread::spawn(move || {
                 network.enter(place);
                 let mut link: Option<Client> = None;
@@ -110,7 +117,9 @@ impl LockClients {
     /// Stops the clients. Returns all grants.
     pub fn finish(self) -> Vec<Grant> {
         self.is_over.store(true, Ordering::Relaxed);
-        self.threads.into_iter().for_each(|taker| taker.join().expect("the client ends"));
+        for taker in self.threads {
+            taker.join().expect("the client ends");
+        }
         std::mem::take(&mut *self.grants.lock().expect("no client panicked"))
     }
 }

@@ -141,7 +141,8 @@ fn isolate_nodes(
     let kept: Vec<usize> = (0..5).filter(|node| !lost.contains(node)).collect();
     let watch = Watch::start(&network, &cluster);
 
-    let (cut_ns, began) = (watch.now_ns(), Instant::now());
+    let cut_ns = watch.now_ns();
+    let began = Instant::now();
     cut(&network, &lost, &kept);
     // Cutting the places takes a while on a busy machine.
     let parted_ns = watch.now_ns();
@@ -363,7 +364,8 @@ fn a_resumed_node_returns_no_stale_data() {
     let watch = Watch::start(&network, &cluster);
     for victim in [voters[0], leader] {
         let others: Vec<usize> = (0..3).filter(|node| *node != victim).collect();
-        let (stop_ns, began) = (watch.now_ns(), Instant::now());
+        let stop_ns = watch.now_ns();
+        let began = Instant::now();
         cluster.signal(victim, "STOP");
         let mut waiting = Vec::new();
         let mut served = None;
@@ -476,7 +478,8 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
     let declared_dead: f64 =
         (0..5).map(|node| cluster.metric(node, "larder_cluster_nodes_failed_total", "")).sum();
     let by_node = [0, 1, 2, 3, 4].map(|node| expirations(node) - expired_before[node]);
-    let (expired, most_expired) = (by_node.iter().sum::<f64>(), by_node.into_iter().fold(0.0, f64::max));
+    let expired = by_node.iter().sum::<f64>();
+    let most_expired = by_node.into_iter().fold(0.0, f64::max);
     let versions = number(&cluster, 0, "cluster_table_version") - version;
     let seen = watch.finish();
     assert_linearizable(&cluster, &seen);
@@ -567,7 +570,8 @@ fn clusters_stay_separate_when_addresses_are_reused() {
     theirs.wait_ok();
     let id = |cluster: &Cluster| cluster.info(0, "cluster_id");
     let own_id = |cluster: &Cluster| cluster.connect(2).cmd(&["CLUSTER", "MYID"]).text();
-    let (our_id, their_id) = (id(&ours), id(&theirs));
+    let our_id = id(&ours);
+    let their_id = id(&theirs);
     assert_ne!(our_id, their_id);
     let before = (own_id(&ours), own_id(&theirs));
     write(&network, &ours, "ours");
@@ -620,7 +624,9 @@ fn a_returning_node_does_not_join_another_cluster() {
     let strangers = Cluster::start_on(&network, 3, 1, &flags);
     strangers.wait_ok();
     ours.wait_ok();
-    (0..3).for_each(|number| ours.kill(number));
+    for number in 0..3 {
+        ours.kill(number);
+    }
     ours.add_seeds_of(&strangers);
     ours.run(1, 3);
     let known = || strangers.info(0, "cluster_known_nodes");

@@ -58,8 +58,10 @@ impl Watch {
             unexpected: Mutex::default(),
         });
         let start = |node: usize| {
-            let (shared, network) = (Arc::clone(&shared), Arc::clone(network));
-            let (place, address) = (cluster.place(node), cluster.address(node));
+            let shared = Arc::clone(&shared);
+            let network = Arc::clone(network);
+            let place = cluster.place(node);
+            let address = cluster.address(node);
             thread::spawn(move || {
                 network.enter(place);
                 shared.probe(node, address);
@@ -181,7 +183,8 @@ impl Shared {
                 continue;
             };
             // The read comes first, so that no write hides the loss of an earlier one.
-            let (number, round) = ((turn / 2) % KEYS, turn / 2 / KEYS);
+            let number = (turn / 2) % KEYS;
+            let round = turn / 2 / KEYS;
             let request = match turn % 2 {
                 1 if self.deletes && round % ROUNDS_PER_DELETION == 0 => Request::Delete,
                 1 => Request::Write(self.next_value.fetch_add(1, Ordering::Relaxed)),

@@ -65,15 +65,20 @@ fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
     let formed = began.elapsed();
     assert!(met <= PROMISED * LOADED, "all nodes know each other after {met:?}; promised: {PROMISED:?}");
     let tables = |field: &str| -> Vec<String> { (0..count).map(|node| cluster.info(node, field)).collect() };
-    let (digests, versions) = (tables("cluster_table_digest"), tables("cluster_table_version"));
+    let digests = tables("cluster_table_digest");
+    let versions = tables("cluster_table_version");
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 
     let gossip = |node| cluster.metric(node, "larder_cluster_gossip_bytes_total", "\"sent\"");
     let all_sent = || -> (Vec<f64>, Vec<f64>) { (0..count).map(|place| sent(&network, place)).unzip() };
     let all_gossip = || -> Vec<f64> { (0..count).map(gossip).collect() };
-    let (from, said_before, sent_before) = (Instant::now(), all_gossip(), all_sent());
+    let from = Instant::now();
+    let said_before = all_gossip();
+    let sent_before = all_sent();
     thread::sleep(REST);
-    let (sent_after, said_after, time) = (all_sent(), all_gossip(), from.elapsed());
+    let sent_after = all_sent();
+    let said_after = all_gossip();
+    let time = from.elapsed();
     assert_eq!(tables("cluster_table_version"), versions, "the idle cluster does not change");
     let (gossip_mean, gossip_most) = rates(&said_before, &said_after, time);
     let (on_wire, most) = rates(&sent_before.0, &sent_after.0, time);

@@ -66,20 +66,25 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     let network = namespaces::are_possible().then(|| Arc::new(Network::new(6)))?;
     let mut cluster = start(&network);
     cluster.wait_ok();
-    let (began, time) = (Instant::now(), duration_from_env("LARDER_TEST_SOAK_SECONDS", Duration::ZERO));
+    let began = Instant::now();
+    let time = duration_from_env("LARDER_TEST_SOAK_SECONDS", Duration::ZERO);
     let watch = Watch::start_with(&network, &cluster, false);
     let takers = LockClients::start(&network, &cluster, began);
-    let (mut rng, mut faults) = (Rng::seeded(1), 0);
+    let mut rng = Rng::seeded(1);
+    let mut faults = 0;
     // The first fault lasts long enough for a failover, and hits a primary of Redis Cluster, too.
-    let (mut victim, mut length_ms) = (0, FAULT_MAX_MS);
+    let mut victim = 0;
+    let mut length_ms = FAULT_MAX_MS;
     while faults == 0 || began.elapsed() < time {
         for fault in [Fault::Partition, Fault::Kill, Fault::Pause, Fault::Drain, Fault::Restart] {
             inject(&network, &mut cluster, fault, victim, Duration::from_millis(length_ms));
-            (victim, length_ms) = (rng.below(cluster.len() as u64) as usize, rng.below(FAULT_MAX_MS));
+            victim = rng.below(cluster.len() as u64) as usize;
+            length_ms = rng.below(FAULT_MAX_MS);
             faults += 1;
         }
     }
-    let (seen, grants) = (watch.finish(), takers.finish());
+    let seen = watch.finish();
+    let grants = takers.finish();
     let violations = [history::violations(&seen), history::lost_keys(&seen)].concat();
     let double_grants = locks::conflicting_grants(&grants, &[]).len();
     say(&format!(

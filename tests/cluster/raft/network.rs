@@ -69,7 +69,8 @@ struct Line {
 
 impl RaftTransport for Line {
     fn call(&self, to: NodeId, body: Vec<u8>, timeout: Duration) -> TransportFuture {
-        let (net, from) = (self.net.clone(), self.from);
+        let net = self.net.clone();
+        let from = self.from;
         Box::pin(async move {
             net.pass(from, to, timeout).await?;
             let target = net.faults.lock().nodes.get(&to).cloned().ok_or("unreachable")?;
@@ -142,7 +143,8 @@ impl Net {
     /// Drops this percentage of all messages, and delays the others by up to `delay_ms`.
     pub fn set_faults(&self, loss_percent: u64, delay_ms: u64) {
         let mut faults = self.faults.lock();
-        (faults.loss_percent, faults.delay_ms) = (loss_percent, delay_ms);
+        faults.loss_percent = loss_percent;
+        faults.delay_ms = delay_ms;
     }
 
     /// Drops all messages between these nodes and the others.
@@ -181,7 +183,8 @@ impl Net {
     /// Waits for a leader among `within`.
     #[track_caller]
     pub fn leader_among(&self, within: &[NodeId]) -> impl Future<Output = Consensus> + use<> {
-        let (net, within) = (self.clone(), within.to_vec());
+        let net = self.clone();
+        let within = within.to_vec();
         async move {
             let mut found = None;
             until(10 * TIMEOUT, "a leader", || {

@@ -172,7 +172,9 @@ fn an_isolated_leader_changes_no_voters() {
         let leader = net.leader().await;
         let others: Vec<NodeId> =
             net.nodes().iter().map(Consensus::id).filter(|id| *id != leader.id()).collect();
-        others.iter().for_each(|other| net.partition(&[*other]));
+        for other in others.iter() {
+            net.partition(&[*other]);
+        }
         let alone = leader.reconfigure_voters(&[leader.id()]).await;
         assert!(alone.is_err(), "{alone:?}");
         // One voter returns before the other, so that the two cannot elect another leader.

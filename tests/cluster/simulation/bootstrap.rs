@@ -50,7 +50,9 @@ fn play(seed: u64, scenario: Scenario, durable: &[bool]) -> Option<u64> {
     let mut world = World::of(seed, durable);
     let founder = world.founder();
     if durable.contains(&true) && !durable[founder] {
-        world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+        for host in world.hosts.iter_mut() {
+            host.crash(&mut world.sim);
+        }
         return None;
     }
     assert!(!world.is_founded(), "the cluster was created within one step");
@@ -69,7 +71,9 @@ fn play(seed: u64, scenario: Scenario, durable: &[bool]) -> Option<u64> {
     }
     let took_ms = world.settle(FORM_MS);
     assert_eq!(world.seen.newest().members.len(), durable.len());
-    world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+    for host in world.hosts.iter_mut() {
+        host.crash(&mut world.sim);
+    }
     Some(took_ms)
 }
 

@@ -84,13 +84,15 @@ impl Seen {
     /// Checks S2 for a key: once no reply would wait for its last write, all in-sync replicas have that write.
     /// Returns the value then.
     pub fn replicated_value(&self, hosts: &[Host], key: &str) -> Option<Option<u64>> {
-        let (slot, nodes) = (slot_of(key.as_bytes()), hosts.iter().filter_map(Host::node));
+        let slot = slot_of(key.as_bytes());
+        let nodes = hosts.iter().filter_map(Host::node);
         let serves = |node: &Arc<Node>| {
             let router = &node.hub().cluster.router;
             router.serves(slot) && router.is_leased(node.clock().boot_ns())
         };
         let primary = nodes.clone().find(serves)?;
-        let (hub, shard_map) = (primary.hub(), primary.hub().keyspace.shard_map());
+        let hub = primary.hub();
+        let shard_map = primary.hub().keyspace.shard_map();
         let shard = shard_map.shard_of(slot);
         let block = hub.keyspace.lock(shard).last_change(shard_map.slot_in_shard(slot)).unwrap_or(0);
         let mut writes = vec![WritePosition { slot: Some(slot), shard: shard as u8, block }];

@@ -115,7 +115,8 @@ impl Clients {
         );
         self.lost += u64::from(is_missing);
         self.lost -= u64::from(expected.is_missing);
-        (expected.is_missing, expected.deaths) = (is_missing, deaths);
+        expected.is_missing = is_missing;
+        expected.deaths = deaths;
     }
 }
 

@@ -43,7 +43,9 @@ pub fn a_drain_succeeds_although_the_first_replies_are_lost() {
         world.hosts[leaver].crash(&mut world.sim);
         world.hosts[leaver].has_left = true;
         world.settle(SETTLE_MS);
-        world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+        for host in world.hosts.iter_mut() {
+            host.crash(&mut world.sim);
+        }
     }
 }
 
@@ -85,7 +87,9 @@ pub fn undrained_nodes_are_active_members_again() {
         let table = world.seen.newest();
         let is_active = |member: &Member| member.state == MembershipState::Active;
         assert!(table.members.len() == 3 && table.members.iter().all(is_active), "seed {seed}");
-        world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+        for host in world.hosts.iter_mut() {
+            host.crash(&mut world.sim);
+        }
     }
 }
 
@@ -118,7 +122,9 @@ pub fn a_node_that_stops_while_it_joins_leaves() {
             outcome.try_recv().ok()
         });
         assert_eq!(done, Some(Ok(())), "seed {seed}");
-        world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+        for host in world.hosts.iter_mut() {
+            host.crash(&mut world.sim);
+        }
     }
 }
 
@@ -139,6 +145,8 @@ pub fn a_draining_node_keeps_its_lease() {
         });
         assert_eq!(done, Some(Ok(())), "seed {seed}");
         drop(node);
-        world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+        for host in world.hosts.iter_mut() {
+            host.crash(&mut world.sim);
+        }
     }
 }

@@ -63,7 +63,8 @@ impl Faults {
             let hosts = world.hosts.iter().zip(&side).filter(on_side);
             hosts.map(|(host, _)| host.name.clone()).collect::<Vec<_>>()
         };
-        let (left, right) = (names(true), names(false));
+        let left = names(true);
+        let right = names(false);
         world.log(&format!("the network is split: {left:?} and {right:?}"));
         for one in &left {
             for other in &right {
@@ -78,7 +79,8 @@ impl Faults {
         let to = self.any(world);
         let to_all = self.rng.below(2) == 0;
         for other in (0..world.hosts.len()).filter(|other| *other != from && (to_all || *other == to)) {
-            let (from, to) = (&world.hosts[from].name, &world.hosts[other].name);
+            let from = &world.hosts[from].name;
+            let to = &world.hosts[other].name;
             world.log(&format!("{from} no longer reaches {to}"));
             world.sim.partition_oneway(from.as_str(), to.as_str());
         }
@@ -193,7 +195,8 @@ pub fn heal(world: &mut World) {
     world.log("all connections work");
     for one in 0..world.hosts.len() {
         for other in one + 1..world.hosts.len() {
-            let (one, other) = (&world.hosts[one].name, &world.hosts[other].name);
+            let one = &world.hosts[one].name;
+            let other = &world.hosts[other].name;
             world.sim.repair(one.as_str(), other.as_str());
         }
     }

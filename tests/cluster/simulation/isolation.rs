@@ -45,9 +45,13 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
             .flat_map(|(at, one)| names[at + 1..].iter().map(move |other| (one, other)));
         all.filter(|(one, other)| matches!(among, Among::All) || one.1 || other.1)
     };
-    pairs().for_each(|(one, other)| world.sim.hold(one.0.as_str(), other.0.as_str()));
+    for (one, other) in pairs() {
+        world.sim.hold(one.0.as_str(), other.0.as_str());
+    }
     world.pass(silent_ms);
-    pairs().for_each(|(one, other)| world.sim.release(one.0.as_str(), other.0.as_str()));
+    for (one, other) in pairs() {
+        world.sim.release(one.0.as_str(), other.0.as_str());
+    }
     world.settle(SETTLE_MS);
     if matches!(among, Among::All) {
         assert_eq!(world.seen.deaths, 0, "seed {seed}: a node was declared dead after {silent_ms} ms");
@@ -67,7 +71,9 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
             world.seen.deaths
         );
     }
-    world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+    for host in world.hosts.iter_mut() {
+        host.crash(&mut world.sim);
+    }
 }
 
 pub fn a_total_partition_causes_no_failover() {
@@ -91,7 +97,9 @@ fn isolate(seed: u64, is_leader: bool) {
     for time in 1..=2 {
         let names: Vec<String> = world.hosts.iter().map(|host| host.name.clone()).collect();
         let others = || names.iter().filter(|name| **name != names[victim]);
-        others().for_each(|other| world.sim.hold(names[victim].as_str(), other.as_str()));
+        for other in others() {
+            world.sim.hold(names[victim].as_str(), other.as_str());
+        }
         let until = world.steps + FORM_MS / STEP_MS;
         while world.seen.deaths < time {
             assert!(world.steps < until, "seed {seed}: the isolated node was not replaced");
@@ -105,7 +113,9 @@ fn isolate(seed: u64, is_leader: bool) {
         for number in (0..KEYS).filter(|number| number % 10 == changed + 1) {
             assert_eq!(ask_until_answered(&mut world, other, &["SET", &key(number), "new"]), "+OK\r\n");
         }
-        others().for_each(|other| world.sim.release(names[victim].as_str(), other.as_str()));
+        for other in others() {
+            world.sim.release(names[victim].as_str(), other.as_str());
+        }
         world.settle(SETTLE_MS);
     }
     assert_eq!(world.seen.deaths, 2, "seed {seed}");
@@ -118,7 +128,9 @@ fn isolate(seed: u64, is_leader: bool) {
         let found = ask_until_answered(&mut world, other, &["GET", &key(number)]);
         assert_eq!(found, expected, "seed {seed}: {}, isolated leader: {is_leader}", key(number));
     }
-    world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+    for host in world.hosts.iter_mut() {
+        host.crash(&mut world.sim);
+    }
 }
 
 pub fn an_isolated_node_keeps_its_keys() {

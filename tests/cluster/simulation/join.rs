@@ -21,7 +21,9 @@ fn replace_leader(world: &mut World) {
     let old = leader_except(world, None).expect("there is a leader");
     let names: Vec<String> = world.hosts.iter().map(|host| host.name.clone()).collect();
     let others = || names.iter().filter(|name| **name != names[old]);
-    others().for_each(|other| world.sim.hold(names[old].as_str(), other.as_str()));
+    for other in others() {
+        world.sim.hold(names[old].as_str(), other.as_str());
+    }
     for _ in 0..FORM_MS / STEP_MS {
         if leader_except(world, Some(old)).is_some() {
             break;
@@ -29,7 +31,9 @@ fn replace_leader(world: &mut World) {
         world.step();
     }
     assert!(leader_except(world, Some(old)).is_some(), "no other node leads");
-    others().for_each(|other| world.sim.release(names[old].as_str(), other.as_str()));
+    for other in others() {
+        world.sim.release(names[old].as_str(), other.as_str());
+    }
 }
 
 pub fn a_new_node_has_one_slot_until_clients_can_know_it() {
@@ -43,7 +47,8 @@ pub fn a_new_node_has_one_slot_until_clients_can_know_it() {
         world.pass(DELAY_MAX_MS);
         world.add_host_with(false);
         let owned = |world: &World| {
-            let (table, id) = (world.seen.newest(), world.hosts[3].known_as);
+            let table = world.seen.newest();
+            let id = world.hosts[3].known_as;
             id.and_then(|id| table.index_of(id)).map_or(0, |at| table.slot_counts()[at])
         };
         for _ in 0..SETTLE_MS / STEP_MS {
@@ -60,6 +65,8 @@ pub fn a_new_node_has_one_slot_until_clients_can_know_it() {
         }
         world.settle(SETTLE_MS);
         assert_eq!(owned(&world), 4096, "seed {seed}");
-        world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+        for host in world.hosts.iter_mut() {
+            host.crash(&mut world.sim);
+        }
     }
 }

@@ -90,7 +90,8 @@ impl World {
     /// Three to five machines, some of them with disks.
     fn new(seed: u64, is_verbose: bool, replicas: u8) -> Self {
         let mut world = Self::empty(seed, is_verbose);
-        (world.replicas, world.clients.has_replicas) = (replicas, replicas > 0);
+        world.replicas = replicas;
+        world.clients.has_replicas = replicas > 0;
         for _ in 0..world.expect {
             world.add_host();
         }
@@ -105,9 +106,13 @@ impl World {
     /// As [`World::of`], with replicas of each slot.
     fn replicated(seed: u64, durable: &[bool], replicas: u8) -> Self {
         let mut world = Self::empty(seed, false);
-        (world.expect, world.is_quiet, world.replicas) = (durable.len(), true, replicas);
+        world.expect = durable.len();
+        world.is_quiet = true;
+        world.replicas = replicas;
         world.clients.has_replicas = replicas > 0;
-        durable.iter().for_each(|is_durable| world.add_host_with(*is_durable));
+        for is_durable in durable.iter() {
+            world.add_host_with(*is_durable);
+        }
         world
     }
 
@@ -127,7 +132,9 @@ impl World {
         let publishers = Publishers::new(seed);
         let seen = Seen::default();
         let hosts = Vec::new();
-        let (steps, replicas, is_quiet) = (0, 0, false);
+        let steps = 0;
+        let replicas = 0;
+        let is_quiet = false;
         Self { sim, hosts, rng, expect, replicas, seen, clients, publishers, steps, is_verbose, is_quiet }
     }
 
@@ -187,7 +194,8 @@ impl World {
 
     /// Runs until messages of every node reach every other node.
     fn wait_for_delivery(&mut self) {
-        let (began, since) = (self.steps, self.publishers.published());
+        let began = self.steps;
+        let since = self.publishers.published();
         while !self.publishers.reach_all_nodes(&self.hosts, since) {
             assert!((self.steps - began) * STEP_MS < HEAR_MS, "S9: messages do not reach all nodes");
             self.pass(100);
@@ -355,7 +363,8 @@ fn play_seeds(number: usize) -> Result<(), Failed> {
 fn a_seed_is_reproducible() -> Result<(), Failed> {
     for seed in [7, 8] {
         let [one, other] = [(); 2].map(|()| process::start(VERBOSE[seed as usize % 2], seed));
-        let (one, other) = (one?, other?);
+        let one = one?;
+        let other = other?;
         if let Some((line, (one, other))) =
             one.lines().zip(other.lines()).enumerate().find(|(_, (one, other))| one != other)
         {

@@ -72,7 +72,9 @@ impl Dead {
             let ranges = table.merged_ranges(self.id);
             self.owned = SlotSet::default();
             let slots = ranges.into_iter().flat_map(|(start, end)| start..=end).filter_map(Slot::new);
-            slots.for_each(|slot| self.owned.insert(slot));
+            for slot in slots {
+                self.owned.insert(slot);
+            }
         }
     }
 }
@@ -89,7 +91,9 @@ impl Absences {
         for node in world.hosts.iter().filter_map(Host::node) {
             let routes = &node.hub().cluster.router;
             if routes.is_leased(node.clock().boot_ns()) {
-                routes.served().iter().for_each(|slot| served.insert(slot));
+                for slot in routes.served().iter() {
+                    served.insert(slot);
+                }
             }
         }
         for slot in served.iter() {
@@ -112,12 +116,14 @@ fn host_of(world: &World, id: NodeId) -> Option<&Host> {
 /// Whether a migration has reached exactly this step.
 fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step) -> bool {
     let node = |id| host_of(world, id).and_then(Host::node);
-    let (Some(source), Some(target)) = (node(movement.source), node(movement.target)) else { return false };
+    let Some(source) = node(movement.source) else { return false };
+    let Some(target) = node(movement.target) else { return false };
     let is_under_way = table.migrations.iter().any(|other| other.id == movement.id);
     let knows = |table: &SlotTable| table.migrations.iter().any(|other| other.id == movement.id);
     let arrivals = target.receiver().imports().progress();
     let arrival = arrivals.get(&movement.id);
-    let (is_open, has_records) = (arrival.is_some(), arrival.is_some_and(|arrival| arrival.bytes > 0));
+    let is_open = arrival.is_some();
+    let has_records = arrival.is_some_and(|arrival| arrival.bytes > 0);
     let first = Slot::new(movement.start).expect("a slot");
     let place = |routes: &larder::cluster::routing::SlotRouter| routes.locate(first, ClientNetwork::Internal);
     let is_held = place(&source.hub().cluster.router) == SlotLocation::Paused;
@@ -139,7 +145,8 @@ impl World {
         let mut seen: Vec<SlotMigration> = Vec::new();
         for _ in 0..FORM_MS / STEP_MS {
             self.step();
-            let (table, leader) = (newest(self), self.leader());
+            let table = newest(self);
+            let leader = self.leader();
             seen.extend(
                 table
                     .migrations
@@ -228,7 +235,9 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8) -> Option<Outcome> {
             }
         }
     }
-    world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+    for host in world.hosts.iter_mut() {
+        host.crash(&mut world.sim);
+    }
     Some(Outcome { unserved_ms: absences.longest * STEP_MS, lost })
 }
 

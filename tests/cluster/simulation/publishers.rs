@@ -39,7 +39,9 @@ impl Publishers {
         for _ in 0..self.rng.below(BURST_MAX) {
             self.publish(&hosts[any]);
         }
-        hosts.iter().for_each(|host| self.listen(host));
+        for host in hosts.iter() {
+            self.listen(host);
+        }
     }
 
     fn publish(&mut self, host: &Host) {
@@ -60,7 +62,8 @@ impl Publishers {
                 let mut words = text.split(' ');
                 let name = words.next().expect("a name").to_owned();
                 let mut number = || words.next().and_then(|word| word.parse::<u64>().ok()).expect("a number");
-                let (publisher, number) = ((name, number()), number());
+                let publisher = (name, number());
+                let number = number();
                 let last = self.heard.entry((listener.clone(), publisher.clone())).or_default();
                 assert!(number > *last, "S10: {listener:?} heard {number} of {publisher:?} after {last}");
                 *last = number;
@@ -73,8 +76,12 @@ impl Publishers {
     /// Publishes on every node and returns whether all others received it. Call it again until they have.
     pub fn reach_all_nodes(&mut self, hosts: &[Host], since: u64) -> bool {
         let up = || hosts.iter().filter(|host| host.node().is_some());
-        up().for_each(|host| self.publish(host));
-        up().for_each(|host| self.listen(host));
+        for host in up() {
+            self.publish(host);
+        }
+        for host in up() {
+            self.listen(host);
+        }
         up().all(|listener| {
             up().filter(|publisher| publisher.name != listener.name).all(|publisher| {
                 let heard =

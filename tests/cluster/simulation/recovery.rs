@@ -63,7 +63,9 @@ impl World {
     fn end(mut self, reforms: u32) {
         let table = self.seen.newest();
         assert_eq!((table.members.len(), table.recoveries()), (self.hosts.len(), reforms));
-        self.hosts.iter_mut().for_each(|host| host.crash(&mut self.sim));
+        for host in self.hosts.iter_mut() {
+            host.crash(&mut self.sim);
+        }
     }
 }
 
@@ -72,12 +74,17 @@ pub fn returning_voters_join_the_recovered_cluster() {
     for seed in 0..SEEDS {
         let mut world = World::rested(seed, 5);
         let (voters, others) = world.voters();
-        let (lost, left) = (&voters[..2], if seed % 2 == 0 { others[0] } else { voters[2] });
-        lost.iter().for_each(|number| world.hosts[*number].crash(&mut world.sim));
+        let lost = &voters[..2];
+        let left = if seed % 2 == 0 { others[0] } else { voters[2] };
+        for number in lost.iter() {
+            world.hosts[*number].crash(&mut world.sim);
+        }
         let mut order = world.order_reform(left);
         assert_eq!(world.outcome(&mut order), Ok(()), "seed {seed}");
         world.settle(SETTLE_MS);
-        lost.iter().for_each(|number| world.hosts[*number].restart(&mut world.sim));
+        for number in lost.iter() {
+            world.hosts[*number].restart(&mut world.sim);
+        }
         world.settle(SETTLE_MS);
         world.end(1);
     }
@@ -88,7 +95,9 @@ pub fn isolated_voters_join_the_recovered_cluster() {
     for seed in 0..SEEDS {
         let mut world = World::rested(seed, 5);
         let (voters, others) = world.voters();
-        voters[..2].iter().for_each(|number| world.cut_off(*number));
+        for number in voters[..2].iter() {
+            world.cut_off(*number);
+        }
         let mut order = world.order_reform(others[0]);
         assert_eq!(world.outcome(&mut order), Ok(()), "seed {seed}");
         // Some return before they are declared dead, and some afterwards.
@@ -104,7 +113,9 @@ pub fn two_concurrent_recoveries_end_in_one_cluster() {
     for seed in 0..SEEDS {
         let mut world = World::rested(seed, 4);
         let (voters, others) = world.voters();
-        voters[..2].iter().for_each(|number| world.hosts[*number].crash(&mut world.sim));
+        for number in voters[..2].iter() {
+            world.hosts[*number].crash(&mut world.sim);
+        }
         let two = [voters[2], others[0]];
         if seed % 2 == 0 {
             world.cut_off(two[0]);
@@ -114,7 +125,9 @@ pub fn two_concurrent_recoveries_end_in_one_cluster() {
         assert!(done.iter().any(Result::is_ok), "seed {seed}: {done:?}");
         heal(&mut world);
         world.settle(SETTLE_MS);
-        voters[..2].iter().for_each(|number| world.hosts[*number].restart(&mut world.sim));
+        for number in voters[..2].iter() {
+            world.hosts[*number].restart(&mut world.sim);
+        }
         world.settle(SETTLE_MS);
         world.end(1);
     }

@@ -43,7 +43,8 @@ impl Replicated {
     fn write(&mut self) {
         for number in 0..KEYS {
             self.next += 1;
-            let (key, value) = (format!("key:{number}"), self.next.to_string());
+            let key = format!("key:{number}");
+            let value = self.next.to_string();
             let is_deleted = self.next.is_multiple_of(7);
             let words = if is_deleted { vec!["DEL", &key] } else { vec!["SET", &key, &value] };
             if ask(&self.world.hosts, 0, &words).is_some() {
@@ -79,7 +80,9 @@ impl Replicated {
     }
 
     fn end(mut self) {
-        self.world.hosts.iter_mut().for_each(|host| host.crash(&mut self.world.sim));
+        for host in self.world.hosts.iter_mut() {
+            host.crash(&mut self.world.sim);
+        }
     }
 }
 

@@ -52,11 +52,14 @@ pub fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
     assert_eq!(world.seen.newest().version, version, "the idle cluster does not change");
     let rates: Vec<u64> =
         sent(&world.hosts).iter().zip(&before).map(|(now, then)| (now - then) * 1000 / REST_MS).collect();
-    let (mean, most) = (rates.iter().sum::<u64>() / count as u64, *rates.iter().max().expect("nodes"));
+    let mean = rates.iter().sum::<u64>() / count as u64;
+    let most = *rates.iter().max().expect("nodes");
     println!(
         "{count} nodes: all hear of all after {met_ms} ms, one cluster with equal tables after {formed_ms} ms; \
         each sends {mean} B/s of gossip at rest, {most} at most"
     );
     assert!(most <= GOSSIP_MAX, "{most} bytes of gossip in a second");
-    world.hosts.iter_mut().for_each(|host| host.crash(&mut world.sim));
+    for host in world.hosts.iter_mut() {
+        host.crash(&mut world.sim);
+    }
 }

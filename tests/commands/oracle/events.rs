@@ -71,7 +71,9 @@ fn compare(family: &'static Family) {
     let Some(theirs) = Server::start_redis(&["--notify-keyspace-events", "AE"]) else { return };
     let seed = setting("LARDER_TEST_SEED", Rng::from_entropy().next_u64() >> 32);
     println!("LARDER_TEST_SEED={seed}");
-    let (mut client, mut publisher, mut subscriber) = (theirs.connect(), theirs.connect(), theirs.connect());
+    let mut client = theirs.connect();
+    let mut publisher = theirs.connect();
+    let mut subscriber = theirs.connect();
     subscriber.line("PSUBSCRIBE __keyevent@*");
     subscriber.cmd(&["SUBSCRIBE", DONE]);
     let mut ours = EventServer::new();
@@ -98,7 +100,8 @@ fn compare(family: &'static Family) {
             }
         }
         history.push(print_command(&command));
-        let (recent, shown) = (history.len().saturating_sub(20), ours.events(&command));
+        let recent = history.len().saturating_sub(20);
+        let shown = ours.events(&command);
         let expected: Vec<String> = expected.into_iter().filter(|one| !one.is_empty()).collect();
         let of_consumers = |one: &String| OF_CONSUMERS.iter().any(|event| one.contains(event));
         let shown: Vec<String> = shown.into_iter().filter(|one| !of_consumers(one)).collect();

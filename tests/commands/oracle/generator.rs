@@ -76,7 +76,9 @@ impl CommandGenerator {
         {
             if is(&arguments[0], name.as_bytes()) {
                 let found = arguments.iter_mut().filter(|word| **word == number.as_bytes());
-                found.for_each(|word| *word = other.as_bytes().to_vec());
+                for word in found {
+                    *word = other.as_bytes().to_vec();
+                }
             }
         }
         arguments

@@ -132,7 +132,8 @@ fn theirs(reply: &Frame) -> CommandFacts {
 #[test]
 fn command_info_matches_redis() {
     let Some(server) = Server::start_redis(&[]) else { return };
-    let (version, mut client) = (server.redis_version(), server.connect().hello3());
+    let version = server.redis_version();
+    let mut client = server.connect().hello3();
     let mut differing = BTreeSet::new();
     let mut bad = Vec::new();
     let mut known = BTreeSet::new();
@@ -217,7 +218,8 @@ fn redis_keys(client: &mut Client, request: &[String]) -> String {
 #[test]
 fn command_getkeys_matches_redis() {
     let Some(server) = Server::start_redis(&[]) else { return };
-    let (version, mut client) = (server.redis_version(), server.connect().hello3());
+    let version = server.redis_version();
+    let mut client = server.connect().hello3();
     let mut bad = Vec::new();
     for entry in families::table().all() {
         let described = client.cmd(&["command", "info", &entry.full_name]);
@@ -232,7 +234,8 @@ fn command_getkeys_matches_redis() {
             if request.len() < 2 {
                 continue;
             }
-            let (our, their) = (our_keys(&request), redis_keys(&mut client, &request));
+            let our = our_keys(&request);
+            let their = redis_keys(&mut client, &request);
             if our != their {
                 bad.push(format!("{}\n  ours:  {our}\n  redis: {their}", request.join(" ")));
             }
@@ -322,7 +325,8 @@ fn introspection_replies_match_redis() {
     let mut bad = Vec::new();
     for resp3 in [false, true] {
         let connect = |server: &Server| if resp3 { server.connect().hello3() } else { server.connect() };
-        let (mut our, mut their) = (connect(&ours), connect(&redis));
+        let mut our = connect(&ours);
+        let mut their = connect(&redis);
         for line in ASKED_OF_BOTH.iter().chain(newer) {
             let replies = (our.line(line), their.line(line));
             // The bytes also distinguish the kinds of null.

@@ -244,7 +244,8 @@ impl Pair {
     /// Sends one command to both servers. Returns both replies as text, and whether they match.
     fn run(&mut self, command: &[Vec<u8>]) -> (String, String, bool) {
         self.theirs.send(command);
-        let (ours, theirs) = (self.ours.cmd(command), self.theirs.reply());
+        let ours = self.ours.cmd(command);
+        let theirs = self.theirs.reply();
         let name = name_of(command);
         let same_bytes = self.ours.last_raw() == self.theirs.last_raw();
         let agree = match (&ours, &theirs) {

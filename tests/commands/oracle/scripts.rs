@@ -74,7 +74,8 @@ fn servers() -> Option<(Server, Server)> {
 
 /// Sends a command to both servers. Returns the difference, if there is one.
 fn compare(ours: &mut Client, theirs: &mut Client, command: &[&str]) -> Option<String> {
-    let (our, their) = (ours.cmd(command).to_string(), theirs.cmd(command).to_string());
+    let our = ours.cmd(command).to_string();
+    let their = theirs.cmd(command).to_string();
     (our != their).then(|| format!("{command:?}\n  ours  {our}\n  redis {their}"))
 }
 
@@ -86,7 +87,8 @@ fn assert_equal(differences: Vec<String>) {
 #[test]
 fn lua_libraries_match_redis() {
     let Some((ours, theirs)) = servers() else { return };
-    let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
+    let mut ours = ours.connect();
+    let mut theirs = theirs.connect();
     let differences = EXPRESSIONS.lines().filter_map(|expression| {
         let script = format!("{SHOW}\nreturn (string.gsub(show({expression}), '0x%x+', '0x'))");
         compare(&mut ours, &mut theirs, &["EVAL", &script, "0"])
@@ -103,7 +105,9 @@ fn numbers_reach_commands_as_in_redis() {
     }
     let seed = setting("LARDER_TEST_SEED", Rng::from_entropy().next_u64() >> 32);
     println!("LARDER_TEST_SEED={seed}");
-    let (mut rng, mut ours, mut theirs) = (Rng::seeded(seed), ours.connect(), theirs.connect());
+    let mut rng = Rng::seeded(seed);
+    let mut ours = ours.connect();
+    let mut theirs = theirs.connect();
     let numbers = (0..1000).flat_map(|_| {
         let bits = rng.next_u64();
         [f64::from_bits(bits), bits as f64, (bits % 1_000_000) as f64 / 100.0]
@@ -118,7 +122,8 @@ fn numbers_reach_commands_as_in_redis() {
 #[test]
 fn loading_function_libraries_matches_redis() {
     let Some((ours, theirs)) = servers() else { return };
-    let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
+    let mut ours = ours.connect();
+    let mut theirs = theirs.connect();
     let mut differences = Vec::new();
     for source in LIBRARIES.split("\n\n") {
         let source = source.replace("<CR>", "\r");
@@ -137,9 +142,11 @@ fn function_replies_match_redis() {
     let Some((ours, theirs)) = servers() else { return };
     let library = LIBRARIES.rsplit("\n\n").next().unwrap_or_default();
     for resp3 in [false, true] {
-        let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
+        let mut ours = ours.connect();
+        let mut theirs = theirs.connect();
         if resp3 {
-            (ours, theirs) = (ours.hello3(), theirs.hello3());
+            ours = ours.hello3();
+            theirs = theirs.hello3();
         }
         let load: &[&str] = &["FUNCTION", "LOAD", "REPLACE", library];
         let commands = [load].into_iter().chain(COMMANDS.iter().copied());
@@ -150,7 +157,8 @@ fn function_replies_match_redis() {
 #[test]
 fn function_dumps_are_exchanged_with_redis() {
     let Some((ours, theirs)) = servers() else { return };
-    let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
+    let mut ours = ours.connect();
+    let mut theirs = theirs.connect();
     let long = format!(
         "#!lua name=long\n--{}\nredis.register_function('g', function() return 2 end)",
         "ab".repeat(5000)

@@ -21,7 +21,8 @@ pub fn run(input: &[u8]) {
         .get_or_init(|| Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS));
     let slots = [slot_of(b""), slot_of(b"a")];
     let mut import = SlotImport::begin(keyspace, &slots);
-    let (mut unit, mut again) = (Vec::new(), Vec::new());
+    let mut unit = Vec::new();
+    let mut again = Vec::new();
     for part in parts(input) {
         let Some(part) = part else { break };
         part.encode_into(&mut again);

@@ -39,7 +39,8 @@ impl ImportTarget for CheckingTarget {
 
 /// The units up to the first error, and the position after them.
 fn units(input: &[u8], piece_bytes: usize) -> (Vec<StreamUnit>, StreamPosition) {
-    let (mut stream, mut units) = (CommandStream::new(StreamPosition::default()), Vec::new());
+    let mut stream = CommandStream::new(StreamPosition::default());
+    let mut units = Vec::new();
     let _ = input.chunks(piece_bytes).try_for_each(|piece| {
         stream.extend(piece);
         while let Some(unit) = stream.next_unit()? {
@@ -51,7 +52,8 @@ fn units(input: &[u8], piece_bytes: usize) -> (Vec<StreamUnit>, StreamPosition) 
 }
 
 pub fn run(input: &[u8]) {
-    let (whole, pieces) = (units(input, input.len().max(1)), units(input, 3));
+    let whole = units(input, input.len().max(1));
+    let pieces = units(input, 3);
     assert_eq!((whole.0.len(), &whole.1), (pieces.0.len(), &pieces.1));
     assert!(whole.1.offset <= input.len() as u64);
     let endpoint = Endpoint::Unix("/nonexistent".into());
@@ -61,7 +63,8 @@ pub fn run(input: &[u8]) {
         password: String::new(),
         timeout: Duration::ZERO,
     };
-    let (mut copier, mut keys) = (Copier::new(CheckingTarget, None, true), KeyReader::new(&source));
+    let mut copier = Copier::new(CheckingTarget, None, true);
+    let mut keys = KeyReader::new(&source);
     for unit in whole.0 {
         if let StreamUnit::Commands(commands) = unit {
             drop(copier.add_commands(commands, &mut keys));

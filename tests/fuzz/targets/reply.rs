@@ -8,7 +8,10 @@ use redis_protocol::resp2::decode;
 
 /// The lengths of the replies in `stream`, read `piece` bytes at a time, and the error at the end.
 fn lengths(stream: &[u8], piece: usize) -> (Vec<usize>, Result<(), MalformedReply>) {
-    let (mut measure, mut found, mut begin, mut end) = (ReplyFramer::default(), Vec::new(), 0, 0);
+    let mut measure = ReplyFramer::default();
+    let mut found = Vec::new();
+    let mut begin = 0;
+    let mut end = 0;
     loop {
         match measure.find_end(&stream[begin..end]) {
             Ok(Some(length)) => {

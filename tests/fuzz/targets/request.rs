@@ -33,7 +33,8 @@ pub fn run(input: &[u8]) {
 fn scan_all(wire: &[u8], read: usize, limits: &RequestLimits) -> Vec<Found> {
     let mut scanner = Scanner::new();
     let mut found = Vec::new();
-    let (mut start, mut end) = (0, read.min(wire.len()));
+    let mut start = 0;
+    let mut end = read.min(wire.len());
     loop {
         let input = &wire[start..end];
         match scanner.scan(input, limits) {

@@ -108,7 +108,9 @@ impl<'e> Net<'e> {
     }
 
     fn start(&self, node: usize) {
-        let (name, ip, server) = (self.name_of(node), NODES[node].to_string(), GATEWAY.to_string());
+        let name = self.name_of(node);
+        let ip = NODES[node].to_string();
+        let server = GATEWAY.to_string();
         let seeds = format!("LARDER_CLUSTER_SEEDS={SERVICE}");
         let run =
             ["run", "--detach", "--name", &name, "--network", &self.name, "--ip", &ip, "--dns", &server];
@@ -140,7 +142,9 @@ fn a_aaaa_and_srv_records_are_resolved() {
         }
         let net = Net::new(engine);
         serve(UdpSocket::bind((GATEWAY, 53)).expect("the DNS port of the gateway"));
-        (0..NODES.len()).for_each(|node| net.start(node));
+        for node in 0..NODES.len() {
+            net.start(node);
+        }
         let addresses = NODES.map(|ip| SocketAddr::new(ip.into(), PORT));
         let began = Instant::now();
         while !form_one_cluster(&addresses) {

@@ -79,7 +79,8 @@ fn external_clients_get_reachable_addresses() {
                 finished.stdout
             };
             for number in 0..20 {
-                let (key, value) = (format!("key-{number}"), number.to_string());
+                let key = format!("key-{number}");
+                let value = number.to_string();
                 assert_eq!(cli(&["SET", &key, &value]), "OK\n");
                 assert_eq!(cli(&["GET", &key]).trim_end(), value);
             }

@@ -63,7 +63,8 @@ impl<'e> PersistentNodes<'e> {
 
     /// Waits until the cluster is healthy. Returns the ids of the nodes in order, and of the cluster.
     fn wait_until_healthy(&self, what: &str) -> (Vec<String>, String) {
-        let (began, addresses) = (Instant::now(), self.addresses());
+        let began = Instant::now();
+        let addresses = self.addresses();
         assert_eq!(addresses.len(), NODES);
         while !form_one_cluster(&addresses) {
             assert!(began.elapsed() < LIMIT, "{what}\n{}", self.logs());
@@ -103,7 +104,9 @@ impl Drop for PersistentNodes<'_> {
 fn a_restarted_container_keeps_its_node_id() {
     with_engine("node_identity::a_restarted_container_keeps_its_node_id", |engine| {
         let mut persistent_nodes = PersistentNodes::new(engine);
-        (0..NODES).for_each(|node| persistent_nodes.start(node));
+        for node in 0..NODES {
+            persistent_nodes.start(node);
+        }
         let before = persistent_nodes.wait_until_healthy("three containers with volumes are one cluster");
 
         let old = persistent_nodes.addresses()[0];
@@ -117,10 +120,14 @@ fn a_restarted_container_keeps_its_node_id() {
         assert!(!persistent_nodes.listed_addresses().contains(&old));
 
         let old = persistent_nodes.addresses();
-        (0..NODES).for_each(|node| persistent_nodes.remove(node));
+        for node in 0..NODES {
+            persistent_nodes.remove(node);
+        }
         let strangers: BTreeSet<SocketAddr> = (0..NODES).map(|_| persistent_nodes.start_stranger()).collect();
         assert_eq!(strangers, old.into_iter().collect());
-        (0..NODES).rev().for_each(|node| persistent_nodes.start(node));
+        for node in (0..NODES).rev() {
+            persistent_nodes.start(node);
+        }
         let after = persistent_nodes.wait_until_healthy(
             "all that come back with their volumes under other addresses are the same cluster",
         );

@@ -182,7 +182,8 @@ fn set(client: &mut Client, parameter: &str, value: &str) {
 
 /// Fills a node far above its memory limit and disables eviction.
 fn fill(cluster: &Cluster, number: usize) {
-    let (mut client, tag) = (cluster.connect(number), tag_of(cluster, number));
+    let mut client = cluster.connect(number);
+    let tag = tag_of(cluster, number);
     let value = "x".repeat(1 << 20);
     for index in 0..120 {
         assert!(!client.cmd(&["SET", &format!("{tag}:{index}"), &value]).is_error());
@@ -193,9 +194,11 @@ fn fill(cluster: &Cluster, number: usize) {
 
 /// Reads an existing key for eight seconds. Then it floods the node, which evicts keys, so that reads miss.
 fn flood(cluster: &Cluster, number: usize, background: &mut Background) {
-    let (mut client, tag) = (cluster.connect(number), tag_of(cluster, number));
+    let mut client = cluster.connect(number);
+    let tag = tag_of(cluster, number);
     client.cmd(&["SET", &tag, "here"]);
-    let (began, mut turn) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut turn = 0;
     let value = "x".repeat(100_000);
     background.repeat(move || {
         if began.elapsed() < Duration::from_secs(8) {
@@ -316,7 +319,11 @@ fn suspend_during_migration(cluster: &mut Cluster, victims: [usize; 2]) {
     cluster.join();
     let migrates =
         |node| cluster.info(node, "cluster_migrations_active").parse().is_ok_and(|moves: u32| moves > 0);
-    let signal = |name| victims.into_iter().for_each(|victim| cluster.signal(victim, name));
+    let signal = |name| {
+        for victim in victims {
+            cluster.signal(victim, name);
+        }
+    };
     cluster.wait("a migration is stuck", || {
         if !migrates(0) {
             return false;
@@ -361,7 +368,9 @@ fn alerts_for_failed_nodes_fire() {
     let victims = [first, (first + 1) % 3];
     suspend_during_migration(&mut cluster, victims);
     prometheus.watch(&ips(&cluster));
-    victims.into_iter().for_each(|victim| cluster.kill(victim));
+    for victim in victims {
+        cluster.kill(victim);
+    }
     prometheus.wait_for_alerts(WITHOUT_MAJORITY);
     drop(load);
 }
@@ -397,7 +406,8 @@ fn the_alert_for_missing_replicas_fires() {
     let prometheus = Prometheus::start(cluster.address(0).ip());
     cluster.wait_ok();
     // Full nodes have no room for copies.
-    let (mut client, value) = (cluster.client(), "x".repeat(100_000));
+    let mut client = cluster.client();
+    let value = "x".repeat(100_000);
     for number in 0..500 {
         client.cmd(&["SET", &format!("key:{number}"), &value]);
     }

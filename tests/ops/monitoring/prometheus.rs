@@ -71,7 +71,8 @@ impl Prometheus {
     /// Replaces the list of scraped nodes. Prometheus notices the change of the file.
     pub fn watch(&self, nodes: &[IpAddr]) {
         let targets: Vec<String> = nodes.iter().map(|ip| format!("{ip}:{METRICS_PORT}")).collect();
-        let (draft, file) = (self.folder.path().join("draft"), self.folder.path().join("targets.json"));
+        let draft = self.folder.path().join("draft");
+        let file = self.folder.path().join("targets.json");
         fs::write(&draft, json!([{ "targets": targets }]).to_string()).expect("written");
         fs::rename(draft, file).expect("in its place");
     }

@@ -74,7 +74,8 @@ fn differences(at: &str, one: &Value, other: &Value, found: &mut Vec<String>) {
         (Value::Object(one), Value::Object(other)) => {
             let added = other.keys().filter(|key| !one.contains_key(*key));
             for key in one.keys().chain(added) {
-                let (left, right) = (one.get(key), other.get(key));
+                let left = one.get(key);
+                let right = other.get(key);
                 let null = Value::Null;
                 differences(&format!("{at}/{key}"), left.unwrap_or(&null), right.unwrap_or(&null), found);
             }
@@ -117,7 +118,8 @@ fn only_times_and_discovery_differ() {
             assert!(path.ends_with("/expr") || path.ends_with("/for"), "{name}: {path}");
             // Converted back, the text is the original one, which therefore contained no seconds.
             let text = |value: &Value| value.pointer(path).and_then(Value::as_str).unwrap_or("").to_owned();
-            let (before, after) = (text(&shipped), text(&faster(&shipped)));
+            let before = text(&shipped);
+            let after = text(&faster(&shipped));
             assert_eq!(before.len(), after.len(), "{before}");
             let changed = before.chars().zip(after.chars()).filter(|(one, other)| one != other);
             assert!(changed.clone().count() > 0 && changed.clone().all(|pair| pair == ('m', 's')), "{after}");

@@ -160,7 +160,8 @@ fn resolve(files: &BTreeMap<String, &Source>, module: &str, path: &str) -> Optio
     let mut base = module.to_owned();
     let mut rest = path;
     if let Some(inside) = path.strip_prefix("crate::") {
-        (base, rest) = (String::new(), inside);
+        base = String::new();
+        rest = inside;
     }
     while let Some((first, behind)) =
         rest.split_once("::").filter(|(first, _)| matches!(*first, "self" | "super"))

@@ -103,7 +103,8 @@ fn opener_faults(source: &Source) -> Vec<String> {
 /// The first word of every sentence, without code blocks and tables.
 fn first_words(comment: &str) -> Vec<&str> {
     let mut found = Vec::new();
-    let (mut is_first, mut is_code) = (true, false);
+    let mut is_first = true;
+    let mut is_code = false;
     for line in comment.lines().map(str::trim) {
         if line.starts_with("```") {
             is_code = !is_code;

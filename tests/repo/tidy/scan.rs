@@ -156,7 +156,9 @@ pub struct Text {
 pub fn texts(source: &str) -> Vec<Text> {
     let bytes = source.as_bytes();
     let mut found: Vec<Text> = Vec::new();
-    let (mut at, mut line, mut last_comment_line) = (0, 1, 0);
+    let mut at = 0;
+    let mut line = 1;
+    let mut last_comment_line = 0;
     while at < bytes.len() {
         let end = literal_end(bytes, at).unwrap_or(at + 1);
         let literal = source.get(at..end).unwrap_or_default();

@@ -122,7 +122,8 @@ fn no_command_is_quadratic() {
     if !tool::is_installed("valgrind", &["--version"]) {
         return;
     }
-    let (mut counter, mut faults) = (Counter::start(), Vec::new());
+    let mut counter = Counter::start();
+    let mut faults = Vec::new();
     for command in families::table().all().iter().filter(is_measured) {
         // Names the command if the server fails.
         println!("{}", command.full_name);

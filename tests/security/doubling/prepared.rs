@@ -31,8 +31,9 @@ fn names(size: usize) -> String {
 
 fn restore(add: &'static str) -> Prepare {
     Box::new(move |client, size| {
-        (1..=size)
-            .for_each(|number| assert!(!client.line(&add.replace('#', &number.to_string())).is_error()));
+        for number in 1..=size {
+            assert!(!client.line(&add.replace('#', &number.to_string())).is_error());
+        }
         let Frame::Bulk(payload) = client.line("DUMP key") else { panic!("no payload") };
         vec![[request("RESTORE other 0"), vec![payload]].concat()]
     })

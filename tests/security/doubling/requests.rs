@@ -108,7 +108,9 @@ impl Case {
 
     pub fn request(&self, size: usize) -> Vec<String> {
         let mut request: Vec<String> = self.command.full_name.split('|').map(str::to_owned).collect();
-        self.given().for_each(|arg| self.push(arg, (size, None), &mut request));
+        for arg in self.given() {
+            self.push(arg, (size, None), &mut request);
+        }
         if self.is("client|tracking") {
             request.push("BCAST".to_owned());
         }
@@ -130,7 +132,9 @@ impl Case {
                         .args
                         .iter()
                         .filter(|inner| !inner.optional || inner.name == "count" && inner.token != "LIMIT");
-                    needed.for_each(|inner| self.push(inner, place, request));
+                    for inner in needed {
+                        self.push(inner, place, request);
+                    }
                 }
                 _ => request.push(self.value(arg, place)),
             }
@@ -138,8 +142,8 @@ impl Case {
     }
 
     fn value(&self, arg: &Arg, (size, index): (usize, Option<usize>)) -> String {
-        let (number, is_stream) =
-            (index.unwrap_or(size - 1), self.command.spec.group == CommandGroup::Stream);
+        let number = index.unwrap_or(size - 1);
+        let is_stream = self.command.spec.group == CommandGroup::Stream;
         let fixed = match (arg.name.to_ascii_lowercase().as_str(), arg.kind) {
             ("destination" | "destkey" | "dst" | "newkey", ArgType::Key) => "other",
             (_, ArgType::Key) => {

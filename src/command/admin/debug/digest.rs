@@ -24,5 +24,7 @@ pub fn hex(digest: ValueDigest) -> String {
 
 /// Combines two digests, independently of their order.
 pub fn add(sum: &mut ValueDigest, digest: ValueDigest) {
-    sum.iter_mut().zip(digest).for_each(|(sum, part)| *sum ^= part);
+    for (sum, part) in sum.iter_mut().zip(digest) {
+        *sum ^= part;
+    }
 }

@@ -229,7 +229,8 @@ fn populate(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     let prefix = args.get(3).unwrap_or(b"key");
-    let (now_ms, number) = (cx.now_ms, cx.data.db);
+    let now_ms = cx.now_ms;
+    let number = cx.data.db;
     for n in 0..count {
         let name = [prefix, format!(":{n}").as_bytes()].concat();
         let mut value = format!("value:{n}").into_bytes();
@@ -279,7 +280,9 @@ fn for_each_entry(cx: &mut Cx<'_>, mut visit: impl FnMut(&mut Db, usize, &Key<'_
             while let Some(step) = next {
                 let mut names: Vec<Vec<u8>> = Vec::new();
                 next = db.scan(step, SCAN_BATCH, (now_ms, None), |name| names.push(name.to_vec())).0;
-                names.iter().for_each(|name| visit(db, number, &shard_map.key(name)));
+                for name in names.iter() {
+                    visit(db, number, &shard_map.key(name));
+                }
             }
         }
     });
@@ -321,7 +324,11 @@ const PROTOCOL_TYPES: &str =
 fn protocol(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
     let resp3 = cx.reply.proto() == Proto::Resp3;
-    let numbers = |reply: &mut Reply| (0..3).for_each(|n| reply.integer(n));
+    let numbers = |reply: &mut Reply| {
+        for n in 0..3 {
+            reply.integer(n);
+        }
+    };
     let reply = &mut *cx.reply;
     match args[2].to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk_str("Hello World"),

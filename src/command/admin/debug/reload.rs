@@ -15,7 +15,8 @@ use crate::store::value::rdb::{self, Dialect};
 /// Reloads the values of all databases and returns the first error at the end.
 pub fn reload(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     check_allowed(cx)?;
-    let (now_ms, thresholds) = (cx.now_ms, cx.thresholds());
+    let now_ms = cx.now_ms;
+    let thresholds = cx.thresholds();
     let mut outcome = Ok(());
     for_each_entry(cx, |db, _, key| {
         let reloaded = reload_one(db, key, &thresholds, now_ms);

@@ -22,7 +22,10 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         );
     }
     context.cx.data.for_each_shard(|number, shard| {
-        let (mut keys, mut bytes, mut free, mut ghost) = (0, 0, 0, 0);
+        let mut keys = 0;
+        let mut bytes = 0;
+        let mut free = 0;
+        let mut ghost = 0;
         for (_, db) in shard.dbs() {
             keys += db.entries();
             bytes += db.used_bytes();

@@ -9,7 +9,8 @@ use crate::command::admin::persistence::save::last_save_seconds;
 use crate::hub::persistence::{ImportPhase, PrimaryLink, Restriction};
 
 pub(super) fn persistence(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    let (hub, now_ms) = (context.cx.hub, context.cx.now_ms);
+    let hub = context.cx.hub;
+    let now_ms = context.cx.now_ms;
     let (load, save, upgrade) = {
         let status = hub.persistence.status();
         (status.load, status.save.clone(), status.upgrade.clone())
@@ -69,11 +70,14 @@ pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     let (replicas, offset) = replicas(context.cx);
     let primary = context.cx.hub.persistence.status().primary.clone();
     text.field("role", if primary.is_some() { "slave" } else { "master" });
-    primary.iter().for_each(|link| primary_link(text, link));
+    for link in primary.iter() {
+        primary_link(text, link);
+    }
     text.field("connected_slaves", replicas.len());
     for (number, replica) in replicas.iter().enumerate() {
-        let (host, port, state) =
-            (&replica.host, replica.port, if replica.is_online { "online" } else { "send_bulk" });
+        let host = &replica.host;
+        let port = replica.port;
+        let state = if replica.is_online { "online" } else { "send_bulk" };
         let line = format!("ip={host},port={port},state={state},offset={},lag=0", replica.offset);
         text.field(&format!("slave{number}"), line);
     }

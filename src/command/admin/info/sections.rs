@@ -18,7 +18,8 @@ use crate::metrics::{allocator, process};
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let uptime_seconds = context.cx.now_ms.saturating_sub(hub.process.started_ms) / 1000;
-    let (clustered, by_gateway) = (context.cx.shows_cluster(), context.cx.session.via_gateway);
+    let clustered = context.cx.shows_cluster();
+    let by_gateway = context.cx.session.via_gateway;
     let config = context.cx.worker.config();
     text.field("redis_version", REDIS_VERSION);
     text.field("larder_version", LARDER_VERSION);
@@ -81,7 +82,9 @@ fn percent(part: u64, whole: u64) -> String {
 
 /// Writes 0 for counters of features that do not exist here, because templates of monitoring tools expect them.
 pub(super) fn zeros(text: &mut InfoText, names: &[&str]) {
-    names.iter().for_each(|name| text.field(name, 0));
+    for name in names.iter() {
+        text.field(name, 0);
+    }
 }
 
 fn allocator_fields(text: &mut InfoText, resident: u64) {
@@ -123,7 +126,9 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let keyspace = &hub.keyspace;
     let used = keyspace.counted_bytes();
     let resident = process::resident_bytes();
-    let (mut overhead, mut entries, mut log) = (0u64, 0u64, 0u64);
+    let mut overhead = 0u64;
+    let mut entries = 0u64;
+    let mut log = 0u64;
     context.cx.data.for_each_shard(|_, shard| {
         log += shard.log_buffer_bytes() as u64;
         for (_, db) in shard.dbs() {
@@ -285,7 +290,8 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     if !context.cx.shows_cluster() {
         return;
     }
-    let (view, vitals) = (cluster.router.view(), cluster.status());
+    let view = cluster.router.view();
+    let vitals = cluster.status();
     let left_ns = cluster.router.lease_until_ns().saturating_sub(context.cx.worker.clock.boot_ns());
     let (state, reason) = vitals.state(left_ns > 0);
     text.field("cluster_node_state", state.name());

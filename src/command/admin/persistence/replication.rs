@@ -184,7 +184,8 @@ fn replconf(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     }
     for at in (1..args.len()).step_by(2) {
-        let (options, value) = (cx.session.snapshots.get_or_insert_default(), &args[at + 1]);
+        let options = cx.session.snapshots.get_or_insert_default();
+        let value = &args[at + 1];
         match args[at].to_ascii_lowercase().as_slice() {
             b"ack" => {
                 acknowledge(cx, value);
@@ -227,7 +228,8 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = cx.session.snapshots.as_ref().filter(|options| options.reads_end_mark);
     let options = options
         .ok_or(Error::Fixed("ERR snapshots are sent without a length: send REPLCONF CAPA EOF first"))?;
-    let (client, is_replica) = (Arc::clone(&cx.session.client), !options.is_snapshot_only);
+    let client = Arc::clone(&cx.session.client);
+    let is_replica = !options.is_snapshot_only;
     let mut status = cx.hub.persistence.status();
     if status.receivers.iter().any(|other| other.client.id == client.id) {
         return Ok(());

@@ -31,7 +31,9 @@ pub fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
     };
     match &session.transaction {
         Some(transaction) if command.spec.multi == MultiRule::Exec => {
-            transaction.queue.iter().for_each(|(command, args)| record(command, args.as_args()));
+            for (command, args) in transaction.queue.iter() {
+                record(command, args.as_args());
+            }
         }
         _ => record(command, args),
     }

@@ -44,7 +44,10 @@ impl MergeRule {
             let is_other_error = |part: &&&[u8]| !part.starts_with(b"-NOTBUSY ");
             let ok = parts.iter().find(|part| !is_error(part));
             let answer = ok.or_else(|| parts.iter().find(is_other_error)).or(parts.first());
-            return answer.into_iter().for_each(|answer| reply.raw(answer));
+            for answer in answer {
+                reply.raw(answer);
+            }
+            return;
         }
         let is_loaded = |part: &&&[u8]| *self == Self::AllLoaded && part.starts_with(b"-ERR Library ");
         let is_failure = |part: &&&[u8]| is_error(part) && !is_loaded(part);
@@ -94,7 +97,9 @@ impl MergeRule {
                     }
                 }
                 reply.array(all.len());
-                all.into_iter().for_each(|element| reply.raw(element));
+                for element in all {
+                    reply.raw(element);
+                }
             }
             Self::SumByName => sum_by_name(parts, reply)?,
             Self::RandomKey => {

@@ -214,7 +214,8 @@ fn exec(session: &Session) -> GatewayPlan {
         return GatewayPlan::Refused(Error::ExecWithoutMulti);
     };
     let mut slot = session.remote_watched_slot;
-    let (mut writes, mut has_script) = (false, false);
+    let mut writes = false;
+    let mut has_script = false;
     let mut bytes = Vec::new();
     OwnedArgs::from_slices(&["MULTI"]).as_args().encode_into(&mut bytes);
     for (command, args) in &transaction.queue {
@@ -242,7 +243,8 @@ mod tests {
     fn replies_are_merged_by_the_response_policy_of_redis() {
         let mut merged = 0;
         for command in families::table().all() {
-            let (tips, rule) = (command.spec.tips, command.spec.gateway);
+            let tips = command.spec.tips;
+            let rule = command.spec.gateway;
             let policy = tips.iter().find_map(|tip| tip.strip_prefix("response_policy:"));
             let is_merged = matches!(rule, GatewayRule::EachSlot(_) | GatewayRule::AllNodes(_));
             let Some(policy) = policy.filter(|_| is_merged) else { continue };

@@ -124,7 +124,9 @@ impl KeyTransfer {
 
 fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    requests.iter().for_each(|words| OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes));
+    for words in requests.iter() {
+        OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+    }
     bytes
 }
 

@@ -381,7 +381,8 @@ const fn contains(texts: &[&str], wanted: &str) -> bool {
 
 /// Compares texts, because `==` is not available in constants.
 const fn is_same(a: &str, b: &str) -> bool {
-    let (a, b) = (a.as_bytes(), b.as_bytes());
+    let a = a.as_bytes();
+    let b = b.as_bytes();
     let mut at = 0;
     while at < a.len() && at < b.len() && a[at] == b[at] {
         at += 1;

@@ -96,7 +96,8 @@ impl BitRange {
             RangeUnit::Bit => (length as i64).saturating_mul(8),
         };
         let absolute = |at: i64| if at < 0 { units.saturating_add(at).max(0) } else { at };
-        let (start, end) = (absolute(self.start), absolute(self.end).min(units - 1));
+        let start = absolute(self.start);
+        let end = absolute(self.end).min(units - 1);
         if start > end {
             return None;
         }
@@ -168,7 +169,8 @@ fn bitpos(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Counts the set bits in `from..to`, which must end within `bytes`.
 fn count_bits(bytes: &[u8], from: u64, to: u64) -> u64 {
-    let (first, last) = ((from / 8) as usize, (to / 8) as usize);
+    let first = (from / 8) as usize;
+    let last = (to / 8) as usize;
     let head = u64::from((bytes[first] & !(0xFFu8 >> (from % 8))).count_ones());
     let tail = if to.is_multiple_of(8) { 0 } else { (bytes[last] & !(0xFFu8 >> (to % 8))).count_ones() };
     count_ones(&bytes[first..last]) + u64::from(tail) - head
@@ -187,7 +189,8 @@ fn count_ones(bytes: &[u8]) -> u64 {
 fn find_bit(bytes: &[u8], from: u64, to: u64, bit: bool) -> Option<u64> {
     // Inverts the bytes if necessary, so that the search is always for a set bit.
     let flip: u8 = if bit { 0 } else { 0xFF };
-    let (first, end) = ((from / 8) as usize, to.div_ceil(8) as usize);
+    let first = (from / 8) as usize;
+    let end = to.div_ceil(8) as usize;
     let head = (bytes[first] ^ flip) & (0xFFu8 >> (from % 8));
     let at = if head != 0 {
         first as u64 * 8 + u64::from(head.leading_zeros())

@@ -253,7 +253,9 @@ fn parse_operations(cx: &mut Cx<'_>, words: Args<'_>) -> Result<FieldOperations,
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let is = |name: &[u8], needed: usize| word.eq_ignore_ascii_case(name) && words.len() >= needed;
-        let (gets, sets, adds) = (is(b"get", 2), is(b"set", 3), is(b"incrby", 3));
+        let gets = is(b"get", 2);
+        let sets = is(b"set", 3);
+        let adds = is(b"incrby", 3);
         if is(b"overflow", 1) {
             overflow = OverflowPolicy::parse(words.next().unwrap_or_default())?;
             continue;
@@ -380,7 +382,9 @@ fn window_at(bytes: &[u8], first: usize) -> [u8; WINDOW_BYTES] {
     let rest = bytes.get(first..).unwrap_or_default();
     rest.first_chunk().copied().unwrap_or_else(|| {
         let mut window = [0; WINDOW_BYTES];
-        window.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
+        for (to, from) in window.iter_mut().zip(rest) {
+            *to = *from;
+        }
         window
     })
 }
@@ -412,9 +416,12 @@ mod tests {
         let mut rng = Rng::seeded(3);
         for _ in 0..5000 {
             let mut window = [0; WINDOW_BYTES];
-            window.iter_mut().for_each(|byte| *byte = rng.next_u64() as u8);
+            for byte in window.iter_mut() {
+                *byte = rng.next_u64() as u8;
+            }
             let before = window;
-            let (offset, bits) = (rng.below(8) as u32, 1 + rng.below(64) as u32);
+            let offset = rng.below(8) as u32;
+            let bits = 1 + rng.below(64) as u32;
             let new = rng.next_u64() & mask(bits);
             write_bits(&mut window, offset, bits, new);
             assert_eq!(read_bits(&window, u64::from(offset), bits), new);

@@ -65,10 +65,26 @@ impl BitOperation {
         result.resize(length, 0);
         let pairs = result.iter_mut().zip(source);
         match self {
-            Self::And => pairs.for_each(|(byte, other)| *byte &= other),
-            Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
-            Self::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
-            Self::Not => pairs.for_each(|(byte, other)| *byte = !other),
+            Self::And => {
+                for (byte, other) in pairs {
+                    *byte &= other;
+                }
+            }
+            Self::Or => {
+                for (byte, other) in pairs {
+                    *byte |= other;
+                }
+            }
+            Self::Xor => {
+                for (byte, other) in pairs {
+                    *byte ^= other;
+                }
+            }
+            Self::Not => {
+                for (byte, other) in pairs {
+                    *byte = !other;
+                }
+            }
         }
     }
 }
@@ -79,7 +95,8 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Fixed("ERR BITOP NOT must be called with a single source key."));
     }
     check_repeats(args.from_index(3).iter())?;
-    let (mut result, mut length) = (Vec::new(), 0);
+    let mut result = Vec::new();
+    let mut length = 0;
     for (number, source) in args.from_index(3).iter().enumerate() {
         let key = cx.data.key(source);
         let found = get_string(cx, &key)?;
@@ -97,7 +114,8 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         let result = (length > 0).then(|| Value::Str(result.into()));
         cx.data.store_result(&key, result, (EventClass::String, "set"))?;
     } else {
-        let (found, now_ms) = (cx.data.find_for_update(&key), cx.now_ms);
+        let found = cx.data.find_for_update(&key);
+        let now_ms = cx.now_ms;
         let new = NewString { bytes: &result, raw: true };
         let stored = cx.data.db(&key).set_string(&key, found, new, ExpiryUpdate::Clear, now_ms);
         stored.map_err(|_| Error::OutOfMemory)?;

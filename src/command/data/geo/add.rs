@@ -37,7 +37,9 @@ pub const COMMANDS: &[Spec] = &[Spec::new("geoadd", geoadd)
     .finish()];
 
 fn geoadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (mut options, mut counts_changes, mut first) = (AddOptions::default(), false, 2);
+    let mut options = AddOptions::default();
+    let mut counts_changes = false;
+    let mut first = 2;
     while let Some(word) = args.get(first) {
         if word.eq_ignore_ascii_case(b"nx") {
             options.nx = true;

@@ -414,11 +414,13 @@ impl<'a> GeoSearch<'a> {
             if let Some(set) = set {
                 self.center = Some(member_point(set, &remaining[0])?);
             }
-            (self.has_center, self.center_is_coordinates) = (true, false);
+            self.has_center = true;
+            self.center_is_coordinates = false;
             Ok(1)
         } else if is(b"fromlonlat") && remaining.len() >= 2 && (!self.has_center || from_place) {
             self.center = Some(parse_point(&remaining[0], &remaining[1])?);
-            (self.has_center, self.center_is_coordinates) = (true, true);
+            self.has_center = true;
+            self.center_is_coordinates = true;
             Ok(2)
         } else if is(b"byradius") && remaining.len() >= 2 && !self.is_box() {
             self.area = Some(parse_circle(&remaining[0], &remaining[1])?);

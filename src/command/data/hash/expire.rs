@@ -109,7 +109,8 @@ fn set_fields_expiry(
     command: &'static str,
     unit: ExpiryUnit,
 ) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     require_hash(cx, &key)?;
     let expires_at_ms = parse_expires_at_ms(unit, &args[2], now_ms, command)?;
     let mut condition = ExpireCondition::default();
@@ -129,7 +130,8 @@ fn set_fields_expiry(
         return Ok(());
     };
     let count = |wanted: i64| results.iter().filter(|&&result| result == wanted).count() as u64;
-    let (updated, deleted) = (count(EXPIRY_CHANGED), count(FIELD_DELETED));
+    let updated = count(EXPIRY_CHANGED);
+    let deleted = count(FIELD_DELETED);
     if updated + deleted > 0 {
         cx.data.dirty += updated + deleted;
         notify_edit(cx, if deleted > 0 { "hdel" } else { "hexpire" }, key_outcome, &key);
@@ -161,7 +163,8 @@ fn set_field_expiry(
 }
 
 fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     require_hash(cx, &key)?;
     let fields = parse_fields(args, 2, NOT_POSITIVE)?;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
@@ -190,5 +193,7 @@ fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn write_results(cx: &mut Cx<'_>, results: &[i64]) {
     cx.reply.array(results.len());
-    results.iter().for_each(|&result| cx.reply.integer(result));
+    for &result in results.iter() {
+        cx.reply.integer(result);
+    }
 }

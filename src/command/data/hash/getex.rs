@@ -92,7 +92,8 @@ enum ExpiryChange {
 }
 
 fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     require_hash(cx, &key)?;
     let (change, at) = if let Some(unit) = ExpiryUnit::of_option(&args[2]) {
         (ExpiryChange::ExpireAt(parse_expires_at_ms(unit, &args[3], now_ms, "hgetex")?), 4)
@@ -103,7 +104,8 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     let fields = parse_fields(args, at, NOT_POSITIVE)?;
     let edited = edit_replying(cx, &key, |hash, reply| {
-        let (mut updated, mut deleted) = (0u64, 0u64);
+        let mut updated = 0u64;
+        let mut deleted = 0u64;
         reply.array(fields.len());
         for field in fields.iter() {
             match hash.as_ref().get(field, now_ms) {
@@ -256,7 +258,8 @@ fn parse_pairs(args: Args<'_>, at: usize) -> Result<Args<'_>, Error> {
 }
 
 fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let request = HsetexRequest::parse(args, now_ms)?;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         request.apply(hash, thresholds, now_ms)

@@ -51,7 +51,9 @@ fn update_number<R>(
     event: &'static str,
     sum: impl FnOnce(Option<&[u8]>, &mut dyn FnMut(&[u8])) -> Result<R, Error>,
 ) -> Result<R, Error> {
-    let (key, now_ms, field) = (cx.data.key(&args[1]), cx.now_ms, &args[2]);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
+    let field = &args[2];
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         let mut changed: smallvec::SmallVec<[u8; 32]> = smallvec::SmallVec::new();
         let mut keep = |text: &[u8]| changed.extend_from_slice(text);

@@ -113,7 +113,8 @@ fn edit_replying<R>(
     edit: impl FnOnce(&mut Hash, &mut Reply) -> EditOutcome<R>,
 ) -> Result<Option<(R, KeyOutcome)>, Error> {
     let Some(found) = cx.data.find_for_update(key) else { return Ok(None) };
-    let (mark, now_ms) = (cx.reply.mark(), cx.now_ms);
+    let mark = cx.reply.mark();
+    let now_ms = cx.now_ms;
     let reply = &mut *cx.reply;
     match cx.data.db(key).edit_value(key, Some(found), now_ms, |hash| edit(hash, reply)) {
         Ok(edited) => Ok(Some(edited)),
@@ -135,5 +136,7 @@ fn notify_edit(cx: &mut Cx<'_>, event: &'static str, key_outcome: KeyOutcome, ke
 /// Writes a null for each field.
 fn write_nulls(reply: &mut Reply, fields: Args<'_>) {
     reply.array(fields.len());
-    fields.iter().for_each(|_| reply.null());
+    for _ in fields.iter() {
+        reply.null();
+    }
 }

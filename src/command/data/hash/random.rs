@@ -58,7 +58,8 @@ pub const COMMANDS: &[Spec] = &[
 ];
 
 fn hrandfield(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     if args.len() > 2 {
         return random_fields(cx, args);
     }
@@ -80,7 +81,8 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if with_values {
         count = count.validate_for_pairs()?;
     }
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let nested = with_values && cx.reply.proto() == Proto::Resp3;
     let replies = |fields: usize| if with_values && !nested { fields * 2 } else { fields };
     let write = |reply: &mut Reply, field: Element<'_>, value: Element<'_>| {
@@ -115,7 +117,8 @@ fn random_fields(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn hscan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let cursor = parse_scan_cursor(&args[2])?;
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let Some(hash) = cx.data.get_value::<Hash>(&key)? else {
         write_scan(cx.reply, |_| (0, 0));
         return Ok(());

@@ -98,7 +98,8 @@ const fn field_spec(
 }
 
 fn hget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     match cx.data.get_value::<Hash>(&key)?.and_then(|hash| hash.get(&args[2], now_ms)) {
         Some(value) => write_element(cx.reply, value),
         None => cx.reply.null(),
@@ -107,7 +108,8 @@ fn hget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn hmget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let hash = cx.data.get_value::<Hash>(&key)?;
     let fields = args.from_index(2);
     cx.reply.array(fields.len());
@@ -121,7 +123,8 @@ fn hmget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn hgetall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let Some(hash) = cx.data.get_value::<Hash>(&key)? else {
         cx.reply.map(0);
         return Ok(());
@@ -143,7 +146,8 @@ fn hvals(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn reply_names_or_values(cx: &mut Cx<'_>, args: Args<'_>, names: bool) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let Some(hash) = cx.data.get_value::<Hash>(&key)? else {
         cx.reply.array(0);
         return Ok(());
@@ -154,21 +158,24 @@ fn reply_names_or_values(cx: &mut Cx<'_>, args: Args<'_>, names: bool) -> Result
 }
 
 fn hlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let fields = cx.data.get_value::<Hash>(&key)?.map_or(0, |hash| hash.len(now_ms));
     cx.reply.integer(fields as i64);
     Ok(())
 }
 
 fn hexists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let value = cx.data.get_value::<Hash>(&key)?.and_then(|hash| hash.get(&args[2], now_ms));
     cx.reply.integer(i64::from(value.is_some()));
     Ok(())
 }
 
 fn hstrlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let value = cx.data.get_value::<Hash>(&key)?.and_then(|hash| hash.get(&args[2], now_ms));
     cx.reply.integer(value.map_or(0, |value| value.len() as i64));
     Ok(())

@@ -66,7 +66,8 @@ fn hpexpiretime(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Replies for each field with what `convert` returns for its expiration time and the current time.
 fn reply_expiry(cx: &mut Cx<'_>, args: Args<'_>, convert: impl Fn(u64, u64) -> u64) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let hash = cx.data.get_value::<Hash>(&key)?;
     let fields = parse_fields(args, 2, NOT_POSITIVE)?;
     cx.reply.array(fields.len());

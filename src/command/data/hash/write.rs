@@ -106,7 +106,8 @@ fn set_fields(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<
     if !pairs.len().is_multiple_of(2) {
         return Err(Error::wrong_arity(command));
     }
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         let mut added = 0;
         let mut words = pairs.iter();
@@ -121,8 +122,10 @@ fn set_fields(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<
 }
 
 fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
-    let (field, value) = (&args[2], &args[3]);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
+    let field = &args[2];
+    let value = &args[3];
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         if hash.as_ref().get(field, now_ms).is_some() {
             return EditOutcome::unchanged(false);
@@ -140,14 +143,16 @@ fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
         let removed = args.from_index(2).iter().filter_map(|field| hash.remove(field, now_ms));
-        let (mut removed_total, mut visible) = (0u64, 0u64);
-        removed.for_each(|was_visible| {
+        let mut removed_total = 0u64;
+        let mut visible = 0u64;
+        for was_visible in removed {
             removed_total += 1;
             visible += u64::from(was_visible);
-        });
+        }
         EditOutcome::changed_if(removed_total > 0, (removed_total, visible))
     })?;
     let Some(((removed_total, visible), key_outcome)) = edited else {
@@ -163,7 +168,8 @@ fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (key, now_ms) = (cx.data.key(&args[1]), cx.now_ms);
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
     require_hash(cx, &key)?;
     let fields = parse_fields(args, 2, NOT_POSITIVE)?;
     let edited = edit_replying(cx, &key, |hash, reply| {

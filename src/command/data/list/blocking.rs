@@ -139,7 +139,8 @@ fn blmpop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn blmove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (from, to) = (parse_end(&args[3])?, parse_end(&args[4])?);
+    let from = parse_end(&args[3])?;
+    let to = parse_end(&args[4])?;
     let timeout_ms = wait::parse_timeout(&args[5])?;
     move_or_block(cx, args, (from, to), timeout_ms)
 }

@@ -138,7 +138,8 @@ fn lrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn ltrim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (start, stop) = (parse_index(&args[2])?, parse_index(&args[3])?);
+    let start = parse_index(&args[2])?;
+    let stop = parse_index(&args[3])?;
     let key = cx.data.key(&args[1]);
     let trimmed = cx.edit::<List, _>(&key, CreateMissing::No, |list, thresholds| {
         let length = list.as_ref().len();

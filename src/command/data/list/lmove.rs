@@ -59,7 +59,8 @@ pub(super) const KEYS: &[KeySpec] =
     &[KeySpec::at(1).flags(RW | ACCESS | DELETE), KeySpec::at(2).flags(RW | INSERT)];
 
 fn lmove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (from, to) = (parse_end(&args[3])?, parse_end(&args[4])?);
+    let from = parse_end(&args[3])?;
+    let to = parse_end(&args[4])?;
     if !move_element(cx, args, from, to)? {
         cx.reply.null();
     }
@@ -83,7 +84,8 @@ pub(super) fn move_element(
     from: ListEnd,
     to: ListEnd,
 ) -> Result<bool, Error> {
-    let (source, destination) = (cx.data.key(&args[1]), cx.data.key(&args[2]));
+    let source = cx.data.key(&args[1]);
+    let destination = cx.data.key(&args[2]);
     let Some(element) = copy_end_element(cx, &source, from)? else {
         return Ok(false);
     };

@@ -65,8 +65,16 @@ const fn push_event(end: ListEnd) -> &'static str {
 /// Writes up to `count` elements from one end, in the order in which a pop returns them.
 fn write_from(reply: &mut Reply, list: ListRef<'_>, end: ListEnd, count: usize) {
     match end {
-        ListEnd::Left => list.iter().take(count).for_each(|element| write_element(reply, element)),
-        ListEnd::Right => list.iter().rev().take(count).for_each(|element| write_element(reply, element)),
+        ListEnd::Left => {
+            for element in list.iter().take(count) {
+                write_element(reply, element);
+            }
+        }
+        ListEnd::Right => {
+            for element in list.iter().rev().take(count) {
+                write_element(reply, element);
+            }
+        }
     }
 }
 
@@ -84,7 +92,8 @@ fn parse_index(text: &[u8]) -> Result<i64, Error> {
 fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
     let from_head = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
-    let (start, stop) = (from_head(start).max(0), from_head(stop).min(len - 1));
+    let start = from_head(start).max(0);
+    let stop = from_head(stop).min(len - 1);
     if start > stop { (0, 0) } else { (start as usize, (stop - start + 1) as usize) }
 }
 

@@ -84,7 +84,8 @@ fn llen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn lrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (start, stop) = (parse_index(&args[2])?, parse_index(&args[3])?);
+    let start = parse_index(&args[2])?;
+    let stop = parse_index(&args[3])?;
     let key = cx.data.key(&args[1]);
     let Some(list) = cx.data.get_value::<List>(&key)? else {
         cx.reply.array(0);
@@ -156,13 +157,15 @@ impl<'a> LposSearch<'a> {
 
     fn scan<'e>(&self, elements: impl Iterator<Item = (usize, Element<'e>)>, found: impl FnMut(usize)) {
         let or_all = |number: usize| if number == 0 { usize::MAX } else { number };
-        elements
+        for element in elements
             .take(or_all(self.maxlen))
             .filter(|(_, element)| self.target.matches(*element))
             .map(|(index, _)| index)
             .skip(self.skip)
             .take(or_all(self.count.unwrap_or(1)))
-            .for_each(found);
+        {
+            found(element);
+        }
     }
 }
 

@@ -151,9 +151,9 @@ fn intersect<'a>(sets: &SetRefs<'a>, mut emit: impl FnMut(Element<'a>) -> bool) 
 fn unite(sets: &SetRefs<'_>, thresholds: &Thresholds) -> Set {
     let mut result = Set::new();
     for set in sets.iter().flatten() {
-        set.iter().for_each(|member| {
+        for member in set.iter() {
             result.add_element(member, thresholds);
-        });
+        }
     }
     result
 }
@@ -166,18 +166,18 @@ fn subtract(sets: &SetRefs<'_>, thresholds: &Thresholds) -> Set {
     let looked_up = first.len() * (others().count() + 1) / 2;
     let copied = first.len() + others().map(|set| set.len()).sum::<usize>();
     if looked_up <= copied {
-        first.iter().filter(|member| !others().any(|set| set.contains_element(*member))).for_each(|member| {
+        for member in first.iter().filter(|member| !others().any(|set| set.contains_element(*member))) {
             result.add_element(member, thresholds);
-        });
+        }
         return result;
     }
-    first.iter().for_each(|member| {
+    for member in first.iter() {
         result.add_element(member, thresholds);
-    });
+    }
     for set in others() {
-        set.iter().for_each(|member| {
+        for member in set.iter() {
             member.with_bytes(|member| result.remove(member));
-        });
+        }
         if result.is_empty() {
             break;
         }
@@ -241,7 +241,9 @@ fn reply_with(cx: &mut Cx<'_>, args: Args<'_>, operation: SetOperation) -> Resul
     let result = compute(&sets, operation, &thresholds);
     let result = result.as_ref();
     cx.reply.set(result.len());
-    result.iter().for_each(|member| write_element(cx.reply, member));
+    for member in result.iter() {
+        write_element(cx.reply, member);
+    }
     Ok(())
 }
 

@@ -155,7 +155,8 @@ fn srem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn smove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (source, destination) = (cx.data.key(&args[1]), cx.data.key(&args[2]));
+    let source = cx.data.key(&args[1]);
+    let destination = cx.data.key(&args[2]);
     let member = &args[3];
     cx.data.find_for_update(&destination);
     if cx.data.find_for_update(&source).is_none() {
@@ -221,7 +222,9 @@ fn smembers(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     cx.reply.set(set.len());
-    set.iter().for_each(|member| write_element(cx.reply, member));
+    for member in set.iter() {
+        write_element(cx.reply, member);
+    }
     Ok(())
 }
 

@@ -81,7 +81,8 @@ fn spop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 /// key.
 fn pop(cx: &mut Cx<'_>, key: &Key<'_>, count: Option<usize>) -> Result<Option<(usize, KeyOutcome)>, Error> {
     let Some(found) = cx.data.find_for_update(key) else { return Ok(None) };
-    let (reply, rng) = (&mut *cx.reply, &mut cx.worker.rng);
+    let reply = &mut *cx.reply;
+    let rng = &mut cx.worker.rng;
     let edited = cx.data.db(key).edit_value(key, Some(found), cx.now_ms, |set: &mut Set| {
         let len = set.as_ref().len();
         let popped = count.unwrap_or(1).min(len);
@@ -89,7 +90,9 @@ fn pop(cx: &mut Cx<'_>, key: &Key<'_>, count: Option<usize>) -> Result<Option<(u
             reply.set(popped);
         }
         if popped == len {
-            set.as_ref().iter().for_each(|member| write_element(reply, member));
+            for member in set.as_ref().iter() {
+                write_element(reply, member);
+            }
             *set = Set::new();
         } else {
             for _ in 0..popped {
@@ -115,7 +118,8 @@ fn srandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     };
-    let (reply, rng) = (&mut *cx.reply, &mut cx.worker.rng);
+    let reply = &mut *cx.reply;
+    let rng = &mut cx.worker.rng;
     match count {
         None => match set.random(rng) {
             Some(member) => write_element(reply, member),

@@ -143,7 +143,8 @@ impl<'a> SortOptions<'a> {
         let mut at = 0;
         while let Some(option) = words.get(at) {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
-            let (value, second) = (words.get(at + 1), words.get(at + 2));
+            let value = words.get(at + 1);
+            let second = words.get(at + 2);
             at += 1;
             match (value, second) {
                 _ if is(b"asc") => options.descending = false,

@@ -63,7 +63,8 @@ impl<'a> SortPattern<'a> {
         let Some(star) = text.iter().position(|&byte| byte == b'*') else {
             return Self::Nothing;
         };
-        let (prefix, rest) = (&text[..star], &text[star + 1..]);
+        let prefix = &text[..star];
+        let rest = &text[star + 1..];
         // An arrow without a field belongs to the key.
         match rest.windows(2).position(|pair| pair == b"->").filter(|arrow| arrow + 2 < rest.len()) {
             Some(arrow) => Self::Key { prefix, suffix: &rest[..arrow], field: rest.get(arrow + 2..) },

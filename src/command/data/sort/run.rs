@@ -54,7 +54,9 @@ pub fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Resu
     let is_for_good = options.store.is_some() || cx.session.in_script;
     if options.as_stored && is_for_good && matches!(value, Some(ValueRef::Set(_))) {
         // A set has no stable order that a stored list or a script could rely on, so it is sorted by text.
-        (options.as_stored, options.alpha, options.by) = (false, true, None);
+        options.as_stored = false;
+        options.alpha = true;
+        options.by = None;
     }
     let outcome = match value {
         Some(value) => sort_elements(&cx.data, value, &options, &mut lookups),

@@ -85,7 +85,8 @@ fn parse_options(cx: &mut Cx<'_>, args: Args<'_>, adds: bool) -> Result<XaddOpti
     let mut limit: Option<u64> = None;
     let mut at = 2;
     while at < args.len() {
-        let (word, more) = (&args[at], args.len() - 1 - at);
+        let word = &args[at];
+        let more = args.len() - 1 - at;
         if adds && word == b"*" {
             break;
         } else if word.eq_ignore_ascii_case(b"maxlen") && more > 0 {

@@ -328,7 +328,8 @@ fn claim_from(
 ) -> ClaimOutcome {
     let mut outcome = ClaimOutcome::default();
     let mark = reply.mark();
-    let (mut written, mut deleted) = (0, Vec::new());
+    let mut written = 0;
+    let mut deleted = Vec::new();
     let mut from = Some(start);
     if let Some((consumer, created)) = consumer_or_new(group, consumer, claim.now_ms) {
         outcome.created = created;
@@ -358,7 +359,9 @@ fn claim_from(
     reply.array(written);
     reply.append(claimed);
     reply.array(deleted.len());
-    deleted.into_iter().for_each(|id| write_id(reply, id));
+    for id in deleted {
+        write_id(reply, id);
+    }
     outcome
 }
 

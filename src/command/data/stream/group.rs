@@ -141,7 +141,8 @@ fn edit_group<R>(
     args: Args<'_>,
     edit_it: impl FnOnce(&mut stream::ConsumerGroup, StreamId) -> EditOutcome<Result<R, Error>>,
 ) -> Result<R, Error> {
-    let (key, group) = (&args[2], &args[3]);
+    let key = &args[2];
+    let group = &args[3];
     edit(cx, args, CreateMissing::No, |stream| {
         stream
             .edit_group(group, |log, group| edit_it(group, log.meta().last_id))

@@ -227,7 +227,9 @@ fn write_full(reply: &mut Reply, stream: &Stream, limit: usize) {
         }
         reply.bulk_str("consumers");
         reply.array(group.consumers_len());
-        group.consumers().for_each(|consumer| write_consumer(reply, group, consumer, limit));
+        for consumer in group.consumers() {
+            write_consumer(reply, group, consumer, limit);
+        }
     }
 }
 

@@ -112,7 +112,8 @@ fn edit<R>(
     key: &Key<'_>,
     edit: impl FnOnce(&mut Stream) -> EditOutcome<R>,
 ) -> Result<(R, KeyOutcome), Error> {
-    let (found, now_ms) = (data.find_for_update(key), data.now_ms());
+    let found = data.find_for_update(key);
+    let now_ms = data.now_ms();
     Ok(data.db(key).edit_value::<BoxedStream, R>(key, found, now_ms, |stream| edit(stream))?)
 }
 
@@ -140,13 +141,15 @@ fn quoted(name: &[u8]) -> Cow<'_, str> {
 
 /// The error for a missing key or group.
 fn no_key_or_group(key: &[u8], group: &[u8]) -> Error {
-    let (key, group) = (quoted(key), quoted(group));
+    let key = quoted(key);
+    let group = quoted(group);
     Error::Custom(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
 }
 
 /// The error for a missing group of an existing stream.
 fn no_group(group: &[u8], key: &[u8]) -> Error {
-    let (key, group) = (quoted(key), quoted(group));
+    let key = quoted(key);
+    let group = quoted(group);
     Error::Custom(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 

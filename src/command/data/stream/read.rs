@@ -93,7 +93,8 @@ pub(in crate::command) struct XreadLayout {
 ///
 /// The options are parsed as by the command itself, because STREAMS can also be the name of a group.
 pub(in crate::command) fn layout(args: Args<'_>) -> Option<XreadLayout> {
-    let (mut at, mut block_at) = (1, None);
+    let mut at = 1;
+    let mut block_at = None;
     loop {
         let word = args.get(at)?;
         if word.eq_ignore_ascii_case(b"streams") {
@@ -120,7 +121,9 @@ fn find_timeout(args: Args<'_>) -> Option<usize> {
 
 fn keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
     let Some(layout) = layout(args) else { return false };
-    (layout.keys_at..layout.keys_at + layout.streams).for_each(|key| visit(key, RO | ACCESS));
+    for key in layout.keys_at..layout.keys_at + layout.streams {
+        visit(key, RO | ACCESS);
+    }
     true
 }
 
@@ -161,7 +164,8 @@ fn parse_options(cx: &Cx<'_>, args: Args<'_>, in_group: bool) -> Result<XreadOpt
             if more % 2 == 1 {
                 return Err(unbalanced_streams(in_group));
             }
-            (options.keys_at, options.streams) = (at + 1, more / 2);
+            options.keys_at = at + 1;
+            options.streams = more / 2;
         } else if word.eq_ignore_ascii_case(b"group") && more > 1 {
             if !in_group {
                 return Err(group_only_option("GROUP"));
@@ -338,7 +342,8 @@ struct ReadOutcome {
 fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = parse_options(cx, args, true)?;
     let group_at = options.group_at.ok_or(Error::Fixed("ERR Missing GROUP option for XREADGROUP"))?;
-    let (group, consumer) = (&args[group_at], &args[group_at + 1]);
+    let group = &args[group_at];
+    let consumer = &args[group_at + 1];
     let mut after_ids: SmallVec<[Option<StreamId>; 8]> = SmallVec::new();
     for at in 0..options.streams {
         let key = cx.data.key(&args[options.keys_at + at]);
@@ -357,7 +362,9 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut replies = StreamReplies::new(cx.reply);
     for (at, after_ids) in after_ids.into_iter().enumerate() {
         let key = cx.data.key(&args[options.keys_at + at]);
-        let (count, no_ack, now_ms) = (options.count, options.no_ack, cx.now_ms);
+        let count = options.count;
+        let no_ack = options.no_ack;
+        let now_ms = cx.now_ms;
         let request = GroupRead { key: key.bytes, group, consumer, after: after_ids, count, no_ack, now_ms };
         let (outcome, _) = edit(&mut cx.data, &key, |stream| read_group(stream, &mut replies, &request))?;
         if outcome.created {
@@ -373,7 +380,8 @@ fn xreadgroup(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 #[cold]
 fn no_group_to_read(key: &[u8], group: &[u8]) -> Error {
-    let (key, group) = (quoted(key), quoted(group));
+    let key = quoted(key);
+    let group = quoted(group);
     Error::Custom(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
     ))

@@ -122,6 +122,7 @@ pub fn evict_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, grows_bytes: usize) -> R
     if cx.data.keeps_locks {
         return Ok(());
     }
-    let (keyspace, shard) = (&cx.hub.keyspace, key.shard);
+    let keyspace = &cx.hub.keyspace;
+    let shard = key.shard;
     locks::without_locks(cx, || keyspace.evict_for(shard, grows_bytes))?.map_err(|_| Error::OutOfMemory)
 }

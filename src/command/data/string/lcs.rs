@@ -85,7 +85,8 @@ impl LcsRequest {
 }
 
 fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (left, right) = (cx.data.key(&args[1]), cx.data.key(&args[2]));
+    let left = cx.data.key(&args[1]);
+    let right = cx.data.key(&args[2]);
     let left_found = get_string(cx, &left).map_err(|_| Error::LcsTypes)?;
     let right_found = get_string(cx, &right).map_err(|_| Error::LcsTypes)?;
     let options = LcsRequest::parse(args.from_index(3))?;
@@ -139,7 +140,8 @@ fn check_size(cx: &mut Cx<'_>, (left, right): (usize, usize)) -> Result<(), Erro
 fn walk(left: &[u8], right: &[u8], mut visit: impl FnMut(usize, usize, bool)) -> usize {
     let mut row = vec![0u32; right.len() + 1];
     for (at_left, left_byte) in left.iter().enumerate() {
-        let (mut diagonal, mut to_left) = (0, 0);
+        let mut diagonal = 0;
+        let mut to_left = 0;
         for (at_right, right_byte) in right.iter().enumerate() {
             let above = row[at_right + 1];
             to_left = if left_byte == right_byte {
@@ -194,9 +196,11 @@ impl CommonSubsequence {
         let mut parts: Vec<MatchingRange> = Vec::new();
         // Whether the last range can still grow, because no byte was skipped since.
         let mut open = false;
-        let (mut at_left, mut at_right) = (left.len(), right.len());
+        let mut at_left = left.len();
+        let mut at_right = right.len();
         while at_left > 0 && at_right > 0 {
-            let (i, j) = (at_left - 1, at_right - 1);
+            let i = at_left - 1;
+            let j = at_right - 1;
             if left[i] == right[j] {
                 match parts.last_mut() {
                     Some(part) if open => {
@@ -205,7 +209,8 @@ impl CommonSubsequence {
                     _ => parts.push(MatchingRange { left: i, right: j, length: 1 }),
                 }
                 open = true;
-                (at_left, at_right) = (i, j);
+                at_left = i;
+                at_right = j;
             } else {
                 open = false;
                 if up[i * words_a_row + j / 64] >> (j % 64) & 1 == 1 { at_left = i } else { at_right = j }

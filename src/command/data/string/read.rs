@@ -106,7 +106,8 @@ fn range(start: i64, end: i64, length: usize) -> std::ops::Range<usize> {
     }
     let length = length as i64;
     let absolute = |position: i64| if position < 0 { (length + position).max(0) } else { position };
-    let (start, end) = (absolute(start), absolute(end).min(length - 1));
+    let start = absolute(start);
+    let end = absolute(end).min(length - 1);
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 

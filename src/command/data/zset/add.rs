@@ -78,7 +78,8 @@ fn has_nx_or_incr(args: Args<'_>) -> bool {
 
 /// Parses the options before the first score. Returns them, whether CH is among them, and the index of the score.
 fn parse_options(args: Args<'_>, mut options: AddOptions) -> (AddOptions, bool, usize) {
-    let (mut at, mut counts_changes) = (2, false);
+    let mut at = 2;
+    let mut counts_changes = false;
     while let Some(word) = args.get(at) {
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
         if is(b"nx") {

@@ -119,7 +119,8 @@ fn parse_rank_range(start: &[u8], stop: &[u8]) -> Result<(i64, i64), Error> {
 fn resolve_rank_range((start, stop): (i64, i64), len: usize) -> std::ops::Range<usize> {
     let signed = i64::try_from(len).unwrap_or(i64::MAX);
     let from_end = |rank: i64| if rank < 0 { rank.saturating_add(signed) } else { rank };
-    let (start, stop) = (from_end(start).max(0), from_end(stop).min(signed - 1));
+    let start = from_end(start).max(0);
+    let stop = from_end(stop).min(signed - 1);
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 

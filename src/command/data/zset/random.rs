@@ -77,7 +77,8 @@ fn zrandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.array(0);
         return Ok(());
     };
-    let (len, rng) = (set.len(), &mut cx.worker.rng);
+    let len = set.len();
+    let rng = &mut cx.worker.rng;
     let start = cx.reply.mark();
     match count {
         RandomCount::Distinct(count) if count >= len => write_members(cx.reply, set.iter(), with_scores),
@@ -165,7 +166,9 @@ mod tests {
             let chosen = sample(&mut rng, count, 10);
             let different: HashSet<_> = chosen.iter().copied().collect();
             assert_eq!((chosen.len(), different.len()), (count, count));
-            chosen.iter().for_each(|number| times[*number] += 1);
+            for number in chosen.iter() {
+                times[*number] += 1;
+            }
         }
         let expected = 4000 / 2;
         assert!(times.iter().all(|time| time.abs_diff(expected) < 200), "{times:?}");

@@ -175,9 +175,13 @@ struct RangeRequest<'a> {
 impl<'a> RangeRequest<'a> {
     /// Parses both ends of the range and the options after them.
     fn parse(args: Args<'a>, preset: RangePreset) -> Result<Self, Error> {
-        let (start, stop) = (args.get(0).unwrap_or_default(), args.get(1).unwrap_or_default());
-        let (mut by, mut is_reverse, mut with_scores) = (preset.by, preset.is_reverse, false);
-        let (mut offset, mut limit) = (0, -1);
+        let start = args.get(0).unwrap_or_default();
+        let stop = args.get(1).unwrap_or_default();
+        let mut by = preset.by;
+        let mut is_reverse = preset.is_reverse;
+        let mut with_scores = false;
+        let mut offset = 0;
+        let mut limit = -1;
         let mut at = 2;
         while let Some(word) = args.get(at) {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
@@ -198,7 +202,8 @@ impl<'a> RangeRequest<'a> {
             }
             at += 1;
         }
-        let (by, is_reverse) = (by.unwrap_or(RangeBy::Rank), is_reverse.unwrap_or(false));
+        let by = by.unwrap_or(RangeBy::Rank);
+        let is_reverse = is_reverse.unwrap_or(false);
         if limit != -1 && by == RangeBy::Rank {
             return Err(Error::Fixed(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -211,7 +216,8 @@ impl<'a> RangeRequest<'a> {
         let selector = match by {
             RangeBy::Rank => {
                 let (start, stop) = parse_rank_range(start, stop)?;
-                (offset, limit) = (0, -1);
+                offset = 0;
+                limit = -1;
                 RangeSelector::Ranks(start, stop)
             }
             RangeBy::Score => RangeSelector::Scores(parse_score_range(min, max)?),
@@ -284,7 +290,8 @@ fn reply_range(cx: &mut Cx<'_>, args: Args<'_>, preset: RangePreset) -> Result<(
 fn zrangestore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let request =
         RangeRequest::parse(args.from_index(3), RangePreset { stores: true, ..RangePreset::default() })?;
-    let (to, from) = (cx.data.key(&args[1]), cx.data.key(&args[2]));
+    let to = cx.data.key(&args[1]);
+    let from = cx.data.key(&args[2]);
     let members = match cx.data.get_value::<SortedSet>(&from)? {
         Some(set) => {
             let members = set.range_of_ranks(request.span(set), false);

@@ -83,7 +83,8 @@ fn load_all(
     loaded: &mut Vec<(u64, Vec<RegisteredFunction>)>,
 ) -> Result<Vec<Library>, Error> {
     let mut all = Vec::with_capacity(sources.len());
-    let (mut names, mut functions) = (HashSet::new(), HashSet::new());
+    let mut names = HashSet::new();
+    let mut functions = HashSet::new();
     for source in sources {
         let (name, registered) = cache.load(cx, source)?;
         let new = library(cx, name, source, &registered);

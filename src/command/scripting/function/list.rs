@@ -16,7 +16,8 @@ const ENGINE: &[u8] = b"LUA";
 /// # Errors
 /// An argument is unknown or repeated, or the pattern is too long.
 pub fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let (mut pattern, mut with_source) = (None, false);
+    let mut pattern = None;
+    let mut with_source = false;
     let mut rest = args.from_index(2).iter();
     while let Some(word) = rest.next() {
         if !with_source && word.eq_ignore_ascii_case(b"withcode") {
@@ -47,7 +48,9 @@ fn write_library(reply: &mut Reply, library: &Library, with_source: bool) {
     reply.bulk(ENGINE);
     reply.bulk(b"functions");
     reply.array(library.functions.len());
-    library.functions.iter().for_each(|function| write_function(reply, function));
+    for function in library.functions.iter() {
+        write_function(reply, function);
+    }
     if with_source {
         reply.bulk(b"library_code");
         reply.bulk(&library.source);
@@ -65,7 +68,9 @@ fn write_function(reply: &mut Reply, function: &Function) {
     }
     reply.bulk(b"flags");
     reply.set(function.flags.names().count());
-    function.flags.names().for_each(|name| reply.simple(name));
+    for name in function.flags.names() {
+        reply.simple(name);
+    }
 }
 
 /// FUNCTION STATS. Never fails.
@@ -82,7 +87,9 @@ pub fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             cx.reply.bulk(run.name.as_bytes());
             cx.reply.bulk(b"command");
             cx.reply.array(run.command.len());
-            run.command.iter().for_each(|word| cx.reply.bulk(word));
+            for word in run.command.iter() {
+                cx.reply.bulk(word);
+            }
             cx.reply.bulk(b"duration_ms");
             cx.reply.integer((took_ns / 1_000_000) as i64);
         }

@@ -38,7 +38,8 @@ pub(super) struct JsonWriter<'a> {
 impl<'a> JsonWriter<'a> {
     /// A writer for the call `args`.
     pub(super) fn new(args: &CallArgs<'a>, settings: CjsonSettings, next: &'a Function) -> Self {
-        let (max_bytes, steps) = (args.output_max(), args.steps());
+        let max_bytes = args.output_max();
+        let steps = args.steps();
         Self { settings, next, out: Vec::new(), max_bytes, steps, frames: Vec::new() }
     }
 

@@ -66,7 +66,8 @@ fn unpack(args: &CallArgs<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
     let length = bytes.len();
     let (Ok(limit), Ok(start)) = (usize::try_from(limit), usize::try_from(offset)) else {
         // As in Redis, the error shows the length as the limit, and 32 bits of each number.
-        let (offset, length) = (offset as i32, length as i32);
+        let offset = offset as i32;
+        let length = length as i32;
         return Err(
             args.fail(&format!("Invalid request to unpack with offset of {offset} and limit of {length}."))
         );

@@ -131,7 +131,8 @@ impl Pipeline {
         (address, proto): (SocketAddr, Proto),
         part: &mut RequestPart,
     ) {
-        let (Some(remote_block), Some(slot)) = (&mut self.remote_block, part.slot()) else { return };
+        let Some(remote_block) = &mut self.remote_block else { return };
+        let Some(slot) = part.slot() else { return };
         if let Some(denied) = remote_block.denied_state() {
             part.state = denied;
             return;

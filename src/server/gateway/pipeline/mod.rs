@@ -196,7 +196,8 @@ impl Pipeline {
 
     /// Whether the limits for pending requests and their replies are reached.
     fn is_full(&self) -> bool {
-        let (requests, notifier) = (self.pending.len(), &self.notifier);
+        let requests = self.pending.len();
+        let notifier = &self.notifier;
         let kept_bytes = self.deferred_bytes + notifier.buffered_bytes.get();
         let expected_bytes = requests.saturating_mul(notifier.expected_reply_bytes.get());
         requests >= GATEWAY_PENDING_MAX
@@ -248,7 +249,8 @@ impl Pipeline {
             return false;
         }
         let is_suppressed = context.session.reply_mode != ReplyMode::On;
-        let (mark, before) = (reply.mark(), self.pending.len());
+        let mark = reply.mark();
+        let before = self.pending.len();
         self.caches_keys = record_reads(&context.worker.hub, context.session, args);
         let accepted = self.start(context, reply, plan, (args, raw));
         if accepted && context.session.transaction.is_none() {
@@ -508,7 +510,9 @@ impl Pipeline {
             self.timer = None;
             self.stalled = false;
         }
-        self.remote_block.iter_mut().for_each(|remote_block| remote_block.check_permission(context));
+        for remote_block in self.remote_block.iter_mut() {
+            remote_block.check_permission(context);
+        }
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
             self.retry_or_fail(context, out.proto(), fired);
         }
@@ -517,7 +521,9 @@ impl Pipeline {
                 break;
             }
             let Some(mut done) = self.pending.pop_front() else { break };
-            self.remote_block.iter().for_each(|remote_block| remote_block.report_denial(&mut done));
+            for remote_block in self.remote_block.iter() {
+                remote_block.report_denial(&mut done);
+            }
             self.deferred_bytes -= done.deferred_output.pending_bytes();
             done.write_reply(&mut context.worker.state.rng, out);
             self.stalled = self.barrier;

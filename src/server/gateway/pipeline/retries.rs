@@ -99,7 +99,8 @@ impl Pipeline {
                 let has_waited = now_ms >= remote_block.sent_ms().saturating_add(GATEWAY_RETRY_MAX_MS);
                 if has_waited && !matches!(outcome, CallOutcome::Unsent) {
                     // This failure is independent of the last one.
-                    (part.retry_deadline_ms, part.redirects) = (0, 0);
+                    part.retry_deadline_ms = 0;
+                    part.redirects = 0;
                 }
                 if remote_block.is_expired(now_ms) && matches!(outcome, CallOutcome::Lost) {
                     // The other node did not respond long after the timeout. Further attempts could last

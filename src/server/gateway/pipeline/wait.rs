@@ -24,7 +24,8 @@ impl Pipeline {
 
     /// Whether a failover may have lost a write of the client. Each loss is reported once.
     pub(super) fn take_lost_writes(&mut self, context: &mut GatewayContext<'_>) -> bool {
-        let (hub, session) = (&context.worker.hub, &mut *context.session);
+        let hub = &context.worker.hub;
+        let session = &mut *context.session;
         let view = self.current_view(hub);
         let has_new_owner = |writes: &mut ForwardedWrites| {
             writes.is_awaited = true;

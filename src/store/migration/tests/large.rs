@@ -32,7 +32,9 @@ fn name(kind: &str) -> Vec<u8> {
 /// One large collection of each type that is sent in parts, with its key.
 fn large() -> Vec<(Vec<u8>, Value)> {
     let thresholds = Thresholds::default();
-    let (mut list, mut set, mut sorted) = (List::new(), Set::new(), SortedSet::new());
+    let mut list = List::new();
+    let mut set = Set::new();
+    let mut sorted = SortedSet::new();
     let mut hash = Hash::new();
     for number in 0..MEMBERS {
         let member = format!("member:{number}");
@@ -72,7 +74,9 @@ fn stream() -> Stream {
             Nack { delivery_ms: START_MS + ms, deliveries: ms % 7, consumer: consumers[ms as usize % 2] };
         group.assign(StreamId::new(ms, 1), nack);
     }
-    (1..MEMBERS).step_by(5).for_each(|ms| assert!(stream.entries_mut().delete(StreamId::new(ms, 1))));
+    for ms in (1..MEMBERS).step_by(5) {
+        assert!(stream.entries_mut().delete(StreamId::new(ms, 1)));
+    }
     assert!(
         stream.add_group(b"readers", group)
             && stream.add_group(b"late", ConsumerGroup::new(StreamId::MIN, None))
@@ -138,16 +142,19 @@ fn scan_until(
 
 #[test]
 fn large_collections_are_sent_in_small_records() {
-    let (source, target) = (source(), keyspace(2, Policy::AllkeysLru, 2));
+    let source = source();
+    let target = keyspace(2, Policy::AllkeysLru, 2);
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     let mut import = SlotImport::begin(&target, &migrating_slots());
     let mut buffer = SendBuffer::default();
-    let (mut records, mut longest) = (0, 0);
+    let mut records = 0;
+    let mut longest = 0;
     loop {
         let more = export.scan_step(&source, START_MS, &mut buffer);
         let mut frame = Vec::new();
         while buffer.fill(&mut frame, 1) || !frame.is_empty() {
-            (records, longest) = (records + 1, longest.max(frame.len()));
+            records += 1;
+            longest = longest.max(frame.len());
             let mut rest = &frame[..];
             while !rest.is_empty() {
                 rest = &rest[import.apply(&target, rest, START_MS).expect("records")..];
@@ -169,8 +176,10 @@ fn large_collections_are_sent_in_small_records() {
 #[test]
 fn a_clock_difference_does_not_expire_fields() {
     const CLOCK_OFFSET_MS: u64 = 3_600_000;
-    let (source, target) = (source(), keyspace(2, Policy::AllkeysLru, 2));
-    let (few, thresholds) = (name("few"), Thresholds::default());
+    let source = source();
+    let target = keyspace(2, Policy::AllkeysLru, 2);
+    let few = name("few");
+    let thresholds = Thresholds::default();
     let mut hash = Hash::new();
     hash.set(b"first", b"1", FieldExpiryUpdate::At(START_MS + 500), &thresholds, START_MS);
     hash.set(b"last", b"2", FieldExpiryUpdate::Clear, &thresholds, START_MS);
@@ -182,7 +191,8 @@ fn a_clock_difference_does_not_expire_fields() {
         .expect("room");
     let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
     let mut import = SlotImport::begin(&target, &migrating_slots());
-    let (mut buffer, mut frame) = (SendBuffer::default(), Vec::new());
+    let mut buffer = SendBuffer::default();
+    let mut frame = Vec::new();
     while export.scan_step(&source, START_MS, &mut buffer) {}
     buffer.fill(&mut frame, usize::MAX);
     let now_ms = START_MS + CLOCK_OFFSET_MS;
@@ -227,7 +237,9 @@ fn changes_during_the_transfer_are_applied() {
         |source| {
             edit_stream(source, |stream| {
                 let acknowledge = |_: &StreamEntries, group: &mut ConsumerGroup| {
-                    (1..MEMBERS).step_by(2).for_each(|ms| assert!(group.acknowledge(StreamId::new(ms, 1))));
+                    for ms in (1..MEMBERS).step_by(2) {
+                        assert!(group.acknowledge(StreamId::new(ms, 1)));
+                    }
                 };
                 stream.edit_group(b"readers", acknowledge).expect("a group");
                 assert!(stream.remove_group(b"late"));
@@ -236,7 +248,8 @@ fn changes_during_the_transfer_are_applied() {
     ];
     for (number, change) in changes.iter().enumerate() {
         for at_step in [1, 2, 5, 9, 20, 40, 80, u64::MAX] {
-            let (source, target) = (source(), keyspace(0, Policy::AllkeysLru, 2));
+            let source = source();
+            let target = keyspace(0, Policy::AllkeysLru, 2);
             let mut export =
                 SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
             let mut import = SlotImport::begin(&target, &migrating_slots());
@@ -274,7 +287,8 @@ fn parts_out_of_sequence_are_rejected() {
     one.add(b"one", &Thresholds::default());
     let mut field = Hash::new();
     field.set(b"one", b"1", FieldExpiryUpdate::Clear, &Thresholds::default(), 0);
-    let (set, hash) = (bytes_of(one.into_value()), bytes_of(field.into_value()));
+    let set = bytes_of(one.into_value());
+    let hash = bytes_of(field.into_value());
     let meta = |is_first, is_last| EntryMeta {
         body: BodyKind::PartOf { is_first, is_last },
         raw: false,
@@ -289,8 +303,8 @@ fn parts_out_of_sequence_are_rejected() {
         record
     };
     let mut send = |record: &[u8]| import.apply(&target, record, START_MS).map(drop);
-    let (out_of_sequence, unknown) =
-        (Err(ImportError::OutOfSequence), Err(ImportError::Malformed(RecordError::Unknown)));
+    let out_of_sequence = Err(ImportError::OutOfSequence);
+    let unknown = Err(ImportError::Malformed(RecordError::Unknown));
     assert_eq!(send(&part("a", &set, false, true)), out_of_sequence, "without a first part");
     assert_eq!(send(&part("a", &set, true, false)), Ok(()));
     assert_eq!(send(&part("b", &set, false, true)), out_of_sequence, "of another key");
@@ -310,8 +324,8 @@ pub(in crate::store) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u6
     let thresholds = Thresholds::default();
     for _ in 0..count {
         let text = format!("late:{}", rng.below(MEMBERS)).into_bytes();
-        let (end, index) =
-            (if rng.below(2) == 0 { ListEnd::Left } else { ListEnd::Right }, rng.below(MEMBERS) as i64);
+        let end = if rng.below(2) == 0 { ListEnd::Left } else { ListEnd::Right };
+        let index = rng.below(MEMBERS) as i64;
         let choice = rng.below(20);
         edit(source, "list", |list: &mut List| match choice {
             0 => list.set(index, &text, &thresholds),
@@ -322,7 +336,8 @@ pub(in crate::store) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u6
             }
         });
         edit(source, "stream", |stream: &mut Box<Stream>| {
-            let (last_id, first_id) = (stream.entries().meta().last_id, stream.entries().meta().first_id);
+            let last_id = stream.entries().meta().last_id;
+            let first_id = stream.entries().meta().first_id;
             if choice < 10 {
                 add_entry(stream, last_id.ms + 1);
             } else {
@@ -344,7 +359,8 @@ pub(in crate::store) fn write_queues(source: &Keyspace, rng: &mut Rng, count: u6
 pub(in crate::store) fn change_elements(source: &Keyspace, rng: &mut Rng, count: u64) {
     let thresholds = Thresholds::default();
     for _ in 0..count {
-        let (number, score) = (rng.below(MEMBERS * 2), rng.below(MEMBERS) as f64);
+        let number = rng.below(MEMBERS * 2);
+        let score = rng.below(MEMBERS) as f64;
         let member = format!("member:{number}").into_bytes();
         let is_removed = rng.below(3) == 0;
         edit(
@@ -391,10 +407,13 @@ fn edit<T: Typed>(source: &Keyspace, kind: &str, edit: impl FnOnce(&mut T) -> bo
 fn permanent_writes_do_not_restart_the_transfer() {
     for seed in 0..8 {
         let mut rng = Rng::seeded(seed);
-        let (source, target) = (source(), keyspace(0, Policy::AllkeysLru, 2));
+        let source = source();
+        let target = keyspace(0, Policy::AllkeysLru, 2);
         let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
         let mut import = SlotImport::begin(&target, &migrating_slots());
-        let (mut buffer, mut sent, mut steps) = (SendBuffer::default(), 0, 0);
+        let mut buffer = SendBuffer::default();
+        let mut sent = 0;
+        let mut steps = 0;
         let mut is_walking = true;
         while is_walking {
             is_walking = export.scan_step(&source, START_MS, &mut buffer);
@@ -427,8 +446,10 @@ fn permanent_writes_do_not_restart_the_transfer() {
 /// If the target lost a collection, changed elements must not create an incomplete one.
 #[test]
 fn a_collection_that_the_target_lost_is_reported() {
-    let (source, target) = (source(), keyspace(0, Policy::AllkeysLru, 2));
-    let (slots, mut rng) = (migrating_slots(), Rng::seeded(1));
+    let source = source();
+    let target = keyspace(0, Policy::AllkeysLru, 2);
+    let slots = migrating_slots();
+    let mut rng = Rng::seeded(1);
     let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
     let mut import = SlotImport::begin(&target, &slots);
     send_all(&mut export, &mut import, &source, &target, START_MS);

@@ -111,11 +111,15 @@ fn content(value: ValueRef<'_>) -> Vec<u8> {
 }
 
 pub(in crate::store) fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&mut Db)) {
-    (0..keyspace.shards()).for_each(|shard| visit(keyspace.lock(shard).db(0)));
+    for shard in 0..keyspace.shards() {
+        visit(keyspace.lock(shard).db(0));
+    }
 }
 
 pub(in crate::store) fn flush(keyspace: &Keyspace) {
-    keyspace.lock_set(keyspace.all_shards()).iter_mut().for_each(|shard| drop(shard.take_db(0)));
+    for shard in keyspace.lock_set(keyspace.all_shards()).iter_mut() {
+        shard.take_db(0);
+    }
 }
 
 /// Empties and shows the migrating slots, as after a cancelled migration.
@@ -162,7 +166,8 @@ pub(in crate::store) fn send_all(
 
 #[test]
 fn clients_on_other_threads_lose_nothing() {
-    let (source, target) = (keyspace(2, Policy::AllkeysLru, 1), keyspace(1, Policy::AllkeysLru, 2));
+    let source = keyspace(2, Policy::AllkeysLru, 1);
+    let target = keyspace(1, Policy::AllkeysLru, 2);
     let name = |number: u64| format!("{}{number}", MIGRATING[number as usize % MIGRATING.len()]).into_bytes();
     for number in 0..20_000 {
         set(&source, &name(number), b"before", ExpiryUpdate::Clear, START_MS);
@@ -226,7 +231,9 @@ fn parts_are_put_together_or_refused() {
             assert_eq!(send(&absent), Ok(()));
             assert_eq!(send(&records[at]), out_of_sequence);
         }
-        records[..=at].iter().for_each(|record| assert_eq!(send(record), Ok(())));
+        for record in records[..=at].iter() {
+            assert_eq!(send(record), Ok(()));
+        }
         if at + 1 == records.len() {
             assert_eq!(send(&records[at]), out_of_sequence);
         }
@@ -237,7 +244,9 @@ fn parts_are_put_together_or_refused() {
         }
     }
     let mut expected = entries(&source, &migrating_slots());
-    expected.values_mut().for_each(|entry| entry.1 = entry.1.map(|expires_at_ms| expires_at_ms + 70));
+    for entry in expected.values_mut() {
+        entry.1 = entry.1.map(|expires_at_ms| expires_at_ms + 70);
+    }
     assert!(entries(&target, &migrating_slots()) == expected);
     each_shard(&target, |db| db.validate());
 }
@@ -269,7 +278,9 @@ fn nothing_is_written_outside_the_slots_that_arrive() {
     target.show_slot(slots[0]);
     assert_eq!(import.apply(&target, &late, START_MS), Err(ImportError::UnexpectedSlot(slots[0])));
     target.show_slot(slot_of(b"{c}"));
-    slots.iter().for_each(|&slot| target.show_slot(slot));
+    for &slot in slots.iter() {
+        target.show_slot(slot);
+    }
     assert_eq!(target.entries(0), 1);
 }
 
@@ -287,9 +298,9 @@ fn without_room_nothing_arrives_under_noeviction() {
     target.set_limit_bytes(target.used_bytes() + 4_000_000);
     let mut import = SlotImport::begin(&target, &migrating_slots());
     for _ in 0..3 {
-        records.iter().for_each(|record| {
+        for record in records.iter() {
             import.apply(&target, record, START_MS).expect("the records are valid");
-        });
+        }
     }
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
     while target.lock(0).db(0).evict(&mut Rng::seeded(1), &mut EvictionSlice::default()).is_some() {}
@@ -300,13 +311,18 @@ fn without_room_nothing_arrives_under_noeviction() {
 #[test]
 fn removals_without_room_void_the_old_copy() {
     let source = keyspace(0, Policy::AllkeysLru, 1);
-    let (slots, before) = (migrating_slots(), source.used_bytes());
-    slots.iter().for_each(|&slot| source.record_removals(slot));
+    let slots = migrating_slots();
+    let before = source.used_bytes();
+    for &slot in slots.iter() {
+        source.record_removals(slot);
+    }
     let delete = |number: usize| {
         let name = format!("{}{number}", MIGRATING[0]);
         source.lock(0).note_missed_delete(&source.shard_map().key(name.as_bytes()), START_MS);
     };
-    (0..DIRTY_KEYS_MAX).for_each(delete);
+    for number in 0..DIRTY_KEYS_MAX {
+        delete(number);
+    }
     assert!(source.used_bytes() > before + 16 * DIRTY_KEYS_MAX as u64, "the names take memory");
     let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
     assert!(export.completes_copy());
@@ -324,17 +340,22 @@ fn removals_without_room_void_the_old_copy() {
 
 #[test]
 fn what_was_hot_stays_hot() {
-    let (source, target) = (keyspace(0, Policy::AllkeysLru, 1), keyspace(0, Policy::AllkeysLru, 2));
-    let (hot, cold) = (b"{a}hot", b"{a}cold");
+    let source = keyspace(0, Policy::AllkeysLru, 1);
+    let target = keyspace(0, Policy::AllkeysLru, 2);
+    let hot = b"{a}hot";
+    let cold = b"{a}cold";
     set(&source, hot, b"v", ExpiryUpdate::Clear, START_MS - 90_000);
     let key = source.shard_map().key(hot);
     let mut shard = source.lock(0);
     let found = shard.db(0).peek(&key).expect("it was set");
-    (0..3).for_each(|_| shard.db(0).touch(found, START_MS - 60_000));
+    for _ in 0..3 {
+        shard.db(0).touch(found, START_MS - 60_000);
+    }
     drop(shard);
     // The other entries are evicted first, and the hot one moves to the main queue.
-    (0..100)
-        .for_each(|number| set(&source, format!("{number}").as_bytes(), b"v", ExpiryUpdate::Clear, START_MS));
+    for number in 0..100 {
+        set(&source, format!("{number}").as_bytes(), b"v", ExpiryUpdate::Clear, START_MS);
+    }
     for _ in 0..50 {
         source.lock(0).db(0).evict(&mut Rng::seeded(1), &mut EvictionSlice::default());
     }

@@ -51,7 +51,8 @@ impl World {
         let mut rng = Rng::seeded(seed);
         let policies = [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::VolatileTtl, Policy::AllkeysRandom];
         let mut one = |salt: u64| keyspace(rng.below(3) as u32, policies[rng.below(4) as usize], seed ^ salt);
-        let (source, target) = (one(0), one(1 << 40));
+        let source = one(0);
+        let target = one(1 << 40);
         let slots = migrating_slots();
         for number in 0..OWN_KEYS {
             set(&target, format!("{OWN}{number}").as_bytes(), b"own", ExpiryUpdate::Clear, START_MS);
@@ -76,12 +77,17 @@ impl World {
 
     /// A target that was declared dead and has returned with its old keys. The source started the slots empty.
     fn with_old_copy(seed: u64) -> Self {
-        let (mut world, slots) = (World::new(seed), migrating_slots());
+        let mut world = World::new(seed);
+        let slots = migrating_slots();
         world.end_export();
-        slots.iter().for_each(|&slot| world.source.record_removals(slot));
+        for &slot in slots.iter() {
+            world.source.record_removals(slot);
+        }
         // Clients write to the target first.
         std::mem::swap(&mut world.source, &mut world.target);
-        (0..1000).for_each(|_| world.write());
+        for _ in 0..1000 {
+            world.write();
+        }
         std::mem::swap(&mut world.source, &mut world.target);
         while !world.target.purge_slot(slot_of(STAYING.as_bytes()), usize::MAX) {}
         world.untouched = entries(&world.target, &slots);
@@ -141,10 +147,9 @@ impl World {
             }
             38 if rng.below(4) == 0 => {
                 self.untouched.clear();
-                self.source
-                    .lock_set(self.source.all_shards())
-                    .iter_mut()
-                    .for_each(|shard| shard.swap_dbs(0, 1, *now_ms));
+                for shard in self.source.lock_set(self.source.all_shards()).iter_mut() {
+                    shard.swap_dbs(0, 1, *now_ms);
+                }
             }
             39 if rng.below(4) == 0 => {
                 flush(&self.target);
@@ -214,7 +219,9 @@ impl World {
 
     /// Checks what the target's clients see: only its own keys.
     fn check_hidden(&self) {
-        let (mut counted, mut walked, mut with_ttl) = (0, 0, 0);
+        let mut counted = 0;
+        let mut walked = 0;
+        let mut with_ttl = 0;
         let mut rng = Rng::seeded(1);
         each_shard(&self.target, |db| {
             counted += db.entries();
@@ -240,7 +247,8 @@ impl World {
     /// Returns the number of keys that the target has from its old copy.
     fn check_equal(&self) -> usize {
         let slots = migrating_slots();
-        let (source, mut target) = (entries(&self.source, &slots), entries(&self.target, &slots));
+        let source = entries(&self.source, &slots);
+        let mut target = entries(&self.target, &slots);
         let lag_ms = self.now_ms - START_MS;
         let live = |expires_at_ms: Option<u64>| {
             expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > self.now_ms)
@@ -251,8 +259,8 @@ impl World {
                 Some((other, other_expires_at_ms, other_raw))
                     if live(*expires_at_ms) || live(other_expires_at_ms) =>
                 {
-                    let (expires_at_ms, other_expires_at_ms) =
-                        (expires_at_ms.unwrap_or(0), other_expires_at_ms.unwrap_or(0));
+                    let expires_at_ms = expires_at_ms.unwrap_or(0);
+                    let other_expires_at_ms = other_expires_at_ms.unwrap_or(0);
                     assert!(other_expires_at_ms >= expires_at_ms, "{name} expires too early");
                     assert!(
                         other_expires_at_ms <= expires_at_ms + lag_ms,
@@ -302,7 +310,9 @@ impl World {
         let moved = entries(&target, &migrating_slots()).len();
         export.end(&source);
         source.retain_removals(|_| false);
-        migrating_slots().into_iter().for_each(|slot| target.show_slot(slot));
+        for slot in migrating_slots() {
+            target.show_slot(slot);
+        }
         assert_eq!(target.entries(0), before + moved);
         purge(&source, now_ms);
         each_shard(&target, |db| db.validate());
@@ -315,7 +325,9 @@ impl World {
 /// Purges the migrated slots, which only watching transactions may notice.
 fn purge(source: &Keyspace, now_ms: u64) {
     let slots = migrating_slots();
-    let (held, removals, others) = (entries(source, &slots), source.removals(), source.entries(0));
+    let held = entries(source, &slots);
+    let removals = source.removals();
+    let others = source.entries(0);
     let flag = Arc::new(AtomicBool::new(false));
     let watched = held.keys().next().cloned();
     if let Some(key) = &watched {
@@ -351,7 +363,8 @@ fn run_seeds(new: fn(u64) -> World, steps: u64) -> Vec<Summary> {
                 world.check_hidden();
             }
         }
-        let (overflows, restarts) = (world.overflows(), world.restarts);
+        let overflows = world.overflows();
+        let restarts = world.restarts;
         Summary { overflows, restarts, old_keys: world.finish() }
     };
     let join = |seed| {

@@ -51,7 +51,8 @@ fn any_expiry(rng: &mut Rng, now_ms: u64) -> ExpiryUpdate {
 
 /// Runs a random write command on a key.
 pub(in crate::store) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8]) {
-    let (value, expiry) = (any_value(rng), any_expiry(rng, now_ms));
+    let value = any_value(rng);
+    let expiry = any_expiry(rng, now_ms);
     let choice = rng.below(20);
     if choice < 6 {
         return add_element(keyspace, rng, now_ms, key, &value);
@@ -95,12 +96,14 @@ fn write_range(db: &mut Db, key: &Key<'_>, found: Option<Found>, offset: usize, 
 
 /// Adds an element to a collection, or creates one.
 fn add_element(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8], value: &[u8]) {
-    let (number, bounds) = (rng.below(300), Thresholds::default());
+    let number = rng.below(300);
+    let bounds = Thresholds::default();
     let key = keyspace.shard_map().key(key);
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
     let found = db.find(&key, now_ms);
-    let (name, kind) = (number.to_string().into_bytes(), key.hashed.hash % 5);
+    let name = number.to_string().into_bytes();
+    let kind = key.hashed.hash % 5;
     let edited = match kind {
         0 => db.edit_value::<List, _>(&key, found, now_ms, |list| {
             if number.is_multiple_of(3) {

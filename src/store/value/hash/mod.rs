@@ -105,7 +105,8 @@ impl Hash {
             self.make_with_ttl();
         }
         let read = self.as_ref();
-        let (found, width) = (read.find_packed(name), read.width());
+        let found = read.find_packed(name);
+        let width = read.width();
         let (Self::Packed(buf) | Self::WithTtl(buf)) = &*self else { return false };
         let fits = buf.has_room(name.len() + value.len())
             && (found.is_some() || buf.as_pack().len() / width < thresholds.hash_max_listpack_entries);
@@ -167,7 +168,8 @@ impl Hash {
     /// Removes a field. Returns whether it was still alive, or `None` if it does not exist.
     pub fn remove(&mut self, name: &[u8], now_ms: u64) -> Option<bool> {
         let read = self.as_ref();
-        let (found, width) = (read.find_packed(name), read.width());
+        let found = read.find_packed(name);
+        let width = read.width();
         match self {
             Self::Table(table) => table.remove(name, now_ms),
             Self::Packed(buf) | Self::WithTtl(buf) => {
@@ -385,7 +387,11 @@ fn insert_with_ttl(buf: &mut PackBuf, name: &[u8], value: &[u8], expires_at_ms: 
             let at = buf.insert_after(at, value);
             buf.insert_after(at, expiry);
         }
-        None => [name, value, expiry].into_iter().for_each(|text| buf.push_back(text)),
+        None => {
+            for text in [name, value, expiry] {
+                buf.push_back(text);
+            }
+        }
     }
 }
 
@@ -480,9 +486,11 @@ impl<'a> HashRef<'a> {
                     each(name, value, expiry_of(expiry));
                 }
             }
-            Self::Table(table) => table.iter().for_each(|field| {
-                each(Element::Bytes(field.name), Element::Bytes(field.value), field.expires_at_ms)
-            }),
+            Self::Table(table) => {
+                for field in table.iter() {
+                    each(Element::Bytes(field.name), Element::Bytes(field.value), field.expires_at_ms);
+                }
+            }
         }
     }
 
@@ -490,7 +498,8 @@ impl<'a> HashRef<'a> {
     pub fn random(self, rng: &mut Rng, now_ms: u64) -> Option<(Element<'a>, Element<'a>)> {
         match self {
             Self::Packed(pack) | Self::WithTtl(pack) => {
-                let (width, len) = (self.width(), self.len(now_ms));
+                let width = self.width();
+                let len = self.len(now_ms);
                 let expiry = pack.len() / width - len;
                 let index = expiry + rng.below(len as u64) as usize;
                 let at = pack.seek((index * width) as i64).filter(|_| len > 0)?;
@@ -526,7 +535,8 @@ impl<'a> HashRef<'a> {
             return;
         }
         // Selection sampling: each remaining field is chosen with probability `wanted / left`.
-        let (mut left, mut wanted) = (len as u64, count as u64);
+        let mut left = len as u64;
+        let mut wanted = count as u64;
         self.for_each(now_ms, |name, value| {
             if rng.below(left) < wanted {
                 each(name, value);

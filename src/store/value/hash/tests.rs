@@ -131,7 +131,8 @@ fn random_operations_match_a_map() {
     for seed in 0..24 {
         let mut rng = Rng::seeded(seed);
         let kind = ([20, 300, 2000][seed as usize % 3], seed % 2 == 1);
-        let (mut hash, mut model) = (Hash::new(), Model::new());
+        let mut hash = Hash::new();
+        let mut model = Model::new();
         let mut now_ms = 1_000;
         for at in 0..1500 {
             now_ms += rng.below(4);
@@ -199,7 +200,9 @@ fn samples_are_uniform_and_distinct() {
                 let mut seen = HashSet::new();
                 hash.as_ref().sample(count, &mut rng, 60, |name, _| assert!(seen.insert(name.to_vec())));
                 assert_eq!(seen.len(), count.min(alive));
-                seen.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
+                for name in seen {
+                    *counts.entry(name).or_default() += 1;
+                }
             }
             let expected = rounds as f64 * count.min(alive) as f64 / alive as f64;
             let limit = 6.0 * expected.sqrt() + 4.0;
@@ -212,7 +215,8 @@ fn samples_are_uniform_and_distinct() {
 fn a_large_hash_has_a_small_overhead_per_field() {
     let mut hash = Hash::new();
     for number in 0..50_000u64 {
-        let (name, value) = (format!("field:{number:010}"), format!("value:{number:020}"));
+        let name = format!("field:{number:010}");
+        let value = format!("value:{number:020}");
         hash.set(name.as_bytes(), value.as_bytes(), FieldExpiryUpdate::Clear, &Thresholds::default(), 1);
     }
     // Redis 7.0 takes 32 bytes for the entry, 32 for each text and at least 8 for the bucket.

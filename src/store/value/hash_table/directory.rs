@@ -50,7 +50,8 @@ impl<T: Clone> Clone for TableDirectory<T> {
         };
         let pages: Vec<Vec<TableBucket<T>>> = self.pages.iter().map(copy).collect();
         let bucket_bytes = pages.iter().flatten().map(TableBucket::heap_bytes).sum();
-        let (directory, overflow) = (self.directory.clone(), self.overflow.clone());
+        let directory = self.directory.clone();
+        let overflow = self.overflow.clone();
         let mut copied = Self { pages, directory, overflow, bucket_bytes, ..*self };
         copied.recount_overhead();
         copied
@@ -302,7 +303,9 @@ impl<T> TableDirectory<T> {
     /// Splits a bucket into two with half its range each.
     fn split(&mut self, number: usize, hasher: &impl Fn(&T) -> u64) {
         let Some(bucket) = self.bucket_mut(number) else { return };
-        let (prefix, depth, before) = (bucket.prefix, bucket.depth, bucket.heap_bytes());
+        let prefix = bucket.prefix;
+        let depth = bucket.depth;
+        let before = bucket.heap_bytes();
         let items = std::mem::take(&mut bucket.items);
         if u32::from(depth) == self.depth {
             let numbers = if self.directory.is_empty() { &[0][..] } else { &self.directory[..] };
@@ -337,7 +340,9 @@ impl<T> TableDirectory<T> {
     /// Merges a bucket with its neighbour if both together hold few elements.
     fn merge(&mut self, number: usize, hasher: &impl Fn(&T) -> u64) {
         let Some(bucket) = self.bucket(number).filter(|bucket| bucket.depth > 0) else { return };
-        let (prefix, depth, len) = (bucket.prefix, bucket.depth, bucket.items.len());
+        let prefix = bucket.prefix;
+        let depth = bucket.depth;
+        let len = bucket.items.len();
         let at = ((prefix ^ 1) as usize) << (self.depth - u32::from(depth));
         let neighbour = self.directory.get(at).map_or(0, |&number| number as usize);
         let fits = |other: &TableBucket<T>| other.depth == depth && other.items.len() + len <= MERGE_MAX;

@@ -182,7 +182,9 @@ impl<T> ElementTable<T> {
             let start = u64::from(bucket.prefix) * width;
             let end = start + width;
             if at == start && overflow.is_empty() && bucket.items.len() <= left {
-                bucket.items.iter().for_each(&mut emit);
+                for item in bucket.items.iter() {
+                    emit(item);
+                }
                 left -= bucket.items.len();
                 at = end;
                 continue;
@@ -190,7 +192,9 @@ impl<T> ElementTable<T> {
             let items = || bucket.items.iter().chain(overflow);
             let mut places: Vec<u64> = items().map(place).filter(|place| (at..end).contains(place)).collect();
             let stop = if places.len() > left { *places.select_nth_unstable(left - 1).1 + 1 } else { end };
-            items().filter(|item| (at..stop).contains(&place(item))).for_each(&mut emit);
+            for item in items().filter(|item| (at..stop).contains(&place(item))) {
+                emit(item);
+            }
             left = left.saturating_sub(places.len());
             at = stop;
         }

@@ -54,9 +54,12 @@ fn a_scan_emits_elements_that_stay_exactly_once() {
         let mut rng = Rng::seeded(seed);
         let mut table = ElementTable::new();
         let size = 1 + rng.below(6000);
-        (0..size).for_each(|number| insert(&mut table, number));
+        for number in 0..size {
+            insert(&mut table, number);
+        }
         // Numbers below a third of `size` stay. The others are added and removed; the seed decides which prevails.
-        let (stays, grows) = (size / 3 + 1, seed % 2 == 0);
+        let stays = size / 3 + 1;
+        let grows = seed % 2 == 0;
         let mut seen = HashMap::new();
         let mut cursor = 0;
         for _ in 0..1_000_000 {
@@ -86,8 +89,11 @@ fn a_scan_emits_elements_that_stay_exactly_once() {
 fn a_scan_emits_count_elements_until_the_end() {
     for (size, count) in [(3, 2), (300, 50), (5_000, 10), (5_000, 700)] {
         let mut table = ElementTable::new();
-        (0..size).for_each(|number| insert(&mut table, number));
-        let (mut cursor, mut left) = (0, size);
+        for number in 0..size {
+            insert(&mut table, number);
+        }
+        let mut cursor = 0;
+        let mut left = size;
         loop {
             let mut emitted = 0;
             cursor = table.scan(cursor, count, hash, |_| emitted += 1);
@@ -107,8 +113,12 @@ fn random_elements_are_uniform() {
     for size in [1u64, 3, 100, 2000] {
         let mut rng = Rng::seeded(size);
         let mut table = ElementTable::new();
-        (0..size * 3).for_each(|number| insert(&mut table, number));
-        (size..size * 3).for_each(|number| assert_eq!(remove(&mut table, number), Some(number)));
+        for number in 0..size * 3 {
+            insert(&mut table, number);
+        }
+        for number in size..size * 3 {
+            assert_eq!(remove(&mut table, number), Some(number));
+        }
         let mut counts = vec![0u64; size as usize];
         let draws = size * 100;
         for _ in 0..draws {

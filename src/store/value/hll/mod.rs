@@ -160,7 +160,9 @@ pub fn to_dense(bytes: &mut Vec<u8>) -> Result<bool, CorruptHll> {
     let registers = dense.get_mut(HEADER_BYTES..).unwrap_or_default();
     sparse::walk(bytes, |run, from| {
         if let RegisterRun::Value(value, length) = run {
-            (from..from + length).for_each(|index| set(registers, index, value));
+            for index in from..from + length {
+                set(registers, index, value);
+            }
         }
     })?;
     *bytes = dense;
@@ -178,7 +180,9 @@ pub fn merge(into: &mut Registers, bytes: &[u8]) -> Result<(), CorruptHll> {
     }
     sparse::walk(bytes, |run, from| {
         if let RegisterRun::Value(value, length) = run {
-            into[from..from + length].iter_mut().for_each(|register| *register = value.max(*register));
+            for register in into[from..from + length].iter_mut() {
+                *register = value.max(*register);
+            }
         }
     })
 }
@@ -220,8 +224,10 @@ fn get(registers: &[u8], index: usize) -> u8 {
 #[inline]
 fn set(registers: &mut [u8], index: usize, value: u8) {
     let bit = index * REGISTER_BITS;
-    let (at, shift) = (bit / 8, bit % 8);
-    let (mask, pair) = (u16::from(REGISTER_MAX) << shift, u16::from(value & REGISTER_MAX) << shift);
+    let at = bit / 8;
+    let shift = bit % 8;
+    let mask = u16::from(REGISTER_MAX) << shift;
+    let pair = u16::from(value & REGISTER_MAX) << shift;
     for (offset, part) in [0, 8].into_iter().enumerate() {
         if let Some(byte) = registers.get_mut(at + offset) {
             *byte = *byte & !((mask >> part) as u8) | (pair >> part) as u8;
@@ -270,7 +276,8 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut y, mut z) = (1.0, x);
+    let mut y = 1.0;
+    let mut z = x;
     loop {
         x *= x;
         let before = z;
@@ -286,7 +293,8 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut y, mut z) = (1.0, 1.0 - x);
+    let mut y = 1.0;
+    let mut z = 1.0 - x;
     loop {
         x = x.sqrt();
         let before = z;
@@ -323,7 +331,8 @@ fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
 /// Implements PFSELFTEST: checks that both encodings agree and that estimates are within bounds. Takes some
 /// milliseconds.
 pub fn self_test() -> bool {
-    let (mut sparse, mut dense) = (empty(), empty());
+    let mut sparse = empty();
+    let mut dense = empty();
     let mut plain = [0u8; REGISTERS];
     if to_dense(&mut dense).is_err() {
         return false;

@@ -125,7 +125,9 @@ pub fn raise(
     if value > VALUE_MAX {
         return Ok(RaiseOutcome::NeedsDense);
     }
-    let (mut at, mut before, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
+    let mut at = HEADER_BYTES;
+    let mut before = HEADER_BYTES;
+    let mut first = 0;
     let (run, taken) = loop {
         let (run, taken) = bytes.get(at..).and_then(read).ok_or(CorruptHll)?;
         if index < first + run.length() {
@@ -138,7 +140,8 @@ pub fn raise(
     if at + taken > bytes.len() {
         return Err(CorruptHll);
     }
-    let (left, right) = (index - first, first + run.length() - 1 - index);
+    let left = index - first;
+    let right = first + run.length() - 1 - index;
     let mut runs = RunBytes::default();
     match run {
         RegisterRun::Value(present, _) if present >= value => return Ok(RaiseOutcome::Unchanged),

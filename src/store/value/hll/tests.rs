@@ -25,11 +25,14 @@ fn dense_registers_do_not_overlap() {
     let mut packed = vec![0; DENSE_BYTES - HEADER_BYTES];
     let mut plain = vec![0; REGISTERS];
     for _ in 0..50_000 {
-        let (index, value) = (rng.below(REGISTERS as u64) as usize, rng.below(64) as u8);
+        let index = rng.below(REGISTERS as u64) as usize;
+        let value = rng.below(64) as u8;
         set(&mut packed, index, value);
         plain[index] = value;
         let near = index.saturating_sub(2)..(index + 3).min(REGISTERS);
-        near.for_each(|index| assert_eq!(get(&packed, index), plain[index]));
+        for index in near {
+            assert_eq!(get(&packed, index), plain[index]);
+        }
     }
 }
 

@@ -100,7 +100,9 @@ impl List {
     /// Creates a list from listpacks in order. The result is a single listpack if it fits the limit.
     pub fn from_packs(packs: impl IntoIterator<Item = PackBuf>, thresholds: &Thresholds) -> Self {
         let mut quicklist = QuickList::default();
-        packs.into_iter().for_each(|pack| quicklist.push_chunk(pack));
+        for pack in packs {
+            quicklist.push_chunk(pack);
+        }
         let mut list = Self::Chunks(Box::new(quicklist));
         list.pack(ChunkLimit::of(thresholds));
         list
@@ -171,9 +173,21 @@ impl List {
             texts.clone().fold((0, 0), |(count, bytes), text| (count + 1, bytes + text.len()));
         self.split_if_needed(count, bytes, limit);
         match (self, end) {
-            (Self::Packed(buf), ListEnd::Left) => texts.for_each(|text| buf.push_front(text)),
-            (Self::Packed(buf), ListEnd::Right) => texts.for_each(|text| buf.push_back(text)),
-            (Self::Chunks(quicklist), end) => texts.for_each(|text| quicklist.push(end, text, limit)),
+            (Self::Packed(buf), ListEnd::Left) => {
+                for text in texts {
+                    buf.push_front(text);
+                }
+            }
+            (Self::Packed(buf), ListEnd::Right) => {
+                for text in texts {
+                    buf.push_back(text);
+                }
+            }
+            (Self::Chunks(quicklist), end) => {
+                for text in texts {
+                    quicklist.push(end, text, limit);
+                }
+            }
         }
     }
 

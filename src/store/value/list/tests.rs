@@ -38,7 +38,8 @@ fn compare(list: &List, model: &VecDeque<Vec<u8>>, rng: &mut Rng) {
     assert!(reading.iter().rev().map(Element::to_vec).eq(model.iter().rev().cloned()));
     let start = rng.below(model.len() as u64 + 2) as usize;
     assert!(reading.iter_from(start).map(Element::to_vec).eq(model.iter().skip(start).cloned()));
-    let (count, mut visited) = (rng.below(40) as usize, Vec::new());
+    let count = rng.below(40) as usize;
+    let mut visited = Vec::new();
     reading.visit(start, count, |element| visited.push(element.to_vec()));
     assert!(visited.iter().eq(model.iter().skip(start).take(count)));
     let index = rng.below(model.len() as u64 + 2) as i64;
@@ -119,7 +120,9 @@ fn step(rng: &mut Rng, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &
             matching.truncate(count);
             assert_eq!(list.remove(&text, end, count, limits), matching.len());
             matching.sort_unstable();
-            matching.iter().rev().for_each(|index| drop(model.remove(*index)));
+            for index in matching.iter().rev() {
+                model.remove(*index);
+            }
         }
     }
 }
@@ -198,7 +201,8 @@ fn the_memory_overhead_is_small() {
         let text = format!("element:{number:07}");
         list.push(ListEnd::Right, std::iter::once(text.as_bytes()), &limits);
     }
-    let (elements, held) = (200_000 * 17, list.heap_bytes());
+    let elements = 200_000 * 17;
+    let held = list.heap_bytes();
     assert!(held < elements * 102 / 100, "{held} bytes for {elements}");
     // The first chunk was the whole list before the conversion. The others are sized to share page runs.
     let sizes: Vec<usize> = list.as_ref().packs().map(|pack| pack.bytes().len()).collect();
@@ -233,13 +237,19 @@ impl OwnedStep {
 /// A migrated list stays equal to the source while writes continue.
 #[test]
 fn a_copy_is_updated_by_deltas() {
-    let (mut compared, mut behind) = (0, 0);
+    let mut compared = 0;
+    let mut behind = 0;
     for seed in 0..60 {
         let limits = thresholds([-2, -1, 3, 1, 8][seed as usize % 5]);
-        let (mut rng, mut model) = (Rng::seeded(seed), VecDeque::new());
-        let (mut list, mut copy, mut tracker) = (List::new(), List::new(), None);
+        let mut rng = Rng::seeded(seed);
+        let mut model = VecDeque::new();
+        let mut list = List::new();
+        let mut copy = List::new();
+        let mut tracker = None;
         for _ in 0..600 {
-            (0..rng.below(4)).for_each(|_| step(&mut rng, &mut list, &mut model, &limits));
+            for _ in 0..rng.below(4) {
+                step(&mut rng, &mut list, &mut model, &limits);
+            }
             let Some(chunks) = list.chunks_mut() else { continue };
             tracker = tracker.filter(|tracker| chunks.changed_chunks(*tracker).is_some());
             let tracker = *tracker.get_or_insert_with(|| chunks.track_copy());
@@ -275,19 +285,26 @@ fn a_copy_is_updated_by_deltas() {
 /// A replica's list stays equal to that of its primary, however the elements are distributed over chunks.
 #[test]
 fn a_copy_is_updated_by_edits() {
-    let (mut edits, mut kept) = (0, 0);
+    let mut edits = 0;
+    let mut kept = 0;
     for seed in 0..60 {
         let limits = thresholds([-2, -1, 3, 1, 8][seed as usize % 5]);
-        let (mut rng, mut model) = (Rng::seeded(seed), VecDeque::new());
-        let (mut list, mut copy, mut tracker) = (List::new(), List::new(), None);
+        let mut rng = Rng::seeded(seed);
+        let mut model = VecDeque::new();
+        let mut list = List::new();
+        let mut copy = List::new();
+        let mut tracker = None;
         for _ in 0..300 {
-            (0..rng.below(4)).for_each(|_| step(&mut rng, &mut list, &mut model, &limits));
+            for _ in 0..rng.below(4) {
+                step(&mut rng, &mut list, &mut model, &limits);
+            }
             let Some(chunks) = list.chunks_mut() else { continue };
             let mut steps = Vec::new();
             let old_len =
                 tracker.and_then(|tracker| chunks.take_edit(tracker, |step| steps.push(OwnedStep::of(step))));
             if let Some(old_len) = old_len {
-                (edits, kept) = (edits + 1, kept + steps.iter().filter(|step| step.is_kept()).count());
+                edits += 1;
+                kept += steps.iter().filter(|step| step.is_kept()).count();
                 copy.edit_chunks(|copy| {
                     let mut applier = copy.begin_edit(old_len).expect("the copy is up to date");
                     for step in steps {

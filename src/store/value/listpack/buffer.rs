@@ -131,7 +131,8 @@ impl<'a> Encoded<'a> {
     /// Appends the element. `front` and `back` have one byte each in most cases, which a push handles fastest.
     #[inline]
     fn append_to(&self, to: &mut Vec<u8>) {
-        let (front, back) = (&self.front[..self.front_len], &self.back[..self.back_len]);
+        let front = &self.front[..self.front_len];
+        let back = &self.back[..self.back_len];
         match front {
             [one] => to.push(*one),
             more => to.extend_from_slice(more),
@@ -581,7 +582,8 @@ impl PackBuf {
     /// Shrinks the allocation once less than half of it is used.
     #[inline]
     fn shrink_if_sparse(&mut self) {
-        let (capacity, len) = (self.bytes.capacity(), self.bytes_len());
+        let capacity = self.bytes.capacity();
+        let len = self.bytes_len();
         if len * 2 <= capacity && capacity > SHRINK_MIN_BYTES && size_class(len) * 2 <= capacity {
             self.shrink();
         }

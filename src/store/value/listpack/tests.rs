@@ -10,7 +10,9 @@ fn texts(pack: Pack<'_>) -> Vec<Vec<u8>> {
 
 fn packed(elements: &[&[u8]]) -> PackBuf {
     let mut buf = PackBuf::new();
-    elements.iter().for_each(|element| buf.push_back(element));
+    for element in elements.iter() {
+        buf.push_back(element);
+    }
     buf
 }
 
@@ -127,7 +129,11 @@ fn step(rng: &mut Rng, buf: &mut PackBuf, model: &mut Vec<Vec<u8>>) {
         }
         (13, _) => {
             let elements: Vec<Vec<u8>> = (0..rng.below(6)).map(|_| any_element(rng)).collect();
-            buf.push_back_all(|pack| elements.iter().for_each(|element| pack.push(element)));
+            buf.push_back_all(|pack| {
+                for element in elements.iter() {
+                    pack.push(element);
+                }
+            });
             model.extend(elements);
         }
         _ => search(rng, buf.as_pack(), model),
@@ -135,9 +141,10 @@ fn step(rng: &mut Rng, buf: &mut PackBuf, model: &mut Vec<Vec<u8>>) {
 }
 
 fn search(rng: &mut Rng, pack: Pack<'_>, model: &[Vec<u8>]) {
-    let (Some(first), skip) = (pack.first(), rng.below(3) as usize) else {
+    let Some(first) = pack.first() else {
         return;
     };
+    let skip = rng.below(3) as usize;
     let wanted = match rng.below(2) {
         0 => any_element(rng),
         _ => model[rng.below(model.len() as u64) as usize].clone(),
@@ -191,7 +198,9 @@ fn bytes_match_redis() {
 
 #[test]
 fn long_strings_match_redis() {
-    let (x, y, z) = ([b'x'; 63], [b'y'; 64], [b'z'; 130]);
+    let x = [b'x'; 63];
+    let y = [b'y'; 64];
+    let z = [b'z'; 130];
     let mut expected = b"\x11\x01\x00\x00\x03\x00\xbf".to_vec();
     expected.extend_from_slice(&x);
     expected.extend_from_slice(b"\x40\xe0\x40");

@@ -79,7 +79,8 @@ pub(super) fn encode_elements(value: &Value, from: u64, out: &mut Vec<u8>) -> Op
     let mut body = Vec::new();
     let (kind, count, next) = match value.as_ref() {
         ValueRef::Set(set) => {
-            let (mut count, mut at) = (0, from);
+            let mut count = 0;
+            let mut at = from;
             loop {
                 at = set.scan(at, elements_per_step(value, set.len()), |member| {
                     put_element(&mut body, member);
@@ -115,7 +116,9 @@ pub(super) fn encode_members(
     let rank =
         if let Some(PartStart::After(score, member)) = &from { set.count_until(*score, member) } else { 0 };
     let mut members = set.range(rank, PART_ELEMENTS, false);
-    let (mut body, mut count, mut last) = (Vec::new(), 0, None);
+    let mut body = Vec::new();
+    let mut count = 0;
+    let mut last = None;
     while body.len() < PART_BYTES {
         let Some((member, score)) = members.next() else { break };
         put_element(&mut body, member);
@@ -133,7 +136,8 @@ pub(super) fn encode_members(
 fn encode_fields(value: &Value, hash: HashRef<'_>, from: u64, body: &mut Vec<u8>) -> (u8, u64, Option<u64>) {
     let first_ms = hash.next_expiry_ms();
     let kind = if first_ms.is_some() { kind::HASH_METADATA } else { kind::HASH };
-    let (mut count, mut at) = (0, from);
+    let mut count = 0;
+    let mut at = from;
     // At time 0 no field has expired.
     let fields = hash.len(0);
     loop {
@@ -250,8 +254,11 @@ mod tests {
     fn large() -> Vec<(&'static str, Value)> {
         let thresholds = Thresholds::default();
         let mut list = List::new();
-        let (mut set, mut hash, mut with_ttl) = (Set::new(), Hash::new(), Hash::new());
-        let (mut sorted, mut long) = (SortedSet::new(), Hash::new());
+        let mut set = Set::new();
+        let mut hash = Hash::new();
+        let mut with_ttl = Hash::new();
+        let mut sorted = SortedSet::new();
+        let mut long = Hash::new();
         for number in 0..20_000_u64 {
             let name = format!("element:{number}");
             list.push(ListEnd::Right, std::iter::once(name.as_bytes()), &thresholds);
@@ -283,9 +290,21 @@ mod tests {
         let mut all = Vec::new();
         let mut push = |parts: &[&dyn std::fmt::Debug]| all.push(format!("{parts:?}"));
         match value {
-            Value::List(list) => list.as_ref().iter().for_each(|element| push(&[&element])),
-            Value::Set(set) => set.as_ref().iter().for_each(|element| push(&[&element])),
-            Value::SortedSet(set) => set.as_ref().iter().for_each(|(member, score)| push(&[&member, &score])),
+            Value::List(list) => {
+                for element in list.as_ref().iter() {
+                    push(&[&element]);
+                }
+            }
+            Value::Set(set) => {
+                for element in set.as_ref().iter() {
+                    push(&[&element]);
+                }
+            }
+            Value::SortedSet(set) => {
+                for (member, score) in set.as_ref().iter() {
+                    push(&[&member, &score]);
+                }
+            }
             Value::Hash(hash) => {
                 hash.as_ref().for_each_field(|name, value, expiry| push(&[&name, &value, &expiry]))
             }
@@ -302,7 +321,9 @@ mod tests {
         for (name, mut value) in large() {
             assert!(needs_parts(&value), "{name}");
             assert!(value.track_changes(Tracker::Copy).is_some(), "{name}");
-            let (mut at, mut parts, mut whole) = (None, 0, None);
+            let mut at = None;
+            let mut parts = 0;
+            let mut whole = None;
             loop {
                 let mut bytes = Vec::new();
                 let next = encode_part(&mut value, at.take(), &mut bytes);

@@ -81,8 +81,10 @@ pub fn encode_delta(value: &mut Value, tracker: TrackerId, out: &mut Vec<u8>) {
 
 /// Encodes changed elements. `present` is an empty collection of the same type.
 fn encode_elements(value: &mut Value, tracker: TrackerId, mut present: Value, out: &mut Vec<u8>) {
-    let (mut removed, mut removed_count) = (Vec::new(), 0);
-    let (mut taken, thresholds) = (PartSize::default(), unpacked_thresholds());
+    let mut removed = Vec::new();
+    let mut removed_count = 0;
+    let mut taken = PartSize::default();
+    let thresholds = unpacked_thresholds();
     while !taken.is_full() {
         let Some(name) = value.dirty_elements().and_then(|dirty| dirty.take(tracker)) else { break };
         let length = copy_element(value, &name, &mut present, &thresholds);
@@ -113,7 +115,8 @@ fn copy_element(from: &Value, name: &[u8], to: &mut Value, thresholds: &Threshol
         }
         (ValueRef::Hash(from), Value::Hash(to)) => {
             // At time 0 no field has expired.
-            let (value, expires_at_ms) = (from.get(name, 0)?, from.expires_at_ms(name, 0)?);
+            let value = from.get(name, 0)?;
+            let expires_at_ms = from.expires_at_ms(name, 0)?;
             let expiry = expires_at_ms.map_or(FieldExpiryUpdate::Clear, FieldExpiryUpdate::At);
             value.with_bytes(|value| to.set(name, value, expiry, thresholds, 0));
             Some(value.len())

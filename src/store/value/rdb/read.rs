@@ -174,7 +174,8 @@ impl<'a> RdbReader<'a> {
             Length::Encoded(string::INT16) => integer(i64::from(i16::from_le_bytes(self.array()?))),
             Length::Encoded(string::INT32) => integer(i64::from(i32::from_le_bytes(self.array()?))),
             Length::Encoded(string::LZF) => {
-                let (compressed, length) = (self.length()?, self.length()?);
+                let compressed = self.length()?;
+                let length = self.length()?;
                 self.decompressed_left = self.decompressed_left.checked_sub(length).ok_or(MalformedValue)?;
                 Cow::Owned(lzf::decompress(self.take(compressed)?, length).ok_or(MalformedValue)?)
             }
@@ -241,7 +242,9 @@ fn list(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
             (kind::LIST_QUICKLIST_2, _) => return Err(MalformedValue),
             _ => {
                 let mut node = PackBuf::new();
-                ziplist::elements(&bytes)?.into_iter().for_each(|element| node.push_back_element(element));
+                for element in ziplist::elements(&bytes)? {
+                    node.push_back_element(element);
+                }
                 if !node.as_pack().is_empty() {
                     packs.push(node);
                 }
@@ -276,9 +279,9 @@ fn set(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result<
     if packed.len() <= most {
         return Ok(Set::from_packed(encoding, bytes.into_owned()));
     }
-    packed.iter().for_each(|member| {
+    for member in packed.iter() {
         set.add_element(member, thresholds);
-    });
+    }
     non_empty(set)
 }
 
@@ -351,7 +354,8 @@ fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
             let ttl = if kind == kind::HASH_METADATA { reader.number()? } else { 0 };
             let expires_at_ms =
                 if ttl == 0 { 0 } else { first_ms.checked_add(ttl - 1).ok_or(MalformedValue)? };
-            let (name, value) = (reader.string()?, reader.string()?);
+            let name = reader.string()?;
+            let value = reader.string()?;
             let expires_at_ms = match kind {
                 // Valkey writes -1 for a field without a TTL.
                 kind::VALKEY_HASH => Some(reader.ms()?).filter(|ms| *ms != u64::MAX).unwrap_or(0),

@@ -27,7 +27,8 @@ pub fn encode_step(value: &Value, from: Option<StepStart>, out: &mut Vec<u8>) ->
         Some(StepStart::Node(node)) => (node, None),
         Some(StepStart::Part(start)) => (0, Some(start)),
     };
-    let (is_first, mut part) = (start.is_none(), Vec::new());
+    let is_first = start.is_none();
+    let mut part = Vec::new();
     let cursor = if let Some(PartStart::Element(cursor)) = start { cursor } else { 0 };
     let (elements, next) = match value.as_ref() {
         ValueRef::Set(set) => (set.len(), encode_elements(value, cursor, &mut part).map(PartStart::Element)),
@@ -60,7 +61,8 @@ pub fn encode_step(value: &Value, from: Option<StepStart>, out: &mut Vec<u8>) ->
 
 /// Encodes nodes of a list from the number `from` on. Returns the number of the next one.
 fn encode_nodes(value: &Value, from: usize, out: &mut Vec<u8>) -> Option<usize> {
-    let (ValueRef::List(list), start) = (value.as_ref(), out.len()) else { return None };
+    let ValueRef::List(list) = value.as_ref() else { return None };
+    let start = out.len();
     if from == 0 {
         out.push(kind::LIST_QUICKLIST_2);
         put_length(out, list.packs().count() as u64);

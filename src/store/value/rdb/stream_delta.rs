@@ -262,14 +262,17 @@ impl<'o> StreamPartWriter<'o> {
 pub fn apply(copy: &mut Stream, part: &[u8]) -> Result<(), MalformedValue> {
     let mut reader = RdbReader::new(part);
     reader.byte()?;
-    let (last_id, max_deleted_id) = (read_id(&mut reader)?, read_id(&mut reader)?);
+    let last_id = read_id(&mut reader)?;
+    let max_deleted_id = read_id(&mut reader)?;
     let meta =
         StreamMeta { last_id, max_deleted_id, entries_added: reader.number()?, ..StreamMeta::default() };
-    let (mut group, mut consumers) = (None, Vec::new());
+    let mut group = None;
+    let mut consumers = Vec::new();
     while !reader.is_empty() {
         match reader.byte()? {
             NODE => {
-                let (master, node) = (read_raw_id(&mut reader)?, reader.string()?);
+                let master = read_raw_id(&mut reader)?;
+                let node = reader.string()?;
                 pack(&node)?;
                 if !copy.entries_mut().put_node(master, PackBuf::from_vec(node.into_owned())) {
                     return Err(MalformedValue);
@@ -278,7 +281,8 @@ pub fn apply(copy: &mut Stream, part: &[u8]) -> Result<(), MalformedValue> {
             NODE_REMOVED => copy.entries_mut().remove_node(read_raw_id(&mut reader)?),
             GROUP_REMOVED => drop(copy.remove_group(&reader.string()?)),
             GROUP => {
-                let (name, last_id) = (reader.string()?, read_id(&mut reader)?);
+                let name = reader.string()?;
+                let last_id = read_id(&mut reader)?;
                 let entries_read = Some(reader.number()?).filter(|&read| read != NONE);
                 if copy.edit_group(&name, |_, group| group.set_last_id(last_id, entries_read)).is_none() {
                     copy.add_group(&name, ConsumerGroup::new(last_id, entries_read));
@@ -307,7 +311,8 @@ fn apply_to(
 ) -> Result<(), MalformedValue> {
     match item {
         CONSUMER => {
-            let (name, seen_ms) = (reader.string()?, reader.ms()?);
+            let name = reader.string()?;
+            let seen_ms = reader.ms()?;
             let id = group.find_consumer(&name).or_else(|| group.create_consumer(&name, seen_ms));
             let consumer = id.and_then(|id| group.consumer_mut(id)).ok_or(MalformedValue)?;
             consumer.seen_ms = seen_ms;
@@ -316,7 +321,9 @@ fn apply_to(
         }
         CONSUMER_REMOVED => drop(group.remove_consumer(&reader.string()?)),
         PENDING => {
-            let (id, delivery_ms, deliveries) = (read_raw_id(reader)?, reader.ms()?, reader.number()?);
+            let id = read_raw_id(reader)?;
+            let delivery_ms = reader.ms()?;
+            let deliveries = reader.number()?;
             let consumer = usize::try_from(reader.number()?).ok().and_then(|place| consumers.get(place));
             let consumer =
                 consumer.copied().filter(|id| group.consumer(*id).is_some()).ok_or(MalformedValue)?;
@@ -349,7 +356,8 @@ mod tests {
     }
 
     fn parts(stream: &Stream, bounds: PartBounds) -> Vec<Vec<u8>> {
-        let (mut parts, mut at) = (Vec::new(), Some(StreamPartStart::default()));
+        let mut parts = Vec::new();
+        let mut at = Some(StreamPartStart::default());
         while let Some(from) = at {
             let mut part = Vec::new();
             at = encode(stream, from, bounds, &mut part);
@@ -366,7 +374,8 @@ mod tests {
     fn random_entries(rng: &mut Rng) -> StreamEntries {
         let node_entries = 1 + rng.below(9) as usize;
         let bounds = Thresholds { stream_node_max_entries: node_entries, ..Thresholds::default() };
-        let (mut entries, mut ids) = (StreamEntries::new(), Vec::new());
+        let mut entries = StreamEntries::new();
+        let mut ids = Vec::new();
         for _ in 0..rng.below(80) {
             let last = entries.meta().last_id;
             let id = StreamId::new(last.ms + rng.below(3), last.seq + 1 + rng.below(1 << 33));
@@ -376,7 +385,9 @@ mod tests {
             ids.push(entries.add(NewId::Explicit(id), pairs.into_iter(), &bounds).expect("a greater ID"));
         }
         ids.retain(|_| rng.below(3) == 0);
-        ids.into_iter().for_each(|id| assert!(entries.delete(id)));
+        for id in ids {
+            assert!(entries.delete(id));
+        }
         if rng.below(3) == 0 {
             let last_id = StreamId::new(entries.meta().last_id.ms + rng.below(9), u64::MAX);
             entries.set_meta(last_id, Some(rng.below(1 << 40)), Some(StreamId::new(rng.below(5), 1)));
@@ -435,7 +446,8 @@ mod tests {
 
     #[test]
     fn damaged_parts_never_panic() {
-        let (mut taken, mut refused) = (0, 0);
+        let mut taken = 0;
+        let mut refused = 0;
         for seed in 0..1_500 {
             let mut rng = Rng::seeded(seed);
             let stream = random(&mut rng);
@@ -519,7 +531,8 @@ mod tests {
     fn parts_and_changes_restore_the_stream() {
         for seed in 0..600 {
             let mut rng = Rng::seeded(seed);
-            let (mut stream, mut copy) = (random(&mut rng), Stream::new());
+            let mut stream = random(&mut rng);
+            let mut copy = Stream::new();
             let bounds =
                 PartBounds { bytes: 1 + rng.below(900) as usize, elements: 1 + rng.below(20) as usize };
             let tracker = stream.track_changes(Tracker::Copy);
@@ -538,7 +551,9 @@ mod tests {
                 copy.validate();
                 steps += 1;
                 if steps < 200 {
-                    (0..rng.below(5)).for_each(|_| change(&mut rng, &mut stream));
+                    for _ in 0..rng.below(5) {
+                        change(&mut rng, &mut stream);
+                    }
                 }
                 stream.validate();
                 assert!(steps < 20_000, "seed {seed} does not end");
@@ -553,7 +568,8 @@ mod tests {
 
     #[test]
     fn items_without_group_or_consumer_are_rejected() {
-        let (mut stream, id) = (Stream::new(), StreamId::new(1, 0));
+        let mut stream = Stream::new();
+        let id = StreamId::new(1, 0);
         let mut group = ConsumerGroup::new(StreamId::new(2, 0), Some(2));
         let consumer = group.create_consumer(b"consumer", 5).expect("a new name");
         group.assign(id, Nack { delivery_ms: 5, deliveries: 1, consumer });

@@ -30,7 +30,9 @@ pub(super) fn encode_from(
     out: &mut Vec<u8>,
 ) -> Option<usize> {
     let has_active_time = dialect == Dialect::Internal;
-    let (entries, meta, start) = (stream.entries(), stream.entries().meta(), out.len());
+    let entries = stream.entries();
+    let meta = stream.entries().meta();
+    let start = out.len();
     if from == 0 {
         out.push(if has_active_time { kind::STREAM_LISTPACKS_3 } else { kind::STREAM_LISTPACKS_2 });
         put_length(out, entries.nodes_len() as u64);
@@ -83,7 +85,9 @@ fn encode_group(group: &ConsumerGroup, has_active_time: bool, out: &mut Vec<u8>)
             out.extend_from_slice(&consumer.active_ms.unwrap_or(NONE).to_le_bytes());
         }
         put_length(out, consumer.pending_len() as u64);
-        consumer.pending_from(StreamId::MIN).for_each(|id| out.extend_from_slice(&id.to_bytes()));
+        for id in consumer.pending_from(StreamId::MIN) {
+            out.extend_from_slice(&id.to_bytes());
+        }
     }
 }
 
@@ -148,7 +152,9 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
 impl RdbReader<'_> {
     /// Skips the idempotent producers at the end of a stream: two limits, their IDs, and two counters.
     pub fn skip_producers(&mut self) -> Result<(), MalformedValue> {
-        (0..2).try_for_each(|_| self.number().map(drop))?;
+        for _ in 0..2 {
+            self.number().map(drop)?;
+        }
         for _ in 0..self.number()? {
             self.skip_string()?;
             for _ in 0..self.number()? {

@@ -55,8 +55,12 @@ fn text(rng: &mut Rng, number: u64) -> Vec<u8> {
 /// One value per type with about `count` elements.
 fn values(rng: &mut Rng, count: u64) -> Vec<Value> {
     let thresholds = Thresholds::default();
-    let (mut list, mut set, mut ints) = (List::new(), Set::new(), Set::new());
-    let (mut sorted, mut hash, mut timed) = (SortedSet::new(), Hash::new(), Hash::new());
+    let mut list = List::new();
+    let mut set = Set::new();
+    let mut ints = Set::new();
+    let mut sorted = SortedSet::new();
+    let mut hash = Hash::new();
+    let mut timed = Hash::new();
     for number in 0..count {
         let text = text(rng, number);
         list.push(ListEnd::Right, std::iter::once(&text[..]), &thresholds);
@@ -87,7 +91,9 @@ fn values(rng: &mut Rng, count: u64) -> Vec<Value> {
 fn values_survive_a_round_trip() {
     let mut rng = Rng::seeded(21);
     for count in [1, 2, 20, 150, 1500] {
-        values(&mut rng, count).iter().for_each(check_round_trip);
+        for value in values(&mut rng, count).iter() {
+            check_round_trip(value);
+        }
     }
 }
 
@@ -102,7 +108,9 @@ fn streams_survive_a_round_trip() {
         let pairs = [(&b"field"[..], &b"value"[..]), (b"number", b"1")];
         log.add(NewId::Explicit(StreamId::new(number, number * 2)), pairs.into_iter(), &thresholds).unwrap();
     }
-    (1..50).for_each(|number| assert!(log.delete(StreamId::new(number * 3, number * 6))));
+    for number in 1..50 {
+        assert!(log.delete(StreamId::new(number * 3, number * 6)));
+    }
     let mut stream = Stream::from_entries(log);
     check_round_trip(&Box::new(stream.clone()).into_value());
     let consumers = [("one", Some(7)), ("two", None)].map(|(name, active_ms)| LoadedConsumer {

@@ -57,7 +57,9 @@ fn encode_set(set: SetRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
         (set, _) => {
             out.push(kind::SET);
             put_length(out, set.len() as u64);
-            set.iter().for_each(|member| put_element(out, member));
+            for member in set.iter() {
+                put_element(out, member);
+            }
         }
     }
 }

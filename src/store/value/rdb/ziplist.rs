@@ -30,7 +30,9 @@ fn read(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
         return None;
     }
     let mut found = Vec::new();
-    let (mut at, mut before, mut length_before) = (HEADER_BYTES, HEADER_BYTES, 0);
+    let mut at = HEADER_BYTES;
+    let mut before = HEADER_BYTES;
+    let mut length_before = 0;
     while at < body.len() {
         let rest = body.get(at..)?;
         let (previous, width) = previous_length(rest)?;

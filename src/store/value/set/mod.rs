@@ -67,7 +67,8 @@ impl MemberTable {
 
     fn pop(&mut self, rng: &mut Rng) -> Option<SmallBytes> {
         let text = self.table.random(rng)?;
-        let (hash, place) = (element_hash(text), std::ptr::from_ref(text).addr());
+        let hash = element_hash(text);
+        let place = std::ptr::from_ref(text).addr();
         self.take(hash, |text| std::ptr::from_ref(text).addr() == place)
     }
 }
@@ -201,7 +202,9 @@ impl Set {
             return self.make_table();
         }
         let mut buf = PackBuf::new();
-        ints.iter().for_each(|value| buf.push_back_int(value));
+        for value in ints.iter() {
+            buf.push_back_int(value);
+        }
         *self = Self::Packed(buf);
     }
 
@@ -210,9 +213,9 @@ impl Set {
             return;
         }
         let mut members = Box::<MemberTable>::default();
-        self.as_ref().iter().for_each(|element| {
+        for element in self.as_ref().iter() {
             element.with_bytes(|member| members.insert(element_hash(member), SmallBytes::from(member)));
-        });
+        }
         *self = Self::Table(members);
     }
 
@@ -391,7 +394,9 @@ impl<'a> SetRef<'a> {
                 |text| emit(Element::Bytes(text)),
             ),
             _ => {
-                self.iter().for_each(emit);
+                for member in self.iter() {
+                    emit(member);
+                }
                 0
             }
         }

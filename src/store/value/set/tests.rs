@@ -29,8 +29,10 @@ fn sets_match_ordered_sets() {
     let thresholds = Thresholds { set_max_intset_entries: 60, ..Thresholds::default() };
     let mut encodings = BTreeMap::new();
     for round in 0..120 {
-        let (mut set, mut model) = (Set::new(), BTreeSet::new());
-        let (kinds, steps) = (1 + round % 4, [20, 100, 500][round as usize % 3]);
+        let mut set = Set::new();
+        let mut model = BTreeSet::new();
+        let kinds = 1 + round % 4;
+        let steps = [20, 100, 500][round as usize % 3];
         for _ in 0..steps {
             let member = member(&mut rng, kinds);
             if rng.below(4) == 0 {
@@ -73,7 +75,9 @@ fn encodings_change_as_in_redis() {
     let thresholds = Thresholds::default();
     let encoding = |set: &Set| Set::encoding(set.as_ref());
     let mut set = Set::new();
-    (0..512).for_each(|number: i64| assert!(set.add(number.to_string().as_bytes(), &thresholds)));
+    for number in 0..512 {
+        assert!(set.add(number.to_string().as_bytes(), &thresholds));
+    }
     assert_eq!(encoding(&set), "intset");
     set.add(b"512", &thresholds);
     assert_eq!(encoding(&set), "hashtable");
@@ -84,7 +88,9 @@ fn encodings_change_as_in_redis() {
     assert_eq!(encoding(&set), "hashtable");
 
     let mut set = Set::new();
-    (0..127).for_each(|number: i64| assert!(set.add(number.to_string().as_bytes(), &thresholds)));
+    for number in 0..127 {
+        assert!(set.add(number.to_string().as_bytes(), &thresholds));
+    }
     set.add(b"a", &thresholds);
     assert_eq!((encoding(&set), set.as_ref().len()), ("listpack", 128));
     set.add(b"b", &thresholds);
@@ -109,9 +115,9 @@ fn random_members_are_uniform() {
     let mut rng = Rng::seeded(11);
     for (prefix, count) in [("", 100), ("m", 100), ("a longer member, far longer ", 1000)] {
         let mut set = Set::new();
-        (0..count).for_each(|number| {
+        for number in 0..count {
             set.add(format!("{prefix}{number}").as_bytes(), &Thresholds::default());
-        });
+        }
         let mut drawn = BTreeMap::new();
         let mut count_draw = |member: Vec<u8>| *drawn.entry(member).or_insert(0) += 1;
         for wanted in [1, count / 10, count / 2, count - 1, count, count + 5] {
@@ -121,7 +127,9 @@ fn random_members_are_uniform() {
             });
             assert_eq!((found, seen.len()), (wanted.min(count), wanted.min(count)));
         }
-        (0..count * 50).for_each(|_| count_draw(set.as_ref().random(&mut rng).unwrap().to_vec()));
+        for _ in 0..count * 50 {
+            count_draw(set.as_ref().random(&mut rng).unwrap().to_vec());
+        }
         assert_eq!(drawn.len(), count);
         assert!(drawn.values().all(|times| (10..130).contains(times)), "{drawn:?}");
         let mut first = BTreeMap::new();

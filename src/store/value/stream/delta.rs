@@ -115,8 +115,12 @@ impl ConsumerGroup {
     pub(super) fn mark_all_dirty(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty_elements);
         dirty.mark_group();
-        self.consumers().for_each(|consumer| dirty.mark_name(consumer.name()));
-        self.pending_from(StreamId::MIN).for_each(|(id, _)| dirty.mark_id(id));
+        for consumer in self.consumers() {
+            dirty.mark_name(consumer.name());
+        }
+        for (id, _) in self.pending_from(StreamId::MIN) {
+            dirty.mark_id(id);
+        }
         self.dirty_elements = dirty;
     }
 }

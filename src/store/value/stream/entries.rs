@@ -229,7 +229,8 @@ impl StreamEntries {
             && has_room(node, &header, texts_bytes, bounds)
         {
             self.dirty_elements.mark_id(master);
-            let (before_bytes, before_len) = (node.capacity_bytes(), node.bytes_len());
+            let before_bytes = node.capacity_bytes();
+            let before_len = node.bytes_len();
             let same = node::count_entry(node, &header, pairs.clone());
             let moved = node.bytes_len() != before_len;
             node::push_entry(node, master, id, same, pairs);
@@ -248,7 +249,8 @@ impl StreamEntries {
 
     /// Deletes an entry. Returns false if it does not exist.
     pub fn delete(&mut self, id: StreamId) -> bool {
-        let (position, deleted_prefix) = (self.nodes.floor(id), self.deleted_prefix);
+        let position = self.nodes.floor(id);
+        let deleted_prefix = self.deleted_prefix;
         let Some((master, node)) = position.and_then(|position| self.nodes.at_mut(position)) else {
             return false;
         };
@@ -256,7 +258,8 @@ impl StreamEntries {
             return false;
         };
         self.dirty_elements.mark_id(master);
-        let (before_bytes, before_len) = (node.capacity_bytes(), node.bytes_len());
+        let before_bytes = node.capacity_bytes();
+        let before_len = node.bytes_len();
         if header.live <= 1 {
             self.nodes.remove(master);
             self.packs_bytes -= before_bytes;

@@ -368,7 +368,9 @@ impl ConsumerGroup {
         let indexes_bytes: usize = self.consumers().map(|consumer| consumer.pending.heap_bytes()).sum();
         assert_eq!(indexes_bytes, self.indexes_bytes);
         self.pending.validate();
-        self.consumers().for_each(|consumer| consumer.pending.validate());
+        for consumer in self.consumers() {
+            consumer.pending.validate();
+        }
         for (id, nack) in self.pending.iter() {
             let consumer = self.consumer(nack.consumer).expect("a pending entry has a consumer");
             assert!(consumer.pending.get(id).is_some());

@@ -313,7 +313,8 @@ mod tests {
     /// Inserts at the end or anywhere, removes at the start or anywhere; `range` is the number of distinct IDs.
     fn run(seed: u64, range: u64, steps: usize) {
         let mut rng = Rng::seeded(seed);
-        let (mut map, mut model) = (IdMap::new(), BTreeMap::new());
+        let mut map = IdMap::new();
+        let mut model = BTreeMap::new();
         let mut last = 0;
         for step in 0..steps {
             let id = StreamId::new(rng.below(range), 0);

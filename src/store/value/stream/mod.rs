@@ -220,7 +220,9 @@ impl Stream {
     #[cfg(test)]
     pub fn validate(&self) {
         self.entries.validate();
-        self.groups.iter().for_each(|(_, group)| group.validate());
+        for (_, group) in self.groups.iter() {
+            group.validate();
+        }
         assert!(self.groups.is_sorted_by(|a, b| a.0 < b.0));
         let groups_bytes: usize = self.groups.iter().map(|(name, group)| group_bytes(name, group)).sum();
         assert_eq!(groups_bytes, self.groups_bytes);

@@ -85,7 +85,8 @@ fn trim(rng: &mut Rng, entries: &mut StreamEntries, model: &mut BTreeMap<StreamI
 fn entries_match_a_map() {
     for seed in 0..12 {
         let mut rng = Rng::seeded(seed);
-        let (mut entries, mut model) = (StreamEntries::default(), BTreeMap::new());
+        let mut entries = StreamEntries::default();
+        let mut model = BTreeMap::new();
         for step in 0..400 {
             match rng.below(10) {
                 0..6 => {
@@ -109,7 +110,8 @@ fn entries_match_a_map() {
                 }
                 8 => trim(&mut rng, &mut entries, &mut model),
                 _ => {
-                    let (start, end) = (random_id(&mut rng), random_id(&mut rng));
+                    let start = random_id(&mut rng);
+                    let end = random_id(&mut rng);
                     let expected: Vec<StreamId> = if start <= end {
                         model.range(start..=end).map(|(id, _)| *id).collect()
                     } else {

@@ -245,7 +245,9 @@ fn check_entries(pack: Pack<'_>, master: StreamId) -> Option<bool> {
     if pack.get(end).as_int()? != 0 {
         return None;
     }
-    let (mut live, mut deleted, mut before) = (0, 0, None);
+    let mut live = 0;
+    let mut deleted = 0;
+    let mut before = None;
     while let Some(flags_at) = pack.next(end) {
         let entry = EntryHeader::read(pack, master, &header, flags_at)?;
         if !(0..=DELETED | SAME_FIELDS).contains(&entry.flags) || entry.fields > pack.len() {

@@ -78,11 +78,13 @@ impl StreamEntries {
             TrimStrategy::MaxLen(count) => self.length.saturating_sub(count),
             TrimStrategy::MinId(_) => u64::MAX,
         };
-        let (first, deleted_prefix) = (self.nodes.first(), self.deleted_prefix);
+        let first = self.nodes.first();
+        let deleted_prefix = self.deleted_prefix;
         let Some((master, node)) = first.and_then(|first| self.nodes.at_mut(first)) else {
             return 0;
         };
-        let (before_bytes, before_len) = (node.capacity_bytes(), node.bytes_len());
+        let before_bytes = node.capacity_bytes();
+        let before_len = node.bytes_len();
         let Some((header, removed)) = delete_first(node, master, (strategy, surplus), deleted_prefix) else {
             return 0;
         };

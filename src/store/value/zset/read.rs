@@ -147,9 +147,9 @@ impl<'a> SortedSetRef<'a> {
         }
         if is_reverse {
             // Skips the members with greater ranks.
-            (0..(len - 1 - rank) * 2).for_each(|_| {
+            for _ in 0..(len - 1 - rank) * 2 {
                 iter.next_back();
-            });
+            }
         } else if rank > 0 {
             match pack.seek(rank as i64 * 2) {
                 Some(at) => iter = pack.iter_from(at),
@@ -188,7 +188,9 @@ impl<'a> SortedSetRef<'a> {
     pub fn scan(self, cursor: u64, count: usize, mut emit: impl FnMut(Element<'_>, f64)) -> u64 {
         match self {
             Self::Packed(_) => {
-                self.iter().for_each(|(member, score)| emit(member, score));
+                for (member, score) in self.iter() {
+                    emit(member, score);
+                }
                 0
             }
             Self::Large(large) => {

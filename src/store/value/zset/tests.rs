@@ -101,12 +101,13 @@ fn both_encodings_match_a_model() {
                 compare(&set, &model, &mut rng);
             }
             if step % 100 == 99 {
-                let (start, count) = (rng.below(20) as usize, rng.below(9) as usize);
+                let start = rng.below(20) as usize;
+                let count = rng.below(9) as usize;
                 let removed: Vec<_> = sorted(&model).into_iter().skip(start).take(count).collect();
                 assert_eq!(set.remove_ranks(start..start + count), removed.len());
-                removed.iter().for_each(|(member, _)| {
+                for (member, _) in removed.iter() {
                     model.remove(member);
-                });
+                }
                 compare(&set.clone(), &model, &mut rng);
             }
         }
@@ -186,7 +187,9 @@ fn members_are_selected_by_their_bytes() {
 fn invalid_listpacks_are_rejected() {
     let check = |elements: &[&str]| {
         let mut pack = PackBuf::new();
-        elements.iter().for_each(|element| pack.push_back(element.as_bytes()));
+        for element in elements.iter() {
+            pack.push_back(element.as_bytes());
+        }
         SortedSet::check(PackedEncoding::SortedSet, pack.as_pack().bytes())
     };
     assert!(check(&["a", "1", "b", "1", "c", "1.5", "d", "inf"]));

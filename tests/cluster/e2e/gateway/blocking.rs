@@ -130,9 +130,11 @@ fn blocking_commands_end_on_timeout_and_client_unblock() {
 #[test]
 fn other_clients_continue_while_one_is_blocked() {
     let cluster = start(&[]);
-    let (here, there) = (key_of(&cluster, 0), key_of(&cluster, 1));
+    let here = key_of(&cluster, 0);
+    let there = key_of(&cluster, 1);
     for waited in [&here, &there] {
-        let (mut client, mut other) = (connect(&cluster, 0), connect(&cluster, 0));
+        let mut client = connect(&cluster, 0);
+        let mut other = connect(&cluster, 0);
         other.check(&format!("SET {{{there}}}:s far"), "OK");
         other.check(&format!("SET {{{here}}}:s near"), "OK");
         let mut wire = encode(&["GET", &format!("{{{there}}}:s")]);

@@ -167,9 +167,9 @@ fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
         let running = SetOnDrop(&stop);
         scope.spawn(|| {
             let numbers = (0..).take_while(|_| !stop.load(Ordering::Relaxed));
-            numbers.for_each(|number: usize| {
+            for number in numbers {
                 writer.cmd(&["SET", &keys[number * 7 % KEYS], &number.to_string()]);
-            });
+            }
         });
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {

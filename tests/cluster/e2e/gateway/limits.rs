@@ -48,7 +48,9 @@ fn split_requests_respect_the_limit_of_a_slow_node() {
     let cluster = start_measured(&PATIENT);
     let mut keys = (0..).map(|index| format!("m:{index}"));
     let mut next = || keys.find(|key| super::owner(&cluster, key) == cluster.address(1)).expect("a key");
-    let (first, second, value) = (next(), next(), "x".repeat(VALUE_BYTES));
+    let first = next();
+    let second = next();
+    let value = "x".repeat(VALUE_BYTES);
     let mut client = connect(&cluster, 0);
     // Teaches the gateway that replies are small.
     for _ in 0..100 {

@@ -181,7 +181,8 @@ fn multi_key_commands_are_split_by_node_and_their_replies_merged() {
 }
 
 fn scan_sees_all(client: &mut Client, keys: &[String]) {
-    let (mut cursor, mut seen) = ("0".to_owned(), HashSet::new());
+    let mut cursor = "0".to_owned();
+    let mut seen = HashSet::new();
     for _ in 0..1000 {
         let Frame::Array(reply) = client.cmd(&["SCAN", &cursor, "MATCH", "m:*", "COUNT", "7"]) else {
             panic!("no array")
@@ -207,7 +208,8 @@ fn replies_keep_the_order_of_requests() {
         }
         client.check("FLUSHALL", "OK");
         const ROUNDS: usize = 2000;
-        let (mut wire, mut expected) = (Vec::new(), Vec::new());
+        let mut wire = Vec::new();
+        let mut expected = Vec::new();
         for index in 0..ROUNDS {
             let key = format!("o:{}", index % 50);
             let before = expected_count(index, 50);
@@ -355,7 +357,8 @@ fn large_values_and_large_pipelines_pass() {
 fn count_up(address: SocketAddr, mut busy: impl FnMut() -> bool) -> (Vec<i64>, Vec<String>) {
     const KEYS: usize = 200;
     let mut client = Client::connect(address).expect("the gateway");
-    let (mut counts, mut errors) = (vec![0; KEYS], Vec::new());
+    let mut counts = vec![0; KEYS];
+    let mut errors = Vec::new();
     while busy() {
         for index in 0..KEYS {
             client.send(&["INCR", &format!("c:{index}")]);
@@ -398,7 +401,8 @@ fn clients_see_no_error_while_slots_migrate() {
 #[test]
 fn errors_after_a_node_failure_end_within_a_bound() {
     let mut cluster = start(&[]);
-    let (here, there) = (key_of(&cluster, 0), key_of(&cluster, 2));
+    let here = key_of(&cluster, 0);
+    let there = key_of(&cluster, 2);
     let mut client = connect(&cluster, 0);
     client.check(&format!("SET {there} 1"), "OK");
     cluster.kill(2);
@@ -445,7 +449,8 @@ fn the_gateway_works_with_a_password() {
 fn redis_cli_and_redis_py_work_without_cluster_mode() {
     let cluster = start(&[]);
     let address = gateway(&cluster, 1);
-    let (host, port) = (address.ip().to_string(), address.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     if tool::is_installed("redis-cli", &["--version"]) {
         let run = |arguments: &[&str]| {
             let mut command = Command::new("redis-cli");

@@ -11,7 +11,8 @@ use std::thread;
 #[track_caller]
 fn scan(client: &mut Client) -> HashSet<String> {
     const STEPS_MAX: usize = 100_000;
-    let (mut cursor, mut seen) = (0.0f64, HashSet::new());
+    let mut cursor = 0.0f64;
+    let mut seen = HashSet::new();
     for _ in 0..STEPS_MAX {
         let reply = client.cmd(&["SCAN", &cursor.to_string(), "COUNT", "10"]);
         let [next, keys] = reply.items() else { panic!("SCAN {cursor}: {reply}") };
@@ -36,7 +37,8 @@ fn a_scan_returns_every_key_while_slots_migrate() {
     for _ in &keys {
         assert_eq!(client.reply().to_string(), "OK");
     }
-    let (address, stop) = (gateway(&cluster, 0), AtomicBool::new(false));
+    let address = gateway(&cluster, 0);
+    let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let running = SetOnDrop(&stop);
         let scans = scope.spawn(|| {

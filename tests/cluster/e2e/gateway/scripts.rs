@@ -72,7 +72,8 @@ fn transactions_do_not_change_the_shared_connection() {
         let key = key_of(&cluster, number);
         for resp3 in [false, true] {
             let connect = || if resp3 { connect(&cluster, 0).hello3() } else { connect(&cluster, 0) };
-            let (mut client, mut other) = (connect(), connect());
+            let mut client = connect();
+            let mut other = connect();
             for line in [
                 "CLIENT TRACKING ON BCAST",
                 "CLIENT REPLY OFF",
@@ -108,7 +109,8 @@ fn script_kill_works_through_any_gateway() {
     let cluster = start(&[]);
     for (owner, killer) in [(0, 0), (0, 2), (1, 0), (1, 2)] {
         let key = key_of(&cluster, owner);
-        let (mut client, mut other) = (connect(&cluster, 0), connect(&cluster, killer));
+        let mut client = connect(&cluster, 0);
+        let mut other = connect(&cluster, killer);
         other.check("SCRIPT KILL", "-NOTBUSY No scripts in execution right now.");
         other.check("FUNCTION KILL", "-NOTBUSY No scripts in execution right now.");
         // The command before the script is answered, the one behind it waits.
@@ -128,7 +130,8 @@ fn script_kill_works_through_any_gateway() {
 fn a_slow_script_delays_only_its_client() {
     let cluster = start(NEVER_BUSY);
     let key = key_of(&cluster, 1);
-    let (mut client, mut other) = (connect(&cluster, 0), connect(&cluster, 0));
+    let mut client = connect(&cluster, 0);
+    let mut other = connect(&cluster, 0);
     send_script(&mut client, &format!("{UNTIL_GO}return 'gone on'"), &key);
     wait_until_script_blocks_keys(&cluster, 1);
     // PUBSUB NUMPAT asks all nodes over the shared connections.
@@ -172,15 +175,21 @@ fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
     send_script(&mut client, &format!("{UNTIL_GO}return redis.call('INCR', KEYS[1])"), &key);
     wait_until_script_blocks_keys(&cluster, 1);
     let free = free_key(&cluster, 1);
-    waiting.iter_mut().for_each(|client| client.send(&["GET", &key]));
+    for client in waiting.iter_mut() {
+        client.send(&["GET", &key]);
+    }
     let began = Instant::now();
     while began.elapsed() < LONGER_THAN_RETRIES {
-        others.iter_mut().for_each(|other| other.check(&format!("GET {free}"), "nil"));
+        for other in others.iter_mut() {
+            other.check(&format!("GET {free}"), "nil");
+        }
     }
     let mut control = cluster.connect(1);
     control.line("SUBSCRIBE go");
     client.expect("8");
-    waiting.iter_mut().for_each(|client| client.expect(r#""8""#));
+    for client in waiting.iter_mut() {
+        client.expect(r#""8""#);
+    }
 }
 
 /// A request refused because of a script is sent again. It must still precede later requests of its client,
@@ -205,7 +214,9 @@ fn requests_refused_during_a_script_keep_their_order() {
     let one_read = [filler, encode(&["BITCOUNT", &free])].concat();
     let behind = [one_read.repeat(READS), encode(&["SET", &key, "first"])].concat();
     // Teaches the gateway that replies are small, so that it sends all later requests at once.
-    (0..50).for_each(|_| client.check(&format!("EXISTS {free}"), "1"));
+    for _ in 0..50 {
+        client.check(&format!("EXISTS {free}"), "1");
+    }
     let retries = || metric(&cluster, "larder_gateway_retries_total");
     let before = retries();
     // Long enough until all requests are sent.
@@ -216,8 +227,12 @@ fn requests_refused_during_a_script_keep_their_order() {
     control.line("SUBSCRIBE go");
     scripts.expect("1");
     client.send(&["SET", &key, "second"]);
-    (0..2 * READS).for_each(|_| drop(client.receive()));
-    (0..2).for_each(|_| client.expect("OK"));
+    for _ in 0..2 * READS {
+        client.receive();
+    }
+    for _ in 0..2 {
+        client.expect("OK");
+    }
     client.check(&format!("GET {key}"), r#""second""#);
     busy.expect("OK");
 }
@@ -227,7 +242,8 @@ fn requests_refused_during_a_script_keep_their_order() {
 fn every_gateway_gets_busy_while_a_script_exceeds_the_threshold() {
     let cluster = start(&["--busy-reply-threshold", "20"]);
     let key = key_of(&cluster, 1);
-    let (mut client, mut other) = (connect(&cluster, 0), connect(&cluster, 2));
+    let mut client = connect(&cluster, 0);
+    let mut other = connect(&cluster, 2);
     send_script(&mut client, "while true do end", &key);
     let mut control = cluster.connect(1);
     cluster
@@ -246,7 +262,8 @@ fn every_gateway_gets_busy_while_a_script_exceeds_the_threshold() {
 fn commands_for_all_nodes_wait_for_a_script() {
     let cluster = start(NEVER_BUSY);
     let keys = [0, 1].map(|number| key_of(&cluster, number));
-    let (mut client, mut other) = (connect(&cluster, 0), connect(&cluster, 0));
+    let mut client = connect(&cluster, 0);
+    let mut other = connect(&cluster, 0);
     let mut control = cluster.connect(0);
     send_script(&mut client, &format!("{UNTIL_GO}return redis.call('SET', KEYS[1], 'script')"), &keys[0]);
     wait_until_script_blocks_keys(&cluster, 0);
@@ -302,7 +319,8 @@ fn scripts_and_commands_in_a_pipeline_keep_their_order() {
     for number in 0..2 {
         let key = key_of(&cluster, number);
         let mut client = connect(&cluster, 0);
-        let (mut wire, mut expected) = (Vec::new(), 1..);
+        let mut wire = Vec::new();
+        let mut expected = 1..;
         for index in 0..600 {
             match index % 5 {
                 0 | 3 => wire.extend(encode(&["INCR", &key])),
@@ -328,9 +346,11 @@ fn clients_continue_when_a_script_holds_their_thread() {
     const SCRIPT: &str = "redis.call('SET', KEYS[1], 1) \
         while redis.call('PUBSUB', 'NUMSUB', 'gate')[2] == 1 do end return 7";
     let cluster = start(&["--threads", "1", "--busy-reply-threshold", "20"]);
-    let (near, far) = (key_of(&cluster, 0), key_of(&cluster, 1));
+    let near = key_of(&cluster, 0);
+    let far = key_of(&cluster, 1);
     let [mut client, mut waiting, mut watching, mut blocked] = [0; 4].map(|number| connect(&cluster, number));
-    let (mut subscriber, mut remote) = (cluster.connect(0), cluster.connect(1));
+    let mut subscriber = cluster.connect(0);
+    let mut remote = cluster.connect(1);
     subscriber.line("SUBSCRIBE gate");
     watching.check_all(&format!("WATCH {far} => OK\nMULTI => OK\nSET {far} 1 => QUEUED"));
     blocked.send_line(&format!("BLPOP {{{far}}}list 0"));

@@ -71,8 +71,10 @@ fn one_of_two_clients_that_rename_a_key_succeeds() {
 #[test]
 fn no_write_is_lost_while_its_key_is_renamed() {
     let mut cluster = start(&[]);
-    let (source, target) = (key_of(&cluster, 1), key_of(&cluster, 2));
-    let (mut writer, mut consumer) = (connect(&cluster, 1), connect(&cluster, 0));
+    let source = key_of(&cluster, 1);
+    let target = key_of(&cluster, 2);
+    let mut writer = connect(&cluster, 1);
+    let mut consumer = connect(&cluster, 0);
     let stop = AtomicBool::new(false);
     let mut found = Vec::new();
     let mut take_all = || {

@@ -4,7 +4,9 @@ use super::{connect, start};
 use crate::support::client::Client;
 
 fn write_everywhere(client: &mut Client, value: &str) {
-    (0..50).for_each(|number| client.check(&format!("SET key:{number} {value}"), "OK"));
+    for number in 0..50 {
+        client.check(&format!("SET key:{number} {value}"), "OK");
+    }
 }
 
 #[test]
@@ -14,13 +16,19 @@ fn writes_that_it_confirms_survive_a_crash() {
     write_everywhere(&mut client, "confirmed");
     client.check_all("WAIT 1 0 => 1\nWAIT 5 0 => 1\nWAIT 1 -1 => -ERR timeout is negative");
     let mut unconfirmed = connect(&cluster, 0);
-    (0..50).for_each(|number| unconfirmed.check(&format!("SET other:{number} a"), "OK"));
+    for number in 0..50 {
+        unconfirmed.check(&format!("SET other:{number} a"), "OK");
+    }
     let mut repeating = connect(&cluster, 0);
-    (0..50).for_each(|number| repeating.check(&format!("SET third:{number} a"), "OK"));
+    for number in 0..50 {
+        repeating.check(&format!("SET third:{number} a"), "OK");
+    }
     repeating.check("WAIT 1 0", "1");
     cluster.kill(2);
     cluster.wait_ok();
-    (0..50).for_each(|number| client.check(&format!("GET key:{number}"), "\"confirmed\""));
+    for number in 0..50 {
+        client.check(&format!("GET key:{number}"), "\"confirmed\"");
+    }
     unconfirmed.check_all("WAIT 1 0 => 0\nWAIT 1 0 => 1");
     // The gateway does not know whether the earlier WAIT has succeeded.
     repeating.check("WAIT 1 0", "0");

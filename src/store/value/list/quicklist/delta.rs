@@ -94,7 +94,9 @@ impl QuickList {
         if self.trackers.0.is_some() && number < self.chunks.len() {
             self.mark_tracked_chunk(number);
             let edit = self.trackers.0.as_mut().and_then(|states| states.edit.as_mut());
-            edit.into_iter().for_each(|edit| edit.remove(number));
+            for edit in edit {
+                edit.remove(number);
+            }
         }
     }
 
@@ -141,7 +143,9 @@ impl QuickList {
 
     /// Starts tracking for a new copy, which is empty. Ends tracking for the previous one.
     pub fn track_copy(&mut self) -> TrackerId {
-        self.chunks.iter_mut().for_each(|chunk| chunk.copy_position = 0);
+        for chunk in self.chunks.iter_mut() {
+            chunk.copy_position = 0;
+        }
         let tracker = TrackerId::unique();
         self.edit_copy_state(|_| CopyState { tracker: Some(tracker), ..CopyState::default() });
         tracker
@@ -172,7 +176,9 @@ impl QuickList {
         let state = self.copy_state();
         let header = DeltaHeader { tracker: state.tracker?, number: state.deltas };
         let mut left = bytes.max(self.chunks.len() * NEW_BYTES_PER_CHUNK);
-        let (mut position, mut last_position, mut kept) = (0, 0, 0);
+        let mut position = 0;
+        let mut last_position = 0;
+        let mut kept = 0;
         for chunk in &mut self.chunks {
             let is_known = chunk.copy_position != 0;
             if !is_known && left == 0 {
@@ -245,7 +251,9 @@ impl DeltaApplier<'_> {
         if count > self.rest.len() {
             return false;
         }
-        self.rest.by_ref().take(count).for_each(|chunk| self.copy.put_chunk(usize::MAX, chunk));
+        for chunk in self.rest.by_ref().take(count) {
+            self.copy.put_chunk(usize::MAX, chunk);
+        }
         true
     }
 

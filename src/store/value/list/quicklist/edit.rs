@@ -125,14 +125,16 @@ impl QuickList {
     /// if the tracker does not track the list.
     pub fn take_edit(&mut self, tracker: TrackerId, mut visit: impl FnMut(DeltaStep<'_>)) -> Option<usize> {
         let edit = self.trackers.0.as_mut()?.edit.take_if(|edit| edit.tracker == tracker)?;
-        let (mut next_chunk, mut next_element) = (0, 0);
+        let mut next_chunk = 0;
+        let mut next_element = 0;
         for KeptRange { chunks, first, elements } in edit.kept {
             self.visit_chunks(next_chunk..chunks.start, &mut visit);
             if first > next_element {
                 visit(DeltaStep::Skip(first - next_element));
             }
             visit(DeltaStep::Keep(elements));
-            (next_chunk, next_element) = (chunks.end, first + elements);
+            next_chunk = chunks.end;
+            next_element = first + elements;
         }
         self.visit_chunks(next_chunk..self.chunks.len(), &mut visit);
         self.start_edit(tracker);
@@ -140,7 +142,9 @@ impl QuickList {
     }
 
     fn visit_chunks(&self, chunks: Range<usize>, visit: &mut impl FnMut(DeltaStep<'_>)) {
-        self.chunks.range(chunks).for_each(|chunk| visit(DeltaStep::Add(chunk.pack.as_pack())));
+        for chunk in self.chunks.range(chunks) {
+            visit(DeltaStep::Add(chunk.pack.as_pack()));
+        }
     }
 
     /// Starts applying an edit. Returns `None`, and changes nothing, if the list has another length than the
@@ -153,7 +157,10 @@ impl QuickList {
     fn boundary(&mut self, index: usize) -> usize {
         let Some((number, inner)) = self.locate(index) else { return self.chunks.len() };
         let offset = self.chunks.get(number).and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
-        let (Some(offset), true) = (offset, inner > 0) else { return number };
+        let Some(offset) = offset else { return number };
+        if !(inner > 0) {
+            return number;
+        }
         if let Some(behind) = self.edit_chunk(number, |chunk| chunk.split_off(offset)) {
             self.len -= behind.count();
             self.put_chunk(number + 1, behind);
@@ -189,7 +196,8 @@ impl EditApplier<'_> {
 
     /// Inserts the elements of a listpack.
     pub fn add(&mut self, pack: PackBuf) {
-        let (number, before) = (self.list.boundary(self.position), self.list.len);
+        let number = self.list.boundary(self.position);
+        let before = self.list.len;
         self.list.put_chunk(number, ListChunk::of(pack));
         self.position += self.list.len - before;
     }

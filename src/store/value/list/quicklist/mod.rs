@@ -111,9 +111,12 @@ impl QuickList {
     /// Prefetches one more level on the path to both ends. Call it with `step` 0, 1, … until it returns false.
     #[inline]
     pub(super) fn prefetch_ends(&self, step: usize) -> bool {
-        let (front, back) = (self.chunks.front(), self.chunks.back());
+        let front = self.chunks.front();
+        let back = self.chunks.back();
         if step == 0 {
-            front.into_iter().chain(back).for_each(cpu::prefetch_value);
+            for node in front.into_iter().chain(back) {
+                cpu::prefetch_value(node);
+            }
             return true;
         }
         if let Some(front) = front {

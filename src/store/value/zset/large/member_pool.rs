@@ -245,10 +245,13 @@ impl MemberPool {
         let texts = self.pages.iter().flatten().map(|member| member.text.heap_bytes()).sum::<usize>();
         let pages = self.pages.iter().map(|page| size_class(page.capacity() * size_of::<ScoredMember>()));
         assert_eq!(self.bytes, texts + pages.sum::<usize>());
-        let (mut before, mut at, mut count) = (NONE, self.first_vacant, 0);
+        let mut before = NONE;
+        let mut at = self.first_vacant;
+        let mut count = 0;
         while at != NONE {
             assert!(self.score(at).is_nan() && self.link(at).0 == before);
-            (before, at) = (at, self.link(at).1);
+            before = at;
+            at = self.link(at).1;
             count += 1;
         }
         let vacant = self.pages.iter().flatten().filter(|member| member.score.is_nan()).count();

@@ -199,7 +199,9 @@ impl LargeSortedSetIter<'_> {
     #[cold]
     fn enter_leaf(&mut self) -> Option<()> {
         let (scores, ids, at) = self.set.tree.select(self.rank)?;
-        (self.scores, self.ids, self.at) = (scores, ids, at);
+        self.scores = scores;
+        self.ids = ids;
+        self.at = at;
         for ahead in 0..PREFETCH_DISTANCE.min(self.left) {
             self.prefetch(ahead);
         }
@@ -336,7 +338,8 @@ mod tests {
     fn random_operations_match_a_model() {
         for (seed, kinds) in [(1, 5), (2, 1_000), (3, 1_000_000)] {
             let mut rng = Rng::seeded(seed);
-            let (mut large, mut model) = (LargeSortedSet::new(), Model::default());
+            let mut large = LargeSortedSet::new();
+            let mut model = Model::default();
             let empty = large.heap_bytes();
             // The set grows, keeps its size, and shrinks.
             for (rounds, removals) in [(4, 2), (3, 5), (6, 9)] {

@@ -98,7 +98,8 @@ impl Inner {
 
     /// Moves the last `count` children to the front of `right`.
     pub(super) fn move_back(&mut self, right: &mut Self, count: usize) {
-        let (len, others) = (self.len(), right.len());
+        let len = self.len();
+        let others = right.len();
         right.scores.copy_within(..others, count);
         right.ids.copy_within(..others, count);
         right.counts.copy_within(..others, count);
@@ -114,7 +115,8 @@ impl Inner {
 
     /// Moves the first `count` children of `right` to the end of this node.
     pub(super) fn move_front(&mut self, right: &mut Self, count: usize) {
-        let (len, others) = (self.len(), right.len());
+        let len = self.len();
+        let others = right.len();
         self.scores[len..len + count].copy_from_slice(&right.scores[..count]);
         self.ids[len..len + count].copy_from_slice(&right.ids[..count]);
         self.counts[len..len + count].copy_from_slice(&right.counts[..count]);

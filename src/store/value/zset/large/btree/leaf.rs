@@ -78,7 +78,8 @@ impl Leaf {
 
     /// Moves the last `count` entries to the front of `right`.
     pub(super) fn move_back(&mut self, right: &mut Self, count: usize) {
-        let (len, others) = (self.len(), right.len());
+        let len = self.len();
+        let others = right.len();
         right.scores.copy_within(..others, count);
         right.ids.copy_within(..others, count);
         right.scores[..count].copy_from_slice(&self.scores[len - count..len]);
@@ -89,7 +90,8 @@ impl Leaf {
 
     /// Moves the first `count` entries of `right` to the end of this leaf.
     pub(super) fn move_front(&mut self, right: &mut Self, count: usize) {
-        let (len, others) = (self.len(), right.len());
+        let len = self.len();
+        let others = right.len();
         self.scores[len..len + count].copy_from_slice(&right.scores[..count]);
         self.ids[len..len + count].copy_from_slice(&right.ids[..count]);
         right.scores.copy_within(count..others, 0);

@@ -83,7 +83,8 @@ fn rank_in(scores: &[f64], ids: &[u32], members: &MemberPool, key: ScoreKey<'_>,
 /// only.
 #[inline]
 fn partition(len: usize, before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, len);
+    let mut low = 0;
+    let mut high = len;
     while low < high {
         let middle = low + (high - low) / 2;
         if before(middle) { low = middle + 1 } else { high = middle }
@@ -115,13 +116,21 @@ impl ScoreTreeNode {
         match self {
             Self::Empty => {}
             Self::Leaf(leaf) => {
-                leaf.scores.iter().step_by(LINE_SCORES).for_each(cpu::prefetch_start);
-                leaf.ids.iter().step_by(LINE_NUMBERS).for_each(cpu::prefetch_start);
+                for score in leaf.scores.iter().step_by(LINE_SCORES) {
+                    cpu::prefetch_start(score);
+                }
+                for number in leaf.ids.iter().step_by(LINE_NUMBERS) {
+                    cpu::prefetch_start(number);
+                }
                 cpu::prefetch_start(&leaf.len);
             }
             Self::Inner(inner) => {
-                inner.scores.iter().step_by(LINE_SCORES).for_each(cpu::prefetch_start);
-                inner.counts.iter().step_by(LINE_NUMBERS).for_each(cpu::prefetch_start);
+                for score in inner.scores.iter().step_by(LINE_SCORES) {
+                    cpu::prefetch_start(score);
+                }
+                for number in inner.counts.iter().step_by(LINE_NUMBERS) {
+                    cpu::prefetch_start(number);
+                }
                 cpu::prefetch_start(&inner.len);
             }
         }
@@ -392,7 +401,8 @@ impl ScoreTree {
         let count = self.root.validate(&mut entries, &mut node_counts);
         assert_eq!((count, entries.len(), node_counts), (self.len, self.len, self.node_counts));
         for pair in entries.windows(2) {
-            let ((low, low_id), (high, high_id)) = (pair[0], pair[1]);
+            let (low, low_id) = pair[0];
+            let (high, high_id) = pair[1];
             let ascends = low < high || low == high && members.text(low_id) < members.text(high_id);
             assert!(ascends, "{pair:?}");
         }
