@@ -57,12 +57,12 @@
 //! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
 //! - expired keys and hash fields: `store/expiry`; its `active.rs` removes those that no command reads
 //! - the encoding of a data type: `store/value`
-//! - the changes that replicas receive: `store/replication`
+//! - the changes that replicas receive: `store/transfer`
 //!
 //! Snapshots; `persistence/README.md` explains their use:
-//! - a consistent copy of a slot without a fork: `store/snapshot`
+//! - a consistent copy of a slot without a fork: `store/capture`
 //! - the load at the start: `persistence/load.rs`; LOADING errors: `command/dispatch/restrictions.rs`
-//! - the steps of a restart and of an upgrade in place: `app/restart.rs`, `app/upgrade.rs`
+//! - the steps of a restart and of an upgrade in place: `persistence/restart.rs`, `persistence/upgrade.rs`
 //! - `larder import` and `larder export`: `cli/transfer`
 //!
 //! Clusters; `cluster/README.md` explains the design and its guarantees:
@@ -122,18 +122,16 @@
 pub mod app;
 pub mod base;
 pub mod cli;
+pub mod client;
 pub mod cluster;
 pub mod command;
 pub mod config;
-pub mod dump;
 pub mod hub;
-pub mod import;
 pub mod metrics;
 pub mod peer;
 pub mod persistence;
-pub mod remote;
+pub mod rdb;
 pub mod resp;
 pub mod script;
 pub mod server;
-pub mod snapshot;
 pub mod store;

@@ -4,23 +4,15 @@
 //! - `cluster_secret`: checks the secrets of the cluster, and reloads them
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
 //! - `security`: loads users and certificates, and reloads them
-//! - `restart`: loads the snapshot at the start, and saves it at the end
-//! - `background`: starts snapshots, replication with Redis and upgrades when they are requested
-//! - `upgrade`: replaces the program, and passes sockets and keys on
 
-mod background;
 pub mod cluster;
 mod cluster_secret;
 pub mod metrics_endpoint;
-mod restart;
 mod security;
-mod upgrade;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::app::background::Background;
-use crate::app::upgrade::Program;
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::version;
@@ -43,6 +35,9 @@ use crate::hub::security::users::Users;
 use crate::hub::stats::Stats;
 use crate::hub::tracking::Tracking;
 use crate::metrics::allocator;
+use crate::persistence::jobs::Jobs;
+use crate::persistence::restart;
+use crate::persistence::upgrade::{self, Program};
 use crate::server::net::http::HttpServer;
 use crate::server::net::listener::BoundListener;
 use crate::server::{Server, shutdown};
@@ -89,9 +84,9 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
         None
     };
     restart::end_load(&hub);
-    let background = Background::start(&hub, program.clone())?;
+    let jobs = Jobs::start(&hub, program.clone())?;
     let listeners = server.wait();
-    background.stop();
+    jobs.stop();
     let ended = restart::end(&hub, node.and_then(cluster::NodeThread::stop), (&program, listeners));
     drop(http);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());

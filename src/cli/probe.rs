@@ -5,7 +5,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::time::Duration;
 
-use crate::remote::endpoint::{ByteStream, Endpoint};
+use crate::client::endpoint::{ByteStream, Endpoint};
 
 /// Maximum length of a line from the server.
 const LINE_BYTES_MAX: u64 = 4096;

@@ -19,12 +19,12 @@ use crate::command::import_client::ImportClient;
 use crate::hub::Hub;
 use crate::hub::persistence::LoadStatus;
 use crate::persistence::save::NODE_FIELD;
+use crate::rdb::item::{Format, FormatError, HEADER_BYTES, Item, KeyRecord};
+use crate::rdb::reader::{Batch, BatchReader, ReadError};
+use crate::rdb::section::{self, Section, SectionReader, Trailer};
+use crate::rdb::skipped::SkippedKeys;
 use crate::resp::args::OwnedArgs;
-use crate::snapshot::item::{Format, FormatError, HEADER_BYTES, Item, KeyRecord};
-use crate::snapshot::reader::{Batch, BatchReader, ReadError};
-use crate::snapshot::section::{self, Section, SectionReader, Trailer};
-use crate::snapshot::skipped::SkippedKeys;
-use crate::store::snapshot::load::{LOADED_PER_STEP, LoadedKey, LoadedValue};
+use crate::store::capture::load::{LOADED_PER_STEP, LoadedKey, LoadedValue};
 use crate::store::value::Thresholds;
 use crate::store::value::rdb::{self, RdbReader, kind};
 

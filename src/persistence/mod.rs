@@ -1,14 +1,24 @@
-//! Layer 5: snapshots in files and over connections, on threads of their own. `README.md` describes them for
-//! operators.
+//! Layer 5: keys that outlive the process: snapshots, restarts, upgrades, and replication from and to a Redis.
+//! `README.md` describes them for operators.
 //!
+//! A module uses only modules of the rows below it.
 //! ```text
-//! save     walks the keys into an RDB file or stream, at a bounded rate
+//! jobs     starts snapshots, replication with Redis and upgrades when they are requested
+//! restart  loads the snapshot at the start, and saves it at the end
+//!
+//! upgrade  replaces the program, and passes sockets and keys on
+//! redis/   follows a Redis as its replica, and serves a Redis as its primary
+//!
 //! file     replaces the snapshot in `dir` without ever harming the last one
 //! load     loads a snapshot on all cores
-//! sending  sends a snapshot and later changes to a Redis, or to `redis-cli --rdb`
+//!
+//! save     walks the keys into an RDB file or stream, at a bounded rate
 //! ```
 
 pub mod file;
+pub mod jobs;
 pub mod load;
+pub mod redis;
+pub mod restart;
 pub mod save;
-pub mod sending;
+pub mod upgrade;

@@ -13,9 +13,9 @@ use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::persistence::{Restriction, SavePace};
-use crate::snapshot::writer::SnapshotWriter;
-use crate::store::snapshot::records::RecordBuffer;
-use crate::store::snapshot::walk::{SnapshotWalk, WalkStep, WalkTime};
+use crate::rdb::writer::SnapshotWriter;
+use crate::store::capture::records::RecordBuffer;
+use crate::store::capture::walk::{SnapshotWalk, WalkStep, WalkTime};
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub const NODE_FIELD: &str = "larder-node";

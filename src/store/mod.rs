@@ -22,11 +22,11 @@
 //! expiry/      expirations of keys and hash fields
 //! eviction/    policies and S3-FIFO
 //! observe/     WATCH, blocked clients, keyspace events and client-side caching
-//! migration/   moving slots to and from other nodes
-//! replication/ the log of changes for replicas
-//! snapshot/    the keys as RDB records, while clients write
+//! transfer/    copies of slots and the log of their changes, for migration and replication
+//! capture/     snapshots: the keys as RDB records, while clients write
 //! ```
 
+pub mod capture;
 pub mod collections;
 mod cpu;
 pub mod db;
@@ -38,14 +38,12 @@ pub mod key;
 pub mod keyspace;
 pub mod maintenance;
 pub mod memory;
-pub mod migration;
 pub mod observe;
 mod recovery;
 pub mod rename;
-pub mod replication;
 pub mod shard;
-pub mod snapshot;
 pub mod string_edit;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 pub mod value;

@@ -34,10 +34,10 @@ pub struct Shard {
     pub(super) events_enabled: bool,
     /// Whether databases record modified keys ([`crate::store::observe::invalidation`]).
     pub(super) modified_keys_enabled: bool,
-    /// Whether slots record their removals ([`crate::store::migration::removals`]). After the end of the record,
+    /// Whether slots record their removals ([`crate::store::transfer::removals`]). After the end of the record,
     /// it stays true until the next write.
     pub(super) records_removals: bool,
-    /// Whether a database has a [replication log](crate::store::replication).
+    /// Whether a database has a [replication log](crate::store::transfer).
     pub(super) has_log: bool,
     /// Number of the first block of the next log. No number is used twice.
     pub(super) next_block: u64,

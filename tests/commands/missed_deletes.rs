@@ -4,9 +4,9 @@ use crate::support::embedded::EmbeddedServer;
 use larder::base::slot::{SLOT_COUNT, Slot};
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
-use larder::store::migration::export::SlotExport;
-use larder::store::migration::send_buffer::SendBuffer;
-use larder::store::migration::wire::Record;
+use larder::store::transfer::export::SlotExport;
+use larder::store::transfer::record::Record;
+use larder::store::transfer::send_buffer::SendBuffer;
 use std::collections::BTreeSet;
 
 /// Commands after which KEY is absent.

@@ -1,9 +1,9 @@
 //! Collects the state of a cluster from all nodes: CLUSTER INFO, NODES and GETSLOTMIGRATIONS, and INFO.
 
 use crate::base::slot::SLOT_COUNT;
+use crate::client::connection::{Fields, ServerConnection, text_of};
+use crate::client::endpoint::ServerTarget;
 use crate::cluster::forecast::{NodeMemory, Shortfall, SlotCounts};
-use crate::remote::connection::{Fields, ServerConnection, text_of};
-use crate::remote::endpoint::ServerTarget;
 use redis_protocol::resp2::types::OwnedFrame;
 use std::thread;
 
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_cluster_is_complete_when_every_node_serves_one_table() {
-        let info = |text: &str| crate::remote::connection::fields_of(text);
+        let info = |text: &str| crate::client::connection::fields_of(text);
         let good = "cluster_state:ok\r\ncluster_table_version:4\r\ncluster_migrations_active:0\r\ncluster_slots_misplaced:0\r\n";
         let node_report = |text: &str| Ok(NodeReport { info: info(text), ..NodeReport::default() });
         let mut report = ClusterReport {

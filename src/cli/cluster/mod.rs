@@ -9,8 +9,8 @@ mod render;
 
 use crate::base::clock::Clock;
 use crate::cli::cluster::collect::{ClusterReport, NodeEntry};
-use crate::remote::connection::ServerConnection;
-use crate::remote::endpoint::ServerTarget;
+use crate::client::connection::ServerConnection;
+use crate::client::endpoint::ServerTarget;
 use std::thread;
 use std::time::Duration;
 

@@ -13,17 +13,17 @@ use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::slot::{SLOT_COUNT, slot_of};
+use crate::client::endpoint::ServerTarget;
+use crate::client::topology::Topology;
 use crate::cluster::slot_set::SlotSet;
 use crate::config::types::human_memory;
 use crate::hub::persistence::SavePace;
-use crate::import::source::ReplicationLink;
 use crate::persistence::file::ReplacingFile;
+use crate::persistence::redis::follow::source::ReplicationLink;
 use crate::persistence::save::SLOTS_FIELD;
-use crate::remote::endpoint::ServerTarget;
-use crate::remote::topology::Topology;
-use crate::snapshot::item::Item;
-use crate::snapshot::writer::SnapshotWriter;
-use crate::store::snapshot::records::RecordBuffer;
+use crate::rdb::item::Item;
+use crate::rdb::writer::SnapshotWriter;
+use crate::store::capture::records::RecordBuffer;
 
 /// Rounds over the nodes, and the pause between two.
 const ROUNDS_MAX: usize = 10;

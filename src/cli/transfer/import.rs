@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use super::{LiveImport, ProgressTimer, Report, verify};
 use crate::base::clock::Clock;
+use crate::client::connection::ServerConnection;
+use crate::client::endpoint::ServerTarget;
+use crate::client::topology::Topology;
 use crate::config::types::human_memory;
 use crate::hub::persistence::{ImportPhase, ImportProgress};
-use crate::import::copier::Copier;
-use crate::import::follow::{FollowOptions, follow};
-use crate::import::network::NetworkTarget;
-use crate::import::source::ITEM_MAX_BYTES;
-use crate::remote::connection::ServerConnection;
-use crate::remote::endpoint::ServerTarget;
-use crate::remote::topology::Topology;
-use crate::snapshot::reader::BatchReader;
-use crate::snapshot::skipped::SkippedKeys;
+use crate::persistence::redis::follow::copier::Copier;
+use crate::persistence::redis::follow::network::NetworkTarget;
+use crate::persistence::redis::follow::source::ITEM_MAX_BYTES;
+use crate::persistence::redis::follow::stages::{FollowOptions, follow};
+use crate::rdb::reader::BatchReader;
+use crate::rdb::skipped::SkippedKeys;
 
 const POLL: Duration = Duration::from_millis(100);
 /// Connections in a row that may fail, about one each second.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::remote::endpoint::ServerTarget;
+use crate::client::endpoint::ServerTarget;
 
 /// Limit for each step with a server. A large value takes long.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
-use crate::remote::connection::{Fields, ServerConnection};
-use crate::remote::endpoint::ServerTarget;
+use crate::client::connection::{Fields, ServerConnection};
+use crate::client::endpoint::ServerTarget;
 
 const POLL: Duration = Duration::from_millis(20);
 /// Longest time without an answer of the server. It covers a snapshot on a slow disk.

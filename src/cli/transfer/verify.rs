@@ -2,11 +2,11 @@
 
 use crate::base::clock::Clock;
 use crate::base::slot::slot_of;
-use crate::import::copier::{Copier, DbKey};
-use crate::import::network::NetworkTarget;
-use crate::import::source::{FetchedValue, KeyReader, fetched_value};
-use crate::import::target::{ImportTarget, Request};
-use crate::remote::endpoint::ServerTarget;
+use crate::client::endpoint::ServerTarget;
+use crate::persistence::redis::follow::copier::{Copier, DbKey};
+use crate::persistence::redis::follow::network::NetworkTarget;
+use crate::persistence::redis::follow::source::{FetchedValue, KeyReader, fetched_value};
+use crate::persistence::redis::follow::target::{ImportTarget, Request};
 use crate::resp::args::OwnedArgs;
 use crate::store::value::digest::of_value;
 use crate::store::value::{Thresholds, rdb};

@@ -11,8 +11,8 @@ use crate::command::core::spec::flags::{ASKING, DENYOOM, Flags, READONLY, WRITE}
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec, SpecBuilder};
 use crate::command::dispatch::locks;
-use crate::dump::value_dump::{self, InvalidDump};
 use crate::hub::pubsub::keyspace_events::EventClass;
+use crate::rdb::value_dump::{self, InvalidDump};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;

@@ -1,7 +1,7 @@
 //! Missed deletions: keys that are absent after a command that would have deleted or replaced them.
 //!
 //! After a failover, the former owner of a slot may return with an old copy of its keys. If a client has deleted a
-//! key that only the old copy has, the key must not come back. [`crate::store::migration::removals`] has the
+//! key that only the old copy has, the key must not come back. [`crate::store::transfer::removals`] has the
 //! details.
 //!
 //! Key specs do not tell GETDEL from LPOP, or a past expiration from a future one. So these handlers record the key

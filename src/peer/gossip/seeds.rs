@@ -22,8 +22,8 @@ use crate::base::limits::{
     PEER_LOG_PERIOD_MS, SEED_ADDRESSES_MAX, SEEDS_BACKOFF_MS, SEEDS_JOINED_MS, SEEDS_JOINING_MS, SEEDS_MAX,
     SEEDS_RESOLVE_MS,
 };
+use crate::client::dns::new_resolver;
 use crate::peer::transport::net::BoxFuture;
-use crate::remote::dns::new_resolver;
 
 /// An entry of `cluster-seeds`.
 #[derive(Clone, Debug, PartialEq, Eq)]

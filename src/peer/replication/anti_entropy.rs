@@ -17,7 +17,7 @@ use crate::peer::node::Node;
 use crate::peer::replication::checksum::{checksums, digest_seed};
 use crate::peer::replication::streams::Process;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
-use crate::store::migration::dirty_keys::MIGRATION_DB;
+use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// Time between two comparisons.
 const PERIOD_MS: u64 = 1_000;

@@ -7,7 +7,7 @@
 //! change    slot (2 bytes) · length (4) · records
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
-//! [`crate::store::migration::wire`]. The field for the slot has room for the other
+//! [`crate::store::transfer::record`]. The field for the slot has room for the other
 //! [units](crate::base::slot::UNITS_MAX), whose records name their keys like all others.
 //!
 //! The changes of a long block are split into several parts. A replica accepts a split at any byte. It joins the parts of

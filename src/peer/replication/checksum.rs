@@ -8,8 +8,8 @@ use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{LOCK_WAIT, yield_to_others};
-use crate::store::migration::dirty_keys::MIGRATION_DB;
-use crate::store::replication::digest::SlotChecksum;
+use crate::store::transfer::digest::SlotChecksum;
+use crate::store::transfer::dirty_keys::MIGRATION_DB;
 use crate::store::value::digest::of_bytes;
 
 /// Seed of the digests that a primary asks for. It differs between processes, so no collision lasts.

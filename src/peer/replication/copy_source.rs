@@ -21,8 +21,8 @@ use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::replication::streams::Process;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
-use crate::store::migration::export::SlotExport;
-use crate::store::migration::send_buffer::SendBuffer;
+use crate::store::transfer::export::SlotExport;
+use crate::store::transfer::send_buffer::SendBuffer;
 
 /// Timeout of a message.
 const RESPONSE_TIMEOUT_MS: u64 = 10_000;

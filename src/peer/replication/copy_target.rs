@@ -10,7 +10,7 @@ use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::index::ScanPosition;
-use crate::store::migration::import::SlotImport;
+use crate::store::transfer::import::SlotImport;
 
 /// Steps of one response with old keys: about 1,000 keys.
 const LIST_STEPS_MAX: usize = 64;

@@ -34,7 +34,7 @@ use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{run_blocking, wait_for_shards, yield_to_others};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::peer_error::PeerError;
-use crate::store::migration::import::{ImportError, SlotImport};
+use crate::store::transfer::import::{ImportError, SlotImport};
 
 /// Bytes that a primary may send before they are applied. One message may exceed them.
 const CREDIT_BYTES: usize = 4 * 1024 * 1024;

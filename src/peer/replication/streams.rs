@@ -15,7 +15,7 @@ use crate::hub::Hub;
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
-use crate::store::replication::log::SealCost;
+use crate::store::transfer::log::SealCost;
 
 /// A stream without a response for this long is opened again, because messages were lost.
 const RESPONSE_TIMEOUT_MS: u64 = 1_000;

@@ -11,7 +11,7 @@ use crate::cluster::bootstrap;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{ChangeResult, SlotTable, TableChange, TableVersion};
 use crate::hub::pubsub::forward::Scope;
-use crate::store::replication::digest::KeyDigest;
+use crate::store::transfer::digest::KeyDigest;
 
 /// First byte of an RPC message. Gossip messages have another one.
 const MESSAGE_TAG: u8 = b'N';

@@ -32,7 +32,7 @@ use crate::cluster::slot_table::{SlotRange, SlotTable};
 use crate::hub::Hub;
 use crate::peer::slots::client_notices::SlotLossNotifier;
 use crate::peer::slots::copies::Copies;
-use crate::store::migration::slots::PURGED_PER_STEP;
+use crate::store::transfer::slots::PURGED_PER_STEP;
 
 /// Maximum number of empty slots in one purge step.
 const DIRTY_SLOTS_PER_STEP: usize = 256;

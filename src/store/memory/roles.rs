@@ -23,8 +23,8 @@
 use std::sync::atomic::Ordering;
 
 use crate::store::keyspace::Keyspace;
-use crate::store::migration::dirty_keys::MIGRATION_DB;
 use crate::store::shard::Shard;
+use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// The excess that a node with copies tolerates: the limit divided by this.
 const TOLERATED_SHARE: i64 = 64;

@@ -1,8 +1,8 @@
 //! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration,
 //! replication and snapshots.
 //!
-//! Migrations record dirty keys ([`crate::store::migration::dirty_keys`]), an interim owner records removals
-//! ([`crate::store::migration::removals`]), and slots that are being imported stay hidden until this node owns
+//! Migrations record dirty keys ([`crate::store::transfer::dirty_keys`]), an interim owner records removals
+//! ([`crate::store::transfer::removals`]), and slots that are being imported stay hidden until this node owns
 //! them. All of this hangs on one pointer in [`crate::store::db::Db`]. It is null if there are no observers, so a
 //! change then costs a single test.
 //!
@@ -17,13 +17,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ahash::RandomState;
 
-use crate::store::migration::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
-use crate::store::migration::removals::Removals;
+use crate::store::capture::open_slot::OpenSlot;
 use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::store::observe::invalidation::ModifiedKeys;
-use crate::store::replication::log::ReplicationLog;
-use crate::store::snapshot::open_slot::OpenSlot;
+use crate::store::transfer::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
+use crate::store::transfer::log::ReplicationLog;
+use crate::store::transfer::removals::Removals;
 
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
@@ -81,7 +81,7 @@ pub(in crate::store) struct Observers {
     pub(in crate::store) log: Option<Box<ReplicationLog>>,
     /// The slot that a snapshot has saved in part.
     pub(in crate::store) open_slot: Option<Box<OpenSlot>>,
-    /// `None` unless a Redis replicates this server ([`crate::store::snapshot::changed_keys`]).
+    /// `None` unless a Redis replicates this server ([`crate::store::capture::changed_keys`]).
     pub(in crate::store) changed_keys: Option<Box<DirtyKeys>>,
 }
 

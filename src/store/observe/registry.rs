@@ -8,13 +8,13 @@ use crate::base::slot::{Slot, slot_of};
 use crate::store::db::Db;
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
-use crate::store::migration::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MIGRATION_DB};
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::observe::observers::{
     DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, RECORDS_REMOVALS,
 };
 use crate::store::shard::Shard;
+use crate::store::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MIGRATION_DB};
 
 impl Db {
     fn observers_mut(&mut self) -> &mut Observers {
@@ -247,7 +247,7 @@ impl Db {
     }
 
     /// Begins to record the dirty keys of slots (numbered within the shard). `None` if a slot is already recorded,
-    /// or if [`crate::store::migration::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
+    /// or if [`crate::store::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
     pub fn open_dirty_keys(&mut self, slots: impl Iterator<Item = u32> + Clone) -> Option<DirtyKeysId> {
         let slot_count = self.shard_map.slots_per_shard();
         let observers = self.observers_mut();
@@ -546,7 +546,7 @@ impl Shard {
 
 impl Keyspace {
     /// Records from now on which keys of an empty slot are removed, or deleted while absent, because another node has
-    /// an old copy of the slot ([`crate::store::migration::removals`]). Call it before the slot is served.
+    /// an old copy of the slot ([`crate::store::transfer::removals`]). Call it before the slot is served.
     pub fn record_removals(&self, slot: Slot) {
         let mut shard = self.lock(self.shard_map().shard_of(slot));
         shard.db(MIGRATION_DB).record_removals(self.shard_map().slot_in_shard(slot));

@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
-use larder::remote::connection::fields_of;
+use larder::client::connection::fields_of;
 
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, ClusterClient};

@@ -2,7 +2,7 @@
 
 use larder::config::Config;
 use larder::resp::args::OwnedArgs;
-use larder::store::replication::digest::SlotChecksum;
+use larder::store::transfer::digest::SlotChecksum;
 
 use crate::support::embedded::EmbeddedServer;
 

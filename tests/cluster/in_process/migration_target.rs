@@ -18,8 +18,8 @@ use larder::peer::replication::copy_target::IncomingCopy;
 use larder::peer::rpc::message::{CopyRequest, RpcResponse};
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::store::db::{ExpiryUpdate, NewString};
-use larder::store::migration::export::SlotExport;
-use larder::store::migration::send_buffer::SendBuffer;
+use larder::store::transfer::export::SlotExport;
+use larder::store::transfer::send_buffer::SendBuffer;
 use tokio::runtime::Builder;
 
 const NOW_MS: u64 = 1_790_000_000_000;

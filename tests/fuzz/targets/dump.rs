@@ -3,7 +3,7 @@
 //! No input may cause a panic. An accepted value can be written in both formats and read again with the same
 //! type. In our own format its size stays the same.
 
-use larder::dump::value_dump;
+use larder::rdb::value_dump;
 use larder::store::value::rdb::{self, Dialect};
 use larder::store::value::{Thresholds, Value, hll};
 

@@ -7,8 +7,8 @@ use larder::base::slot::slot_of;
 use larder::store::eviction::policy::Policy;
 use larder::store::key::ShardMap;
 use larder::store::keyspace::Keyspace;
-use larder::store::migration::import::SlotImport;
-use larder::store::migration::wire::Record;
+use larder::store::transfer::import::SlotImport;
+use larder::store::transfer::record::Record;
 use std::sync::OnceLock;
 
 const NOW_MS: u64 = 1_800_000_000_000;

@@ -3,9 +3,9 @@
 //! No input may cause a panic. The items of a batch can be parsed again, and a value that decodes can be encoded.
 
 use larder::cluster::saved_node::SavedNode;
-use larder::snapshot::item::Item;
-use larder::snapshot::reader::{Batch, BatchReader};
-use larder::snapshot::section::{self, SectionReader};
+use larder::rdb::item::Item;
+use larder::rdb::reader::{Batch, BatchReader};
+use larder::rdb::section::{self, SectionReader};
 use larder::store::value::Thresholds;
 use larder::store::value::rdb::{self, Dialect};
 

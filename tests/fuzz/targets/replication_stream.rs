@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use larder::import::copier::Copier;
-use larder::import::source::{KeyReader, StreamPosition};
-use larder::import::stream::{CommandStream, StreamUnit};
-use larder::import::target::{ImportTarget, Request};
-use larder::remote::endpoint::{Endpoint, ServerTarget};
+use larder::client::endpoint::{Endpoint, ServerTarget};
+use larder::persistence::redis::follow::copier::Copier;
+use larder::persistence::redis::follow::source::{KeyReader, StreamPosition};
+use larder::persistence::redis::follow::stream::{CommandStream, StreamUnit};
+use larder::persistence::redis::follow::target::{ImportTarget, Request};
 use redis_protocol::resp2::types::OwnedFrame;
 
 /// A cluster that checks the form of each request, and replies 0.

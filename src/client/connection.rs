@@ -1,0 +1,161 @@
+//! Blocking connection to a server. Each step has a timeout and replies have a size limit. It never retries.
+
+use std::collections::HashMap;
+use std::io::{self, Read};
+use std::time::Duration;
+
+use redis_protocol::resp2::decode::decode;
+use redis_protocol::resp2::types::OwnedFrame;
+
+use crate::client::endpoint::{ByteStream, ServerTarget};
+use crate::resp::args::OwnedArgs;
+use crate::resp::reply_framing::{ReplyFramer, is_nesting_within};
+
+/// Maximum size of a reply: the DUMP of the largest value that RESTORE accepts by default, and some more.
+const REPLY_BYTES_MAX: usize = 513 * 1024 * 1024;
+const READ_BYTES: usize = 64 * 1024;
+/// Maximum nesting of a reply, since `redis-protocol` decodes recursively. Redis's replies stay below ten levels.
+const REPLY_LEVELS_MAX: usize = 16;
+const INVALID_REPLY: &str = "invalid reply: is this a Redis-protocol port?";
+
+/// Values of `field:value` lines, by field.
+pub type Fields = HashMap<String, String>;
+
+/// A blocking connection to a client port. As a reader, it gives the bytes after the last reply.
+pub struct ServerConnection {
+    stream: Box<dyn ByteStream>,
+    received: Vec<u8>,
+    /// Bytes of `received` that were used.
+    used: usize,
+}
+
+impl ServerConnection {
+    /// Connects, and authenticates if there is a password. The error is one line for the user, as for all methods.
+    pub fn open(target: &ServerTarget) -> Result<Self, String> {
+        let mut link =
+            Self { stream: target.endpoint.connect(target.timeout)?, received: Vec::new(), used: 0 };
+        if !target.password.is_empty() {
+            let words = ["AUTH", &target.user, &target.password];
+            let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
+            link.call(&words).map_err(|why| format!("authentication failed: {why}"))?;
+        }
+        Ok(link)
+    }
+
+    /// Sends a command and reads its reply. An error reply becomes an `Err`.
+    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<OwnedFrame, String> {
+        self.send_command(words)?;
+        match self.reply()? {
+            OwnedFrame::Error(line) => Err(line),
+            frame => Ok(frame),
+        }
+    }
+
+    /// [`call`](Self::call) for a command that replies with text.
+    pub fn call_text(&mut self, words: &[&str]) -> Result<String, String> {
+        text_of(&self.call(words)?).ok_or_else(|| String::from("unexpected reply type from the server"))
+    }
+
+    /// [`call`](Self::call) for a command that replies with `field:value` lines.
+    pub fn call_fields(&mut self, words: &[&str]) -> Result<Fields, String> {
+        self.call_text(words).map(|text| fields_of(&text))
+    }
+
+    /// Sends a command without reading a reply.
+    pub fn send_command<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<(), String> {
+        let mut request = Vec::new();
+        OwnedArgs::from_slices(words).as_args().encode_into(&mut request);
+        self.send(&request)
+    }
+
+    /// Sends encoded requests.
+    pub fn send(&mut self, requests: &[u8]) -> Result<(), String> {
+        let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
+        sent.map_err(|error| format!("cannot send to the server: {error}"))
+    }
+
+    /// Reads the next reply, which may be an error reply.
+    pub fn reply(&mut self) -> Result<OwnedFrame, String> {
+        let mut framer = ReplyFramer::default();
+        loop {
+            let unused = &self.received[self.used..];
+            match framer.find_end(unused) {
+                Ok(Some(length)) => {
+                    self.used += length;
+                    return decode_reply(&unused[..length]).ok_or_else(|| String::from(INVALID_REPLY));
+                }
+                Ok(None) if unused.len() < REPLY_BYTES_MAX => {}
+                Ok(None) => return Err(format!("the reply exceeds {REPLY_BYTES_MAX} bytes")),
+                Err(_) => return Err(String::from(INVALID_REPLY)),
+            }
+            self.received.drain(..std::mem::take(&mut self.used));
+            let before = self.received.len();
+            self.received.resize(before + READ_BYTES, 0);
+            let read = self.stream.read(&mut self.received[before..]);
+            self.received.truncate(before + *read.as_ref().unwrap_or(&0));
+            match read {
+                Ok(0) => return Err(String::from("the server closed the connection")),
+                Err(error) if error.kind() != io::ErrorKind::Interrupted => {
+                    return Err(format!("no reply from the server: {error}"));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Makes these bytes the next ones to be read.
+    pub fn unread(&mut self, bytes: Vec<u8>) {
+        self.received.splice(..std::mem::take(&mut self.used), bytes);
+    }
+
+    /// Sets the time after which a read fails.
+    pub fn limit_reads(&self, timeout: Duration) -> Result<(), String> {
+        self.stream.limit_reads(timeout).map_err(|error| error.to_string())
+    }
+}
+
+impl Read for ServerConnection {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &self.received[self.used..] {
+            [] => self.stream.read(buffer),
+            mut unused => unused.read(buffer).inspect(|read| self.used += read),
+        }
+    }
+}
+
+/// The `field:value` lines of a text, as of INFO.
+pub fn fields_of(text: &str) -> Fields {
+    let pairs = text.lines().filter_map(|line| line.trim_end().split_once(':'));
+    pairs.map(|(field, value)| (field.to_owned(), value.to_owned())).collect()
+}
+
+/// Decodes a complete RESP2 reply. Returns `None` if it is invalid or nested too deeply.
+pub fn decode_reply(reply: &[u8]) -> Option<OwnedFrame> {
+    is_nesting_within(reply, REPLY_LEVELS_MAX).then_some(())?;
+    decode(reply).ok().flatten().map(|(frame, _)| frame)
+}
+
+/// The text of a string reply; `None` for other types.
+pub fn text_of(frame: &OwnedFrame) -> Option<String> {
+    match frame {
+        OwnedFrame::SimpleString(text) | OwnedFrame::BulkString(text) => {
+            Some(String::from_utf8_lossy(text).into_owned())
+        }
+        OwnedFrame::Integer(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{REPLY_LEVELS_MAX, decode_reply};
+    use redis_protocol::resp2::types::OwnedFrame;
+
+    #[test]
+    fn deeply_nested_replies_are_rejected() {
+        let nested = |levels: usize| [b"*1\r\n".repeat(levels), b":1\r\n".to_vec()].concat();
+        assert_eq!(decode_reply(&nested(1)), Some(OwnedFrame::Array(vec![OwnedFrame::Integer(1)])));
+        assert!(decode_reply(&nested(REPLY_LEVELS_MAX)).is_some());
+        assert_eq!(decode_reply(&nested(REPLY_LEVELS_MAX + 1)), None);
+    }
+}

@@ -1,0 +1,230 @@
+//! The address of a server with its credentials, and the socket to it.
+
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use crate::client::dns::resolve_blocking;
+use crate::config::tls::{TlsFiles, provider};
+
+const DEFAULT_PORT: u16 = 6379;
+
+/// Address of a server's client port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Endpoint {
+    /// Host name or address, and port.
+    Tcp(String, u16),
+    /// The same with TLS. The certificate must be signed by an authority of the system, or of `SSL_CERT_FILE`.
+    Tls(String, u16),
+    /// TLS to a node, with the authority and the certificate of the `tls-` parameters.
+    NodeTls(String, u16, Arc<TlsFiles>),
+    Unix(PathBuf),
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(host, port) | Self::Tls(host, port) | Self::NodeTls(host, port, _) => {
+                write!(f, "{host}:{port}")
+            }
+            Self::Unix(path) => path.display().fmt(f),
+        }
+    }
+}
+
+/// Endpoint, credentials and timeout for a connection to a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServerTarget {
+    pub endpoint: Endpoint,
+    /// Empty for the default user.
+    pub user: String,
+    /// Empty for none.
+    pub password: String,
+    /// Limit for each step: connecting, each write, each read.
+    pub timeout: Duration,
+}
+
+impl ServerTarget {
+    /// Parses `redis://[[user]:password@]host[:port][/database]`, or the same with `rediss://` for TLS. Returns the
+    /// database, too.
+    ///
+    /// # Errors
+    /// The expected form. The text never repeats the password.
+    pub fn from_url(url: &str, timeout: Duration) -> Result<(Self, Option<u64>), String> {
+        const FORM: &str = "expected a URL such as redis://user:password@host:6379/0";
+        let (scheme, rest) = url.split_once("://").ok_or(FORM)?;
+        let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
+        let (address, db) = rest.split_once('/').unwrap_or((rest, ""));
+        let (host, port) = match address.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
+            Some((host, port)) => (host, port.parse().map_err(|_| FORM)?),
+            None => (address, DEFAULT_PORT),
+        };
+        let host =
+            Some(host.trim_matches(['[', ']']).to_owned()).filter(|host| !host.is_empty()).ok_or(FORM)?;
+        let endpoint = match scheme {
+            "redis" | "valkey" => Endpoint::Tcp(host, port),
+            "rediss" | "valkeys" => Endpoint::Tls(host, port),
+            _ => return Err(FORM.to_owned()),
+        };
+        let db = (!db.is_empty()).then(|| db.parse()).transpose().map_err(|_| FORM)?;
+        let user = unescape(user).ok_or(FORM)?;
+        let password = unescape(password).ok_or(FORM)?;
+        Ok((Self { endpoint, user, password, timeout }, db))
+    }
+
+    /// The same credentials and transport for another node. An empty host stands for this one's.
+    pub fn at(&self, host: &str, port: u16) -> Self {
+        let or_own = |own: &str| if host.is_empty() { own } else { host }.to_owned();
+        let endpoint = match &self.endpoint {
+            Endpoint::Tls(own, _) => Endpoint::Tls(or_own(own), port),
+            Endpoint::NodeTls(own, _, files) => Endpoint::NodeTls(or_own(own), port, Arc::clone(files)),
+            Endpoint::Tcp(own, _) => Endpoint::Tcp(or_own(own), port),
+            Endpoint::Unix(_) => Endpoint::Tcp(or_own("127.0.0.1"), port),
+        };
+        Self { endpoint, ..self.clone() }
+    }
+}
+
+/// Decodes `%40` and the like.
+fn unescape(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+/// A blocking socket.
+pub trait ByteStream: Read + Write + Send {
+    /// Sets the time after which a read fails.
+    ///
+    /// # Errors
+    /// Those of the system.
+    fn limit_reads(&self, timeout: Duration) -> io::Result<()>;
+}
+
+impl ByteStream for TcpStream {
+    fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
+        self.set_read_timeout(Some(timeout))
+    }
+}
+
+impl ByteStream for UnixStream {
+    fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
+        self.set_read_timeout(Some(timeout))
+    }
+}
+
+impl ByteStream for StreamOwned<ClientConnection, TcpStream> {
+    fn limit_reads(&self, timeout: Duration) -> io::Result<()> {
+        self.sock.limit_reads(timeout)
+    }
+}
+
+impl Endpoint {
+    /// Connects. Each step of the socket fails after `timeout`.
+    ///
+    /// # Errors
+    /// One line for the user.
+    pub fn connect(&self, timeout: Duration) -> Result<Box<dyn ByteStream>, String> {
+        let stream: io::Result<Box<dyn ByteStream>> = match self {
+            Self::Tcp(host, port) => connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _),
+            Self::Tls(host, port) => {
+                let advice = |why| {
+                    io::Error::other(format!("{why}; SSL_CERT_FILE names the file of a private authority"))
+                };
+                connect_tcp(host, *port, timeout)
+                    .and_then(|stream| start_tls(host, stream, system_config()?).map_err(advice))
+            }
+            Self::NodeTls(host, port, files) => {
+                let config = files.client_config()?;
+                connect_tcp(host, *port, timeout).and_then(|stream| start_tls(host, stream, config))
+            }
+            Self::Unix(path) => UnixStream::connect(path)
+                .and_then(|stream| stream.set_write_timeout(Some(timeout)).map(|()| Box::new(stream) as _)),
+        };
+        let stream = stream.and_then(|stream| stream.limit_reads(timeout).map(|()| stream));
+        stream.map_err(|error| format!("cannot connect to {self}: {error}"))
+    }
+}
+
+fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
+    let mut stream = Err(io::Error::other("no address"));
+    for address in resolve_blocking(host).map_err(io::Error::other)? {
+        stream = stream.or_else(|_| TcpStream::connect_timeout(&SocketAddr::new(address, port), timeout));
+    }
+    let stream = stream?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
+    Ok(stream)
+}
+
+/// Trusts the authorities of the system.
+fn system_config() -> io::Result<Arc<ClientConfig>> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    Ok(Arc::new(builder.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth()))
+}
+
+fn start_tls(
+    host: &str,
+    mut stream: TcpStream,
+    config: Arc<ClientConfig>,
+) -> io::Result<Box<dyn ByteStream>> {
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
+    session.complete_io(&mut stream)?;
+    Ok(Box::new(StreamOwned::new(session, stream)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Endpoint, ServerTarget};
+
+    fn parse(url: &str) -> Option<(Endpoint, String, String, Option<u64>)> {
+        let (target, db) = ServerTarget::from_url(url, Duration::ZERO).ok()?;
+        Some((target.endpoint, target.user, target.password, db))
+    }
+
+    #[test]
+    fn urls_are_parsed_as_by_redis_cli() {
+        let text = str::to_owned;
+        assert_eq!(
+            parse("redis://cache"),
+            Some((Endpoint::Tcp(text("cache"), 6379), text(""), text(""), None))
+        );
+        assert_eq!(
+            parse("rediss://ann:p%40s:s@[::1]:7/2"),
+            Some((Endpoint::Tls(text("::1"), 7), text("ann"), text("p@s:s"), Some(2)))
+        );
+        assert_eq!(
+            parse("redis://secret@[::1]/"),
+            Some((Endpoint::Tcp(text("::1"), 6379), text(""), text("secret"), None))
+        );
+        for url in [
+            "cache:6379",
+            "http://cache",
+            "redis://",
+            "redis://cache:x",
+            "redis://cache/x",
+            "redis://:%4@cache",
+        ] {
+            assert_eq!(parse(url), None, "{url}");
+        }
+    }
+}

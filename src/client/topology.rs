@@ -1,0 +1,65 @@
+//! The primaries of a cluster with their slots, by CLUSTER SLOTS. A single server counts as one primary of all slots.
+
+use redis_protocol::resp2::types::OwnedFrame;
+
+use crate::base::slot::SLOT_COUNT;
+use crate::client::connection::{ServerConnection, text_of};
+use crate::client::endpoint::ServerTarget;
+
+/// The nodes that own slots.
+#[derive(Clone, Debug)]
+pub struct Topology {
+    pub is_cluster: bool,
+    /// Never empty.
+    pub primaries: Vec<ServerTarget>,
+    /// For each slot the index of its primary; 0 for a slot without an owner, which that node will refuse.
+    pub owners: Vec<usize>,
+}
+
+impl Topology {
+    /// Asks the first of the `seeds` that answers.
+    ///
+    /// # Errors
+    /// That of the last seed.
+    pub fn discover(seeds: &[ServerTarget]) -> Result<Self, String> {
+        let mut found = Err("no server is named".to_owned());
+        for seed in seeds {
+            found = found.or_else(|_| Self::ask(seed));
+        }
+        found
+    }
+
+    fn ask(seed: &ServerTarget) -> Result<Self, String> {
+        let mut link = ServerConnection::open(seed)?;
+        let is_cluster =
+            link.call_fields(&["INFO", "cluster"])?.get("cluster_enabled").is_some_and(|on| on == "1");
+        let mut topology = Self { is_cluster, primaries: Vec::new(), owners: vec![0; SLOT_COUNT] };
+        if !is_cluster {
+            topology.primaries.push(seed.clone());
+            return Ok(topology);
+        }
+        if let OwnedFrame::Array(ranges) = link.call(&["CLUSTER", "SLOTS"])? {
+            let added = ranges.iter().try_for_each(|range| topology.add_range(seed, range));
+            added.ok_or("invalid reply to CLUSTER SLOTS")?;
+        }
+        if topology.primaries.is_empty() {
+            Err(format!("{} knows no owner of any slot", seed.endpoint))
+        } else {
+            Ok(topology)
+        }
+    }
+
+    fn add_range(&mut self, seed: &ServerTarget, range: &OwnedFrame) -> Option<()> {
+        use OwnedFrame::{Array, Integer};
+        let Array(range) = range else { return None };
+        let [Integer(start), Integer(end), Array(primary), ..] = &range[..] else { return None };
+        let [host, Integer(port), ..] = &primary[..] else { return None };
+        let primary = seed.at(&text_of(host).unwrap_or_default(), u16::try_from(*port).ok()?);
+        let index = self.primaries.iter().position(|known| *known == primary).unwrap_or(self.primaries.len());
+        self.owners.get_mut(usize::try_from(*start).ok()?..=usize::try_from(*end).ok()?)?.fill(index);
+        if index == self.primaries.len() {
+            self.primaries.push(primary);
+        }
+        Some(())
+    }
+}

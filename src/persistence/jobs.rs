@@ -1,0 +1,180 @@
+//! Starts the work that `hub::persistence` requests, each on a thread of its own: snapshots in `dir`, snapshots for
+//! clients, and the replication of a Redis. It also checks the conditions of `save`, and prepares an upgrade.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use tracing::{error, info, warn};
+
+use crate::hub::Hub;
+use crate::hub::persistence::{PrimaryLink, Restriction, SavePace};
+use crate::hub::shutdown_signal::ShutdownMode;
+use crate::persistence::file;
+use crate::persistence::redis::follow::local;
+use crate::persistence::redis::serve;
+use crate::persistence::save::SaveOptions;
+use crate::persistence::upgrade::Program;
+
+/// Longest time between two checks.
+const CHECK: Duration = Duration::from_millis(100);
+/// Pause after a failed snapshot before `save` starts another, as in Redis.
+const RETRY_MS: u64 = 5_000;
+
+/// The thread that starts the work.
+pub struct Jobs {
+    hub: Arc<Hub>,
+    is_stopping: Arc<AtomicBool>,
+    thread: JoinHandle<()>,
+}
+
+/// The threads that it has started.
+struct Jobs {
+    hub: Arc<Hub>,
+    is_stopping: Arc<AtomicBool>,
+    program: Program,
+    save: Option<JoinHandle<()>>,
+    replication: Option<(JoinHandle<()>, Arc<PrimaryLink>)>,
+    senders: Vec<JoinHandle<()>>,
+}
+
+impl Jobs {
+    /// # Errors
+    /// The thread cannot start.
+    pub fn start(hub: &Arc<Hub>, program: Program) -> Result<Self, String> {
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let jobs = Jobs {
+            hub: Arc::clone(hub),
+            is_stopping: Arc::clone(&is_stopping),
+            program,
+            save: None,
+            replication: None,
+            senders: Vec::new(),
+        };
+        let thread =
+            spawn("larder-persist", move || jobs.run()).ok_or("cannot start the thread for snapshots")?;
+        Ok(Self { hub: Arc::clone(hub), is_stopping, thread })
+    }
+
+    /// Cancels all work, and waits for its end.
+    pub fn stop(self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.hub.persistence.notify();
+        // A panic has been printed.
+        let _ = self.thread.join();
+    }
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
+    let spawned = thread::Builder::new().name(name.to_owned()).spawn(work);
+    spawned.inspect_err(|error| error!("cannot start a thread: {error}")).ok()
+}
+
+impl Jobs {
+    fn run(mut self) {
+        while !self.is_stopping.load(Ordering::Acquire) {
+            self.start_save();
+            self.start_senders();
+            self.start_replication();
+            self.start_upgrade();
+            self.hub.persistence.wait_for_request(CHECK);
+        }
+        let replication = self.replication.map(|(thread, link)| {
+            link.progress.is_cancelled.store(true, Ordering::Release);
+            thread
+        });
+        // A panic has been printed.
+        for thread in self.save.into_iter().chain(self.senders).chain(replication) {
+            thread.join();
+        }
+    }
+
+    /// Whether the conditions of `save` ask for a snapshot. After FLUSHALL they do at once, so that a crash does not bring
+    /// the keys back.
+    fn needs_snapshot(&self, now_ms: u64) -> bool {
+        let config = self.hub.config.load();
+        let save = self.hub.persistence.status().save.clone();
+        let is_resting = save.error.is_some()
+            && save.last_attempt.is_some_and(|(_, ended_ms)| now_ms < ended_ms + RETRY_MS);
+        if config.save.0.is_empty() || is_resting || self.hub.persistence.has(Restriction::Loading) {
+            return false;
+        }
+        let seconds = now_ms.saturating_sub(save.succeeded_ms.max(self.hub.process.started_ms)) / 1000;
+        save.is_flushed
+            || config.save.is_reached(seconds, self.hub.stats.changes().saturating_sub(save.saved_changes))
+    }
+
+    fn start_save(&mut self) {
+        let Some(path) = self.hub.config.load().snapshot_path() else {
+            return;
+        };
+        let now_ms = self.hub.clock.wall_ms();
+        if self.save.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return;
+        }
+        if self.needs_snapshot(now_ms) {
+            self.hub.persistence.request_save(SavePace::Jobs, now_ms);
+        }
+        let Some((_, pace)) = self.hub.persistence.status().save.running else { return };
+        let hub = Arc::clone(&self.hub);
+        let is_stopping = Arc::clone(&self.is_stopping);
+        self.save = spawn("larder-save", move || {
+            let progress = |keys| {
+                hub.persistence.status().save.saved_keys = keys;
+                // A snapshot of a primary that is half loaded must not replace a complete one.
+                let must_end =
+                    is_stopping.load(Ordering::Acquire) || hub.persistence.has(Restriction::Loading);
+                if must_end { Err(io::Error::other("the server is stopping or loading")) } else { Ok(()) }
+            };
+            let saved = file::save(&hub, &path, SaveOptions { pace, node: None, progress: &progress });
+            saved.unwrap_or_else(|reason| error!("{reason}"));
+        });
+    }
+
+    fn start_senders(&mut self) {
+        self.senders.retain(|thread| !thread.is_finished());
+        let receivers = self.hub.persistence.status().receivers.clone();
+        for receiver in receivers.into_iter().filter(|receiver| !receiver.is_served.load(Ordering::Relaxed)) {
+            let hub = Arc::clone(&self.hub);
+            let is_stopping = Arc::clone(&self.is_stopping);
+            let served = Arc::clone(&receiver);
+            let thread = spawn("larder-sync", move || serve::send_snapshot(&hub, &served, &is_stopping));
+            receiver.is_served.store(thread.is_some(), Ordering::Relaxed);
+            self.senders.extend(thread);
+        }
+    }
+
+    /// Starts the replication of a new primary, after that of the last one has ended.
+    fn start_replication(&mut self) {
+        let Some(link) = self.hub.persistence.status().primary.clone() else { return };
+        if self
+            .replication
+            .as_ref()
+            .is_some_and(|(thread, known)| Arc::ptr_eq(known, &link) || !thread.is_finished())
+        {
+            return;
+        }
+        let hub = Arc::clone(&self.hub);
+        let followed = Arc::clone(&link);
+        self.replication =
+            spawn("larder-replica", move || local::replicate(&hub, &followed)).map(|thread| (thread, link));
+    }
+
+    fn start_upgrade(&self) {
+        if !std::mem::take(&mut self.hub.persistence.status().is_upgrade_requested) {
+            return;
+        }
+        let plan = self.program.plan_upgrade(&self.hub);
+        self.hub.persistence.status().upgrade = Some(plan.clone().map(|(_, words)| words));
+        match plan {
+            Ok((ending, words)) => {
+                info!("{words}");
+                self.hub.persistence.status().ending = ending;
+                self.hub.shutdown_signal.request(ShutdownMode::Graceful, "upgrade");
+            }
+            Err(reason) => warn!("no upgrade: {reason}"),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! REPLICAOF: an import into this server. Clients get LOADING while it receives a snapshot.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use redis_protocol::resp2::types::OwnedFrame;
+
+use crate::client::connection::decode_reply;
+use crate::client::endpoint::{Endpoint, ServerTarget};
+use crate::command::import_client::ImportClient;
+use crate::hub::Hub;
+use crate::hub::persistence::{ImportPhase, PrimaryLink, Restriction};
+use crate::persistence::redis::follow::copier::Copier;
+use crate::persistence::redis::follow::stages::{FollowOptions, follow};
+use crate::persistence::redis::follow::target::{ImportTarget, Request};
+use crate::resp::args::OwnedArgs;
+
+/// Limit for each step with the primary. A shutdown waits for the current one.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct LocalTarget<'a> {
+    hub: &'a Hub,
+    link: &'a PrimaryLink,
+    client: ImportClient,
+    is_loading: bool,
+}
+
+/// Replicates a primary until its link is cancelled, or the import fails.
+pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
+    let endpoint = Endpoint::Tcp(link.host.clone(), link.port);
+    // CONFIG SET may correct the credentials between two attempts.
+    let source = || {
+        let config = hub.config.load();
+        let user = config.masteruser.clone();
+        let password = config.masterauth.expose().to_owned();
+        ServerTarget { endpoint: endpoint.clone(), user, password, timeout: STEP_TIMEOUT }
+    };
+    let report = |line: &str| tracing::info!("replication of {endpoint}: {line}");
+    let options = FollowOptions {
+        source: &source,
+        port: Some(hub.config.load().port),
+        attempts: u64::MAX,
+        report: &report,
+    };
+    let target = LocalTarget { hub, link, client: ImportClient::new(Arc::clone(hub)), is_loading: false };
+    let mut copier = Copier::new(target, None, true);
+    match follow(&options, &mut copier, &link.progress, &hub.clock) {
+        Err(reason) if !link.progress.is_cancelled.load(Ordering::Acquire) => {
+            tracing::error!("replication of {endpoint} has stopped: {reason}");
+            *link.progress.phase.lock() = ImportPhase::Failed(reason);
+        }
+        _ => report("ended"),
+    }
+    if copier.skipped().total() > 0 {
+        tracing::warn!("replication of {endpoint} has skipped keys: {}", copier.skipped());
+    }
+}
+
+impl ImportTarget for LocalTarget<'_> {
+    fn is_cluster(&self) -> bool {
+        false
+    }
+
+    fn databases(&self) -> u64 {
+        self.hub.config.load().databases
+    }
+
+    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
+        let mut run = |request: &Request| {
+            // After REPLICAOF NO ONE, clients write the same keys.
+            if self.link.progress.is_cancelled.load(Ordering::Acquire) {
+                return Err("the replication was cancelled".to_owned());
+            }
+            let replies = request
+                .commands
+                .iter()
+                .map(|command| self.client.run(request.db as usize, command.as_args()));
+            Ok(decode_reply(&replies.fold(Vec::new(), |_, reply| reply)).unwrap_or(OwnedFrame::Null))
+        };
+        requests.iter().map(&mut run).collect()
+    }
+
+    fn evicted_keys(&mut self) -> u64 {
+        self.hub.keyspace.removals().evicted
+    }
+
+    fn begin_snapshot(&mut self, _: bool) -> Result<(), String> {
+        let flush =
+            [&["FLUSHALL", "ASYNC"], &["FUNCTION", "FLUSH"]].map(|words| OwnedArgs::from_slices(words));
+        self.hub.persistence.begin_load(0, self.hub.clock.wall_ms());
+        self.is_loading = true;
+        self.run(&[Request { db: 0, slot: None, commands: flush.into(), is_repeatable: true }]).map(drop)
+    }
+
+    fn end_snapshot(&mut self) {
+        if std::mem::take(&mut self.is_loading) {
+            self.hub.persistence.set(Restriction::Loading, false);
+        }
+    }
+}
+
+impl Drop for LocalTarget<'_> {
+    /// At a shutdown the keys stay marked as incomplete, so that they replace no snapshot.
+    fn drop(&mut self) {
+        if self.hub.shutdown_signal.requested().is_none() {
+            self.end_snapshot();
+        }
+    }
+}

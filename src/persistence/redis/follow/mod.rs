@@ -1,0 +1,20 @@
+//! Copies the keys of a Redis or Valkey and follows its changes, as one of its replicas. `larder import` and
+//! REPLICAOF share all of it except the target.
+//!
+//! ```text
+//! stages   the stages of an import from one server, and its reconnects
+//! source   the replication protocol (PSYNC)
+//! stream   the commands and transactions after the snapshot
+//! copier   turns keys and commands of the source into requests for the target
+//! target   the interface of a target
+//! network  a server or cluster as the target
+//! local    this server as the target, for REPLICAOF
+//! ```
+
+pub mod copier;
+pub mod local;
+pub mod network;
+pub mod source;
+pub mod stages;
+pub mod stream;
+pub mod target;

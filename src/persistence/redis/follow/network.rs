@@ -1,0 +1,166 @@
+//! A server or cluster as the target of an import. Requests go to the owners of their slots, in one pipeline for each
+//! node.
+
+use std::thread;
+use std::time::Duration;
+
+use redis_protocol::resp2::types::OwnedFrame;
+
+use crate::client::connection::{ServerConnection, text_of};
+use crate::client::endpoint::ServerTarget;
+use crate::client::topology::Topology;
+use crate::persistence::redis::follow::target::{ImportTarget, Request};
+use crate::resp::args::OwnedArgs;
+
+/// Attempts of a request, and the pause between two. Together they outlast a failover.
+const ATTEMPTS: usize = 300;
+const RETRY: Duration = Duration::from_millis(100);
+/// Beginnings of errors after which another attempt may succeed. `LOST` stands for a broken connection.
+const TEMPORARY: [&str; 5] = ["MOVED", "CLUSTERDOWN", "TRYAGAIN", "LOADING", "LOST"];
+
+/// The connections to the primaries of the target.
+pub struct NetworkTarget {
+    seed: ServerTarget,
+    topology: Topology,
+    /// For each primary, with the selected database.
+    links: Vec<Option<(ServerConnection, u64)>>,
+    databases: u64,
+}
+
+impl NetworkTarget {
+    /// Connects to a server, or to any node of a cluster.
+    ///
+    /// # Errors
+    /// One line for the user.
+    pub fn open(seed: &ServerTarget) -> Result<Self, String> {
+        let topology = Topology::discover(std::slice::from_ref(seed))?;
+        let OwnedFrame::Array(pair) = ServerConnection::open(seed)?.call(&["CONFIG", "GET", "databases"])?
+        else {
+            return Err("invalid reply to CONFIG GET".to_owned());
+        };
+        let databases = pair.get(1).and_then(text_of).and_then(|count| count.parse().ok()).unwrap_or(1);
+        Ok(Self { seed: seed.clone(), links: Vec::new(), topology, databases })
+    }
+
+    /// Runs `with` on the connection to a primary. After an error the connection is dropped.
+    fn with_link<R>(
+        &mut self,
+        node: usize,
+        with: impl FnOnce(&mut ServerConnection, &mut u64) -> Result<R, String>,
+    ) -> Result<R, String> {
+        self.links.resize_with(self.topology.primaries.len(), || None);
+        let (mut link, mut db) = match self.links[node].take() {
+            Some(open) => open,
+            None => (ServerConnection::open(&self.topology.primaries[node])?, 0),
+        };
+        with(&mut link, &mut db).inspect(|_| self.links[node] = Some((link, db)))
+    }
+
+    /// Runs the requests with these numbers once, and stores their replies. An error of any node counts.
+    fn run_once(&mut self, requests: &[Request], numbers: &[usize], replies: &mut [OwnedFrame]) {
+        for number in numbers.iter() {
+            replies[*number] = OwnedFrame::Null;
+        }
+        for node in 0..self.topology.primaries.len() {
+            let is_own = |number: &usize| {
+                requests[*number]
+                    .slot
+                    .is_none_or(|slot| self.topology.owners[usize::from(slot.number())] == node)
+            };
+            let own: Vec<usize> = numbers.iter().copied().filter(is_own).collect();
+            let batch: Vec<&Request> = own.iter().map(|number| &requests[*number]).collect();
+            let received = if own.is_empty() {
+                Ok(Vec::new())
+            } else {
+                self.with_link(node, |link, db| exchange(link, db, &batch))
+            };
+            let received = received
+                .unwrap_or_else(|reason| vec![OwnedFrame::Error(format!("LOST {reason}")); own.len()]);
+            for (number, reply) in own.into_iter().zip(received) {
+                if !matches!(replies[number], OwnedFrame::Error(_)) {
+                    replies[number] = reply;
+                }
+            }
+        }
+    }
+
+    /// Reads the owners of the slots again. The next attempt shows if no node has answered.
+    fn refresh(&mut self) {
+        if let Ok(topology) =
+            Topology::discover(&[&self.topology.primaries[..], std::slice::from_ref(&self.seed)].concat())
+        {
+            self.topology = topology;
+            self.links = Vec::new();
+        }
+    }
+}
+
+/// Sends a pipeline, and returns the last reply of each request.
+fn exchange(
+    link: &mut ServerConnection,
+    db: &mut u64,
+    requests: &[&Request],
+) -> Result<Vec<OwnedFrame>, String> {
+    let mut pipeline = Vec::new();
+    let mut counts = Vec::new();
+    for request in requests {
+        let is_other_db = std::mem::replace(db, request.db) != request.db;
+        let select = is_other_db.then(|| OwnedArgs::from_slices(&["SELECT", &request.db.to_string()]));
+        for command in select.iter().chain(&request.commands) {
+            command.as_args().encode_into(&mut pipeline);
+        }
+        counts.push(usize::from(is_other_db) + request.commands.len());
+    }
+    link.send(&pipeline)?;
+    counts.into_iter().map(|count| (0..count).try_fold(OwnedFrame::Null, |_, _| link.reply())).collect()
+}
+
+fn temporary_error(reply: &OwnedFrame) -> Option<&str> {
+    let OwnedFrame::Error(text) = reply else { return None };
+    TEMPORARY.iter().any(|code| text.starts_with(code)).then_some(text)
+}
+
+impl ImportTarget for NetworkTarget {
+    fn is_cluster(&self) -> bool {
+        self.topology.is_cluster
+    }
+
+    fn databases(&self) -> u64 {
+        self.databases
+    }
+
+    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
+        let mut replies = vec![OwnedFrame::Null; requests.len()];
+        let mut open = Vec::from_iter(0..requests.len());
+        for _ in 0..ATTEMPTS {
+            self.run_once(requests, &open, &mut replies);
+            open.retain(|number| temporary_error(&replies[*number]).is_some());
+            if !open.is_empty() {
+                thread::sleep(RETRY);
+                self.refresh();
+            }
+            open.retain(|number| requests[*number].is_repeatable);
+            if open.is_empty() {
+                return Ok(replies);
+            }
+        }
+        let reason = temporary_error(&replies[open[0]]).unwrap_or_default();
+        Err(format!("the target does not accept keys: {}", reason.trim_start_matches("LOST ")))
+    }
+
+    fn evicted_keys(&mut self) -> u64 {
+        let nodes = 0..self.topology.primaries.len();
+        let of_node = |node| {
+            // A node that has left evicts no more, and the next request finds its successors.
+            let stats =
+                self.with_link(node, |link, _| link.call_fields(&["INFO", "stats"])).unwrap_or_default();
+            stats.get("evicted_keys").and_then(|count| count.parse::<u64>().ok()).unwrap_or(0)
+        };
+        nodes.map(of_node).sum()
+    }
+
+    fn begin_snapshot(&mut self, is_first: bool) -> Result<(), String> {
+        let advice = "the source no longer has the missed changes; raise its repl-backlog-size, flush the target and import again";
+        if is_first { Ok(()) } else { Err(advice.to_owned()) }
+    }
+}

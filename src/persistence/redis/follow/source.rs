@@ -1,0 +1,237 @@
+//! The source of an import: its replication protocol, and a second connection that reads single keys.
+//!
+//! The source is untrusted. A value or a command may have [`ITEM_MAX_BYTES`], and only one is held at a time.
+
+use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use redis_protocol::resp2::types::OwnedFrame;
+
+use crate::client::connection::ServerConnection;
+use crate::client::endpoint::ServerTarget;
+use crate::rdb::reader::{Batch, BatchReader};
+use crate::rdb::value_dump::FOOTER_BYTES;
+use crate::resp::args::{Args, OwnedArgs};
+
+/// Longest value or command. RESTORE accepts no more by default.
+pub const ITEM_MAX_BYTES: usize = 512 << 20;
+/// Time after which a read returns without bytes, so that the import can acknowledge and end.
+const POLL: Duration = Duration::from_millis(50);
+/// Polls without a byte after which the source counts as lost: `repl-timeout` of Redis.
+const SILENT_POLLS_MAX: u32 = 1200;
+const LINE_MAX_BYTES: usize = 1024;
+/// Length of the mark after a snapshot without a length.
+const END_MARK_BYTES: u64 = 40;
+
+/// A place in the replication stream of a source.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamPosition {
+    /// The source's replication ID.
+    pub id: String,
+    pub offset: u64,
+    /// The selected database.
+    pub db: u64,
+}
+
+/// A connection on which the source treats this process as its replica.
+pub struct ReplicationLink<'a> {
+    connection: ServerConnection,
+    is_cancelled: &'a AtomicBool,
+    silent_polls: u32,
+}
+
+impl<'a> ReplicationLink<'a> {
+    /// Connects and describes this replica. `port` is its own, if it has one.
+    ///
+    /// # Errors
+    /// One line for the operator, as for all methods.
+    pub fn open(
+        source: &ServerTarget,
+        port: Option<u16>,
+        is_cancelled: &'a AtomicBool,
+    ) -> Result<Self, String> {
+        let mut connection = ServerConnection::open(source)?;
+        connection.call(&["PING"])?;
+        // Older servers know none of these options. Valkey 9 sends hashes with field TTLs only to its own version.
+        let _ = port.map(|port| connection.call(&["REPLCONF", "listening-port", &port.to_string()]));
+        let _ = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
+        let _ = connection.call(&["REPLCONF", "version", "9.0.0"]);
+        connection.limit_reads(POLL)?;
+        Ok(Self { connection, is_cancelled, silent_polls: 0 })
+    }
+
+    /// Asks for the stream after `known`. Returns its position, and whether a snapshot comes first.
+    pub fn synchronize(&mut self, known: Option<&StreamPosition>) -> Result<(StreamPosition, bool), String> {
+        let (id, offset) = known
+            .map_or(("?", "-1".to_owned()), |known| (&known.id, known.offset.saturating_add(1).to_string()));
+        self.connection.send_command(&["PSYNC", id, &offset])?;
+        let line = self.line()?;
+        match (&line.split(' ').collect::<Vec<_>>()[..], known.cloned()) {
+            (["+FULLRESYNC", id, offset, ..], _) => {
+                let offset = offset.parse().map_err(|_| "invalid reply to PSYNC")?;
+                Ok((StreamPosition { id: (*id).to_owned(), offset, db: 0 }, true))
+            }
+            (["+CONTINUE", id], Some(known)) => Ok((StreamPosition { id: (*id).to_owned(), ..known }, false)),
+            (["+CONTINUE"], Some(known)) => Ok((known, false)),
+            _ => Err(format!("the source refuses PSYNC: {}", line.trim_start_matches('-').escape_default())),
+        }
+    }
+
+    /// Asks for a snapshot without later changes.
+    pub fn request_snapshot(&mut self) -> Result<(), String> {
+        self.connection.send(b"REPLCONF rdb-only 1\r\nSYNC\r\n")?;
+        self.line().map(drop)
+    }
+
+    /// Passes the batches of the snapshot that comes next to `visit`. An error of `visit` is returned as the inner one.
+    pub fn read_snapshot(
+        &mut self,
+        mut visit: impl FnMut(&Batch) -> Result<(), String>,
+    ) -> Result<Result<(), String>, String> {
+        let line = self.line()?;
+        let length = line
+            .strip_prefix('$')
+            .ok_or_else(|| format!("the source sends no snapshot: {}", line.escape_default()))?;
+        let unreadable = |error| format!("cannot read the snapshot: {error}");
+        let mut reader = BatchReader::open(&mut *self, ITEM_MAX_BYTES).map_err(unreadable)?;
+        while let Some(batch) = reader.next_batch().map_err(unreadable)? {
+            if let Err(reason) = visit(&batch) {
+                return Ok(Err(reason));
+            }
+        }
+        let position = reader.position();
+        let surplus = reader.into_surplus();
+        self.connection.unread(surplus);
+        let rest = length.parse::<u64>().map_or(END_MARK_BYTES, |length| length.saturating_sub(position));
+        io::copy(&mut self.take(rest), &mut io::sink()).map_err(|error| unreadable(error.into()))?;
+        Ok(Ok(()))
+    }
+
+    /// Reads a line. The source sends empty ones while it prepares a snapshot.
+    fn line(&mut self) -> Result<String, String> {
+        let mut line = Vec::new();
+        let mut byte = [0];
+        while line.len() < LINE_MAX_BYTES && (byte != *b"\n" || line.is_empty()) {
+            self.read_exact(&mut byte).map_err(|error| format!("no reply from the source: {error}"))?;
+            line.extend(byte.into_iter().filter(|byte| !b"\r\n".contains(byte)));
+        }
+        Ok(String::from_utf8_lossy(&line).into_owned())
+    }
+
+    /// Tells the source the offset up to which the target has its changes.
+    pub fn acknowledge(&mut self, offset: u64) -> Result<(), String> {
+        self.connection.send_command(&["REPLCONF", "ACK", &offset.to_string()])
+    }
+
+    /// Reads once. Returns 0 if no bytes have come within a short time.
+    ///
+    /// # Errors
+    /// The connection has ended or has been silent for long, or the import is cancelled.
+    pub fn poll(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.is_cancelled.load(Ordering::Acquire) {
+            return Err(io::Error::other("the import was cancelled"));
+        }
+        match self.connection.read(buffer) {
+            Ok(0) => Err(io::Error::other("the source closed the connection")),
+            Ok(read) => {
+                self.silent_polls = 0;
+                Ok(read)
+            }
+            Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+                self.silent_polls += 1;
+                if self.silent_polls < SILENT_POLLS_MAX { Ok(0) } else { Err(io::ErrorKind::TimedOut.into()) }
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl Read for ReplicationLink<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            if let read @ 1.. = self.poll(buffer)? {
+                return Ok(read);
+            }
+        }
+    }
+}
+
+/// A value without the footer of DUMP, and its TTL in ms or 0. `None` for a missing key.
+pub type FetchedValue = Option<(Vec<u8>, u64)>;
+
+/// Reads single keys of the source. It connects at the first use, and again after a connection was lost.
+pub struct KeyReader<'a> {
+    source: &'a dyn Fn() -> ServerTarget,
+    connection: Option<ServerConnection>,
+}
+
+impl<'a> KeyReader<'a> {
+    pub fn new(source: &'a dyn Fn() -> ServerTarget) -> Self {
+        Self { source, connection: None }
+    }
+
+    /// Runs a pipeline of commands that only read.
+    fn run(&mut self, commands: &[OwnedArgs]) -> Result<Vec<OwnedFrame>, String> {
+        let mut pipeline = Vec::new();
+        for command in commands.iter() {
+            command.as_args().encode_into(&mut pipeline);
+        }
+        let attempt = |connection: Option<ServerConnection>| {
+            let mut connection = connection.map_or_else(|| ServerConnection::open(&(self.source)()), Ok)?;
+            connection.send(&pipeline)?;
+            let replies = commands.iter().map(|_| connection.reply()).collect::<Result<Vec<_>, _>>()?;
+            Ok::<_, String>((connection, replies))
+        };
+        // The source may have closed an idle connection.
+        let (connection, replies) = attempt(self.connection.take()).or_else(|_| attempt(None))?;
+        self.connection = Some(connection);
+        Ok(replies)
+    }
+
+    /// Asks the source for the keys of a command that Larder does not know.
+    ///
+    /// # Errors
+    /// The source does not answer.
+    pub fn keys_of(&mut self, args: Args<'_>) -> Result<Vec<Vec<u8>>, String> {
+        let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args.iter()).collect();
+        let Some(OwnedFrame::Array(keys)) = self.run(&[OwnedArgs::from_slices(&words)])?.pop() else {
+            return Ok(Vec::new());
+        };
+        Ok(keys
+            .into_iter()
+            .filter_map(|key| if let OwnedFrame::BulkString(key) = key { Some(key) } else { None })
+            .collect())
+    }
+
+    /// The current values of keys, which are given with their databases.
+    ///
+    /// # Errors
+    /// The source does not answer, or refuses DUMP.
+    pub fn fetch(&mut self, keys: &[(u64, Box<[u8]>)]) -> Result<Vec<FetchedValue>, String> {
+        let commands = keys.iter().flat_map(|(db, key)| {
+            let db = db.to_string();
+            [[b"SELECT", db.as_bytes()], [b"DUMP", key], [b"PTTL", key]]
+                .map(|words: [&[u8]; 2]| OwnedArgs::from_slices(&words))
+        });
+        let replies = self.run(&commands.collect::<Vec<_>>())?;
+        let value = |((db, _), replies): (&(u64, _), &[OwnedFrame])| match replies {
+            // The source has no such database. A cluster may refuse even database 0.
+            [OwnedFrame::Error(_), ..] if *db != 0 => Ok(None),
+            [_, OwnedFrame::Error(text), _] => {
+                Err(format!("the source refuses DUMP: {}", text.escape_default()))
+            }
+            [_, dump, ttl] => Ok(fetched_value(dump, ttl)),
+            _ => Ok(None),
+        };
+        keys.iter().zip(replies.chunks(3)).map(value).collect()
+    }
+}
+
+/// The value by the replies to DUMP and PTTL.
+pub fn fetched_value(dump: &OwnedFrame, ttl: &OwnedFrame) -> FetchedValue {
+    let (OwnedFrame::BulkString(payload), OwnedFrame::Integer(ttl_ms @ (-1 | 1..))) = (dump, ttl) else {
+        return None;
+    };
+    Some((payload[..payload.len().checked_sub(FOOTER_BYTES)?].to_vec(), (*ttl_ms).max(0).cast_unsigned()))
+}

@@ -1,0 +1,185 @@
+//! The stages of an import from one server: the snapshot, and then its stream of commands. After a lost connection, it
+//! continues from the source's backlog if possible.
+
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+use crate::base::clock::Clock;
+use crate::client::endpoint::ServerTarget;
+use crate::hub::persistence::{ImportPhase, ImportProgress};
+use crate::persistence::redis::follow::copier::Copier;
+use crate::persistence::redis::follow::source::{KeyReader, ReplicationLink, StreamPosition};
+use crate::persistence::redis::follow::stream::{CommandStream, StreamUnit};
+use crate::persistence::redis::follow::target::ImportTarget;
+use crate::rdb::item::Item;
+
+const READ_BYTES: usize = 128 * 1024;
+/// Time between two acknowledgements. Redis starts the stream only after one.
+const ACK_MS: u64 = 250;
+/// Pause before the next connection, in steps after which a cancellation ends it.
+const RECONNECT_STEP: Duration = Duration::from_millis(50);
+const RECONNECT_STEPS: usize = 20;
+
+/// The settings of an import from one server.
+pub struct FollowOptions<'a> {
+    pub source: &'a dyn Fn() -> ServerTarget,
+    /// The port that the source lists for this replica.
+    pub port: Option<u16>,
+    /// Connections in a row that may fail.
+    pub attempts: u64,
+    /// Gets a line for the operator at each stage.
+    pub report: &'a dyn Fn(&str),
+}
+
+/// The reason why a connection has ended.
+enum Failure {
+    /// Another connection may succeed.
+    Link(String),
+    Final(String),
+}
+
+/// The state of an import across connections.
+struct Follower<'a, T> {
+    options: &'a FollowOptions<'a>,
+    copier: &'a mut Copier<T>,
+    progress: &'a ImportProgress,
+    clock: &'a Clock,
+    keys: KeyReader<'a>,
+    /// The end of the changes that the target has; `None` before a complete snapshot.
+    position: Option<StreamPosition>,
+    is_first_snapshot: bool,
+    failed_attempts: u64,
+}
+
+/// Copies the keys and changes of a source, until the target has those up to `progress.last_offset`.
+///
+/// # Errors
+/// The import has failed or was cancelled; one line for the operator.
+pub fn follow<T: ImportTarget>(
+    options: &FollowOptions<'_>,
+    copier: &mut Copier<T>,
+    progress: &ImportProgress,
+    clock: &Clock,
+) -> Result<(), String> {
+    let keys = KeyReader::new(options.source);
+    let mut follower = Follower {
+        options,
+        copier,
+        progress,
+        clock,
+        keys,
+        position: None,
+        is_first_snapshot: true,
+        failed_attempts: 0,
+    };
+    let is_cancelled = || progress.is_cancelled.load(Ordering::Acquire);
+    let mut last_reason = String::new();
+    loop {
+        let reason = match follower.run_connection() {
+            Ok(()) => return follower.copier.check_evictions(),
+            Err(Failure::Final(reason)) => return Err(reason),
+            Err(Failure::Link(reason)) => reason,
+        };
+        *progress.phase.lock() = ImportPhase::Connecting;
+        follower.failed_attempts += 1;
+        if is_cancelled() || follower.failed_attempts >= options.attempts {
+            return Err(reason);
+        }
+        if reason != last_reason || follower.failed_attempts == 1 {
+            (options.report)(&format!("{reason}; trying again"));
+        }
+        last_reason = reason;
+        for _ in (0..RECONNECT_STEPS).take_while(|_| !is_cancelled()) {
+            thread::sleep(RECONNECT_STEP);
+        }
+    }
+}
+
+impl<T: ImportTarget> Follower<'_, T> {
+    fn run_connection(&mut self) -> Result<(), Failure> {
+        let source = (self.options.source)();
+        let mut link = ReplicationLink::open(&source, self.options.port, &self.progress.is_cancelled)
+            .map_err(Failure::Link)?;
+        let (mut position, has_snapshot) = link.synchronize(self.position.as_ref()).map_err(Failure::Link)?;
+        if has_snapshot {
+            self.position = None;
+            position.db = self.copy_snapshot(&mut link)?;
+        }
+        self.progress.offset.store(position.offset, Ordering::Release);
+        self.failed_attempts = 0;
+        *self.progress.phase.lock() = ImportPhase::Streaming;
+        (self.options.report)("following its changes");
+        let mut stream = CommandStream::new(position);
+        let result = self.copy_changes(&mut link, &mut stream);
+        self.position = Some(stream.position().clone());
+        result
+    }
+
+    /// Returns the database that the stream has selected.
+    fn copy_snapshot(&mut self, link: &mut ReplicationLink<'_>) -> Result<u64, Failure> {
+        *self.progress.phase.lock() = ImportPhase::Snapshot;
+        (self.options.report)("receiving its snapshot");
+        self.progress.keys.store(0, Ordering::Relaxed);
+        let mut has_begun = false;
+        let mut stream_db = 0;
+        let copied = link.read_snapshot(|batch| {
+            // The target keeps its keys until the source really sends others.
+            if !std::mem::replace(&mut has_begun, true) {
+                self.copier.begin_snapshot(std::mem::take(&mut self.is_first_snapshot))?;
+                let selected = batch.items().flatten().find_map(|(_, item)| match item {
+                    Item::Aux(name, db) if *name == *b"repl-stream-db" => {
+                        str::from_utf8(&db).ok()?.parse::<u32>().ok()
+                    }
+                    _ => None,
+                });
+                stream_db = selected.map_or(0, u64::from);
+            }
+            let keys = self.copier.copy_batch(batch, self.clock.wall_ms())?;
+            self.progress.keys.fetch_add(keys, Ordering::Relaxed);
+            Ok(())
+        });
+        copied.map_err(Failure::Link)?.map_err(Failure::Final)?;
+        if !has_begun {
+            self.copier
+                .begin_snapshot(std::mem::take(&mut self.is_first_snapshot))
+                .map_err(Failure::Final)?;
+        }
+        self.copier.check_evictions().map_err(Failure::Final)?;
+        self.copier.target().end_snapshot();
+        Ok(stream_db)
+    }
+
+    fn copy_changes(
+        &mut self,
+        link: &mut ReplicationLink<'_>,
+        stream: &mut CommandStream,
+    ) -> Result<(), Failure> {
+        let mut buffer = vec![0; READ_BYTES];
+        let mut ack_due_ms = 0;
+        loop {
+            let offset = stream.position().offset;
+            let now_ms = self.clock.wall_ms();
+            if now_ms >= ack_due_ms {
+                link.acknowledge(offset).map_err(Failure::Link)?;
+                ack_due_ms = now_ms + ACK_MS;
+            }
+            if self.progress.last_offset.lock().is_some_and(|last| offset >= last) {
+                return Ok(());
+            }
+            let read = link.poll(&mut buffer).map_err(|error| Failure::Link(error.to_string()))?;
+            stream.extend(&buffer[..read]);
+            while let Some(unit) = stream.next_unit().map_err(Failure::Final)? {
+                match unit {
+                    StreamUnit::AckRequest => ack_due_ms = 0,
+                    StreamUnit::Commands(commands) => {
+                        self.progress.commands.fetch_add(commands.len() as u64, Ordering::Relaxed);
+                        self.copier.add_commands(commands, &mut self.keys).map_err(Failure::Final)?;
+                    }
+                }
+            }
+            self.copier.flush(&mut self.keys).map_err(Failure::Final)?;
+            self.progress.offset.store(stream.position().offset, Ordering::Release);
+        }
+    }
+}

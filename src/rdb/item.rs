@@ -1,0 +1,153 @@
+//! The items of an RDB file. A key includes the optional fields before it.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use crate::rdb::skip;
+use crate::store::capture::records::KeyMeta;
+use crate::store::value::rdb::{MalformedValue, RdbReader, opcode};
+
+/// Length of the magic word and the version at the start of a file.
+pub const HEADER_BYTES: usize = 9;
+/// First version with a checksum at the end of the file.
+const CHECKSUM_VERSION: u32 = 5;
+
+/// The RDB format of a file. The reader accepts a newer RDB version until it meets an unknown opcode or type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Format {
+    /// Valkey 9 and later have type numbers of their own.
+    pub is_valkey: bool,
+    pub has_checksum: bool,
+}
+
+impl Format {
+    /// The format of Larder's own files.
+    pub const OWN: Self = Self { is_valkey: false, has_checksum: true };
+
+    /// Parses the first [`HEADER_BYTES`] of a file.
+    ///
+    /// # Errors
+    /// The bytes are not the header of an RDB file.
+    pub fn parse(header: &[u8]) -> Result<Self, FormatError> {
+        let redis = header.strip_prefix(b"REDIS");
+        let valkey = header.strip_prefix(b"VALKEY");
+        let version = redis.or(valkey).and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
+        let version = version.filter(|version| *version > 0).ok_or(FormatError::NotRdb)?;
+        Ok(Self { is_valkey: valkey.is_some(), has_checksum: version >= CHECKSUM_VERSION })
+    }
+}
+
+/// A key with its encoded value.
+#[derive(Debug, PartialEq, Eq)]
+pub struct KeyRecord<'a> {
+    pub meta: KeyMeta,
+    pub name: Cow<'a, [u8]>,
+    /// Type byte of the value.
+    pub kind: u8,
+    pub body: &'a [u8],
+}
+
+/// One item of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Item<'a> {
+    Key(KeyRecord<'a>),
+    /// The following keys belong to this database.
+    SelectDb(u64),
+    /// The source of a function library.
+    Function(Cow<'a, [u8]>),
+    /// An auxiliary field: name and value.
+    Aux(Cow<'a, [u8]>, Cow<'a, [u8]>),
+    /// A key of a type that Larder lacks, with the name of this type.
+    Unsupported(String),
+    /// Sizes that help Redis to allocate its tables, or a module's data that belongs to no key.
+    Ignored,
+    /// The end of the items. The checksum follows.
+    End,
+}
+
+/// Reason why bytes cannot be read. The items before them are valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormatError {
+    NotRdb,
+    /// The bytes end within an item.
+    Truncated,
+    Malformed,
+    /// The length of an item with this first byte is unknown, so the reader cannot skip it.
+    UnknownType(u8),
+    /// An item is longer than this number of bytes.
+    TooLong(usize),
+    Checksum,
+}
+
+impl fmt::Display for FormatError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotRdb => f.write_str("it is not in RDB format"),
+            Self::Truncated => f.write_str("it ends too early"),
+            Self::Malformed => f.write_str("it has a malformed item"),
+            Self::UnknownType(kind) => write!(f, "it has an item of the unknown RDB type {kind}"),
+            Self::TooLong(bytes) => write!(f, "it has a value of more than {bytes} bytes"),
+            Self::Checksum => f.write_str("its checksum is wrong"),
+        }
+    }
+}
+
+impl From<MalformedValue> for FormatError {
+    fn from(_: MalformedValue) -> Self {
+        Self::Malformed
+    }
+}
+
+/// Parses the item at the start of `bytes`, and returns its length. It does not validate the value of a key.
+///
+/// # Errors
+/// [`FormatError::Truncated`] if more bytes may complete the item.
+pub fn parse(bytes: &[u8], format: Format) -> Result<(Item<'_>, usize), FormatError> {
+    let mut reader = RdbReader::new(bytes);
+    match read_item(&mut reader, format) {
+        Ok(item) => Ok((item, bytes.len() - reader.rest().len())),
+        Err(_) if reader.is_truncated() => Err(FormatError::Truncated),
+        Err(error) => Err(error),
+    }
+}
+
+fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>, FormatError> {
+    let mut meta = KeyMeta::default();
+    loop {
+        match reader.byte()? {
+            // A negative time lies in the past.
+            opcode::EXPIRY_MS => meta.expires_at_ms = Some(reader.ms()?.cast_signed().max(0).cast_unsigned()),
+            opcode::EXPIRY_SECONDS => {
+                let seconds = reader.take(size_of::<u32>())?.try_into().map_or(0, u32::from_le_bytes);
+                meta.expires_at_ms = Some(u64::from(seconds) * 1000);
+            }
+            opcode::IDLE => meta.idle_seconds = reader.number()?,
+            opcode::FREQUENCY => meta.counter = Some(reader.byte()?),
+            opcode::SELECT_DB => return Ok(Item::SelectDb(reader.number()?)),
+            opcode::FUNCTION => return Ok(Item::Function(reader.string()?)),
+            opcode::AUX => return Ok(Item::Aux(reader.string()?, reader.string()?)),
+            opcode::RESIZE_DB => return Ok(skip::numbers(reader, 2).map(|()| Item::Ignored)?),
+            opcode::SLOT_INFO => return Ok(skip::numbers(reader, 3).map(|()| Item::Ignored)?),
+            opcode::MODULE_AUX => return Ok(skip::module_value(reader).map(|_| Item::Ignored)?),
+            opcode::END => return Ok(Item::End),
+            kind => return read_key(reader, kind, meta, format),
+        }
+    }
+}
+
+fn read_key<'a>(
+    reader: &mut RdbReader<'a>,
+    kind: u8,
+    meta: KeyMeta,
+    format: Format,
+) -> Result<Item<'a>, FormatError> {
+    if !skip::is_known(kind, format.is_valkey) {
+        return Err(FormatError::UnknownType(kind));
+    }
+    let name = reader.string()?;
+    let body = reader.rest();
+    Ok(match skip::value(reader, kind)? {
+        Some(type_name) => Item::Unsupported(type_name),
+        None => Item::Key(KeyRecord { meta, name, kind, body: &body[..body.len() - reader.rest().len()] }),
+    })
+}

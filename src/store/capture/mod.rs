@@ -1,0 +1,23 @@
+//! Snapshots without fork: the keys as RDB records, slot by slot, while clients go on writing.
+//!
+//! Each slot is saved as it was at one moment, in all databases. Most slots take one hold of the shard's lock. A
+//! larger slot takes several, and in between a write first saves the old state of its key (copy-before-write). An RDB
+//! file cannot replace or remove a key, so the dirty keys of a migration would not do.
+//!
+//! ```text
+//! walk          the order of slots and databases
+//! steps         the steps over one slot of one database, and copy-before-write
+//! open_slot     the state of a slot between two steps
+//! records       entries as RDB records, and their buffer
+//! load          stores the keys of a snapshot
+//! changed_keys  keys that changed since a snapshot, for a Redis that replicates this server
+//! ```
+
+pub mod changed_keys;
+pub mod load;
+pub(super) mod open_slot;
+pub mod records;
+mod steps;
+#[cfg(test)]
+mod tests;
+pub mod walk;

@@ -1,0 +1,63 @@
+//! The state of a slot that a snapshot has saved in part, between two holds of the shard's lock.
+
+use std::collections::HashSet;
+
+use ahash::RandomState;
+
+use crate::store::capture::records::RecordBuffer;
+use crate::store::value::rdb::StepStart;
+
+/// Old states of keys, in bytes, from which writers wait for the walk.
+pub(super) const PRESERVED_WAIT_BYTES: usize = 4 << 20;
+/// Memory of an open slot from which the snapshot fails, because its destination is too slow. A single value may
+/// exceed it.
+pub(super) const OPEN_SLOT_MAX_BYTES: usize = 64 << 20;
+
+/// The times of a walk, in Unix ms.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WalkTime {
+    pub now_ms: u64,
+    /// Keys that have expired by this time are left out.
+    pub expired_ms: u64,
+}
+
+/// One slot of one database; see the module.
+#[derive(Debug, Default)]
+pub(in crate::store) struct OpenSlot {
+    /// Numbered within the shard.
+    pub(super) slot: u32,
+    pub(super) time: WalkTime,
+    /// The walk has passed all keys with a lower hash; `None` if it has passed all.
+    pub(super) next_hash: Option<u64>,
+    /// Hashes of further keys that are saved already, or did not exist when the slot was opened.
+    pub(super) handled: HashSet<u64, RandomState>,
+    /// The large collection whose record is incomplete, and the start of its next step.
+    pub(super) current: Option<(Box<[u8]>, StepStart)>,
+    /// The rest of that record, if a write could not wait for it.
+    pub(super) rest: RecordBuffer,
+    /// A large collection for which a writer waits.
+    pub(super) wanted: Option<Box<[u8]>>,
+    /// Old states of keys that were written before the walk reached them.
+    pub(super) preserved: RecordBuffer,
+    /// The database was replaced, or the memory is used up. The snapshot cannot be completed.
+    pub(in crate::store) is_broken: bool,
+}
+
+impl OpenSlot {
+    pub(super) fn new(slot: u32, time: WalkTime) -> Self {
+        Self { slot, time, next_hash: Some(0), ..Self::default() }
+    }
+
+    /// Whether the snapshot still needs the present state of the key with this hash.
+    pub(super) fn needs(&self, hash: u64) -> bool {
+        self.next_hash.is_some_and(|next| hash >= next) && !self.handled.contains(&hash)
+    }
+
+    pub(super) fn is_current(&self, key: &[u8]) -> bool {
+        self.current.as_ref().is_some_and(|(name, _)| **name == *key)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.preserved.bytes() + self.handled.capacity() * size_of::<u64>()
+    }
+}

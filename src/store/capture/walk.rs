@@ -1,0 +1,138 @@
+//! The walk of a snapshot over all slots in ascending order. One walk runs at a time.
+
+use crate::base::slot::Slot;
+use crate::store::capture::capture::SlotProgress;
+use crate::store::capture::open_slot::OpenSlot;
+pub use crate::store::capture::open_slot::WalkTime;
+use crate::store::capture::records::RecordBuffer;
+use crate::store::keyspace::Keyspace;
+use crate::store::shard::Shard;
+
+/// The result of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WalkStep {
+    /// A script has reserved the shard of the next slot. Try again later.
+    Reserved,
+    /// The last record is incomplete, and writers of its key wait. Continue at once.
+    InRecord,
+    /// A slot is saved in part.
+    InSlot,
+    /// A slot is complete, or was left out.
+    AfterSlot,
+    Done,
+}
+
+/// The walk cannot be completed: FLUSHDB or SWAPDB replaced the keys of a slot that was saved in part, or clients
+/// wrote them much faster than the snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalkInterrupted;
+
+/// A walk over a keyspace. Dropping it ends the copies before writes.
+#[derive(Debug)]
+pub struct SnapshotWalk<'a> {
+    keyspace: &'a Keyspace,
+    next_slot: u16,
+    /// Databases in which that slot is open, as bits.
+    open_dbs: u16,
+}
+
+impl<'a> SnapshotWalk<'a> {
+    /// Begins at slot 0.
+    pub fn new(keyspace: &'a Keyspace) -> Self {
+        Self { keyspace, next_slot: 0, open_dbs: 0 }
+    }
+
+    /// Number of slots that are complete.
+    pub fn finished_slots(&self) -> u16 {
+        self.next_slot
+    }
+
+    /// Appends the next records, under one hold of one shard's lock. `is_wanted` selects the slots, and is called once
+    /// for each, under this lock.
+    ///
+    /// # Errors
+    /// See [`WalkInterrupted`].
+    pub fn step(
+        &mut self,
+        time: WalkTime,
+        is_wanted: impl FnOnce(Slot) -> bool,
+        out: &mut RecordBuffer,
+    ) -> Result<WalkStep, WalkInterrupted> {
+        let Some(slot) = Slot::new(self.next_slot) else { return Ok(WalkStep::Done) };
+        let keyspace = self.keyspace;
+        let shard_map = self.keyspace.shard_map();
+        let mut shard = keyspace.lock(shard_map.shard_of(slot));
+        let progress = if self.open_dbs != 0 {
+            self.continue_slot(&mut shard, out)?
+        } else if keyspace.reserved_shards() >> shard.number() & 1 != 0 {
+            return Ok(WalkStep::Reserved);
+        } else if is_wanted(slot) {
+            self.begin_slot(&mut shard, shard_map.slot_in_shard(slot), time, out)
+        } else {
+            SlotProgress::Done
+        };
+        keyspace.set_open_slot((self.open_dbs != 0).then_some(slot));
+        if self.open_dbs == 0 {
+            self.next_slot += 1;
+            return Ok(WalkStep::AfterSlot);
+        }
+        Ok(if progress == SlotProgress::InRecord { WalkStep::InRecord } else { WalkStep::InSlot })
+    }
+
+    /// Takes the first step in the first database that has keys of the slot, and opens the slot in the others.
+    fn begin_slot(
+        &mut self,
+        shard: &mut Shard,
+        slot: u32,
+        time: WalkTime,
+        out: &mut RecordBuffer,
+    ) -> SlotProgress {
+        let used: Vec<usize> =
+            shard.dbs().filter(|(_, db)| db.index.slot_len(slot) > 0).map(|(number, _)| number).collect();
+        let mut progress = SlotProgress::Done;
+        for &number in &used {
+            let db = shard.db(number);
+            let mut open = OpenSlot::new(slot, time);
+            if number == used[0] {
+                out.select(number);
+                progress = db.capture_step(&mut open, out);
+            }
+            if number != used[0] || progress != SlotProgress::Done {
+                db.set_open_slot(Some(open));
+                self.open_dbs |= 1 << number;
+            }
+        }
+        progress
+    }
+
+    fn continue_slot(
+        &mut self,
+        shard: &mut Shard,
+        out: &mut RecordBuffer,
+    ) -> Result<SlotProgress, WalkInterrupted> {
+        let number = self.open_dbs.trailing_zeros() as usize;
+        let db = shard.db(number);
+        out.select(number);
+        let progress = db.with_open_slot(|db, open| {
+            let progress = (!open.is_broken).then(|| db.capture_step(open, out));
+            progress.filter(|_| !open.is_broken)
+        });
+        let progress = progress.flatten().ok_or(WalkInterrupted)?;
+        if progress == SlotProgress::Done {
+            db.set_open_slot(None);
+            self.open_dbs &= !(1 << number);
+        }
+        Ok(progress)
+    }
+}
+
+impl Drop for SnapshotWalk<'_> {
+    fn drop(&mut self) {
+        let Some(slot) = Slot::new(self.next_slot).filter(|_| self.open_dbs != 0) else { return };
+        let mut shard = self.keyspace.lock(self.keyspace.shard_map().shard_of(slot));
+        for db in shard.dbs_mut() {
+            db.set_open_slot(None);
+        }
+        self.keyspace.set_open_slot(None);
+    }
+}

@@ -1,0 +1,166 @@
+//! A sealed block of a replication log.
+//!
+//! ```text
+//! block     segments
+//! segment   frames, or one long entry
+//! frame     slot within the shard (2 bytes) · length (4 bytes) · a record
+//! ```
+//! Numbers are little-endian. The records are those of [`crate::store::transfer::record`]. A long entry is split into
+//! records only when a [`BlockReader`] reaches it, so a long string is never copied as a whole.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::store::transfer::send_buffer::SharedEntry;
+
+/// Slot and length before each frame.
+const HEAD_BYTES: usize = 6;
+
+/// Changes of one shard between two points in time at which no command was running there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Block {
+    /// Position in the log of the shard.
+    pub number: u64,
+    /// Changes of all replicated slots, in order.
+    pub(super) segments: Vec<Segment>,
+    /// Whether the state after this block is one that clients could see. Otherwise replicas apply it together with
+    /// the next one.
+    pub ends_unit: bool,
+}
+
+/// Consecutive changes of a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Segment {
+    Frames(Bytes),
+    /// An entry that needs several records, and its slot within the shard.
+    LongEntry(u32, Box<SharedEntry>),
+}
+
+impl Segment {
+    /// Approximate length of the records.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Frames(frames) => frames.len(),
+            Self::LongEntry(_, entry) => entry.bytes(),
+        }
+    }
+}
+
+impl Block {
+    /// Approximate memory of the block in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.segments.iter().map(Segment::bytes).sum::<usize>()
+    }
+
+    /// Bytes of long strings that the block references instead of copying them. [`Block::bytes`] includes them.
+    pub(super) fn shared_bytes(&self) -> usize {
+        let shared = |segment: &Segment| match segment {
+            Segment::Frames(_) => 0,
+            Segment::LongEntry(_, entry) => entry.shared_bytes(),
+        };
+        self.segments.iter().map(shared).sum()
+    }
+
+    /// A block with only the changes of the slots that `is_kept` accepts.
+    pub(super) fn filtered(&self, is_kept: impl Fn(u32) -> bool) -> Self {
+        let filter = |segment: &Segment| match segment {
+            Segment::Frames(frames) => {
+                Some(Segment::Frames(filtered(frames, &is_kept).map_or_else(|| frames.clone(), Bytes::from)))
+            }
+            Segment::LongEntry(slot, _) => is_kept(*slot).then(|| segment.clone()),
+        };
+        Self { segments: self.segments.iter().filter_map(filter).collect(), ..*self }
+    }
+}
+
+/// Reads the changes of a block in order, in any number of steps.
+#[derive(Debug)]
+pub struct BlockReader {
+    block: Arc<Block>,
+    segment: usize,
+    /// Bytes of the segment that were read.
+    offset: usize,
+    /// The last record of a long entry.
+    record: Vec<u8>,
+}
+
+impl BlockReader {
+    /// Begins with the first change.
+    pub fn new(block: Arc<Block>) -> Self {
+        Self { block, segment: 0, offset: 0, record: Vec::new() }
+    }
+
+    /// The block that is being read.
+    pub fn block(&self) -> &Block {
+        &self.block
+    }
+
+    /// Passes the next records to `put`, until it returns false. Returns whether the block has ended.
+    ///
+    /// `select` gets each record's slot, numbered within the shard. It returns `None` to skip the record, or a value that
+    /// `put` receives with the record.
+    pub fn read<S>(
+        &mut self,
+        select: impl Fn(u32) -> Option<S>,
+        mut put: impl FnMut(S, &[u8]) -> bool,
+    ) -> bool {
+        let mut has_room = true;
+        while has_room && let Some(segment) = self.block.segments.get(self.segment) {
+            let next = match segment {
+                Segment::Frames(bytes) => {
+                    let mut offset = self.offset;
+                    has_room = frames(&bytes[offset..]).all(|(slot, record)| {
+                        offset += HEAD_BYTES + record.len();
+                        select(slot).is_none_or(|slot| put(slot, record))
+                    });
+                    (!has_room && offset < bytes.len()).then_some(offset)
+                }
+                Segment::LongEntry(slot, entry) => select(*slot).and_then(|slot| {
+                    self.record.clear();
+                    let next = entry.encode_into(self.offset, &mut self.record);
+                    has_room = put(slot, &self.record);
+                    next
+                }),
+            };
+            self.segment += usize::from(next.is_none());
+            self.offset = next.unwrap_or(0);
+        }
+        self.segment == self.block.segments.len()
+    }
+}
+
+fn frames(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        let (head, behind) = rest.split_first_chunk::<HEAD_BYTES>()?;
+        let [slot_low, slot_high, length @ ..] = *head;
+        let (records, behind) = behind.split_at_checked(u32::from_le_bytes(length) as usize)?;
+        rest = behind;
+        Some((u32::from(u16::from_le_bytes([slot_low, slot_high])), records))
+    })
+}
+
+/// The frames of the slots that `is_kept` accepts; `None` if these are all.
+pub(super) fn filtered(records: &[u8], is_kept: impl Fn(u32) -> bool) -> Option<Vec<u8>> {
+    frames(records).find(|(slot, _)| !is_kept(*slot))?;
+    let mut kept = Vec::new();
+    for (slot, records) in frames(records).filter(|(slot, _)| is_kept(*slot)) {
+        put_frame(slot, &mut kept, |out| out.extend_from_slice(records));
+    }
+    Some(kept)
+}
+
+/// Appends a frame with the record that `encode` appends, if it appends one.
+#[inline]
+pub(super) fn put_frame(slot: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    let [slot_low, slot_high] = (slot as u16).to_le_bytes();
+    out.extend_from_slice(&[slot_low, slot_high, 0, 0, 0, 0]);
+    let records = out.len();
+    encode(out);
+    // A record has little more than `PART_BYTES`.
+    match (out.len() - records) as u32 {
+        0 => out.truncate(start),
+        length => out[records - size_of::<u32>()..records].copy_from_slice(&length.to_le_bytes()),
+    }
+}

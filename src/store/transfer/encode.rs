@@ -1,0 +1,258 @@
+//! Encoding of entries as records: whole, in parts, or by their changed elements.
+
+use crate::base::slot::Slot;
+use crate::store::cpu;
+use crate::store::db::Db;
+use crate::store::entry::{self, EntryKind};
+use crate::store::index::ScanPosition;
+use crate::store::key::Key;
+use crate::store::memory::arena::Handle;
+use crate::store::memory::object::Object;
+use crate::store::transfer::record::{BodyKind, EntryMeta, Record};
+use crate::store::transfer::send_buffer::SendBuffer;
+use crate::store::value::Value;
+use crate::store::value::dirty_elements::{Tracker, TrackerId};
+use crate::store::value::rdb::{self, PartSize};
+
+/// Approximate entries of one step of the scan.
+pub const ENTRIES_PER_STEP: usize = 256;
+/// Approximate bytes of one step of the scan.
+pub const BYTES_PER_STEP: usize = 256 * 1024;
+/// Entries that are located together, so that their cache misses overlap.
+const ENTRIES_PER_SCAN: usize = 32;
+/// Leading bytes of an entry that are prefetched.
+const PREFETCH_BYTES: usize = 256;
+
+impl Db {
+    /// Sends about [`ENTRIES_PER_STEP`] entries of a slot from `from` on. Returns the next position, or `None` at
+    /// the slot's end.
+    pub(super) fn export_step(
+        &mut self,
+        slot: Slot,
+        mut from: ScanPosition,
+        is_unchanged: impl Fn(&[u8]) -> bool,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> Option<ScanPosition> {
+        let number = self.shard_map.slot_in_shard(slot);
+        let mut handles = std::mem::take(&mut self.handle_buffer);
+        let mut entries = 0;
+        let mut bytes = 0;
+        let next = loop {
+            handles.clear();
+            let next = self.index.scan(number, from, ENTRIES_PER_SCAN, &mut handles);
+            for &handle in &handles {
+                let slot = self.arena.slot(handle);
+                cpu::prefetch(&slot[..slot.len().min(PREFETCH_BYTES)]);
+            }
+            let changed = handles.iter().filter(|&&handle| !is_unchanged(self.key_of(handle)));
+            bytes += changed.map(|&handle| self.export_entry(slot, handle, now_ms, out)).sum::<usize>();
+            entries += handles.len();
+            match next {
+                Some(position) if entries < ENTRIES_PER_STEP && bytes < BYTES_PER_STEP => from = position,
+                next => break next,
+            }
+        };
+        self.handle_buffer = handles;
+        next
+    }
+
+    /// Sends one entry, or its absence if it has expired: the target may have an older value. A large collection is
+    /// only queued. Returns the size of the value.
+    pub(super) fn export_entry(
+        &self,
+        slot: Slot,
+        handle: Handle,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> usize {
+        let object = self.object_of(self.arena.slot(handle));
+        if object.is_none_or(|object| !rdb::needs_parts(&object.value)) {
+            return self.export_whole(slot, handle, now_ms, out);
+        }
+        out.entries += 1;
+        let key = self.key_of(handle);
+        if !out.large_keys.iter().any(|known| **known == *key) {
+            out.large_keys.push_back(key.into());
+        }
+        key.len()
+    }
+
+    /// Sends one entry, or its absence if it has expired. Returns the size of the value.
+    pub(in crate::store) fn export_whole(
+        &self,
+        slot: Slot,
+        handle: Handle,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> usize {
+        let key = self.key_of(handle);
+        let Some(meta) = self.entry_meta(handle, now_ms) else {
+            out.push_absent(key, slot);
+            return 0;
+        };
+        out.entries += 1;
+        if let Some((meta, value)) = self.inline_value(handle, meta) {
+            Record::Entry { meta, key, value }.encode_into(out.records_mut());
+            return value.len();
+        }
+        let Some(Object { value, .. }) = self.object_of(self.arena.slot(handle)) else { return 0 };
+        let (body, value) = match (value, value.packed()) {
+            (Value::Str(value), _) => (BodyKind::String, value.clone()),
+            (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
+            (value, None) => (BodyKind::Encoded, value.encode().into()),
+        };
+        let meta = EntryMeta { body, ..meta };
+        let bytes = value.len();
+        out.push_shared(key, slot, meta, value);
+        bytes
+    }
+
+    /// The value of an entry that has no object, and the entry's metadata with the format of the value.
+    #[inline]
+    pub(in crate::store) fn inline_value(
+        &self,
+        handle: Handle,
+        meta: EntryMeta,
+    ) -> Option<(EntryMeta, &[u8])> {
+        let bytes = self.arena.slot(handle);
+        match entry::kind(bytes) {
+            EntryKind::Inline => Some((meta, entry::payload(bytes))),
+            EntryKind::Packed => {
+                let (encoding, value) = entry::packed(bytes);
+                Some((EntryMeta { body: BodyKind::Packed(encoding), ..meta }, value))
+            }
+            EntryKind::Object => None,
+        }
+    }
+
+    /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.
+    #[inline]
+    pub(in crate::store) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
+        let bytes = self.arena.slot(handle);
+        let expires_at_ms = self.handle_expires_at_ms(handle);
+        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
+            return None;
+        }
+        Some(EntryMeta {
+            body: BodyKind::String,
+            raw: entry::is_raw(bytes),
+            expires_at_ms,
+            queue: entry::queue(bytes),
+            frequency: entry::frequency(bytes),
+            access_clock: entry::access_clock(bytes),
+        })
+    }
+
+    /// Sends the next part of a large collection. Returns the start of the following part, or `None` after the
+    /// last. A key that is no large collection any more is sent whole.
+    pub(super) fn export_part(
+        &mut self,
+        key: &Key<'_>,
+        from: Option<rdb::PartStart>,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> Option<rdb::PartStart> {
+        let found = self.peek_live(key, now_ms);
+        let meta = found.and_then(|found| self.entry_meta(self.handle(found), now_ms));
+        let mut part = Vec::new();
+        let is_first = from.is_none();
+        let encode = |value: &mut Value| {
+            (!is_first && value.packed().is_none() || rdb::needs_parts(value))
+                .then(|| rdb::encode_part(value, from, &mut part))
+        };
+        let next = self.with_object(key, now_ms, encode).flatten();
+        let (Some(meta), Some(next)) = (meta, next) else {
+            self.export_key(key, now_ms, out);
+            return None;
+        };
+        let body = BodyKind::PartOf { is_first, is_last: next.is_none() };
+        out.push_shared(key.bytes, key.slot, EntryMeta { body, ..meta }, part.into());
+        next
+    }
+
+    /// Runs `with` on the value of a key if it is an object.
+    pub(in crate::store) fn with_object<R>(
+        &mut self,
+        key: &Key<'_>,
+        now_ms: u64,
+        with: impl FnOnce(&mut Value) -> R,
+    ) -> Option<R> {
+        let found = self.peek_live(key, now_ms)?;
+        let bytes = self.arena.slot(self.handle(found));
+        let number = (entry::kind(bytes) == EntryKind::Object).then(|| entry::object_number(bytes))?;
+        let (result, before, after) = self.objects.edit(number, |object| with(&mut object.value))?;
+        if before != after {
+            self.has_changed = true;
+            self.queues.resized(&self.arena, self.handle(found), before, after);
+        }
+        Some(result)
+    }
+
+    /// Starts to track the changes of a large collection; `None` if the key holds none.
+    pub(super) fn track_changes(&mut self, key: &Key<'_>, now_ms: u64) -> Option<TrackerId> {
+        let track = |value: &mut Value| {
+            if rdb::needs_parts(value) { value.track_changes(Tracker::Copy) } else { None }
+        };
+        self.with_object(key, now_ms, track)?
+    }
+
+    /// Stops tracking a collection's changes.
+    pub(super) fn stop_tracking(&mut self, key: &Key<'_>, tracker: TrackerId) {
+        self.with_object(key, 0, |value| {
+            value.changed_len(tracker).map(|_| value.stop_tracking(Tracker::Copy))
+        });
+    }
+
+    /// Number of changed elements of a tracked collection; `None` if it is no longer tracked.
+    pub(super) fn changed_elements(
+        &mut self,
+        key: &Key<'_>,
+        tracker: TrackerId,
+        now_ms: u64,
+    ) -> Option<usize> {
+        self.with_object(key, now_ms, |value| value.changed_len(tracker))?
+    }
+
+    /// Sends changed elements of a tracked collection if there are at least `least`. Returns the amount sent and
+    /// the number of changes left; `None` if the collection is no longer tracked.
+    pub(in crate::store) fn export_delta(
+        &mut self,
+        (key, tracker): (&Key<'_>, TrackerId),
+        least: usize,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> Option<(PartSize, usize)> {
+        let changed = self.changed_elements(key, tracker, now_ms)?;
+        if changed < least {
+            return Some((PartSize::default(), changed));
+        }
+        let mut changes = Vec::new();
+        self.with_object(key, now_ms, |value| rdb::encode_delta(value, tracker, &mut changes))?;
+        let found = self.peek_live(key, now_ms)?;
+        let meta = self.entry_meta(self.handle(found), now_ms)?;
+        let meta = EntryMeta { body: BodyKind::DeltaOf, ..meta };
+        let bytes = changes.len();
+        out.push_shared(key.bytes, key.slot, meta, changes.into());
+        // Encoding may have ended the tracking.
+        let left = self.changed_elements(key, tracker, now_ms)?;
+        Some((PartSize { elements: changed.saturating_sub(left), bytes }, left))
+    }
+
+    /// Memory of a value that is an object in bytes; 0 for any other.
+    pub(super) fn object_bytes(&self, key: &Key<'_>, now_ms: u64) -> usize {
+        let found = self.peek_live(key, now_ms);
+        let object = found.and_then(|found| self.object_of(self.arena.slot(self.handle(found))));
+        object.map_or(0, |object| object.value.heap_bytes())
+    }
+
+    /// Sends the current state of a key: its entry, or its absence.
+    pub(super) fn export_key(&self, key: &Key<'_>, now_ms: u64, out: &mut SendBuffer) {
+        match self.peek_live(key, now_ms) {
+            Some(found) => {
+                self.export_entry(key.slot, self.handle(found), now_ms, out);
+            }
+            None => out.push_absent(key.bytes, key.slot),
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! Slot migration, source side: scans the slots while clients write, and resends dirty keys. A new replica
+//! receives its first copy in the same way.
+//!
+//! Only database 0 migrates. Each step holds one shard's lock for at most 256 entries and about
+//! 256 KiB. Values in objects are shared under the lock, not copied. A client that edits one
+//! before it was sent copies it. Neither scans nor dirty keys count as accesses.
+//!
+//! Large collections are sent in parts (`PartialSend`), one part under each hold of the lock. From then on their
+//! changed elements are tracked, and only those are sent again. A collection with more
+//! changes than can be tracked is sent again from the start. [`SlotExport::take_restarted_bytes`] counts the
+//! wasted bytes, so that the migration can detect that it makes no progress.
+//!
+//! A scan also sends dirty keys, so they overflow only if clients write faster than the scan sends.
+//!
+//! A [`SendBuffer`] keeps the order of its records, and at the target the later record wins. Changes are recorded
+//! before the scan begins, so the last state of a key is always sent last. Records may be sent twice. If any is
+//! lost, the migration starts over.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::ops::Bound;
+
+use crate::base::slot::Slot;
+use crate::store::db::Db;
+use crate::store::index::ScanPosition;
+use crate::store::key::Key;
+use crate::store::keyspace::Keyspace;
+use crate::store::transfer::digest::{EntryDigest, KeyDigest};
+use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX, DirtyKeysId, MIGRATION_DB};
+use crate::store::transfer::log::SealCost;
+use crate::store::transfer::record::Record;
+use crate::store::transfer::send_buffer::SendBuffer;
+use crate::store::value::ValueType;
+use crate::store::value::digest::of_bytes;
+use crate::store::value::dirty_elements::TrackerId;
+use crate::store::value::rdb::{self, PartSize};
+
+/// Dirty keys that one step reads.
+const CHANGES_PER_STEP: usize = 128;
+/// Steps by which the last dirty keys of a shard are sent under one hold of its lock.
+const LAST_STEPS_MAX: usize = 4;
+/// Dirty keys of a shard that may wait for the end of the scan. The scan sends the others.
+const DEFERRED_CHANGES_MAX: usize = DIRTY_KEYS_MAX / 8;
+/// Large collections with tracked changes in one migration.
+const TRACKED_COLLECTIONS_MAX: usize = 256;
+/// Changed elements of a large collection from which they are sent during the scan. Tracking holds many more.
+const DELTA_MIN_ELEMENTS: usize = 256;
+/// Keys that a scan leaves out because the target has them. Each takes 9 to 18 bytes.
+const UNCHANGED_KEYS_MAX: usize = 1 << 20;
+
+/// A large collection that is being sent in parts.
+#[derive(Debug)]
+struct PartialSend {
+    key: Box<[u8]>,
+    /// Start of the next part; `None` before the first.
+    from: Option<rdb::PartStart>,
+}
+
+/// The source side of a migration: dirty-key sets in all shards of its slots, and the progress of the scan.
+///
+/// [`SlotExport::end`] must be called at the end. Until then the shards record dirty keys.
+#[derive(Debug, Default)]
+pub struct SlotExport {
+    dirty_keys: Vec<(usize, DirtyKeysId)>,
+    /// All slots have recorded their removals.
+    completes_copy: bool,
+    unscanned: VecDeque<Slot>,
+    position: ScanPosition,
+    /// The dirty-key set to read next.
+    next_shard: usize,
+    overflows: u64,
+    partial_send: Option<PartialSend>,
+    /// Large collections that wait to be sent.
+    large_keys: VecDeque<Box<[u8]>>,
+    /// Large collections that were sent, or are being sent, and whose changes are tracked.
+    tracked: BTreeMap<Box<[u8]>, TrackerId>,
+    /// The tracked collection that was checked last.
+    last_checked: Box<[u8]>,
+    /// Bytes of large collections that must be sent again from the start.
+    restarted_bytes: u64,
+    /// Digests of the names of keys that the target has already.
+    unchanged: HashSet<u64>,
+    /// Seed of these digests.
+    seed: u64,
+    /// Long strings that have changed, and that the log will send. The rounds would send them again and again.
+    deferred: BTreeSet<Box<[u8]>>,
+    /// Bytes of further strings that may be deferred.
+    deferrable_bytes: usize,
+}
+
+impl SlotExport {
+    /// Starts to record dirty keys and prepares the scan. `None` if a slot is already migrating, or if a shard has
+    /// as many dirty-key sets as it can.
+    pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Option<Self> {
+        let shard_map = keyspace.shard_map();
+        let unscanned = slots.iter().copied().collect();
+        let mut export = Self { completes_copy: true, unscanned, ..Self::default() };
+        for shard in 0..keyspace.shards() {
+            let own = slots.iter().filter(|&&slot| shard_map.shard_of(slot) == shard);
+            let numbers = own.map(|&slot| shard_map.slot_in_shard(slot));
+            if numbers.clone().next().is_none() {
+                continue;
+            }
+            let mut guard = keyspace.lock(shard);
+            let db = guard.db(MIGRATION_DB);
+            match db.open_dirty_keys(numbers) {
+                Some(set) => {
+                    export.completes_copy &= db.add_removals(set);
+                    export.dirty_keys.push((shard, set));
+                }
+                None => {
+                    drop(guard);
+                    export.end(keyspace);
+                    return None;
+                }
+            }
+        }
+        // Keys that are created from now on are dirty.
+        export.unscanned.retain(|&slot| keyspace.slot_len(slot) > 0);
+        Some(export)
+    }
+
+    /// Whether the target may keep an old copy of the slots: this migration replaces or removes all keys that have
+    /// changed since.
+    pub fn completes_copy(&self) -> bool {
+        self.completes_copy
+    }
+
+    /// Compares a key of the target's outdated copy before the scan. The scan leaves it out if it is unchanged, and
+    /// the target removes it if it is gone. All calls need the same `seed`.
+    pub fn compare(
+        &mut self,
+        keyspace: &Keyspace,
+        (name, digest): &KeyDigest,
+        seed: u64,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) {
+        let key = keyspace.shard_map().key(name);
+        let mut shard = keyspace.lock(key.shard);
+        let db = shard.db(MIGRATION_DB);
+        let Some(found) = db.peek_live(&key, now_ms) else { return out.push_absent(name, key.slot) };
+        if self.unchanged.len() < UNCHANGED_KEYS_MAX
+            && db.entry_digest(found, seed, now_ms) == Some(EntryDigest::Exact(*digest))
+        {
+            self.seed = seed;
+            self.unchanged.insert(of_bytes(seed, 0, name));
+            if let expires_at_ms @ Some(_) = db.expires_at_ms(found) {
+                Record::Expiry { key: name, expires_at_ms }.encode_into(out.records_mut());
+            }
+        }
+    }
+
+    /// Sends the next entries of the scan or the next part of a large collection, and dirty keys if there are
+    /// many. Returns true while the scan has more to send.
+    pub fn scan_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> bool {
+        let number = match self.part_step(keyspace, now_ms, out) {
+            Some(shard) => shard,
+            None => {
+                let Some(&slot) = self.unscanned.front() else { return false };
+                let number = keyspace.shard_map().shard_of(slot);
+                let mut shard = keyspace.lock(number);
+                let db = shard.existing_db_mut(MIGRATION_DB);
+                let is_unchanged = |key: &[u8]| {
+                    !self.unchanged.is_empty() && self.unchanged.contains(&of_bytes(self.seed, 0, key))
+                };
+                let next = db.and_then(|db| db.export_step(slot, self.position, is_unchanged, now_ms, out));
+                self.position = next.unwrap_or_default();
+                if next.is_none() {
+                    self.unscanned.pop_front();
+                }
+                number
+            }
+        };
+        self.queue_large_keys(out);
+        let set = self.dirty_keys.iter().find(|(shard, _)| *shard == number).map(|(_, set)| *set);
+        if let Some(set) = set {
+            self.export_dirty_keys(keyspace, (number, set), DEFERRED_CHANGES_MAX, now_ms, out);
+        }
+        self.delta_step(keyspace, now_ms, out);
+        self.is_scanning()
+    }
+
+    /// Sends the next part of a large collection and returns its shard; `None` if no collection waits. If its
+    /// changes are no longer tracked, the collection is left to the dirty keys.
+    fn part_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> Option<usize> {
+        let next = || self.large_keys.pop_front().map(|key| PartialSend { key, from: None });
+        let PartialSend { key: name, from } = self.partial_send.take().or_else(next)?;
+        let key = keyspace.shard_map().key(&name);
+        let mut shard = keyspace.lock(key.shard);
+        let Some(db) = shard.existing_db_mut(MIGRATION_DB) else { return Some(key.shard) };
+        let is_lost = match self.tracked.get(&name) {
+            Some(&tracker) => db.export_delta((&key, tracker), 1, now_ms, out).is_none(),
+            None if from.is_some() => true,
+            None => {
+                self.tracked.extend(db.track_changes(&key, now_ms).map(|tracker| (name.clone(), tracker)));
+                false
+            }
+        };
+        if is_lost {
+            self.tracked.remove(&name);
+            self.restarted_bytes += db.object_bytes(&key, now_ms) as u64;
+            // A change makes the key dirty, but the end of its TTL does not.
+            if db.peek_live(&key, now_ms).is_none() {
+                out.push_absent(key.bytes, key.slot);
+            }
+        } else {
+            let next = db.export_part(&key, from, now_ms, out);
+            self.partial_send = next.map(|from| PartialSend { key: name.clone(), from: Some(from) });
+            if self.partial_send.is_none() && self.tracked.len() > TRACKED_COLLECTIONS_MAX {
+                for tracker in self.tracked.remove(&name) {
+                    db.stop_tracking(&key, tracker);
+                }
+            }
+        }
+        Some(key.shard)
+    }
+
+    /// Sends changes of the next tracked collection before they exceed what tracking holds.
+    fn delta_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) {
+        let behind = (Bound::Excluded(&*self.last_checked), Bound::Unbounded);
+        let next = self.tracked.range::<[u8], _>(behind).next().or_else(|| self.tracked.first_key_value());
+        let Some((name, &tracker)) = next else { return };
+        self.last_checked = name.clone();
+        let key = keyspace.shard_map().key(&self.last_checked);
+        if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
+            db.export_delta((&key, tracker), DELTA_MIN_ELEMENTS, now_ms, out);
+        }
+    }
+
+    /// Sends some dirty keys of one shard. Returns the number of changes, including changed elements of large
+    /// collections, or 0 if no shard has any. After a flush or an overflow, the target first clears the shard's
+    /// slots. After an overflow they are also scanned again.
+    pub fn dirty_keys_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> usize {
+        for _ in 0..self.dirty_keys.len() {
+            let at = self.dirty_keys[self.next_shard];
+            self.next_shard = (self.next_shard + 1) % self.dirty_keys.len();
+            let taken = self.export_dirty_keys(keyspace, at, 0, now_ms, out);
+            if taken > 0 {
+                return taken;
+            }
+        }
+        0
+    }
+
+    /// Sends some dirty keys of a shard if it has more than `waiting`. Returns the number of changes.
+    fn export_dirty_keys(
+        &mut self,
+        keyspace: &Keyspace,
+        (number, set): (usize, DirtyKeysId),
+        waiting: usize,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> usize {
+        let mut shard = keyspace.lock(number);
+        match shard.existing_db_mut(MIGRATION_DB).filter(|db| db.dirty_keys_len(set) > waiting) {
+            Some(db) => self.export_changes(db, (number, set), now_ms, out),
+            None => 0,
+        }
+    }
+
+    /// Sends some dirty keys of a locked shard. Returns the number of changes.
+    fn export_changes(
+        &mut self,
+        db: &mut Db,
+        (number, set): (usize, DirtyKeysId),
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> usize {
+        let changes = db.take_dirty_keys(set, CHANGES_PER_STEP);
+        let shard_map = &db.shard_map.clone();
+        if changes.flushed || changes.overflowed {
+            self.unchanged.clear();
+            self.stop_tracking(db, |key| key.shard == number);
+            self.abandon_partial_send(db, |partial| shard_map.key(partial).shard == number, now_ms);
+            let slots = db.dirty_keys_slots(set).filter_map(|slot| shard_map.slot_at(number, slot));
+            for slot in slots {
+                Record::Clear { slot }.encode_into(out.records_mut());
+                if changes.overflowed {
+                    self.rescan_slot(slot);
+                }
+            }
+            self.overflows += u64::from(changes.overflowed);
+        }
+        let mut keys = 0;
+        let mut elements = PartSize::default();
+        for name in &changes.keys {
+            let key = shard_map.key(name);
+            let tracked = self.tracked.get(name).copied().filter(|_| !elements.is_full());
+            // A dirty key with no changed elements may still have a new expiration.
+            match tracked.map(|tracker| db.export_delta((&key, tracker), 0, now_ms, out)) {
+                None if self.tracked.contains_key(name) => db.put_back_dirty_key(set, name),
+                Some(Some((taken, left))) => {
+                    elements = elements.plus(taken);
+                    if left == 0 {
+                        keys += 1;
+                    } else {
+                        db.put_back_dirty_key(set, name);
+                    }
+                }
+                None | Some(None) => {
+                    keys += 1;
+                    self.tracked.remove(name);
+                    self.abandon_partial_send(db, |partial| *partial == **name, now_ms);
+                    if !self.defer(db, &key, now_ms) {
+                        db.export_key(&key, now_ms, out);
+                    }
+                }
+            }
+        }
+        self.queue_large_keys(out);
+        (keys + elements.elements).max(1)
+    }
+
+    /// Leaves changed long strings of about `bytes` to the log. The copy must then end by [`Self::hand_to_log`].
+    pub fn defer_long_strings(&mut self, bytes: usize) {
+        self.deferrable_bytes = bytes;
+    }
+
+    /// Returns whether the log will send a key.
+    fn defer(&mut self, db: &Db, key: &Key<'_>, now_ms: u64) -> bool {
+        let is_string = |found| db.value_type(found) == ValueType::String && !db.is_inline(found);
+        if self.deferrable_bytes > 0
+            && db.peek(key).is_some_and(is_string)
+            && self.deferred.insert(key.bytes.into())
+        {
+            self.deferrable_bytes =
+                self.deferrable_bytes.saturating_sub(db.object_bytes(key, now_ms) + key.bytes.len());
+        }
+        self.deferred.contains(key.bytes)
+    }
+
+    /// Sends the last changes of a shard's slots for a replica, and then logs their changes. Returns the first
+    /// block with them. `None` if there is still much to send or to seal, or if a script has reserved the shard.
+    pub fn hand_to_log(
+        &mut self,
+        keyspace: &Keyspace,
+        number: usize,
+        now_ms: u64,
+        out: &mut SendBuffer,
+    ) -> Option<u64> {
+        let at = self.dirty_keys.iter().position(|(shard, _)| *shard == number)?;
+        let (_, set) = self.dirty_keys[at];
+        let mut shard = keyspace.lock(number);
+        if keyspace.reserved_shards() >> number & 1 != 0 || shard.seal_cost() == SealCost::High {
+            return None;
+        }
+        let db = shard.db(MIGRATION_DB);
+        for _ in 0..LAST_STEPS_MAX {
+            // Large collections are sent in parts, and until then their changes are recorded.
+            if self.is_scanning() || db.dirty_keys_len(set) == 0 {
+                break;
+            }
+            self.export_changes(db, (number, set), now_ms, out);
+        }
+        if self.is_scanning() || db.dirty_keys_len(set) > 0 {
+            return None;
+        }
+        let slots: Vec<u32> = db.dirty_keys_slots(set).collect();
+        self.stop_tracking(db, |key| key.shard == number);
+        db.close_dirty_keys(set);
+        self.dirty_keys.remove(at);
+        self.next_shard = 0;
+        // The copy has all changes until now, so they must not be in the same block as the next ones.
+        while shard.seal().is_some_and(|block| !block.ends_unit) {}
+        let first = shard.log_slots(&slots);
+        let deferred = self.deferred.iter().map(|name| keyspace.shard_map().key(name));
+        for key in deferred.filter(|key| key.shard == number) {
+            shard.log_key(&key);
+        }
+        Some(first)
+    }
+
+    /// Stops tracking the collections that `is_meant` selects.
+    fn stop_tracking(&mut self, db: &mut Db, is_meant: impl Fn(&Key<'_>) -> bool) {
+        let shard_map = db.shard_map.clone();
+        self.tracked.retain(|name, tracker| {
+            let key = shard_map.key(name);
+            let is_over = is_meant(&key);
+            if is_over {
+                db.stop_tracking(&key, *tracker);
+            }
+            !is_over
+        });
+    }
+
+    /// Stops sending the current collection in parts if `is_lost` returns true for its key.
+    fn abandon_partial_send(&mut self, db: &Db, is_lost: impl Fn(&[u8]) -> bool, now_ms: u64) {
+        if let Some(PartialSend { key, .. }) = self.partial_send.take_if(|partial| is_lost(&partial.key)) {
+            self.restarted_bytes += db.object_bytes(&db.shard_map.key(&key), now_ms) as u64;
+        }
+    }
+
+    /// Queues the large collections that the scan found.
+    fn queue_large_keys(&mut self, out: &mut SendBuffer) {
+        for key in out.large_keys.drain(..) {
+            if !self.large_keys.contains(&key) && !self.tracked.contains_key(&key) {
+                self.large_keys.push_back(key);
+            }
+        }
+    }
+
+    /// Bytes of large collections that must be sent again from the start, since the last call.
+    pub fn take_restarted_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.restarted_bytes)
+    }
+
+    fn rescan_slot(&mut self, slot: Slot) {
+        if self.unscanned.front() == Some(&slot) {
+            self.position = ScanPosition::default();
+        } else if !self.unscanned.contains(&slot) {
+            self.unscanned.push_back(slot);
+        }
+    }
+
+    /// Whether entries or parts of large collections are still to be sent. An overflow or a change of a large
+    /// collection may restart a finished scan.
+    pub fn is_scanning(&self) -> bool {
+        !self.unscanned.is_empty() || self.partial_send.is_some() || !self.large_keys.is_empty()
+    }
+
+    /// Number of dirty keys and of changed elements in tracked collections.
+    pub fn changes_left(&self, keyspace: &Keyspace) -> usize {
+        let keys = |&(shard, set): &(usize, DirtyKeysId)| {
+            keyspace.lock(shard).existing_db_mut(MIGRATION_DB).map_or(0, |db| db.dirty_keys_len(set))
+        };
+        let elements = |name: &[u8], tracker: TrackerId| {
+            let key = keyspace.shard_map().key(name);
+            let mut shard = keyspace.lock(key.shard);
+            shard
+                .existing_db_mut(MIGRATION_DB)
+                .and_then(|db| db.changed_elements(&key, tracker, 0))
+                .unwrap_or(0)
+        };
+        self.dirty_keys.iter().map(keys).sum::<usize>()
+            + self.tracked.iter().map(|(name, tracker)| elements(name, *tracker)).sum::<usize>()
+    }
+
+    /// Number of overflows, each of which restarted the scan of a shard's slots.
+    pub fn overflows(&self) -> u64 {
+        self.overflows
+    }
+
+    /// Stops the recording of changes. The slots keep their entries, and go on recording removals if they did.
+    pub fn end(self, keyspace: &Keyspace) {
+        for (name, tracker) in self.tracked {
+            let key = keyspace.shard_map().key(&name);
+            if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
+                db.stop_tracking(&key, tracker);
+            }
+        }
+        for (shard, set) in self.dirty_keys {
+            keyspace.lock(shard).db(MIGRATION_DB).close_dirty_keys(set);
+        }
+    }
+}

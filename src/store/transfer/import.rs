@@ -1,0 +1,616 @@
+//! Slot migration, target side: applies the source's records ([`crate::store::transfer::record`]) to slots that
+//! stay hidden until this node owns them. Later records win.
+//!
+//! Records are applied in the source's order, and never change a slot outside this import, whatever they contain.
+//! Eviction runs before the shard is locked, as for a client's write. One call applies at most
+//! [`RECORDS_PER_STEP`] records under one hold of one shard's lock. One split entry and one large collection at a
+//! time are assembled outside all locks. Other entries may arrive between the parts of a collection.
+
+use std::fmt;
+
+use crate::base::slot::{Slot, slot_of};
+use crate::store::db::{Db, ExpiryUpdate, Found, NewString};
+use crate::store::entry::{self, Queue};
+use crate::store::key::Key;
+use crate::store::keyspace::{Keyspace, OutOfMemory};
+use crate::store::memory::arena::ArenaFull;
+use crate::store::transfer::dirty_keys::MIGRATION_DB;
+use crate::store::transfer::record::{
+    BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError,
+};
+use crate::store::transfer::slots::PURGED_PER_STEP;
+use crate::store::value::rdb::{self, CollectionDelta};
+use crate::store::value::{Thresholds, Value, ValueType};
+
+/// Records that one call applies.
+pub const RECORDS_PER_STEP: usize = 128;
+/// Bytes after which a call applies no further record.
+const BYTES_PER_STEP: usize = 64 * 1024;
+/// Decoding a collection of this encoded size takes several milliseconds. It is below [`LONG_VALUE_BYTES`], because short
+/// elements expand when they are decoded.
+const SLOW_DECODING_BYTES: usize = LONG_VALUE_BYTES / 8;
+/// Approximate memory of an entry beyond key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 48;
+
+/// Why a record was not applied. Earlier records remain applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportError {
+    /// The bytes are no valid record.
+    Malformed(RecordError),
+    /// A part does not continue the present entry, is longer than the rest of it, or completes a key of another
+    /// slot.
+    OutOfSequence,
+    /// A record concerns a slot that is not being imported.
+    UnexpectedSlot(Slot),
+    /// Memory is full, and no entry may be evicted.
+    OutOfMemory,
+}
+
+impl fmt::Display for ImportError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed(_) => f.write_str("malformed record: check that both nodes run the same version"),
+            Self::OutOfSequence => f.write_str("the parts of a large value are out of sequence"),
+            Self::UnexpectedSlot(slot) => write!(f, "slot {} is not being imported", slot.number()),
+            Self::OutOfMemory => f.write_str("out of memory: raise maxmemory or choose an eviction policy"),
+        }
+    }
+}
+
+impl From<RecordError> for ImportError {
+    fn from(malformed: RecordError) -> Self {
+        Self::Malformed(malformed)
+    }
+}
+
+impl From<OutOfMemory> for ImportError {
+    fn from(_: OutOfMemory) -> Self {
+        Self::OutOfMemory
+    }
+}
+
+impl From<ArenaFull> for ImportError {
+    fn from(_: ArenaFull) -> Self {
+        Self::OutOfMemory
+    }
+}
+
+/// The receiving side of a copy or of a stream of changes.
+#[derive(Debug, Default)]
+pub struct SlotImport {
+    /// Ascending.
+    slots: Vec<Slot>,
+    partial_entry: Option<PartialEntry>,
+    partial_collection: Option<PartialCollection>,
+    /// Keys for which changes arrived, but which are missing here.
+    lost_keys: Vec<Box<[u8]>>,
+    entries: u64,
+    /// This node's clock minus the source's, including the transmission time.
+    clock_offset_ms: i64,
+}
+
+/// A large collection of which some parts have arrived.
+#[derive(Debug)]
+struct PartialCollection {
+    key: Box<[u8]>,
+    value: Value,
+}
+
+/// An entry of which some parts have arrived.
+#[derive(Debug)]
+struct PartialEntry {
+    meta: EntryMeta,
+    slot: Slot,
+    key: Vec<u8>,
+    key_bytes: usize,
+    value: Vec<u8>,
+    value_bytes: usize,
+}
+
+impl PartialEntry {
+    /// Reserves memory for the whole entry, or fails.
+    fn new(meta: EntryMeta, slot: Slot, [key_bytes, value_bytes]: [usize; 2]) -> Result<Self, OutOfMemory> {
+        let mut key = Vec::new();
+        let mut value = Vec::new();
+        let reserved = key.try_reserve_exact(key_bytes).and_then(|()| value.try_reserve_exact(value_bytes));
+        reserved.map_err(|_| OutOfMemory)?;
+        Ok(Self { meta, slot, key, key_bytes, value, value_bytes })
+    }
+
+    /// Appends a part; false if it is longer than the missing bytes.
+    fn append(&mut self, part: &[u8]) -> bool {
+        let (of_key, of_value) = part.split_at(part.len().min(self.key_bytes - self.key.len()));
+        if of_value.len() > self.value_bytes - self.value.len() {
+            return false;
+        }
+        self.key.extend_from_slice(of_key);
+        self.value.extend_from_slice(of_value);
+        true
+    }
+
+    /// Whether the next part completes an entry that takes long to decode. A string needs no decoding.
+    fn next_part_needs_long_decoding(&self) -> bool {
+        let missing = self.key_bytes - self.key.len() + self.value_bytes - self.value.len();
+        self.meta.body != BodyKind::String && self.value_bytes >= SLOW_DECODING_BYTES && missing <= PART_BYTES
+    }
+
+    fn is_complete(&self) -> bool {
+        self.key.len() == self.key_bytes && self.value.len() == self.value_bytes
+    }
+}
+
+/// An imported value: a short string's bytes, or a value that was decoded before the lock was taken.
+enum ImportedValue<'a> {
+    String(&'a [u8]),
+    Decoded(Value),
+}
+
+/// A change of one key that takes a short time. Its times are those of this node's clock.
+enum ImportedChange<'a> {
+    Entry(EntryMeta, ImportedValue<'a>),
+    Absent,
+    Patch { offset: usize, bytes: &'a [u8] },
+    Expiry(Option<u64>),
+}
+
+impl SlotImport {
+    /// Hides slots and accepts their records. They keep their keys until a record replaces or removes them.
+    pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
+        for &slot in slots.iter() {
+            keyspace.hide_slot(slot);
+        }
+        let mut import = Self::default();
+        import.set_slots(slots.iter().copied());
+        import
+    }
+
+    /// Accepts records of other slots from now on, which must be hidden.
+    pub fn set_slots(&mut self, slots: impl IntoIterator<Item = Slot>) {
+        self.slots = slots.into_iter().collect();
+        self.slots.sort_unstable();
+    }
+
+    /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock, and it is
+    /// `now_ms` here.
+    pub fn set_clock_offset(&mut self, sent_ms: u64, now_ms: u64) {
+        self.clock_offset_ms = now_ms.cast_signed().saturating_sub(sent_ms.cast_signed());
+    }
+
+    /// Converts a time of the source to this node's clock.
+    fn local_ms(&self, source_ms: u64) -> u64 {
+        source_ms.saturating_add_signed(self.clock_offset_ms)
+    }
+
+    /// Converts the times of an entry to this node's clock.
+    fn localized(&self, meta: EntryMeta) -> EntryMeta {
+        // The access clock wraps, and so does the difference.
+        let offset_seconds = self.clock_offset_ms.div_euclid(1000) as u16;
+        EntryMeta {
+            expires_at_ms: meta.expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms)),
+            access_clock: meta.access_clock.wrapping_add(offset_seconds),
+            ..meta
+        }
+    }
+
+    /// Whether one call of [`SlotImport::apply`] applies all these records, under one hold of a lock.
+    pub fn is_one_step(keyspace: &Keyspace, mut records: &[u8]) -> bool {
+        if records.len() + RECORDS_PER_STEP * ENTRY_OVERHEAD_BYTES >= BYTES_PER_STEP {
+            return false;
+        }
+        let mut shard = None;
+        for _ in 0..RECORDS_PER_STEP {
+            let Ok((record, length)) = Record::decode(records) else { break };
+            let key = match record {
+                _ if is_long_patch(&record) => break,
+                Record::Entry { meta, key, .. } if meta.body.is_whole() => key,
+                Record::Absent { key } | Record::Patch { key, .. } | Record::Expiry { key, .. } => key,
+                _ => break,
+            };
+            let number = keyspace.shard_map().shard_of(slot_of(key));
+            if *shard.get_or_insert(number) != number {
+                break;
+            }
+            records = &records[length..];
+        }
+        records.is_empty()
+    }
+
+    /// Whether the next call of [`SlotImport::apply`] may take long: it decodes a large collection, or may reallocate a
+    /// long string.
+    pub fn is_long_step(&self, records: &[u8]) -> bool {
+        match &self.partial_entry {
+            Some(entry) => entry.next_part_needs_long_decoding(),
+            None => Record::decode(records).is_ok_and(|(record, _)| is_long_patch(&record)),
+        }
+    }
+
+    /// Applies records from the start of `records` and returns their length. Call it again with the rest. A length
+    /// of 0 means that the first record needs another call.
+    pub fn apply(&mut self, keyspace: &Keyspace, records: &[u8], now_ms: u64) -> Result<usize, ImportError> {
+        let (record, length) = Record::decode(records)?;
+        let unfinished = self.partial_entry.take();
+        match record {
+            Record::Entry { meta, key, value } if !meta.body.is_whole() => {
+                let key = keyspace.shard_map().key(key);
+                let meta = self.localized(meta);
+                self.append_elements(keyspace, &key, meta, value, now_ms)?;
+                Ok(length)
+            }
+            Record::Entry { .. } | Record::Absent { .. } | Record::Patch { .. } | Record::Expiry { .. } => {
+                self.apply_batch(keyspace, records, now_ms)
+            }
+            Record::Clear { slot } => {
+                self.partial_collection
+                    .take_if(|partial| keyspace.shard_map().key(&partial.key).slot == slot);
+                self.check_hidden(keyspace, slot)?;
+                Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) { length } else { 0 })
+            }
+            Record::FirstPart { meta, slot, key_bytes, value_bytes, part } => {
+                self.check_hidden(keyspace, slot)?;
+                keyspace.evict_for_import(
+                    keyspace.shard_map().shard_of(slot),
+                    key_bytes.saturating_add(value_bytes),
+                )?;
+                let entry = PartialEntry::new(self.localized(meta), slot, [key_bytes, value_bytes])?;
+                self.append_part(keyspace, entry, part, now_ms)?;
+                Ok(length)
+            }
+            Record::Part { part } => {
+                self.append_part(keyspace, unfinished.ok_or(ImportError::OutOfSequence)?, part, now_ms)?;
+                Ok(length)
+            }
+        }
+    }
+
+    fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ImportError> {
+        let number = keyspace.shard_map().slot_in_shard(slot);
+        let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
+        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.is_hidden(number));
+        if hidden { self.check_importing(slot) } else { Err(ImportError::UnexpectedSlot(slot)) }
+    }
+
+    fn check_importing(&self, slot: Slot) -> Result<(), ImportError> {
+        self.slots.binary_search(&slot).map_err(|_| ImportError::UnexpectedSlot(slot))?;
+        Ok(())
+    }
+
+    /// Appends a part, and stores the entry once it is complete.
+    fn append_part(
+        &mut self,
+        keyspace: &Keyspace,
+        mut entry: PartialEntry,
+        part: &[u8],
+        now_ms: u64,
+    ) -> Result<(), ImportError> {
+        if !entry.append(part) {
+            return Err(ImportError::OutOfSequence);
+        }
+        if !entry.is_complete() {
+            self.partial_entry = Some(entry);
+            return Ok(());
+        }
+        let PartialEntry { meta, slot, key, value, .. } = entry;
+        let key = keyspace.shard_map().key(&key);
+        if key.slot != slot {
+            return Err(ImportError::OutOfSequence);
+        }
+        if !meta.body.is_whole() {
+            return self.append_elements(keyspace, &key, meta, &value, now_ms);
+        }
+        self.discard_parts(&key);
+        keyspace.evict_for_import(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
+        // Decoding a million members takes a third of a second, so it happens outside the lock.
+        let value = self.adjust_clock(decode_body(meta.body, value)?);
+        let mut shard = keyspace.lock(key.shard);
+        self.entries += 1;
+        shard.db(MIGRATION_DB).put_imported(&key, Some((meta, ImportedValue::Decoded(value))), now_ms)
+    }
+
+    /// Appends a part of a large collection, and stores the collection once it is complete. A record of changed
+    /// elements updates the collection wherever it is.
+    fn append_elements(
+        &mut self,
+        keyspace: &Keyspace,
+        key: &Key<'_>,
+        meta: EntryMeta,
+        part: &[u8],
+        now_ms: u64,
+    ) -> Result<(), ImportError> {
+        self.check_importing(key.slot)?;
+        let BodyKind::PartOf { is_first, is_last } = meta.body else {
+            return self.apply_delta(keyspace, key, meta, part, now_ms);
+        };
+        let earlier =
+            self.partial_collection.take().filter(|partial| !is_first && *partial.key == *key.bytes);
+        if earlier.is_none() && !is_first {
+            return Err(ImportError::OutOfSequence);
+        }
+        let earlier = earlier.map(|partial| partial.value);
+        let value = rdb::append_part(earlier, part, &Thresholds::default(), |part| self.adjust_clock(part));
+        let value = value.ok_or(RecordError::Unknown)?;
+        // Memory of an incomplete collection is counted nowhere else.
+        keyspace.evict_for_import(key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
+        if !is_last {
+            self.partial_collection = Some(PartialCollection { key: key.bytes.into(), value });
+            return Ok(());
+        }
+        let mut shard = keyspace.lock(key.shard);
+        self.entries += 1;
+        shard.db(MIGRATION_DB).put_imported(key, non_empty_collection(meta, value), now_ms)
+    }
+
+    /// Drops the parts of a key that now arrives whole.
+    fn discard_parts(&mut self, key: &Key<'_>) {
+        self.partial_collection.take_if(|partial| *partial.key == *key.bytes);
+    }
+
+    /// Takes the keys that the source must resend as a whole, once for each change that could not be applied. They
+    /// expired or were evicted here, or do not match their changes.
+    pub fn take_lost_keys(&mut self) -> Vec<Box<[u8]>> {
+        std::mem::take(&mut self.lost_keys)
+    }
+
+    fn apply_delta(
+        &mut self,
+        keyspace: &Keyspace,
+        key: &Key<'_>,
+        meta: EntryMeta,
+        changes: &[u8],
+        now_ms: u64,
+    ) -> Result<(), ImportError> {
+        let room = changes.len() + ENTRY_OVERHEAD_BYTES;
+        let changes = CollectionDelta::decode(changes).map_err(|_| RecordError::Unknown)?;
+        let apply = |import: &Self, value: &mut Value| {
+            changes.apply(value, |part| import.adjust_clock(part)).map_err(|_| RecordError::Unknown)
+        };
+        if let Some(mut partial) = self.partial_collection.take_if(|partial| *partial.key == *key.bytes) {
+            if !apply(self, &mut partial.value)? {
+                return Err(ImportError::OutOfSequence);
+            }
+            self.partial_collection = Some(partial);
+            return Ok(());
+        }
+        keyspace.evict_for_import(key.shard, room)?;
+        let mut shard = keyspace.lock(key.shard);
+        let taken = shard.db(MIGRATION_DB).take_importing_value(key)?;
+        // The lock stays taken: clients may read the copy, and must not see the entry without its value.
+        let value = match taken {
+            Some(mut value) => apply(self, &mut value)?.then_some(value),
+            None => None,
+        };
+        if value.is_none() {
+            self.lost_keys.push(key.bytes.into());
+        }
+        let imported = value.and_then(|value| non_empty_collection(meta, value));
+
+        shard.db(MIGRATION_DB).put_imported(key, imported, now_ms)
+    }
+
+    /// Applies short changes from the start of `records`, within the bounds and as long as they belong to one
+    /// shard.
+    fn apply_batch(
+        &mut self,
+        keyspace: &Keyspace,
+        records: &[u8],
+        now_ms: u64,
+    ) -> Result<usize, ImportError> {
+        let mut run = Vec::with_capacity(RECORDS_PER_STEP);
+        let mut done = 0;
+        let mut wanted = 0;
+        let mut shard = None;
+        let is_long = self.is_long_step(records);
+        while run.len() < RECORDS_PER_STEP && wanted < BYTES_PER_STEP && done < records.len() {
+            // The next call handles a record of another kind first.
+            let Ok((record, length)) = Record::decode(&records[done..]) else { break };
+            if !is_long && is_long_patch(&record) {
+                break;
+            }
+            let Some((key, change)) = self.decode_change(record)? else { break };
+            let key = keyspace.shard_map().key(key);
+            if *shard.get_or_insert(key.shard) != key.shard {
+                break;
+            }
+            self.check_importing(key.slot)?;
+            if matches!(change, ImportedChange::Entry(..) | ImportedChange::Absent) {
+                self.discard_parts(&key);
+            }
+            wanted += match record {
+                Record::Entry { value: bytes, .. } | Record::Patch { bytes, .. } => {
+                    key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES
+                }
+                _ => 0,
+            };
+            run.push((key, change));
+            done += length;
+        }
+        let Some(shard) = shard else { return Ok(done) };
+        keyspace.evict_for_import(shard, wanted)?;
+        let mut guard = keyspace.lock(shard);
+        let db = guard.db(MIGRATION_DB);
+        for (key, change) in run {
+            let is_applied = match change {
+                ImportedChange::Entry(meta, value) => {
+                    self.entries += 1;
+                    db.put_imported(&key, Some((meta, value)), now_ms).map(|()| true)
+                }
+                ImportedChange::Absent => db.put_imported(&key, None, now_ms).map(|()| true),
+                ImportedChange::Patch { offset, bytes } => db.patch_imported(&key, offset, bytes, now_ms),
+                ImportedChange::Expiry(expires_at_ms) => db.set_imported_expiry(&key, expires_at_ms, now_ms),
+            }?;
+            if !is_applied {
+                self.lost_keys.push(key.bytes.into());
+            }
+        }
+        Ok(done)
+    }
+
+    /// Decodes a short change and its key; `None` for a record of another kind.
+    fn decode_change<'a>(
+        &self,
+        record: Record<'a>,
+    ) -> Result<Option<(&'a [u8], ImportedChange<'a>)>, ImportError> {
+        Ok(Some(match record {
+            Record::Entry { meta, key, value } if meta.body.is_whole() => {
+                let value = match meta.body {
+                    BodyKind::String => ImportedValue::String(value),
+                    body => ImportedValue::Decoded(self.adjust_clock(decode_collection(body, value)?)),
+                };
+                (key, ImportedChange::Entry(self.localized(meta), value))
+            }
+            Record::Absent { key } => (key, ImportedChange::Absent),
+            Record::Patch { key, offset, bytes } => (key, ImportedChange::Patch { offset, bytes }),
+            Record::Expiry { key, expires_at_ms } => {
+                (key, ImportedChange::Expiry(expires_at_ms.map(|expires_at_ms| self.local_ms(expires_at_ms))))
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    /// Converts the field expirations of a hash to this node's clock. The cost is linear in the number of fields.
+    fn adjust_clock(&self, mut value: Value) -> Value {
+        if let Value::Hash(hash) = &mut value {
+            hash.shift_expiry(self.clock_offset_ms);
+        }
+        value
+    }
+
+    /// Number of applied entries. An entry that was sent twice counts twice.
+    pub fn entries(&self) -> u64 {
+        self.entries
+    }
+}
+
+impl Db {
+    /// Takes the value of a key out of a hidden slot; `None` if the key does not exist.
+    fn take_importing_value(&mut self, key: &Key<'_>) -> Result<Option<Value>, ImportError> {
+        if !self.is_hidden(key.hashed.slot) {
+            return Err(ImportError::UnexpectedSlot(key.slot));
+        }
+        let found = self.peek(key);
+        Ok(found.map(|found| self.take_value(found).unwrap_or_else(|| self.copy_value(found))))
+    }
+
+    /// Stores an imported value, or removes the key. Fails unless the slot is hidden.
+    fn put_imported(
+        &mut self,
+        key: &Key<'_>,
+        imported: Option<(EntryMeta, ImportedValue<'_>)>,
+        now_ms: u64,
+    ) -> Result<(), ImportError> {
+        if !self.is_hidden(key.hashed.slot) {
+            return Err(ImportError::UnexpectedSlot(key.slot));
+        }
+        let found = self.peek(key);
+        let is_live =
+            |meta: &EntryMeta| meta.expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms);
+        // The next change from a primary may prolong the TTL, so a replica removes expired keys late.
+        let live = imported.filter(|(meta, _)| is_live(meta) || self.is_followed(key.hashed.slot));
+        let Some((meta, value)) = live else {
+            if let Some(found) = found {
+                self.remove(key.hashed, found);
+            }
+            return Ok(());
+        };
+        let expires_at_ms = meta.expires_at_ms;
+        match value {
+            ImportedValue::String(bytes) => {
+                let expiry = expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
+                self.set_string(key, found, NewString { bytes, raw: meta.raw }, expiry, now_ms)?;
+            }
+            ImportedValue::Decoded(value @ Value::Str(_)) => {
+                self.set_object(key, found, value, expires_at_ms, meta.raw, now_ms)?;
+            }
+            ImportedValue::Decoded(value) => self.store_value(key, found, value, expires_at_ms, now_ms)?,
+        }
+        self.restore_access_stats(key, (meta.queue, meta.frequency), meta.access_clock);
+        Ok(())
+    }
+
+    /// Writes bytes into an imported string. Returns false if the key is no string of at least `offset` bytes.
+    /// Fails unless the slot is hidden.
+    fn patch_imported(
+        &mut self,
+        key: &Key<'_>,
+        offset: usize,
+        bytes: &[u8],
+        now_ms: u64,
+    ) -> Result<bool, ImportError> {
+        if !self.is_hidden(key.hashed.slot) {
+            return Err(ImportError::UnexpectedSlot(key.slot));
+        }
+        let is_string = |found: &Found| self.value_type(*found) == ValueType::String;
+        let Some(found) = self.peek(key).filter(is_string) else { return Ok(false) };
+        if self.string(found).len() < offset {
+            return Ok(false);
+        }
+        self.edit_string(key, Some(found), now_ms, |string| string.write_at(offset, bytes))?;
+        Ok(true)
+    }
+
+    /// Counts an access to an imported entry, and sets its expiration. Returns false if the key does not exist. Fails
+    /// unless the slot is hidden.
+    fn set_imported_expiry(
+        &mut self,
+        key: &Key<'_>,
+        expires_at_ms: Option<u64>,
+        now_ms: u64,
+    ) -> Result<bool, ImportError> {
+        if !self.is_hidden(key.hashed.slot) {
+            return Err(ImportError::UnexpectedSlot(key.slot));
+        }
+        let Some(found) = self.peek(key) else { return Ok(false) };
+        self.touch(found, now_ms);
+        if self.expires_at_ms(found) != expires_at_ms {
+            self.set_expiry(key, found, expires_at_ms)?;
+        }
+        Ok(true)
+    }
+
+    /// Restores the queue, frequency and last access that an entry had elsewhere.
+    pub(in crate::store) fn restore_access_stats(
+        &mut self,
+        key: &Key<'_>,
+        (queue, frequency): (Queue, u8),
+        access_clock: u16,
+    ) {
+        let Some(found) = self.peek(key) else { return };
+        let handle = self.handle(found);
+        let slot = self.arena.slot_mut(handle);
+        entry::set_access_clock(slot, access_clock);
+        // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
+        let was_accessed = queue == Queue::Main && entry::queue(slot) == Queue::None;
+        entry::set_frequency(slot, frequency.max(u8::from(was_accessed)));
+        if queue == Queue::Main && entry::queue(slot) == Queue::Small {
+            self.has_changed = true;
+            let bytes = self.footprint(handle);
+            self.queues.remove(&mut self.arena, handle, bytes);
+            self.queues.push(&mut self.arena, Queue::Main, handle, bytes);
+        }
+    }
+}
+
+/// Whether a record patches a string at a large offset. Such a patch may grow the string, which reallocates all of it.
+fn is_long_patch(record: &Record<'_>) -> bool {
+    matches!(record, Record::Patch { offset, .. } if *offset >= LONG_VALUE_BYTES)
+}
+
+/// An imported collection; `None` if it is empty.
+fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<(EntryMeta, ImportedValue<'a>)> {
+    (!value.is_empty()).then_some((meta, ImportedValue::Decoded(value)))
+}
+
+/// Decodes a body. A string takes over the buffer.
+fn decode_body(body: BodyKind, bytes: Vec<u8>) -> Result<Value, ImportError> {
+    if body == BodyKind::String { Ok(Value::Str(bytes.into())) } else { decode_collection(body, &bytes) }
+}
+
+/// Decodes and verifies a value that is not a string.
+fn decode_collection(body: BodyKind, bytes: &[u8]) -> Result<Value, ImportError> {
+    let value = match body {
+        BodyKind::Packed(encoding) => Value::checked(encoding, bytes),
+        BodyKind::String | BodyKind::Encoded => Value::decode(bytes),
+        // Unreachable: parts are assembled first.
+        BodyKind::PartOf { .. } | BodyKind::DeltaOf => None,
+    };
+    value.ok_or(ImportError::Malformed(RecordError::Unknown))
+}

@@ -1,0 +1,317 @@
+//! The replication log of one database in one shard.
+//!
+//! Small changes are encoded at once, in order. Long values and edited collections are only listed by name. They
+//! are encoded when the block is sealed, in the state that they have then, so a value that changes often is sent
+//! once.
+//!
+//! Each database has a log of its own, so a database can become a [unit of placement](crate::base::slot::UNITS_MAX).
+//!
+//! The log is bounded. A replica that needs blocks beyond the bounds must copy its slots again. Writes never wait.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use ahash::RandomState;
+use bytes::Bytes;
+
+use crate::base::slot::Slot;
+use crate::store::cpu;
+use crate::store::transfer::block::{Block, Segment, filtered, put_frame};
+use crate::store::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
+use crate::store::transfer::record::{PART_BYTES, Record};
+use crate::store::transfer::send_buffer::{Piece, SendBuffer};
+
+/// Length of the open block from which the log is dropped: a replica could not hold the unit. A single change may
+/// be longer.
+pub const UNIT_BYTES_MAX: usize = 64 << 20;
+/// Larger buffers are not kept for the next block.
+const RETAINED_BYTES_MAX: usize = 256 * 1024;
+/// Bytes of changes for each slot that do not count towards `maxmemory`. They add up to 2 MiB on a node. Otherwise
+/// each short delay of a replica would make a full node evict keys, although its data does not grow.
+const UNCOUNTED_BYTES_PER_SLOT: usize = 128;
+/// Marks a slot that no other node replicates.
+const NOT_LOGGED: u64 = u64::MAX;
+
+/// Expected time to seal the open block, which encodes the keys whose encoding was deferred.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SealCost {
+    #[default]
+    Low,
+    /// Some elements of a large collection have changed. One of them may be huge.
+    Unknown,
+    /// A large collection is sent as a whole.
+    High,
+}
+
+/// The changes of one database in one shard. It exists only while another node replicates one of the slots.
+#[derive(Debug)]
+pub struct ReplicationLog {
+    shard: usize,
+    /// For each slot of the shard, the block with its last change, or [`NOT_LOGGED`].
+    slots: Vec<u64>,
+    /// Number of the block that takes the present changes. It grows by one whenever a block is sealed.
+    pub(in crate::store) open_block: u64,
+    /// Encoded changes of the open block.
+    pub(super) records: Vec<u8>,
+    /// The changes before `records`. There are none except while the block is being sealed.
+    segments: Vec<Segment>,
+    segment_bytes: usize,
+    /// Keys that are encoded when the block is sealed. Every collection with a tracker of the log is listed here.
+    listed: HashSet<Box<[u8]>, RandomState>,
+    listed_bytes: usize,
+    pub(super) seal_cost: SealCost,
+    /// Sealed blocks since the last one that ended a unit.
+    pub(super) unit_blocks: usize,
+    /// The part of a string that the next change affects, although it replaces the entry: offset and length.
+    pub(super) next_patch: Option<(usize, usize)>,
+    sealed: VecDeque<Arc<Block>>,
+    sealed_bytes: usize,
+    /// The part of `sealed_bytes` that is shared with values of the store.
+    shared_bytes: usize,
+    /// Upper bound of the longest sealed block. It is no part of the backlog, so any value can be replicated.
+    longest_bytes: usize,
+}
+
+impl ReplicationLog {
+    /// A log for a shard with this number of slots, none of which is logged.
+    pub(super) fn new(shard: usize, slots: usize, first_block: u64) -> Self {
+        Self {
+            shard,
+            slots: vec![NOT_LOGGED; slots],
+            open_block: first_block,
+            records: Vec::new(),
+            segments: Vec::new(),
+            segment_bytes: 0,
+            listed: HashSet::default(),
+            listed_bytes: 0,
+            seal_cost: SealCost::Low,
+            unit_blocks: 0,
+            next_patch: None,
+            sealed: VecDeque::new(),
+            sealed_bytes: 0,
+            shared_bytes: 0,
+            longest_bytes: 0,
+        }
+    }
+
+    /// Whether the changes of a slot are logged.
+    #[inline]
+    pub(in crate::store) fn has_slot(&self, slot: u32) -> bool {
+        self.last_change(slot).is_some()
+    }
+
+    /// Number of the block with the last change of a slot; `None` if the slot is not logged.
+    pub(super) fn last_change(&self, slot: u32) -> Option<u64> {
+        self.slots.get(slot as usize).copied().filter(|&block| block != NOT_LOGGED)
+    }
+
+    /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
+    #[inline]
+    pub(super) fn prefetch(&self, slot: u32) {
+        for slot in self.slots.get(slot as usize) {
+            cpu::prefetch_start(slot);
+        }
+        for record in self.records.last() {
+            cpu::prefetch_start(record);
+        }
+    }
+
+    /// Records that a logged slot changes.
+    pub(super) fn mark_changed(&mut self, slot: u32) {
+        self.slots[slot as usize] = self.open_block;
+    }
+
+    /// Logs the changes of a slot from now on.
+    pub(super) fn add_slot(&mut self, slot: u32) {
+        if !self.has_slot(slot) {
+            self.slots[slot as usize] = self.open_block - 1;
+        }
+    }
+
+    /// Ends the log of a slot.
+    pub(in crate::store) fn remove_slot(&mut self, slot: u32) {
+        self.slots[slot as usize] = NOT_LOGGED;
+    }
+
+    /// Whether no slot is logged.
+    pub(super) fn is_unused(&self) -> bool {
+        self.slots.iter().all(|&block| block == NOT_LOGGED)
+    }
+
+    /// Whether there are no changes since the last block was sealed.
+    pub(super) fn is_open_block_empty(&self) -> bool {
+        self.records.is_empty() && self.listed.is_empty()
+    }
+
+    /// Approximate bytes of the changes that are not sealed yet.
+    pub(super) fn unsealed_bytes(&self) -> usize {
+        self.segment_bytes + self.records.len()
+    }
+
+    /// Whether the open block has no room for another change.
+    pub(super) fn is_full(&self) -> bool {
+        self.unsealed_bytes() + self.listed_bytes >= UNIT_BYTES_MAX
+    }
+
+    /// Memory of the log that counts towards `maxmemory`, in bytes.
+    pub(in crate::store) fn bytes(&self) -> usize {
+        let uncounted_bytes = self.slots.len() * UNCOUNTED_BYTES_PER_SLOT;
+        self.slots.capacity() * size_of::<u64>() + self.buffer_bytes().saturating_sub(uncounted_bytes)
+    }
+
+    /// Memory of the changes in bytes. It excludes one block's worth of strings that are shared with the keyspace,
+    /// because counting them twice would evict keys. Further ones count: they may have been overwritten since.
+    pub(super) fn buffer_bytes(&self) -> usize {
+        let sealed_bytes = self.sealed_bytes - self.shared_bytes.min(self.longest_bytes);
+        self.records.capacity() + self.listed_bytes + sealed_bytes
+    }
+
+    /// Bytes of the sealed blocks, without the longest one.
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.sealed_bytes.saturating_sub(self.longest_bytes)
+    }
+
+    /// Drops the changes of slots that are not logged any more. If such a slot returns to this node, a replica that
+    /// lags must not receive its old changes.
+    pub(super) fn drop_unlogged_changes(&mut self) {
+        let Self { slots, records, sealed, .. } = self;
+        let is_logged = |slot: u32| slots[slot as usize] != NOT_LOGGED;
+        if let Some(kept) = filtered(records, is_logged) {
+            *records = kept;
+        }
+        for block in sealed.iter_mut() {
+            *block = Arc::new(block.filtered(is_logged));
+        }
+        self.sealed_bytes = sealed.iter().map(|block| block.bytes()).sum();
+        self.shared_bytes = sealed.iter().map(|block| block.shared_bytes()).sum();
+    }
+
+    /// Whether a key is encoded when the block is sealed.
+    pub(super) fn lists(&self, key: &[u8]) -> bool {
+        self.listed.contains(key)
+    }
+
+    /// Lists a key, to be encoded when the block is sealed.
+    pub(super) fn list(&mut self, key: &[u8]) {
+        if !self.listed.contains(key) {
+            self.listed_bytes += key.len() + KEY_OVERHEAD_BYTES;
+            self.listed.insert(key.into());
+        }
+    }
+
+    /// Takes all listed keys.
+    pub(super) fn take_listed(&mut self) -> Vec<Box<[u8]>> {
+        self.listed_bytes = 0;
+        std::mem::take(&mut self.listed).into_iter().collect()
+    }
+
+    /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must seal or drop the block
+    /// before it releases the shard's lock.
+    pub(super) fn put_listed(&mut self, slot: u32, records: SendBuffer) {
+        for piece in records.into_pieces() {
+            match piece {
+                Piece::Records(record) => put_frame(slot, &mut self.records, |out| out.extend(record)),
+                Piece::Shared(entry, _) if entry.bytes() <= PART_BYTES => {
+                    put_frame(slot, &mut self.records, |out| _ = entry.encode_into(0, out));
+                }
+                Piece::Shared(entry, _) => {
+                    self.segment_bytes += self.records.len() + entry.bytes();
+                    let frames = Segment::Frames(self.take_records());
+                    self.segments.extend([frames, Segment::LongEntry(slot, Box::new(entry))]);
+                }
+            }
+        }
+    }
+
+    /// Seals the open block, and drops the oldest blocks beyond `sealed_bytes_max`.
+    pub(super) fn seal(&mut self, sealed_bytes_max: usize) -> Arc<Block> {
+        let ends_unit = self.listed.is_empty();
+        let mut segments = std::mem::take(&mut self.segments);
+        if !self.records.is_empty() {
+            segments.reserve_exact(1);
+            segments.push(Segment::Frames(self.take_records()));
+        }
+        let block = Arc::new(Block { number: self.open_block, segments, ends_unit });
+        self.open_block += 1;
+        self.segment_bytes = 0;
+        self.seal_cost = if ends_unit { SealCost::Low } else { self.seal_cost };
+        self.unit_blocks = if ends_unit { 0 } else { self.unit_blocks + 1 };
+        self.sealed_bytes += block.bytes();
+        self.shared_bytes += block.shared_bytes();
+        self.longest_bytes = self.longest_bytes.max(block.bytes());
+        self.sealed.push_back(Arc::clone(&block));
+        while self.backlog_bytes() > sealed_bytes_max && self.sealed.len() > 1 {
+            self.drop_oldest_block();
+        }
+        block
+    }
+
+    fn take_records(&mut self) -> Bytes {
+        if self.records.capacity() > RETAINED_BYTES_MAX {
+            let mut records = std::mem::take(&mut self.records);
+            records.shrink_to_fit();
+            return records.into();
+        }
+        let records = Bytes::copy_from_slice(&self.records);
+        self.records.clear();
+        records
+    }
+
+    fn drop_oldest_block(&mut self) {
+        if let Some(block) = self.sealed.pop_front() {
+            self.sealed_bytes -= block.bytes();
+            self.shared_bytes -= block.shared_bytes();
+            self.longest_bytes = self.longest_bytes.min(self.sealed_bytes);
+        }
+    }
+
+    /// The sealed blocks from `number` on; `None` if some are no longer there.
+    pub(super) fn blocks_from(&self, number: u64) -> Option<Vec<Arc<Block>>> {
+        let wanted = usize::try_from(self.open_block.checked_sub(number)?).ok()?;
+        let first = self.sealed.len().checked_sub(wanted)?;
+        Some(self.sealed.range(first..).cloned().collect())
+    }
+
+    /// Drops the sealed blocks before `number`.
+    pub(super) fn release_blocks(&mut self, number: u64) {
+        while self.sealed.front().is_some_and(|block| block.number < number) {
+            self.drop_oldest_block();
+        }
+    }
+
+    /// Drops all changes, so that every replica must copy its slots again. The caller must have taken the listed
+    /// keys.
+    pub(in crate::store) fn drop_blocks(&mut self) {
+        self.clear_listed();
+        self.records = Vec::new();
+        self.segments = Vec::new();
+        self.segment_bytes = 0;
+        self.sealed.clear();
+        self.sealed_bytes = 0;
+        self.shared_bytes = 0;
+        self.longest_bytes = 0;
+        self.unit_blocks = 0;
+        self.open_block += 1;
+    }
+
+    fn clear_listed(&mut self) {
+        self.listed = HashSet::default();
+        self.listed_bytes = 0;
+        self.seal_cost = SealCost::Low;
+    }
+
+    /// Records that all logged slots were emptied at once. `slot_at` returns the slot with a number within a
+    /// shard.
+    pub(in crate::store) fn record_flush(&mut self, slot_at: impl Fn(usize, u32) -> Option<Slot>) {
+        self.clear_listed();
+        self.records.clear();
+        for (number, last_change) in self.slots.iter_mut().enumerate() {
+            if *last_change != NOT_LOGGED
+                && let Some(slot) = slot_at(self.shard, number as u32)
+            {
+                *last_change = self.open_block;
+                put_frame(number as u32, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
+            }
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Entries on their way to another node: the copy of a slot while clients go on writing, and the log of later changes.
+//! Migration and replication share both, and one record format.
+//!
+//! ```text
+//! record       format of a record
+//! encode       entries as records
+//! send_buffer  queue of encoded records
+//!
+//! export       the copy at the source: scan and dirty keys
+//! dirty_keys   keys that changed during a copy and must be sent again
+//! removals     absent keys that an old copy of the slots at the target may still have
+//! import       applies records to hidden slots at the target
+//! slots        hides, shows and purges whole slots
+//!
+//! log          the changes of one database in one shard, in order
+//! changes      from the changes of a database to the records of its log
+//! block        a part of the log that replicas apply as a whole
+//! shard_log    a shard's interface to its log, for commands and for the peer layer
+//! digest       digests of entries, by which a primary and a replica compare their copies
+//! ```
+
+pub mod block;
+mod changes;
+pub mod digest;
+pub mod dirty_keys;
+pub mod encode;
+pub mod export;
+pub mod import;
+pub mod log;
+pub mod record;
+pub mod removals;
+pub mod send_buffer;
+mod shard_log;
+pub mod slots;
+#[cfg(test)]
+pub(super) mod tests;

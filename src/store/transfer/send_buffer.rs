@@ -1,0 +1,157 @@
+//! The migration's queue of encoded records: small entries as bytes, long values shared with the store.
+//!
+//! Long values are copied on output, outside all locks, in records of at most [`PART_BYTES`].
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::base::slot::Slot;
+use crate::store::entry::Queue;
+use crate::store::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
+
+/// Records to send, in order.
+#[derive(Debug, Default)]
+pub struct SendBuffer {
+    pieces: VecDeque<Piece>,
+    /// A buffer for reuse.
+    spare_buffer: Vec<u8>,
+    pub(in crate::store) entries: u64,
+    /// Keys of large collections that the scan found.
+    pub(in crate::store) large_keys: VecDeque<Box<[u8]>>,
+}
+
+/// A part of a [`SendBuffer`].
+#[derive(Debug)]
+pub(in crate::store) enum Piece {
+    Records(Vec<u8>),
+    /// An entry, and the bytes of its key and value that were sent.
+    Shared(SharedEntry, usize),
+}
+
+/// An entry whose value is shared with the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::store) struct SharedEntry {
+    meta: EntryMeta,
+    slot: Slot,
+    key: Box<[u8]>,
+    value: Bytes,
+}
+
+impl SharedEntry {
+    /// Bytes of key and value.
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.len()
+    }
+
+    /// The bytes that the store has allocated and counted already. Collections are encoded into a new buffer.
+    pub fn shared_bytes(&self) -> usize {
+        if self.meta.body == BodyKind::String { self.value.len() } else { 0 }
+    }
+
+    /// Appends the record that follows `sent` bytes of key and value. Returns the bytes sent after it, or `None` if it
+    /// was the last record.
+    pub fn encode_into(&self, sent: usize, out: &mut Vec<u8>) -> Option<usize> {
+        let Self { meta, slot, key, value } = self;
+        let total = self.bytes();
+        if total <= PART_BYTES {
+            Record::Entry { meta: *meta, key, value }.encode_into(out);
+            return None;
+        }
+        // Only a part that contains the end of the key and the start of the value must be joined.
+        let end = total.min(sent + PART_BYTES);
+        let joined;
+        let part = if sent >= key.len() {
+            &value[sent - key.len()..end - key.len()]
+        } else if end <= key.len() {
+            &key[sent..end]
+        } else {
+            joined = [&key[sent..], &value[..end - key.len()]].concat();
+            &joined[..]
+        };
+        let record = if sent == 0 {
+            let key_bytes = key.len();
+            let value_bytes = value.len();
+            Record::FirstPart { meta: *meta, slot: *slot, key_bytes, value_bytes, part }
+        } else {
+            Record::Part { part }
+        };
+        record.encode_into(out);
+        (end < total).then_some(end)
+    }
+}
+
+impl SendBuffer {
+    /// Whether all records were sent.
+    pub fn is_empty(&self) -> bool {
+        self.pieces.is_empty()
+    }
+
+    /// Number of entries added so far. An entry that was added twice counts twice.
+    pub fn entries(&self) -> u64 {
+        self.entries
+    }
+
+    /// Appends whole records to `out` until it holds about `bytes`; it may exceed them by the bytes of one step.
+    /// Returns whether records remain. Long values are copied here, outside all locks.
+    pub fn fill(&mut self, out: &mut Vec<u8>, bytes: usize) -> bool {
+        while out.len() < bytes {
+            match self.pieces.front_mut() {
+                None => return false,
+                Some(Piece::Records(records)) => {
+                    if out.is_empty() {
+                        std::mem::swap(out, records);
+                    } else {
+                        out.extend_from_slice(records);
+                        records.clear();
+                    }
+                    self.spare_buffer = std::mem::take(records);
+                    self.pieces.pop_front();
+                }
+                Some(Piece::Shared(entry, sent)) => match entry.encode_into(*sent, out) {
+                    Some(next) => *sent = next,
+                    None => drop(self.pieces.pop_front()),
+                },
+            }
+        }
+        !self.pieces.is_empty()
+    }
+
+    /// The pieces in order, without a copy of long values. No record may have been sent.
+    pub(in crate::store) fn into_pieces(self) -> impl Iterator<Item = Piece> {
+        self.pieces.into_iter()
+    }
+
+    /// Appends an entry whose value is copied only on output.
+    pub(in crate::store) fn push_shared(&mut self, key: &[u8], slot: Slot, meta: EntryMeta, value: Bytes) {
+        self.pieces.push_back(Piece::Shared(SharedEntry { meta, slot, key: key.into(), value }, 0));
+    }
+
+    /// Appends the removal of a key. A key that is too long for one record is sent as an expired entry.
+    pub(in crate::store) fn push_absent(&mut self, key: &[u8], slot: Slot) {
+        if key.len() <= PART_BYTES {
+            return Record::Absent { key }.encode_into(self.records_mut());
+        }
+        let meta = EntryMeta {
+            body: BodyKind::String,
+            raw: false,
+            expires_at_ms: Some(0),
+            queue: Queue::None,
+            frequency: 0,
+            access_clock: 0,
+        };
+        self.push_shared(key, slot, meta, Bytes::new());
+    }
+
+    /// The buffer for the records of small entries, at the end of the queue.
+    pub(in crate::store) fn records_mut(&mut self) -> &mut Vec<u8> {
+        if !matches!(self.pieces.back(), Some(Piece::Records(_))) {
+            self.pieces.push_back(Piece::Records(std::mem::take(&mut self.spare_buffer)));
+        }
+        match self.pieces.back_mut() {
+            Some(Piece::Records(records)) => records,
+            // Unreachable: the last piece is a record buffer.
+            _ => &mut self.spare_buffer,
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! A shard's interface to its replication log, for commands and for the peer layer.
+//!
+//! A block ends between two commands, because it is sealed under the shard's lock. All keys of a command,
+//! transaction or script are in one shard, so replicas never show half of its changes. A script that does not hold
+//! the lock all the time reserves the shard ([`Keyspace::reserved_shards`]), and no block may be sealed until its
+//! end.
+//!
+//! [`Keyspace::reserved_shards`]: crate::store::keyspace::Keyspace::reserved_shards
+
+use std::sync::Arc;
+
+use crate::store::db::Db;
+use crate::store::key::Key;
+use crate::store::keyspace::{Keyspace, ShardGuard};
+use crate::store::shard::Shard;
+use crate::store::transfer::block::Block;
+use crate::store::transfer::dirty_keys::MIGRATION_DB;
+use crate::store::transfer::log::{ReplicationLog, SealCost};
+
+/// The backlog of a node may take `maxmemory` divided by this, within the next two bounds.
+const BACKLOG_SHARE: u64 = 8;
+const BACKLOG_BYTES_MIN: u64 = 1 << 20;
+/// Redis disconnects a replica at the same size.
+const BACKLOG_BYTES_MAX: u64 = 256 << 20;
+
+impl Keyspace {
+    /// Bound of the backlog: the sealed blocks of all shards that some replica has not applied.
+    pub fn backlog_bytes_max(&self) -> usize {
+        let limit_bytes = Some(self.limit_bytes()).filter(|&bytes| bytes > 0).unwrap_or(u64::MAX);
+        (limit_bytes / BACKLOG_SHARE).clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX) as usize
+    }
+}
+
+impl ShardGuard<'_> {
+    /// Logs the changes of slots (numbered within the shard) from now on. Returns the first block with them: a new
+    /// replica has all earlier ones. Call it again for each further replica of a slot.
+    pub fn log_slots(&mut self, slots: &[u32]) -> u64 {
+        let number = self.number();
+        let first_block = self.next_block;
+        let slot_count = self.keyspace.shard_map().slots_per_shard();
+        self.has_log = true;
+        self.db(MIGRATION_DB).log_slots(slots, || ReplicationLog::new(number, slot_count, first_block))
+    }
+
+    /// Seals the open block. `None` if nothing has changed since the last one. If the block does not end a unit,
+    /// call this again after a short release of the lock. The caller must skip reserved shards.
+    pub fn seal(&mut self) -> Option<Arc<Block>> {
+        let bytes_max = self.keyspace.backlog_bytes_max();
+        self.existing_db_mut(MIGRATION_DB)?.seal_log(bytes_max)
+    }
+}
+
+impl Shard {
+    fn log(&self) -> Option<&ReplicationLog> {
+        self.existing_db(MIGRATION_DB)?.log()
+    }
+
+    /// Ends the log of slots (numbered within the shard) without replicas.
+    pub fn unlog_slots(&mut self, slots: &[u32]) {
+        let Some(db) = self.existing_db_mut(MIGRATION_DB) else { return };
+        if let Some(next_block) = db.unlog_slots(slots) {
+            self.next_block = next_block;
+            self.has_log = false;
+        }
+    }
+
+    /// Number of the block that has all changes until now; 0 if there were none. `None` if no node replicates a
+    /// slot of this shard.
+    pub fn log_position(&self) -> Option<u64> {
+        self.log().map(|log| log.open_block - u64::from(log.is_open_block_empty()))
+    }
+
+    /// Number of the first block that is not sealed; 0 if no node replicates a slot of this shard.
+    pub fn open_block(&self) -> u64 {
+        self.log().map_or(0, |log| log.open_block)
+    }
+
+    /// Expected time of the next [seal](ShardGuard::seal).
+    pub fn seal_cost(&self) -> SealCost {
+        self.log().filter(|log| !log.is_open_block_empty()).map_or(SealCost::Low, |log| log.seal_cost)
+    }
+
+    /// Number of the block that has the last change of a slot (numbered within the shard). `None` if no node
+    /// replicates the slot.
+    pub fn last_change(&self, slot: u32) -> Option<u64> {
+        self.log()?.last_change(slot)
+    }
+
+    /// The sealed blocks from `number` on. `None` if some were dropped: the replica must copy its slots again.
+    pub fn blocks_from(&self, number: u64) -> Option<Vec<Arc<Block>>> {
+        self.log()?.blocks_from(number)
+    }
+
+    /// This shard's part of the [backlog](Keyspace::backlog_bytes_max).
+    pub fn backlog_bytes(&self) -> usize {
+        self.log().map_or(0, ReplicationLog::backlog_bytes)
+    }
+
+    /// Memory of the changes in this shard's log, in bytes.
+    pub fn log_buffer_bytes(&self) -> usize {
+        self.log().map_or(0, ReplicationLog::buffer_bytes)
+    }
+
+    /// Sends a key as a whole in the next block, because a replica has lost it.
+    pub fn log_key(&mut self, key: &Key<'_>) {
+        if let Some(db) = self.existing_db_mut(MIGRATION_DB) {
+            db.log_whole_key(key);
+        }
+    }
+
+    /// Drops the blocks before a number, which all replicas have applied.
+    pub fn release_blocks(&mut self, before: u64) {
+        if let Some(db) = self.existing_db_mut(MIGRATION_DB) {
+            db.release_log_blocks(before);
+        }
+    }
+}
+
+impl Db {
+    /// Adds slots to the log, which `create` creates if there is none. Returns the number of the open block.
+    fn log_slots(&mut self, slots: &[u32], create: impl FnOnce() -> ReplicationLog) -> u64 {
+        self.has_changed = true;
+        let observers = self.observers.get_or_insert_default();
+        let log = observers.log.get_or_insert_with(|| Box::new(create()));
+        let open_block = log.open_block;
+        let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
+        log.drop_unlogged_changes();
+        for &slot in slots.iter() {
+            log.add_slot(slot);
+        }
+        if has_other_replica {
+            self.stop_list_trackers();
+        }
+        open_block
+    }
+
+    /// Removes slots from the log. Returns the number of the next log's first block if no slot is left.
+    fn unlog_slots(&mut self, slots: &[u32]) -> Option<u64> {
+        let log = self.log_mut()?;
+        for &slot in slots.iter() {
+            log.remove_slot(slot);
+        }
+        if !log.is_unused() {
+            return None;
+        }
+        self.drop_log_blocks();
+        let next_block = self.log()?.open_block;
+        self.observers.as_mut()?.log = None;
+        self.release_idle_observers();
+        Some(next_block)
+    }
+
+    fn release_log_blocks(&mut self, before: u64) {
+        if let Some(log) = self.log_mut() {
+            log.release_blocks(before);
+            self.has_changed = true;
+        }
+    }
+}

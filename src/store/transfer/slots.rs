@@ -1,0 +1,69 @@
+//! Operations on whole slots while their owner changes: count, pause, hide, show and purge.
+
+use crate::base::slot::Slot;
+use crate::store::db::Db;
+use crate::store::index::ScanPosition;
+use crate::store::keyspace::Keyspace;
+use crate::store::transfer::dirty_keys::MIGRATION_DB;
+
+/// Entries that one step of a purge removes.
+pub const PURGED_PER_STEP: usize = 512;
+
+impl Db {
+    /// Removes about `max` entries of a slot (numbered within the shard). Returns whether it is empty. This
+    /// invalidates WATCH, but counts neither as expiry nor as eviction.
+    pub fn purge_slot(&mut self, slot: u32, max: usize) -> bool {
+        let mut handles = std::mem::take(&mut self.handle_buffer);
+        handles.clear();
+        self.index.scan(slot, ScanPosition::default(), max.max(1), &mut handles);
+        for &handle in &handles {
+            if let Some((hashed, found)) = self.find_by_handle(handle) {
+                self.remove(hashed, found);
+            }
+        }
+        self.handle_buffer = handles;
+        self.index.slot_len(slot) == 0
+    }
+}
+
+impl Keyspace {
+    /// Runs `with` under the lock of a slot's shard. It gets the slot's number within the shard.
+    pub fn with_slot<R>(&self, slot: Slot, with: impl FnOnce(&mut Db, u32) -> R) -> R {
+        let shard_map = self.shard_map();
+        with(self.lock(shard_map.shard_of(slot)).db(MIGRATION_DB), shard_map.slot_in_shard(slot))
+    }
+
+    /// Number of entries of a slot, hidden or not.
+    pub fn slot_len(&self, slot: Slot) -> usize {
+        self.with_slot(slot, |db, number| db.index.slot_len(number))
+    }
+
+    /// Memory of a slot in bytes, estimated from the mean entry of its shard.
+    pub fn slot_bytes(&self, slot: Slot) -> u64 {
+        self.with_slot(slot, |db, number| db.slot_bytes(number) as u64)
+    }
+
+    /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its shard's lock.
+    /// Returns whether the slot is empty.
+    pub fn purge_slot(&self, slot: Slot, max: usize) -> bool {
+        self.with_slot(slot, |db, number| db.purge_slot(number, max.min(PURGED_PER_STEP)))
+    }
+
+    /// Hides a slot in O(1): its entries are neither counted nor listed.
+    pub fn hide_slot(&self, slot: Slot) {
+        self.with_slot(slot, Db::hide_slot);
+    }
+
+    /// Hides a slot, and sets whether only its primary evicts its keys.
+    pub fn follow_slot(&self, slot: Slot, is_followed: bool) {
+        self.with_slot(slot, |db, number| {
+            db.hide_slot(number);
+            db.set_followed(number, is_followed);
+        });
+    }
+
+    /// Shows a hidden slot, in O(1).
+    pub fn show_slot(&self, slot: Slot) {
+        self.with_slot(slot, Db::show_slot);
+    }
+}

@@ -1,0 +1,599 @@
+//! Random writes at a primary: after each unit of its log, a replica must have the same keys.
+//!
+//! Each run depends only on its seed, which the panicking thread's name contains.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::base::rng::Rng;
+use crate::base::slot::Slot;
+use crate::store::collections::{EditOutcome, KeyOutcome};
+use crate::store::db::ExpiryUpdate;
+use crate::store::entry::INLINE_KEY_MAX;
+use crate::store::eviction::policy::Policy;
+use crate::store::eviction::s3fifo::EvictionSlice;
+use crate::store::keyspace::Keyspace;
+use crate::store::tests::each_seed;
+use crate::store::transfer::block::{Block, BlockReader};
+use crate::store::transfer::export::SlotExport;
+use crate::store::transfer::import::SlotImport;
+use crate::store::transfer::log::{SealCost, UNIT_BYTES_MAX};
+use crate::store::transfer::record::{LONG_VALUE_BYTES, PART_BYTES};
+use crate::store::transfer::send_buffer::SendBuffer;
+use crate::store::transfer::tests::large::{change_elements, source, write_queues};
+use crate::store::transfer::tests::writes::{any_key, change_key};
+use crate::store::transfer::tests::{
+    Entries, MIGRATING, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, send_all,
+    set,
+};
+use crate::store::value::set::Set;
+use crate::store::value::{Thresholds, ValueType};
+
+/// A node that replicates the slots of [`MIGRATING`], and the next block for it from each shard.
+struct Replica {
+    keyspace: Keyspace,
+    import: SlotImport,
+    next_blocks: Vec<Option<u64>>,
+}
+
+impl Replica {
+    /// A replica that has received a copy. `log_slots` was called in the same moment.
+    fn new(primary: &Keyspace, mut copy: Copying, now_ms: u64) -> Self {
+        send_all(&mut copy.export, &mut copy.import, primary, &copy.keyspace, now_ms);
+        let log = |shard: usize| {
+            let shard_map = primary.shard_map();
+            let slots = migrating_slots().into_iter().filter(|&slot| shard_map.shard_of(slot) == shard);
+            let slots: Vec<u32> = slots.map(|slot| shard_map.slot_in_shard(slot)).collect();
+            (!slots.is_empty()).then(|| primary.lock(shard).log_slots(&slots))
+        };
+        let next_blocks = (0..primary.shards()).map(log).collect();
+        copy.export.end(primary);
+        Self { keyspace: copy.keyspace, import: copy.import, next_blocks }
+    }
+
+    /// Applies all changes until now. Returns the bytes of their records.
+    fn catch_up(&mut self, primary: &Keyspace, now_ms: u64) -> usize {
+        let mut bytes = 0;
+        for shard in 0..primary.shards() {
+            while let Some(number) = self.next_blocks[shard] {
+                let sealed = primary.lock(shard).seal();
+                let blocks = primary.lock(shard).blocks_from(number).expect("the replica has kept up");
+                assert_eq!(sealed, blocks.last().cloned());
+                let is_wanted = |slot| {
+                    primary
+                        .shard_map()
+                        .slot_at(shard, slot)
+                        .is_some_and(|slot| migrating_slots().contains(&slot))
+                };
+                let mut records = Vec::new();
+                for block in &blocks {
+                    let wanted = changes(block).into_iter().filter(|(slot, _)| is_wanted(*slot));
+                    for (_, record) in wanted {
+                        records.extend(record);
+                    }
+                }
+                deliver(&mut self.import, &self.keyspace, &records, now_ms).expect("the records are valid");
+                bytes += records.len();
+                let next = blocks.last().map_or(number, |block| block.number + 1);
+                self.next_blocks[shard] = Some(next);
+                primary.lock(shard).release_blocks(next);
+                if blocks.last().is_none_or(|block| block.ends_unit) {
+                    break;
+                }
+            }
+        }
+        bytes
+    }
+
+    /// Checks that the replica has the keys of the primary. Expired ones do not count.
+    fn compare(&self, primary: &Keyspace, now_ms: u64) {
+        let live = |keyspace: &Keyspace| {
+            let mut found: Entries = entries(keyspace, &migrating_slots());
+            found.retain(|_, (_, expires_at_ms, _)| {
+                expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms)
+            });
+            found
+        };
+        let expected = live(primary);
+        let mut found = live(&self.keyspace);
+        for (key, entry) in &expected {
+            let name = String::from_utf8_lossy(&key[..key.len().min(20)]);
+            let other = found.remove(key).unwrap_or_else(|| panic!("{name} is missing"));
+            assert_eq!((entry.1, entry.2), (other.1, other.2), "{name} has another expiration or encoding");
+            assert!(entry.0 == other.0, "{name} has another value");
+        }
+        assert!(found.is_empty(), "{} removed keys are there", found.len());
+    }
+}
+
+/// The records of a block with their slots, read one at a time.
+fn changes(block: &Arc<Block>) -> Vec<(u32, Vec<u8>)> {
+    let mut reader = BlockReader::new(Arc::clone(block));
+    let mut changes = Vec::new();
+    let mut put = |slot, record: &[u8]| {
+        assert!(record.len() < PART_BYTES + 1024, "a record of {} bytes", record.len());
+        changes.push((slot, record.to_vec()));
+        false
+    };
+    while !reader.read(Some, &mut put) {}
+    changes
+}
+
+/// A first copy in progress.
+struct Copying {
+    export: SlotExport,
+    keyspace: Keyspace,
+    import: SlotImport,
+}
+
+impl Copying {
+    fn begin(primary: &Keyspace, seed: u64) -> Self {
+        let slots = migrating_slots();
+        let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
+        for &slot in slots.iter() {
+            keyspace.follow_slot(slot, true);
+        }
+        Self {
+            export: SlotExport::begin(primary, &slots).expect("no migration is in progress"),
+            import: SlotImport::begin(&keyspace, &slots),
+            keyspace,
+        }
+    }
+
+    fn step(&mut self, primary: &Keyspace, now_ms: u64) {
+        let mut buffer = SendBuffer::default();
+        let mut records = Vec::new();
+        self.export.scan_step(primary, now_ms, &mut buffer);
+        self.export.dirty_keys_step(primary, now_ms, &mut buffer);
+        while buffer.fill(&mut records, usize::MAX) {}
+        deliver(&mut self.import, &self.keyspace, &records, now_ms).expect("the records are valid");
+    }
+}
+
+struct World {
+    primary: Keyspace,
+    replica: Replica,
+    /// The next replica, which takes the place of this one.
+    copy: Option<Copying>,
+    /// The replica has joined since the last comparison, perhaps in the middle of a block. Such a block may refer
+    /// to keys that no longer existed when the copy was made.
+    has_joined: bool,
+    rng: Rng,
+    now_ms: u64,
+    keys: u64,
+    replicas: u32,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::seeded(seed);
+        let policies = [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::VolatileTtl, Policy::AllkeysRandom];
+        let primary = keyspace(rng.below(3) as u32, policies[rng.below(4) as usize], seed);
+        let replica = Replica::new(&primary, Copying::begin(&primary, seed), START_MS);
+        let keys = 10 + rng.below(1000);
+        Self { primary, replica, copy: None, has_joined: false, rng, now_ms: START_MS, keys, replicas: 1 }
+    }
+
+    fn step(&mut self) {
+        match self.rng.below(200) {
+            0..=159 => {
+                let key = any_key(&mut self.rng, self.keys);
+                change_key(&self.primary, &mut self.rng, self.now_ms, &key);
+            }
+            160..=169 => self.rename(),
+            170..=179 => self.compare(),
+            180..=189 => self.copy_step(),
+            _ => self.disturb(),
+        }
+    }
+
+    fn rename(&mut self) {
+        let names = [(); 2].map(|()| any_key(&mut self.rng, self.keys));
+        let [from, to] = names.each_ref().map(|name| self.primary.shard_map().key(name));
+        if from.slot != to.slot || from.bytes == to.bytes {
+            return;
+        }
+        let mut shard = self.primary.lock(from.shard);
+        let db = shard.db(0);
+        let Some(found) = db.find(&from, self.now_ms) else { return };
+        let room = db.room().expect("room");
+        let detached = db.detach(&from, found, room);
+        let replaced = db.find(&to, self.now_ms);
+        db.attach(&to, replaced, detached, self.now_ms).expect("room");
+    }
+
+    fn compare(&mut self) {
+        self.replica.catch_up(&self.primary, self.now_ms);
+        let lost = self.replica.import.take_lost_keys();
+        assert!(lost.is_empty() || self.has_joined, "{} keys are lost", lost.len());
+        for name in &lost {
+            let key = self.primary.shard_map().key(name);
+            self.primary.lock(key.shard).log_key(&key);
+        }
+        self.replica.catch_up(&self.primary, self.now_ms);
+        assert!(self.replica.import.take_lost_keys().is_empty());
+        self.has_joined = false;
+        self.replica.compare(&self.primary, self.now_ms);
+    }
+
+    /// Continues a first copy, completes it or begins another.
+    fn copy_step(&mut self) {
+        let is_complete = self.rng.below(5) == 0;
+        match &mut self.copy {
+            None => self.copy = Some(Copying::begin(&self.primary, self.rng.next_u64())),
+            Some(copy) if !is_complete => copy.step(&self.primary, self.now_ms),
+            Some(_) => {
+                if let Some(copy) = self.copy.take() {
+                    self.replica = Replica::new(&self.primary, copy, self.now_ms);
+                    self.has_joined = true;
+                    self.replicas += 1;
+                }
+            }
+        }
+    }
+
+    fn disturb(&mut self) {
+        let Self { primary, rng, now_ms, .. } = self;
+        match rng.below(50) {
+            0..=19 => *now_ms += rng.below(400),
+            20..=29 => each_shard(primary, |db| {
+                db.expire(*now_ms, 50);
+            }),
+            30..=39 => each_shard(primary, |db| {
+                db.evict(rng, &mut EvictionSlice::default());
+            }),
+            40..=48 => each_shard(primary, |db| {
+                db.defrag_slice(true);
+            }),
+            _ => flush(primary),
+        }
+    }
+
+    /// Ends the replication, which must leave nothing behind.
+    fn finish(mut self) -> u32 {
+        self.compare();
+        for copy in self.copy.take() {
+            copy.export.end(&self.primary);
+        }
+        for shard in 0..self.primary.shards() {
+            let slots: Vec<u32> = (0..self.primary.shard_map().slots_per_shard() as u32).collect();
+            self.primary.lock(shard).unlog_slots(&slots);
+            assert_eq!(self.primary.lock(shard).log_position(), None);
+        }
+        each_shard(&self.primary, |db| {
+            db.validate();
+            assert!(db.observers.is_none());
+        });
+        each_shard(&self.replica.keyspace, |db| db.validate());
+        self.replicas
+    }
+}
+
+#[test]
+fn a_replica_has_the_same_keys_after_each_unit() {
+    each_seed(0..24, |seed| {
+        let mut world = World::new(seed);
+        for _ in 0..8_000 {
+            world.step();
+        }
+        assert!(world.finish() > 3, "few replicas have joined");
+    });
+}
+
+#[test]
+fn writes_of_other_threads_are_replicated() {
+    let primary = keyspace(2, Policy::AllkeysLru, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 2), START_MS);
+    std::thread::scope(|scope| {
+        let writers = [1, 2].map(|seed| {
+            let primary = &primary;
+            scope.spawn(move || {
+                let mut rng = Rng::seeded(seed);
+                for _ in 0..20_000 {
+                    let key = any_key(&mut rng, 500);
+                    change_key(primary, &mut rng, START_MS, &key);
+                }
+            })
+        });
+        while writers.iter().any(|writer| !writer.is_finished()) {
+            replica.catch_up(&primary, START_MS);
+        }
+    });
+    replica.catch_up(&primary, START_MS);
+    assert!(replica.import.take_lost_keys().is_empty());
+    replica.compare(&primary, START_MS);
+}
+
+#[test]
+fn only_the_changes_of_large_collections_are_sent() {
+    /// At most two chunks of the list, a node of the stream, and names.
+    const CHANGE_BYTES: usize = 40_000;
+    let primary = source();
+    let mut rng = Rng::seeded(1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    for _ in 0..50 {
+        change_elements(&primary, &mut rng, 1);
+        write_queues(&primary, &mut rng, 1);
+        let bytes = replica.catch_up(&primary, START_MS);
+        assert!((1..CHANGE_BYTES).contains(&bytes), "{bytes} bytes");
+    }
+    assert!(replica.import.take_lost_keys().is_empty());
+    replica.compare(&primary, START_MS);
+}
+
+/// Clients read the copies of a replica while changes arrive.
+#[test]
+fn a_collection_is_never_shown_without_its_value() {
+    let primary = source();
+    let mut rng = Rng::seeded(1);
+    let Replica { keyspace, mut import, .. } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    for slot in migrating_slots() {
+        let shard = keyspace.shard_map().shard_of(slot);
+        keyspace.lock(shard).db(0).set_followed(number_of(&keyspace, slot), true);
+    }
+    let name = format!("{}set", MIGRATING[0]);
+    let is_over = AtomicBool::new(false);
+    let key = keyspace.shard_map().key(name.as_bytes());
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                let mut shard = keyspace.lock(key.shard);
+                let found = shard.db(0).peek(&key).expect("the set exists");
+                assert_eq!(shard.db(0).value_type(found), ValueType::Set);
+            }
+        });
+        for _ in 0..500 {
+            change_elements(&primary, &mut rng, 30);
+            let mut records = Vec::new();
+            for shard in 0..primary.shards() {
+                let block = primary.lock(shard).seal();
+                records.extend(block.iter().flat_map(changes).flat_map(|(_, record)| record));
+            }
+            deliver(&mut import, &keyspace, &records, START_MS).expect("the records are valid");
+        }
+        is_over.store(true, Ordering::Relaxed);
+        assert!(reader.join().is_ok(), "a client has seen another type");
+    });
+}
+
+/// Such a key has no records of its own for an expiration, and here no element changes in the same block.
+#[test]
+fn a_new_expiration_of_a_long_key_is_replicated() {
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let name = MIGRATING[0].repeat(INLINE_KEY_MAX);
+    let key = primary.shard_map().key(name.as_bytes());
+    let bounds = Thresholds::default();
+    let add = |members: Range<u32>| {
+        let mut shard = primary.lock(0);
+        let found = shard.db(0).peek(&key);
+        let edited = shard.db(0).edit_value::<Set, _>(&key, found, START_MS, |set| {
+            let is_new = members.map(|member| set.add(format!("member:{member}").as_bytes(), &bounds));
+            EditOutcome::changed_if(is_new.filter(|is_new| *is_new).count() > 0, ())
+        });
+        edited.expect("room").1
+    };
+    assert_eq!(add(0..1_000), KeyOutcome::Created);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    assert_eq!(add(0..1), KeyOutcome::Untouched);
+    let mut shard = primary.lock(0);
+    let found = shard.db(0).peek(&key).expect("it was created");
+    shard.db(0).set_expiry(&key, found, Some(START_MS + 5_000)).expect("room");
+    drop(shard);
+    replica.catch_up(&primary, START_MS);
+    replica.compare(&primary, START_MS);
+}
+
+fn number_of(keyspace: &Keyspace, slot: Slot) -> u32 {
+    keyspace.shard_map().slot_in_shard(slot)
+}
+
+#[test]
+fn a_long_unit_is_sealed_in_steps() {
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let slot = migrating_slots()[0];
+    let first = primary.lock(0).log_slots(&[number_of(&primary, slot)]);
+    assert_eq!(primary.lock(0).log_position(), Some(first - 1), "nothing to wait for");
+    let mut write = |number: u32| {
+        let name = format!("{}{number}", MIGRATING[0]);
+        set(&primary, name.as_bytes(), &[b'v'; 10_000], ExpiryUpdate::Clear, START_MS);
+    };
+    for number in 0..100 {
+        write(number);
+    }
+    assert_eq!(primary.lock(0).log_position(), Some(first));
+    let mut blocks = Vec::new();
+    while blocks.last().is_none_or(|block: &Arc<Block>| !block.ends_unit) {
+        blocks.extend(primary.lock(0).seal());
+        // Clients go on writing.
+        write(1_000 + blocks.len() as u32);
+    }
+    assert!((10..20).contains(&blocks.len()), "{} blocks", blocks.len());
+    assert!(blocks.iter().rev().skip(1).all(|block| block.bytes() < 100_000));
+    assert_eq!(primary.lock(0).blocks_from(first), Some(blocks));
+}
+
+/// Writes bytes into a string of the first migrating slot.
+fn write_at(primary: &Keyspace, offset: usize, bytes: &[u8]) {
+    let key = primary.shard_map().key(MIGRATING[0].as_bytes());
+    let edited = primary.with_slot(key.slot, |db, _| {
+        db.edit_string(&key, db.peek(&key), START_MS, |string| string.write_at(offset, bytes))
+    });
+    edited.expect("room");
+}
+
+#[test]
+fn a_long_string_is_shared_with_its_block() {
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    write_at(&primary, UNIT_BYTES_MAX, b"x");
+    let before = primary.used_bytes();
+    // The other listed keys do not fit into the same block, which must not drop the log.
+    for number in 0..10 {
+        let name = format!("{}{number}", MIGRATING[0]);
+        set(&primary, name.as_bytes(), &[b'v'; 5_000], ExpiryUpdate::Clear, START_MS);
+    }
+    assert_eq!(primary.lock(0).seal_cost(), SealCost::Low);
+    while primary.lock(0).seal().is_some() {}
+    assert!(primary.used_bytes() < before + (1 << 20), "the string counts twice");
+    // An edit must not change the sealed block.
+    write_at(&primary, 0, &vec![b'p'; 3 * PART_BYTES]);
+    let bytes = replica.catch_up(&primary, START_MS);
+    assert!((UNIT_BYTES_MAX..UNIT_BYTES_MAX + 4 * PART_BYTES).contains(&bytes), "{bytes} bytes");
+    replica.compare(&primary, START_MS);
+}
+
+/// Applies the next block of the first shard. Returns the cost of its seal, and the number of long steps.
+fn replicate_block(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usize) {
+    let cost = primary.lock(0).seal_cost();
+    let block = primary.lock(0).seal().expect("a change");
+    assert!(block.ends_unit && primary.lock(0).seal_cost() == SealCost::Low);
+    let records: Vec<u8> = changes(&block).into_iter().flat_map(|(_, record)| record).collect();
+    let mut rest = &records[..];
+    let mut steps = 0;
+    while !rest.is_empty() {
+        steps += usize::from(replica.import.is_long_step(rest));
+        rest = &rest[replica.import.apply(&replica.keyspace, rest, START_MS).expect("valid records")..];
+    }
+    replica.compare(primary, START_MS);
+    (cost, steps)
+}
+
+/// The cluster's thread leaves such work to another one.
+#[test]
+fn slow_encoding_and_decoding_are_detected_in_advance() {
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let name = format!("{}set", MIGRATING[0]);
+    let add = |members: Range<usize>| {
+        let key = primary.shard_map().key(name.as_bytes());
+        let added = primary.with_slot(key.slot, |db, _| {
+            db.edit_value(&key, db.peek(&key), START_MS, |set: &mut Set| {
+                for number in members {
+                    _ = set.add(format!("m{number:0999}").as_bytes(), &Thresholds::default());
+                }
+                EditOutcome::changed(())
+            })
+        });
+        added.expect("a set");
+    };
+    add(0..LONG_VALUE_BYTES / 900);
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::High, 1));
+    add(LONG_VALUE_BYTES..LONG_VALUE_BYTES + 1);
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Unknown, 0));
+
+    write_at(&primary, LONG_VALUE_BYTES, b"x");
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 0));
+    write_at(&primary, 0, b"x");
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 0));
+    write_at(&primary, 1, b"x");
+    write_at(&primary, LONG_VALUE_BYTES + 1, b"appended");
+    assert_eq!(replicate_block(&primary, &mut replica), (SealCost::Low, 1));
+}
+
+#[test]
+fn changes_of_other_slots_are_not_logged() {
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let slots = migrating_slots();
+    let first = primary.lock(0).log_slots(&[number_of(&primary, slots[0])]);
+    set(&primary, MIGRATING[1].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
+    assert_eq!(primary.lock(0).seal(), None);
+    set(&primary, MIGRATING[0].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
+    let changed = [slots[0], slots[1]].map(|slot| primary.lock(0).last_change(number_of(&primary, slot)));
+    assert_eq!(changed, [Some(first), None]);
+    let block = primary.lock(0).seal().expect("a change");
+    assert_eq!(
+        changes(&block).into_iter().map(|(slot, _)| slot).collect::<Vec<_>>(),
+        [number_of(&primary, slots[0])]
+    );
+    assert_eq!(primary.take_logged_shards(), 1);
+}
+
+#[test]
+fn a_small_node_keeps_blocks_for_a_short_pause() {
+    let primary = keyspace(4, Policy::NoEviction, 1);
+    let slot = migrating_slots()[0];
+    primary.set_limit_bytes(64 << 20);
+    let shard = primary.shard_map().shard_of(slot);
+    let number = number_of(&primary, slot);
+    let first = primary.lock(shard).log_slots(&[number]);
+    for _ in 0..50 {
+        set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 4_000], ExpiryUpdate::Clear, START_MS);
+        assert!(primary.lock(shard).seal().is_some());
+    }
+    assert_eq!(primary.lock(shard).blocks_from(first).map(|blocks| blocks.len()), Some(50));
+}
+
+#[test]
+fn only_a_long_backlog_counts_towards_maxmemory() {
+    let primary = keyspace(0, Policy::AllkeysLru, 1);
+    let slot = migrating_slots()[0];
+    primary.lock(0).log_slots(&[number_of(&primary, slot)]);
+    let overwrite = |times: usize| {
+        for _ in 0..times {
+            set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 1_000], ExpiryUpdate::Clear, START_MS);
+            assert!(primary.lock(0).seal().is_some());
+        }
+    };
+    overwrite(1);
+    let before = primary.used_bytes();
+    overwrite(1_000);
+    assert_eq!(primary.used_bytes(), before, "a full node would evict keys");
+    assert!(primary.lock(0).log_buffer_bytes() > 1_000_000);
+    overwrite(3_000);
+    assert!(primary.used_bytes() > before + 2_000_000);
+    // Overwritten values of a long string stay in memory until the replica has them, so they must count.
+    for _ in 0..11 {
+        set(&primary, MIGRATING[0].as_bytes(), &vec![b'v'; 1 << 20], ExpiryUpdate::Clear, START_MS);
+        assert!(primary.lock(0).seal().is_some());
+    }
+    assert!(primary.used_bytes() > before + (12 << 20));
+}
+
+#[test]
+fn a_log_beyond_its_bounds_is_dropped() {
+    // Longer values of a hot key are not logged for each write.
+    const VALUE_BYTES: usize = 200;
+    let primary = keyspace(0, Policy::NoEviction, 1);
+    let slot = migrating_slots()[0];
+    let number = number_of(&primary, slot);
+    set(&primary, MIGRATING[0].as_bytes(), &[b'v'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
+    let before = primary.used_bytes();
+    let first = primary.lock(0).log_slots(&[number]);
+    for _ in 0..UNIT_BYTES_MAX / VALUE_BYTES {
+        set(&primary, MIGRATING[0].as_bytes(), &[b'w'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
+    }
+    assert!(primary.used_bytes() < before + 3 * UNIT_BYTES_MAX as u64);
+    // A replica that needs the dropped block must receive a copy. The next one takes the place of its number.
+    set(&primary, MIGRATING[0].as_bytes(), &[b'x'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
+    let block = primary.lock(0).seal().expect("a change");
+    assert!(block.number > first && block.bytes() < UNIT_BYTES_MAX / 2);
+    assert_eq!(primary.lock(0).blocks_from(first), None);
+    assert_eq!(primary.lock(0).blocks_from(block.number), Some(vec![block]));
+    primary.lock(0).unlog_slots(&[number]);
+    assert!(primary.lock(0).log_slots(&[number]) > first + 1, "no number is used twice");
+    primary.lock(0).unlog_slots(&[number]);
+    assert!(primary.used_bytes() <= before);
+}
+
+/// Whole values would multiply the traffic of the clients by a hundred, and no replica would keep up.
+#[test]
+fn small_changes_of_a_hot_key_make_few_records() {
+    let primary = keyspace(0, Policy::AllkeysLru, 1);
+    let mut replica = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
+    let name = format!("{}hot", MIGRATING[0]);
+    let key = primary.shard_map().key(name.as_bytes());
+    for appends in [true, false] {
+        for number in 0..400u64 {
+            let edited = primary.with_slot(key.slot, |db, _| {
+                db.edit_string(&key, db.peek(&key), START_MS, |string| {
+                    string.write_at(if appends { string.len() } else { 0 }, &number.to_le_bytes())
+                })
+            });
+            edited.expect("room");
+        }
+        let bytes = replica.catch_up(&primary, START_MS);
+        assert!((3_200..30_000).contains(&bytes), "{bytes} bytes");
+        replica.compare(&primary, START_MS);
+    }
+}
