@@ -28,7 +28,7 @@ fn run() -> Result<(), String> {
     match cli::parse(std::env::args_os(), std::env::vars_os())? {
         Invocation::Print(text) => print(&text),
         Invocation::Import(imported) => {
-            for note in imported.notes.iter() {
+            for note in &imported.notes {
                 eprintln!("{note}");
             }
             print(&imported.toml)

@@ -35,7 +35,7 @@ use crate::hub::security::users::Users;
 use crate::hub::stats::Stats;
 use crate::hub::tracking::Tracking;
 use crate::metrics::allocator;
-use crate::persistence::jobs::Jobs;
+use crate::persistence::jobs::JobRunner;
 use crate::persistence::restart;
 use crate::persistence::upgrade::{self, Program};
 use crate::server::net::http::HttpServer;
@@ -50,7 +50,7 @@ use crate::store::keyspace::Keyspace;
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> Result<(), String> {
     let config = store.load();
     allocator::set_page_release(allocator::PageRelease::Delayed);
-    for warning in store.warnings().iter() {
+    for warning in store.warnings() {
         tracing::warn!("{warning}");
     }
     warn_of_maxmemory(&config);
@@ -84,7 +84,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
         None
     };
     restart::end_load(&hub);
-    let jobs = Jobs::start(&hub, program.clone())?;
+    let jobs = JobRunner::start(&hub, program.clone())?;
     let listeners = server.wait();
     jobs.stop();
     let ended = restart::end(&hub, node.and_then(cluster::NodeThread::stop), (&program, listeners));

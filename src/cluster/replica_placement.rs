@@ -64,13 +64,13 @@ pub fn place_replicas(
     for part in others.into_iter().chain(surplus) {
         placement.fill(part, true);
     }
-    for part in parts.iter_mut() {
+    for part in &mut parts {
         placement.fill(part, false);
     }
     if rebalance != Rebalance::Later {
         // Moves to the preferred node come first: they restore the runs, and a returned node has these copies.
         for rank_max in [0, usize::MAX] {
-            for part in parts.iter_mut() {
+            for part in &mut parts {
                 placement.relieve(part, rank_max);
             }
         }

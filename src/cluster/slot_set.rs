@@ -35,7 +35,7 @@ impl SlotSet {
     /// Set of inclusive ranges. Numbers that are no units are ignored.
     pub fn from_ranges(ranges: &[(u16, u16)]) -> Self {
         let mut set = Self::default();
-        for &(start, end) in ranges.iter() {
+        for &(start, end) in ranges {
             set.insert_range(start, end);
         }
         set

@@ -95,7 +95,7 @@ mod tests {
         );
         assert!(!filter.accept(&table, &hello(1, current, ClusterId(77)), 99), "another cluster");
         let mut later = table.clone();
-        for known in later.members.iter_mut() {
+        for known in &mut later.members {
             known.incarnation += 1;
         }
         assert!(filter.accept(&later, &hello(1, current + 1, table.cluster), 1), "a new process starts at 1");

@@ -59,7 +59,7 @@ impl ReplacingFile {
     /// Those of the file system.
     pub fn commit(mut self) -> io::Result<()> {
         self.file.sync_all()?;
-        for temporary in self.temporary.iter() {
+        if let Some(temporary) = &self.temporary {
             fs::rename(temporary, &self.path)?;
         }
         self.temporary = None;

@@ -24,7 +24,7 @@ const CHECK: Duration = Duration::from_millis(100);
 const RETRY_MS: u64 = 5_000;
 
 /// The thread that starts the work.
-pub struct Jobs {
+pub struct JobRunner {
     hub: Arc<Hub>,
     is_stopping: Arc<AtomicBool>,
     thread: JoinHandle<()>,
@@ -40,7 +40,7 @@ struct Jobs {
     senders: Vec<JoinHandle<()>>,
 }
 
-impl Jobs {
+impl JobRunner {
     /// # Errors
     /// The thread cannot start.
     pub fn start(hub: &Arc<Hub>, program: Program) -> Result<Self, String> {
@@ -87,7 +87,7 @@ impl Jobs {
         });
         // A panic has been printed.
         for thread in self.save.into_iter().chain(self.senders).chain(replication) {
-            thread.join();
+            let _ = thread.join();
         }
     }
 
@@ -115,7 +115,7 @@ impl Jobs {
             return;
         }
         if self.needs_snapshot(now_ms) {
-            self.hub.persistence.request_save(SavePace::Jobs, now_ms);
+            self.hub.persistence.request_save(SavePace::Background, now_ms);
         }
         let Some((_, pace)) = self.hub.persistence.status().save.running else { return };
         let hub = Arc::clone(&self.hub);

@@ -294,7 +294,7 @@ impl Loader<'_> {
         let now_ms = self.hub.clock.wall_ms();
         if now_ms >= order.logged_ms + LOG_MS {
             order.logged_ms = now_ms;
-            for progress in persistence.load_progress(now_ms).iter() {
+            if let Some(progress) = &persistence.load_progress(now_ms) {
                 tracing::info!("{progress}");
             }
         }

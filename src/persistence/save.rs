@@ -61,7 +61,7 @@ pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> 
     writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
     writer.field("ctime", (hub.clock.wall_ms() / 1000).to_string().as_bytes())?;
     writer.field("used-mem", hub.keyspace.used_bytes().to_string().as_bytes())?;
-    for (node, _) in options.node {
+    if let Some((node, _)) = options.node {
         writer.field(NODE_FIELD, node.encode().as_bytes())?;
     }
     for library in hub.scripting.functions.current().iter() {

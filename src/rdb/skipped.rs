@@ -20,7 +20,7 @@ impl SkippedKeys {
 
     /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &Self) {
-        for (reason, keys) in other.0.iter() {
+        for (reason, keys) in &other.0 {
             self.add(reason, *keys);
         }
     }

@@ -55,7 +55,7 @@ impl<W: Write> SnapshotWriter<W> {
 
     fn item(&mut self, opcode: u8, texts: &[&[u8]]) -> io::Result<()> {
         let mut item = vec![opcode];
-        for text in texts.iter() {
+        for text in texts {
             put_text(&mut item, text);
         }
         self.write(&item)

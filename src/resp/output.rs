@@ -208,7 +208,7 @@ impl Output {
             let mut slices = [IoSlice::new(&[]); TAKEN_SLICES_MAX];
             let filled = self.slices(&mut slices);
             let before = into.len();
-            for slice in slices[..filled].iter() {
+            for slice in &slices[..filled] {
                 into.extend_from_slice(slice);
             }
             self.advance(into.len() - before);

@@ -433,7 +433,7 @@ fn extend_short(buffer: &mut Vec<u8>, bytes: &[u8]) {
         buffer.truncate(end - 8);
         buffer.extend_from_slice(last);
     } else {
-        for byte in bytes.iter() {
+        for byte in bytes {
             buffer.push(*byte);
         }
     }

@@ -338,7 +338,7 @@ fn moves(millions: f64) {
             }
         }
         departure.end(&source);
-        for &slot in run.iter() {
+        for &slot in run {
             target.show_slot(slot);
         }
         for &slot in run {

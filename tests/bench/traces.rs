@@ -99,7 +99,7 @@ impl Zipf {
                 total
             })
             .collect();
-        for sum in cumulative.iter_mut() {
+        for sum in &mut cumulative {
             *sum /= total;
         }
         let mut rank = 0;

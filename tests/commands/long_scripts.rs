@@ -82,7 +82,7 @@ fn a_script_that_has_written_and_does_not_end_silences_no_client() {
         let mut server = Server::start(&["--threads", threads, "--busy-reply-threshold", "20"]);
         let mut others: Vec<Client> = (0..8).map(|_| server.connect()).collect();
         let mut client = server.connect();
-        for request in requests.iter() {
+        for request in requests {
             client.send(request);
         }
         for other in &mut others {

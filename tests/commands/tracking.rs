@@ -205,7 +205,7 @@ fn messages_about_own_changes_follow_the_reply() {
     let server = Server::start(&[]);
     let mut client = tracking(&server, "");
     let frames = |client: &mut Client, lines: &[&str], count: usize| -> Vec<String> {
-        for line in lines.iter() {
+        for line in lines {
             client.send_line(line);
         }
         (0..count).map(|_| client.receive().to_string()).collect()
@@ -344,7 +344,7 @@ fn expired_and_evicted_keys_are_invalidated() {
     own.check("PING", "PONG");
     for push in own.pushes.drain(..) {
         let Frame::Array(keys) = &push.items()[1] else { panic!("{push}") };
-        for key in keys.iter() {
+        for key in keys {
             held.remove(&key.text());
         }
     }
@@ -470,7 +470,7 @@ fn optin_and_optout_select_tracked_keys() {
     let mut client = tracking(&server, "OPTIN");
     let mut other = server.connect();
     let mut told_of = |client: &mut Client, lines: &[&str]| -> bool {
-        for line in lines.iter() {
+        for line in lines {
             client.line(line);
         }
         other.check("SET k v", "OK");

@@ -23,7 +23,7 @@ fn invalidate(client: &mut Client, cache: &mut Cache) {
         match &push.items()[1] {
             Frame::Null => cache.clear(),
             Frame::Array(names) => {
-                for name in names.iter() {
+                for name in names {
                     cache.remove(&name.text());
                 }
             }

@@ -269,7 +269,7 @@ fn transactions_are_atomic_for_readers() {
         for _ in 0..ROUNDS * 2 {
             let values: Vec<Frame> = if in_transaction {
                 client.send(&["MULTI"]);
-                for key in keys.iter() {
+                for key in &keys {
                     client.send(&["GET", key]);
                 }
                 client.send(&["EXEC"]);

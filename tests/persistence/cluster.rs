@@ -63,7 +63,7 @@ fn write_and_check(
             "key {number}: {found:?}, not {:?}",
             values[number]
         );
-        if number % 3 == 0 {
+        if number.is_multiple_of(3) {
             values[number] = (rng.below(2) == 0).then_some(operation);
             match &values[number] {
                 Some(value) => assert_eq!(client.cmd(&["SET", &name(number), value]).text(), "OK"),

@@ -137,7 +137,7 @@ fn only_loaded_keys_are_served_during_a_load() {
     }
     let refused =
         ["GET c", "SET c 1", "DEL a", "MGET b c", "DBSIZE", "FLUSHALL", "SORT b BY *", "EVAL return 1 b"];
-    for line in refused.iter() {
+    for line in &refused {
         assert!(fails(line), "{line}");
     }
     assert!(

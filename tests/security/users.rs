@@ -164,7 +164,7 @@ fn the_audit_log_cannot_be_silenced_unnoticed() {
         "FUNCTION FLUSH",
         "ACL SETUSER eve on nopass ~* +@all",
     ];
-    for line in logged.iter() {
+    for line in &logged {
         client.check(line, "OK");
     }
     for line in ["ACL SETUSER eve on hush-1", "CONFIG SET requirepas hush-2"] {

@@ -431,7 +431,7 @@ fn no_key_expires_or_is_evicted_during_a_pause() {
             "CONFIG SET maxmemory 1mb".to_owned(),
             "GET later".to_owned(),
         ];
-        for line in script.iter() {
+        for line in &script {
             admin.line(line);
         }
         assert_eq!(admin.line("EXEC").items().last().map(Frame::text), Some("v".to_owned()));

@@ -300,7 +300,7 @@ impl Cluster {
                 let link =
                     links.entry(owner).or_insert_with(|| Client::connect(owner).expect("a connection"));
                 link.send_raw(&requests.concat());
-                for _ in requests.iter() {
+                for _ in &requests {
                     assert_eq!(link.receive().text(), "OK");
                 }
             }

@@ -117,7 +117,7 @@ fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
         ]);
     }
     if !report.has_replicas() {
-        for row in rows.iter_mut() {
+        for row in &mut rows {
             row.drain(REPLICA_COLUMNS);
         }
     }

@@ -103,7 +103,7 @@ impl LiveImport {
             let cut_over =
                 self.wait_for_cut_over(&sources, &threads, report).then(|| self.cut_over(&sources, report));
             if cut_over.as_ref().is_none_or(Result::is_err) {
-                for source in sources.iter() {
+                for source in &sources {
                     source.progress.is_cancelled.store(true, Ordering::Release);
                 }
             }
@@ -116,7 +116,7 @@ impl LiveImport {
         self.summary(&sources, cut_over.unwrap_or(Ok(())), outcomes).inspect_err(|_| {
             // The source stays in use. Its pause also ends without this.
             for source in sources.iter().filter(|_| has_paused) {
-                source.call(&["CLIENT", "UNPAUSE"]);
+                let _ = source.call(&["CLIENT", "UNPAUSE"]);
             }
         })
     }

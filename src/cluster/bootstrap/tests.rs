@@ -249,7 +249,7 @@ impl World {
                 .copied()
                 .collect();
             if creation == own {
-                for &voter in voters.iter() {
+                for &voter in &voters {
                     self.nodes[voter].log = Some(creation);
                 }
             }

@@ -107,7 +107,7 @@ impl SlotTable {
         changes: &[ReplicaChange],
         known: u64,
     ) -> Result<(), ChangeError> {
-        for change in changes.iter() {
+        for change in changes {
             check_ranges(&change.slots, self.unit_count())?;
         }
         let owner = self.current_index(primary.0, primary.1)?;
@@ -618,7 +618,7 @@ mod tests {
                     TableChange::SetInSync { known, .. } | TableChange::HandOver { known, .. } => Some(known),
                     _ => None,
                 };
-                for slot in slots.iter() {
+                for slot in &slots {
                     check(&before, &table, *slot, known);
                 }
             }

@@ -412,7 +412,7 @@ impl SlotTable {
     /// Owner of each slot as an index into [`Self::members`], or [`NO_OWNER`].
     pub fn owners(&self) -> Vec<u16> {
         let mut owners = vec![NO_OWNER; self.unit_count()];
-        for range in self.ranges.iter() {
+        for range in &self.ranges {
             owners[range.numbers()].fill(range.owner);
         }
         owners

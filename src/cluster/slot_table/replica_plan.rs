@@ -35,7 +35,7 @@ impl SlotTable {
         if self.replicas == 0 {
             return ReplicaPlan { table: self, wanted: present };
         }
-        for range in self.ranges.iter() {
+        for range in &self.ranges {
             present[range.numbers()].fill(range.in_sync);
         }
         let owners = self.owners();
@@ -116,7 +116,7 @@ impl Needs {
     fn new(owners: &[u16], candidates: &[Candidate]) -> Self {
         let mut needs =
             Self(placement::unit_quotas(candidates, owners.len()).into_iter().map(i64::from).collect());
-        for owner in owners.iter() {
+        for owner in owners {
             needs.add(*owner, -1);
         }
         needs

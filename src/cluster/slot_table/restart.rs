@@ -56,7 +56,7 @@ impl SlotTable {
         self.check_restart(id)?;
         self.leave(id, incarnation)?;
         let own = self.absent.last_mut().filter(|process| process.removed_at == known + 1);
-        for process in own {
+        if let Some(process) = own {
             process.grace_ms = grace_ms;
         }
         Ok(())

@@ -30,7 +30,7 @@ pub(super) fn whoami(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 pub(super) fn cat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let Some(name) = args.get(2) else {
         cx.reply.array(category::NAMES.len());
-        for (_, name) in category::NAMES.iter() {
+        for (_, name) in category::NAMES {
             cx.reply.bulk_str(name);
         }
         return Ok(());
@@ -63,7 +63,7 @@ pub(super) fn users(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 pub(super) fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let users = cx.hub.security.users.read(UserSources::all);
     cx.reply.array(users.len());
-    for (name, user) in users.iter() {
+    for (name, user) in &users {
         cx.reply.bulk_str(&format!("user {name} {user}"));
     }
     Ok(())
@@ -83,12 +83,12 @@ pub(super) fn getuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     reply.map(6);
     reply.bulk_str("flags");
     reply.set(flags.len());
-    for flag in flags.iter() {
+    for flag in &flags {
         reply.bulk_str(flag);
     }
     reply.bulk_str("passwords");
     reply.array(user.passwords.len());
-    for hash in user.passwords.iter() {
+    for hash in &user.passwords {
         reply.bulk_str(hash);
     }
     write_selector(reply, &user.root);
@@ -143,8 +143,8 @@ pub(super) fn genpass(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut digits = vec![0; (bits as usize).div_ceil(4)];
     let mut password = String::new();
     fill_secret(&mut digits).ok_or(Error::Fixed("ERR the system provides no random numbers"))?;
-    for digit in digits.iter() {
-        write!(password, "{:x}", digit & 15);
+    for digit in &digits {
+        let _ = write!(password, "{:x}", digit & 15);
     }
     cx.reply.bulk_str(&password);
     Ok(())

@@ -236,12 +236,11 @@ impl<'a> ListFilter<'a> {
         if args.len() == 2 {
             return Ok(Self::All);
         }
-        if args.len() != 5 {
+        let (Some(word), Some(kind), Some(value), None) =
+            (args.get(2), args.get(3), args.get(4), args.get(5))
+        else {
             return Err(Error::Syntax);
-        }
-        let word = &args[2];
-        let kind = &args[3];
-        let value = &args[4];
+        };
         if !word.eq_ignore_ascii_case(b"filterby") {
             return Err(Error::Syntax);
         }

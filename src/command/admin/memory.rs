@@ -222,7 +222,7 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("fragmentation.bytes", difference(resident, accounted)),
     ];
     cx.reply.map(head.len() + sums.databases.len() + tail.len());
-    for pair in head.iter() {
+    for pair in &head {
         write(cx.reply, pair);
     }
     for (number, main, expiry) in &sums.databases {
@@ -231,7 +231,7 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         write(cx.reply, &("overhead.hashtable.main", StatValue::Bytes(*main)));
         write(cx.reply, &("overhead.hashtable.expires", StatValue::Bytes(*expiry)));
     }
-    for pair in tail.iter() {
+    for pair in &tail {
         write(cx.reply, pair);
     }
     Ok(())

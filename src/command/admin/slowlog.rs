@@ -87,7 +87,7 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(slow.at_seconds as i64);
         cx.reply.integer(slow.took_us as i64);
         cx.reply.array(slow.args.len());
-        for arg in slow.args.iter() {
+        for arg in &slow.args {
             cx.reply.bulk(arg);
         }
         cx.reply.bulk_str(&slow.peer);

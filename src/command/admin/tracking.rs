@@ -201,7 +201,7 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
     if request.options.bcast {
         let all: &[&[u8]] = &[b""];
         let prefixes = if request.prefixes.is_empty() { all } else { &request.prefixes };
-        for prefix in prefixes.iter() {
+        for prefix in prefixes {
             tracking.add_prefix(client, prefix);
         }
         if cx.session.via_gateway {
@@ -284,7 +284,7 @@ fn tracking_info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     reply.bulk_str("prefixes");
     let prefixes = cx.hub.tracking.prefixes_of(client);
     reply.array(prefixes.len());
-    for prefix in prefixes.iter() {
+    for prefix in &prefixes {
         reply.bulk(prefix);
     }
     Ok(())

@@ -181,7 +181,7 @@ pub(super) fn replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let id = parse_member(cx, args)?;
     let lines = replica_lines(cx, &cx.hub.cluster.router.view(), id);
     cx.reply.array(lines.len());
-    for line in lines.iter() {
+    for line in &lines {
         cx.reply.bulk_str(line);
     }
     Ok(())

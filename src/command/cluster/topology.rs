@@ -156,7 +156,7 @@ fn encode_reply(proto: Proto, write: impl FnOnce(&mut Reply)) -> Bytes {
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let filled = reply.slices(&mut slices);
         let start = bytes.len();
-        for slice in slices[..filled].iter() {
+        for slice in &slices[..filled] {
             bytes.extend_from_slice(slice);
         }
         reply.advance(bytes.len() - start);

@@ -114,7 +114,7 @@ impl LinkRefusals {
 
     /// Records a request rejected because of a script. `None` if the slot is unknown.
     pub fn record_busy(&mut self, slot: Option<Slot>) -> Error {
-        for slot in slot {
+        if let Some(slot) = slot {
             self.record(slot);
         }
         self.is_busy = true;

@@ -30,6 +30,7 @@ use crate::command::data::elements::checked_pattern;
 use crate::command::data::elements::parse_scan_cursor;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
+use crate::resp::reply::Reply;
 use crate::resp::shape::Shape;
 use crate::store::index::ScanPosition;
 use crate::store::index::scan::ScanCursor;
@@ -271,10 +272,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     cx.reply.array(2);
     cx.reply.bulk_display(next.encode(epoch_of(&view, next.slot)));
-    cx.reply.array(found.ends.len());
-    for key in found {
-        cx.reply.bulk(key);
-    }
+    found.write(cx.reply);
     Ok(())
 }
 
@@ -291,10 +289,12 @@ impl KeyList {
         self.ends.push(self.bytes.len());
     }
 
-    fn for_each(&self, mut visit: impl FnMut(&[u8])) {
+    /// Writes the keys as an array.
+    fn write(&self, reply: &mut Reply) {
+        reply.array(self.ends.len());
         let mut start = 0;
         for &end in &self.ends {
-            visit(&self.bytes[start..end]);
+            reply.bulk(&self.bytes[start..end]);
             start = end;
         }
     }
@@ -320,10 +320,7 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             });
         }
     }
-    cx.reply.array(found.ends.len());
-    for key in found {
-        cx.reply.bulk(key);
-    }
+    found.write(cx.reply);
     Ok(())
 }
 

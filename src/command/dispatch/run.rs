@@ -120,7 +120,7 @@ pub fn run(
 fn wake_waiters(cx: &mut Cx<'_>) {
     let released = std::mem::take(&mut cx.worker.released_shards);
     cx.hub.cluster.wake_waiting_clients();
-    for waiter in cx.hub.clients.blocked.waiters_on_shards(released).iter() {
+    for waiter in &cx.hub.clients.blocked.waiters_on_shards(released) {
         waiter.request_retry();
     }
 }

@@ -87,7 +87,7 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) -> Result<(), E
         names.retain(|name| glob::matches(pattern, name, false));
     }
     cx.reply.array(names.len());
-    for name in names.iter() {
+    for name in &names {
         cx.reply.bulk(name);
     }
     Ok(())

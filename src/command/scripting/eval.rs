@@ -258,7 +258,7 @@ fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>) {
     let is_error = match outcome {
         Ok(returned) => {
             let errors = returned.write(cx.reply);
-            for line in errors.lines.iter() {
+            for line in &errors.lines {
                 count_error(cx, line);
             }
             errors.is_error

@@ -86,7 +86,7 @@ impl Outbox {
     }
 
     /// Passes all frames to `sink`, in order, then calls `end` before another frame can be added.
-    pub fn drain(&self, sink: impl FnMut(Bytes), end: impl FnOnce()) {
+    pub fn drain(&self, mut sink: impl FnMut(Bytes), end: impl FnOnce()) {
         let mut frames = self.frames.lock();
         self.bytes.store(0, Ordering::Relaxed);
         for frame in frames.drain(..) {

@@ -46,7 +46,7 @@ impl WakeQueue {
         let count = queue.clients.len().min(max_clients);
         let batch: Vec<Arc<Client>> = queue.clients.drain(..count).collect();
         drop(queue);
-        for client in batch.iter() {
+        for client in &batch {
             client.wake_for_outbox();
         }
         Poll::Ready(())

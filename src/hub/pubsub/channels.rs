@@ -51,7 +51,7 @@ impl SubscriberSet {
     }
 
     /// Calls `visit` for every subscriber, under the lock.
-    pub fn for_each(&self, visit: impl FnMut(&Arc<Client>)) {
+    pub fn for_each_member(&self, mut visit: impl FnMut(&Arc<Client>)) {
         for member in self.members.read().by_id.values() {
             visit(member);
         }

@@ -175,7 +175,7 @@ impl PubSub {
         let mut receivers = 0;
         let mut direct_wakes = WAKE_DIRECT_MAX;
         let mut batches: SmallVec<[Vec<Arc<Client>>; 8]> = SmallVec::new();
-        set.for_each(|client| match client.push_message(message, limit, now_ms) {
+        set.for_each_member(|client| match client.push_message(message, limit, now_ms) {
             PushOutcome::Disconnected | PushOutcome::LimitExceeded => {}
             PushOutcome::Queued => receivers += 1,
             PushOutcome::NeedsWake => {
@@ -257,9 +257,7 @@ impl PubSub {
         let with_subscribers = |name: Box<[u8]>| {
             let mut subscribers = Vec::new();
             if let Some(set) = self.shard_channels.find(&name) {
-                for client in set {
-                    subscribers.push(Arc::clone(client));
-                }
+                set.for_each_member(|client| subscribers.push(Arc::clone(client)));
             }
             (name, subscribers)
         };

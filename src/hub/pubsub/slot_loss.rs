@@ -75,7 +75,7 @@ mod tests {
             (&three, ["{b}2", "{b}3"]),
             (&gateway, ["{a}4", "{b}4"]),
         ] {
-            for name in names.iter() {
+            for name in &names {
                 assert!(pubsub.subscribe(SubscriptionKind::Shard, name.as_bytes(), client));
             }
         }

@@ -254,7 +254,7 @@ proptest! {
                     prop_assert_eq!(receivers, model.iter().filter(gets).count());
                 }
             }
-            for client in clients.iter() {
+            for client in &clients {
                 client.clear_outbox();
             }
             for kind in SubscriptionKind::ALL {

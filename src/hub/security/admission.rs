@@ -35,7 +35,7 @@ impl Admission {
 
     fn displace(&mut self) {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-        for (from, _) in self.admitted.iter() {
+        for (from, _) in &self.admitted {
             *counts.entry(*from).or_default() += 1;
         }
         let most = counts.values().max();

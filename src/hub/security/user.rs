@@ -153,7 +153,7 @@ impl User {
 impl fmt::Display for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.flags().join(" "))?;
-        for hash in self.passwords.iter() {
+        for hash in &self.passwords {
             write!(f, " #{hash}")?;
         }
         write!(f, " {}", self.root)?;

@@ -274,7 +274,7 @@ impl Tracking {
             let prefixes = self.prefixes_by_client.lock().remove(&client.id).unwrap_or_default();
             client.prefix_bytes.store(0, Ordering::Relaxed);
             let mut known = self.prefixes.write();
-            for prefix in prefixes.iter() {
+            for prefix in &prefixes {
                 known.remove(prefix, client);
             }
             self.broadcast_clients.fetch_sub(1, Ordering::SeqCst);

@@ -125,7 +125,7 @@ impl Tracking {
             return self.send_invalidations(&mut pending, None, delivery);
         }
         let mut changed = ModifiedKeys::default();
-        for key in keys.iter() {
+        for key in keys {
             changed.push(key, false);
         }
         if changed.is_overflowed() {
@@ -139,7 +139,7 @@ impl Tracking {
         let mut clients: Vec<_> = self.clients_by_id.read().values().cloned().collect();
         clients.retain(|client| client.has(flag::GATEWAY) && client.has(flag::TRACKING_BCAST));
         let mut sender = InvalidationSender::new(delivery);
-        for client in clients.iter() {
+        for client in &clients {
             sender.invalidate_all(client);
         }
     }

@@ -256,7 +256,7 @@ impl Simulation {
                 match names(&frame) {
                     None => reader.cache.clear(),
                     Some(names) => {
-                        for name in names.iter() {
+                        for name in &names {
                             reader.cache.remove(name);
                         }
                     }
@@ -279,7 +279,7 @@ impl Simulation {
         assert_eq!((totals.keys, totals.items), (keys as u64, items as u64));
         assert_eq!(totals.clients, self.readers.iter().filter(|reader| reader.on).count() as u64);
         assert!(self.max_keys == 0 || keys <= self.max_keys, "{keys} keys");
-        for part in self.tracking.shards.iter() {
+        for part in &self.tracking.shards {
             part.table.lock().validate();
         }
     }

@@ -80,7 +80,7 @@ fn try_decode(body: &[u8], may_know: impl Fn(&ChitchatId) -> bool) -> Option<Chi
             if may_know(&id) {
                 known += 1;
                 id.serialize(&mut plain);
-                for number in numbers.iter() {
+                for number in &numbers {
                     number.serialize(&mut plain);
                 }
             }

@@ -108,10 +108,10 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
         let newer_table = decode_table(&payload).map(Arc::new);
         match response {
             RpcResponse::LeaseGranted { lease_ns, table_version, voters } => {
-                for voters in voters {
+                if let Some(voters) = voters {
                     tables.leader_hint().set_voters(voters);
                 }
-                for table in newer_table {
+                if let Some(table) = newer_table {
                     tables.install(table);
                 }
                 let installed = node.ownership().table().full_version();
@@ -122,12 +122,12 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
                 }
             }
             RpcResponse::StaleTable => {
-                for table in newer_table {
+                if let Some(table) = newer_table {
                     tables.install(table);
                 }
             }
             RpcResponse::UnknownMember => {
-                for table in newer_table {
+                if let Some(table) = newer_table {
                     tables.install(table);
                 }
                 node.local().request_registration();

@@ -124,7 +124,7 @@ impl Consensus {
     /// leader cannot reach, and it would be chosen again and again.
     pub fn exclude_unreachable(&self, mut candidates: Vec<VoterCandidate>) -> Vec<VoterCandidate> {
         let unreachable = self.shared.unreachable.lock();
-        for candidate in candidates.iter_mut() {
+        for candidate in &mut candidates {
             candidate.is_eligible &= !unreachable.contains(&candidate.id);
         }
         candidates

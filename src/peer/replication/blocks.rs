@@ -159,7 +159,7 @@ mod tests {
     fn parts_and_changes_survive_a_round_trip() {
         let slots = [0, 7, 16_383].map(|number| Slot::new(number).expect("a slot"));
         let mut unit = Vec::new();
-        for slot in slots.iter() {
+        for slot in &slots {
             put_change(*slot, &slot.number().to_be_bytes(), &mut unit);
         }
         let (first, second) = unit.split_at(5);
@@ -169,7 +169,7 @@ mod tests {
             BlockPart { shard: 255, ends_unit: true, number: 0, changes: &[] },
         ];
         let mut payload = Vec::new();
-        for part in sent.iter() {
+        for part in &sent {
             part.encode_into(&mut payload);
         }
         let received: Option<Vec<BlockPart<'_>>> = parts(&payload).collect();

@@ -386,7 +386,7 @@ impl ReplicaReceiver {
             };
             if let Err(Some(error)) = result {
                 let address = self.rpc.address(primary.process.0);
-                for peer in address {
+                if let Some(peer) = address {
                     self.rpc.pool().peer_errors().record(error, peer);
                 }
             }

@@ -175,7 +175,7 @@ impl Stream {
 
     /// Sends held blocks, without those of the slots that were to join.
     pub fn release(&mut self) {
-        for position in self.shards.iter_mut() {
+        for position in &mut self.shards {
             position.held = None;
         }
     }
@@ -605,7 +605,7 @@ mod tests {
     fn no_block_counts_while_the_replica_lacks_a_counted_slot() {
         let mut scene = Scene::new();
         let mut counted = SlotSet::default();
-        for slot in scene.slots.iter() {
+        for slot in &scene.slots {
             counted.insert(*slot);
         }
         scene.stream.set_counted(&counted, |_| 0);

@@ -394,7 +394,7 @@ impl ReplicaStreams {
     /// Records that slots are logged from the blocks in `first` on: shards and numbers.
     fn note_logged(&self, slots: &SlotSet, first: &[(usize, u64)]) {
         let mut state = self.state.lock();
-        for &(shard, first) in first.iter() {
+        for &(shard, first) in first {
             state.sealed[shard] = state.sealed[shard].max(first);
         }
         state.logged = state.logged.union(slots);

@@ -84,7 +84,7 @@ pub async fn run(hub: Arc<Hub>, notifier: Arc<SlotLossNotifier>) {
 
 async fn wake_blocked(hub: &Hub, is_affected: impl Fn(&[u8]) -> bool) {
     for batch in hub.clients.blocked.waiters_on_keys(is_affected).chunks(CLIENTS_PER_BATCH) {
-        for waiter in batch.iter() {
+        for waiter in batch {
             waiter.request_retry();
         }
         sleep(Duration::from_millis(PAUSE_MS)).await;

@@ -197,7 +197,7 @@ struct Prefixed<'a> {
 impl Write for Prefixed<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.has_begun.set(true);
-        for prefix in self.prefix.take() {
+        if let Some(prefix) = self.prefix.take() {
             self.link.write_all(prefix.as_bytes())?;
         }
         self.link.write(bytes)
@@ -210,7 +210,7 @@ impl Write for Prefixed<'_> {
 
 fn push_command(commands: &mut Reply, words: &[&[u8]]) {
     commands.array(words.len());
-    for word in words.iter() {
+    for word in words {
         commands.bulk(word);
     }
 }

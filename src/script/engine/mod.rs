@@ -328,7 +328,7 @@ impl Engine {
     /// Restores the interpreter's limits and settings, and collects garbage if the heap is large.
     fn clean_up(&mut self, stopped: bool) {
         self.tainted |= self.lua.set_memory_limit(self.bridge.limit_bytes.get()).is_err();
-        for setting in self.cjson_settings.iter() {
+        if let Some(setting) = &self.cjson_settings {
             setting.reset();
         }
         if (stopped || self.bridge.has_short_hook()) && self.bridge.restore_hook(&self.lua).is_err() {

@@ -83,7 +83,7 @@ impl Connection {
     pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
         worker.hub.clients.evict_client(&self.guard.client, reply.pending_bytes());
         reply.discard();
-        for pipeline in self.pipeline.iter_mut() {
+        if let Some(pipeline) = &mut self.pipeline {
             pipeline.discard_batch();
         }
         self.held = None;

@@ -151,7 +151,7 @@ impl Feed {
             &["CLIENT", "ID"],
         ];
         let mut bytes = Vec::new();
-        for words in requests.iter() {
+        for words in &requests {
             OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
         }
         let mut track = vec![b"CLIENT".as_slice(), b"TRACKING", b"ON"];

@@ -64,7 +64,7 @@ fn take_output(reply: &mut Reply) -> Vec<u8> {
         let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
         let filled = reply.slices(&mut slices);
         let before = bytes.len();
-        for slice in slices[..filled].iter() {
+        for slice in &slices[..filled] {
             bytes.extend_from_slice(slice);
         }
         let length = bytes.len() - before;

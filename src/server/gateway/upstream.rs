@@ -220,7 +220,7 @@ impl Upstream {
         state.script_user = user.cloned();
         let words = ["CLIENT", "CAPA", GATEWAY_USER].into_iter().chain(user.map(|name| &**name));
         state.push_own(&words.collect::<Vec<_>>(), false);
-        for waker in state.waker.iter() {
+        if let Some(waker) = &state.waker {
             waker.wake_by_ref();
         }
     }
@@ -296,7 +296,7 @@ impl Upstream {
         let mut state = self.state.borrow_mut();
         let purpose = state.purpose;
         let mut send = |words: &[&str]| state.push_own(words, false);
-        for words in login_request(proto, &config).iter() {
+        if let Some(words) = &login_request(proto, &config) {
             send(words);
         }
         // The capabilities come first, because a slow script could delay the name.

@@ -77,7 +77,7 @@ impl<'a> ChangedKeys<'a> {
                     batch.keys.pop().filter(|_| !batch.flushed && !batch.overflowed).ok_or(ChangesLost)?;
                 let found = db.peek_live(&db.shard_map.key(&name), now_ms);
                 let mut value = Vec::new();
-                for found in found {
+                if let Some(found) = found {
                     rdb::encode(db.value(found), Dialect::Redis, &mut value);
                 }
                 let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));

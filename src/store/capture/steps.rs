@@ -154,7 +154,7 @@ impl Db {
                 break;
             }
             if !open.handled.is_empty() {
-                for handle in handles.iter() {
+                for handle in &handles {
                     open.handled.remove(&hash_of(handle));
                 }
             }

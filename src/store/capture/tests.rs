@@ -180,7 +180,7 @@ fn a_flush_interrupts_an_open_slot() {
 fn a_changed_key_is_reported_once_and_within_the_bound() {
     let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, 0, 1, 0);
     let changed = ChangedKeys::begin(&keyspace, 2, 1_000);
-    for value in [b"old", b"new"].iter() {
+    for value in &[b"old", b"new"] {
         set_string(keyspace.lock(0).db(1), b"key", *value);
     }
     let keys = changed.take(0, 0).expect("no loss");

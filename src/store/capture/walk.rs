@@ -1,10 +1,10 @@
 //! The walk of a snapshot over all slots in ascending order. One walk runs at a time.
 
 use crate::base::slot::Slot;
-use crate::store::capture::capture::SlotProgress;
 use crate::store::capture::open_slot::OpenSlot;
 pub use crate::store::capture::open_slot::WalkTime;
 use crate::store::capture::records::RecordBuffer;
+use crate::store::capture::steps::SlotProgress;
 use crate::store::keyspace::Keyspace;
 use crate::store::shard::Shard;
 

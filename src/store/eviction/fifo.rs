@@ -426,7 +426,7 @@ mod tests {
         let mut fifo = Fifo::new(Queue::Main);
         let mut rng = Rng::seeded(3);
         let mut handles: Vec<Handle> = (0..10_000).map(|number| entry_of(&mut arena, number)).collect();
-        for &handle in handles.iter() {
+        for &handle in &handles {
             fifo.push(&mut arena, handle);
         }
         for _ in 0..100_000 {

@@ -103,7 +103,7 @@ mod tests {
         ghost.resize(8000);
         let mut rng = Rng::seeded(3);
         let hashes: Vec<u64> = (0..20_000).map(|_| rng.next_u64()).collect();
-        for &hash in hashes.iter() {
+        for &hash in &hashes {
             ghost.insert(hash);
         }
         let recent = hashes[17_000..].iter().filter(|&&hash| ghost.take(hash)).count();

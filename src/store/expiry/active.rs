@@ -74,7 +74,7 @@ impl Db {
     /// Removes up to [`EXPIRED_PER_SLICE`] of them. The steps run for the whole batch in turn, so that cache
     /// misses overlap: entries first, then the path to their index buckets, then the tags, then the handles.
     fn remove_batch(&mut self, expired: &[Handle], mode: ShrinkMode) {
-        for &handle in expired.iter() {
+        for &handle in expired {
             self.prefetch_entry_bytes(handle, EXPIRED_PREFETCH_BYTES);
         }
         let mut entries: SmallVec<[ExpiredEntry; EXPIRED_PER_SLICE]> = SmallVec::new();
@@ -84,14 +84,14 @@ impl Db {
             entries.push(ExpiredEntry { handle, hashed, place: None });
         }
         for step in 1..INDEX_PATH_STEPS {
-            for entry in entries.iter() {
+            for entry in &entries {
                 self.index.prefetch_path(entry.hashed, step);
             }
         }
-        for entry in entries.iter() {
+        for entry in &entries {
             self.index.prefetch_tags(entry.hashed);
         }
-        for entry in entries.iter_mut() {
+        for entry in &mut entries {
             entry.place = self.index.guess_location(entry.hashed);
         }
         for ExpiredEntry { handle, hashed, place } in entries {

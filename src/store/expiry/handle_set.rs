@@ -171,7 +171,7 @@ mod tests {
         }
         assert_eq!((set.len(), set.heap_bytes()), (256, 768));
         let wide = [NARROW_MAX - 1, NARROW_MAX, u32::MAX - 1];
-        for &number in wide.iter() {
+        for &number in &wide {
             set.push(Handle::from_bits(number));
         }
         assert_eq!(numbers(&set), (0..256).chain(wide).collect::<Vec<u32>>());

@@ -164,7 +164,7 @@ impl Observers {
             return self.notify_except_watchers(change);
         }
         if let Some(flags) = self.watched.get(change.key) {
-            for flag in flags.iter() {
+            for flag in flags {
                 flag.store(true, Ordering::Relaxed);
             }
         }

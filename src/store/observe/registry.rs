@@ -53,7 +53,7 @@ impl Db {
         let watched = self.observers.iter().flat_map(|observers| &observers.watched);
         let lost = watched.filter(|(key, _)| is_lost(key));
         for (_, flags) in lost {
-            for flag in flags.iter() {
+            for flag in flags {
                 flag.store(true, Ordering::Relaxed);
             }
         }
@@ -199,7 +199,7 @@ impl Db {
         for (key, flags) in &taken.watched {
             let key = self.shard_map.key(key);
             if self.peek(&key).is_some_and(is_live) || other.is_some_and(|db| db.peek(&key).is_some()) {
-                for flag in flags.iter() {
+                for flag in flags {
                     flag.store(true, Ordering::Relaxed);
                 }
             }
@@ -219,7 +219,7 @@ impl Db {
         for set in taken.dirty_keys.iter_mut().chain([&mut taken.changed_keys]).flatten() {
             if empty { set.mark_flushed() } else { set.mark_replaced() }
         }
-        for open in taken.open_slot.iter_mut() {
+        if let Some(open) = &mut taken.open_slot {
             open.is_broken = true;
         }
         if let Some(log) = &mut taken.log {
@@ -361,7 +361,7 @@ impl Db {
             .checked_div(self.index.entries() as u128)
             .unwrap_or(0) as usize;
         let observers = self.observers_mut();
-        for log in observers.log.iter_mut() {
+        if let Some(log) = &mut observers.log {
             log.remove_slot(slot);
         }
         let flags = observers.flags_mut(slot, slot_count);
@@ -471,7 +471,7 @@ impl Db {
             self.purge_slot(slot, entries);
             next = slot;
         }
-        for log in log.iter_mut() {
+        if let Some(log) = &mut log {
             log.record_flush(|shard, slot| self.shard_map.slot_at(shard, slot));
         }
         let observers = self.observers_mut();

@@ -63,7 +63,7 @@ impl Db {
             return;
         }
         let offset = old.len();
-        for log in self.log_mut() {
+        if let Some(log) = self.log_mut() {
             log.next_patch = Some((offset, new.len() - offset));
         }
     }
@@ -89,7 +89,7 @@ impl Db {
         }
         if !is_recorded || matches!(change.edit, Edit::Elements | Edit::Unwatched) {
             let cost = if is_recorded { SealCost::Unknown } else { SealCost::High };
-            for handle in change.entry {
+            if let Some(handle) = change.entry {
                 self.raise_seal_cost(handle, cost);
             }
         }
@@ -101,10 +101,9 @@ impl Db {
         let value = self.object_of(self.arena.slot(handle)).map(|object| &object.value);
         if value
             .is_some_and(|value| !matches!(value, Value::Str(_)) && value.heap_bytes() >= LONG_VALUE_BYTES)
+            && let Some(log) = self.log_mut()
         {
-            for log in self.log_mut() {
-                log.seal_cost = log.seal_cost.max(cost);
-            }
+            log.seal_cost = log.seal_cost.max(cost);
         }
     }
 
@@ -246,11 +245,11 @@ impl Db {
         if self.log().is_some_and(|log| log.has_slot(slot)) {
             self.stop_log_tracker(key);
             self.has_changed = true;
-            for log in self.log_mut() {
+            if let Some(log) = self.log_mut() {
                 log.mark_changed(slot);
                 log.list(key.bytes);
             }
-            for found in self.peek(key) {
+            if let Some(found) = self.peek(key) {
                 self.raise_seal_cost(self.handle(found), SealCost::High);
             }
         }
@@ -263,7 +262,7 @@ impl Db {
         log.drop_blocks();
         self.has_changed = true;
         let shard_map = self.shard_map.clone();
-        for name in listed.iter() {
+        for name in &listed {
             self.stop_log_tracker(&shard_map.key(name));
         }
     }
@@ -345,7 +344,7 @@ impl Db {
                     value.stop_tracking(Tracker::Log);
                 }
             });
-            for log in self.log_mut() {
+            if let Some(log) = self.log_mut() {
                 log.list(&name);
             }
         }

@@ -206,10 +206,11 @@ impl SlotExport {
         } else {
             let next = db.export_part(&key, from, now_ms, out);
             self.partial_send = next.map(|from| PartialSend { key: name.clone(), from: Some(from) });
-            if self.partial_send.is_none() && self.tracked.len() > TRACKED_COLLECTIONS_MAX {
-                for tracker in self.tracked.remove(&name) {
-                    db.stop_tracking(&key, tracker);
-                }
+            if self.partial_send.is_none()
+                && self.tracked.len() > TRACKED_COLLECTIONS_MAX
+                && let Some(tracker) = self.tracked.remove(&name)
+            {
+                db.stop_tracking(&key, tracker);
             }
         }
         Some(key.shard)

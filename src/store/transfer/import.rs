@@ -156,7 +156,7 @@ enum ImportedChange<'a> {
 impl SlotImport {
     /// Hides slots and accepts their records. They keep their keys until a record replaces or removes them.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
-        for &slot in slots.iter() {
+        for &slot in slots {
             keyspace.hide_slot(slot);
         }
         let mut import = Self::default();

@@ -108,10 +108,10 @@ impl ReplicationLog {
     /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
     #[inline]
     pub(super) fn prefetch(&self, slot: u32) {
-        for slot in self.slots.get(slot as usize) {
+        if let Some(slot) = self.slots.get(slot as usize) {
             cpu::prefetch_start(slot);
         }
-        for record in self.records.last() {
+        if let Some(record) = self.records.last() {
             cpu::prefetch_start(record);
         }
     }

@@ -125,7 +125,7 @@ impl Db {
         let open_block = log.open_block;
         let has_other_replica = slots.iter().any(|&slot| log.has_slot(slot));
         log.drop_unlogged_changes();
-        for &slot in slots.iter() {
+        for &slot in slots {
             log.add_slot(slot);
         }
         if has_other_replica {
@@ -137,7 +137,7 @@ impl Db {
     /// Removes slots from the log. Returns the number of the next log's first block if no slot is left.
     fn unlog_slots(&mut self, slots: &[u32]) -> Option<u64> {
         let log = self.log_mut()?;
-        for &slot in slots.iter() {
+        for &slot in slots {
             log.remove_slot(slot);
         }
         if !log.is_unused() {

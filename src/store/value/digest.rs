@@ -57,7 +57,7 @@ fn for_each_element(value: ValueRef<'_>, now_ms: u64, mut visit: impl FnMut(u64,
                 single(score_bits(score), member);
             }
         }
-        ValueRef::Hash(hash) => hash.for_each(now_ms, |field, value| {
+        ValueRef::Hash(hash) => hash.for_each_unexpired(now_ms, |field, value| {
             field.with_bytes(|field| value.with_bytes(|value| visit(0, field, value)));
         }),
         ValueRef::Stream(stream) => {

@@ -400,7 +400,7 @@ impl Value {
             },
             Self::Stream(stream) => stream.stop_tracking(tracker),
             other => {
-                for dirty in other.dirty_elements() {
+                if let Some(dirty) = other.dirty_elements() {
                     dirty.stop_tracking(tracker);
                 }
             }

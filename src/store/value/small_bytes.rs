@@ -28,7 +28,7 @@ impl SmallBytes {
         let len = parts.iter().map(|part| part.len()).sum();
         if len > INLINE_MAX {
             let mut heap = Vec::with_capacity(len);
-            for part in parts.iter() {
+            for part in parts {
                 heap.extend_from_slice(part);
             }
             return Self(SmallBytesRepr::Heap(heap.into_boxed_slice()));

@@ -138,7 +138,7 @@ impl Client {
     /// Sends one control command (RESP only) and returns its reply.
     pub fn ask(&mut self, words: &[&str]) -> io::Result<Value> {
         let mut request = format!("*{}\r\n", words.len());
-        for word in words.iter() {
+        for word in words {
             request += &format!("${}\r\n{word}\r\n", word.len());
         }
         self.stream.write_all(request.as_bytes())?;

@@ -127,7 +127,7 @@ fn replay(system: &System, keys: &[u32], limit_bytes: u64, per_second: Option<f6
             let due = started + Duration::from_secs_f64((index * BATCH) as f64 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
         }
-        for number in batch.iter() {
+        for number in batch {
             client.get(u64::from(*number));
         }
         client.flush(|position, answer| {

@@ -57,7 +57,7 @@ fn clients_stay_served() {
         Load::start(name, program.args([&address.to_string(), &single, &gateway]))
     };
     let mut loads: Vec<Load> = programs.iter_mut().map(start).collect();
-    for load in loads.iter_mut() {
+    for load in &mut loads {
         load.wait_for("filled");
     }
 
@@ -68,10 +68,10 @@ fn clients_stay_served() {
     cluster.wait_ok();
     assert_eq!(cluster.stop(1), Some(0), "{}", cluster.output());
     cluster.wait_ok();
-    for load in loads.iter_mut() {
+    for load in &mut loads {
         load.end_phase();
     }
-    for load in loads.iter_mut() {
+    for load in &mut loads {
         load.wait_for("served");
     }
 

@@ -105,7 +105,7 @@ pub fn under_load(address: SocketAddr, change: impl FnOnce()) {
         let end = SetOnDrop(&is_over);
         let redis_rs = scope.spawn(|| load_blocking(address, filled, &is_over));
         is_filled.recv().expect("redis-rs writes all keys");
-        for load in loads.iter_mut() {
+        for load in &mut loads {
             load.wait_for("filled");
         }
         change();

@@ -185,7 +185,7 @@ fn no_caller_notices_nodes_that_join_leave_and_restart() {
         Load::start(&name, &mut script(&cluster, *client, protocol, "load"))
     };
     let mut loads: Vec<Load> = clients.iter().map(start).collect();
-    for load in loads.iter_mut() {
+    for load in &mut loads {
         load.wait_for("filled");
     }
     cluster.join();

@@ -302,7 +302,7 @@ fn a_node_joins_only_the_cluster_with_its_name_and_secret() {
         founded(&["--cluster-secret", "two"]),
         founded(&["--cluster-secret", "one", "--cluster-name", "other"]),
     ];
-    for other in others.iter() {
+    for other in &others {
         ours.add_seeds_of(other);
     }
     ours.join();
@@ -450,7 +450,7 @@ fn values_of_every_type_migrate_and_blocked_clients_are_redirected() {
             if command == "XADD" {
                 words.push(String::from("7-*"));
             }
-            for element in elements.iter() {
+            for element in &elements {
                 each(element, &mut words);
             }
             client.cmd(&words.iter().map(String::as_str).collect::<Vec<_>>());

@@ -120,7 +120,7 @@ fn blocked_subscribed_and_caching_clients_learn_of_a_lost_slot() {
         let words: Vec<String> = frame.items().iter().map(Frame::to_string).collect();
         assert_eq!(words, ["\"sunsubscribe\"".to_owned(), format!("\"{name}\""), "0".to_owned()]);
     }
-    for (name, client) in caching.iter_mut() {
+    for (name, client) in &mut caching {
         wait_for_invalidation(client, name);
     }
     operator.expect("OK");

@@ -17,7 +17,7 @@ fn serves(cluster: &Cluster) {
 fn a_node_without_a_lease_names_the_missing_voters() {
     let cluster = Cluster::start(3, &[]);
     serves(&cluster);
-    for other in [1, 2].iter() {
+    for other in &[1, 2] {
         cluster.signal(*other, "STOP");
     }
     let mut why = String::new();
@@ -29,7 +29,7 @@ fn a_node_without_a_lease_names_the_missing_voters() {
     });
     assert_eq!(cluster.info(0, "cluster_node_state"), "lease_expired");
     assert!(!cluster.output().contains("until it is renewed: 3 of 3"), "{}", cluster.output());
-    for other in [1, 2].iter() {
+    for other in &[1, 2] {
         cluster.signal(*other, "CONT");
     }
     serves(&cluster);

@@ -44,11 +44,11 @@ fn keys_in_migrated_slots_are_invalidated_and_others_stay_tracked() {
     let names: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
     let mine: Vec<&String> = names.iter().filter(|name| is_here(&mut writer, name)).collect();
     assert!(!mine.is_empty() && mine.len() < KEYS);
-    for name in mine.iter() {
+    for name in &mine {
         writer.check(&format!("SET {name} v"), "OK");
     }
     assert_eq!(invalidated(&mut broadcast).map(|keys| keys.len()), Some(mine.len()));
-    for name in mine.iter() {
+    for name in &mine {
         client.check(&format!("GET {name}"), "\"v\"");
     }
     assert_eq!(invalidated(&mut client), Some(HashSet::new()));

@@ -54,7 +54,7 @@ fn with_a_migration(table: &SlotTable) -> Arc<SlotTable> {
 fn status_shows_every_node_and_every_migration() {
     let (nodes, table) = cluster(3);
     let table = with_a_migration(&table);
-    for node in nodes.iter() {
+    for node in &nodes {
         node.follow(&table);
     }
     let shown = printed(&larder(&nodes[1], &["status"]));
@@ -209,7 +209,7 @@ fn wait_ends_when_all_nodes_serve_their_share() {
     assert!(said.contains("is not serving"), "{said}");
     nodes[1].follow(&table);
     let moving = with_a_migration(&table);
-    for node in nodes.iter() {
+    for node in &nodes {
         node.follow(&moving);
     }
     let said = refused(&larder(&nodes[0], &["wait", "--timeout", "1"]));

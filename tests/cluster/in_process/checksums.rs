@@ -18,7 +18,7 @@ fn checksum(add: &str, numbers: impl Iterator<Item = usize>, edit: &[&str]) -> (
     for number in numbers {
         run(&mut server, &add.replace('#', &number.to_string()));
     }
-    for line in edit.iter() {
+    for line in edit {
         run(&mut server, line);
     }
     let keyspace = &server.hub.keyspace;

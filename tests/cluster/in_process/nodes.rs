@@ -130,7 +130,7 @@ pub fn cluster(count: u8) -> (Vec<Node>, Arc<SlotTable>) {
     let nodes: Vec<Node> = (0..count).map(start_node).collect();
     let members = nodes.iter().zip(0..).map(|(node, number)| member(number, node.address.port())).collect();
     let table = Arc::new(bootstrapped_table(members));
-    for node in nodes.iter() {
+    for node in &nodes {
         node.follow(&table);
     }
     (nodes, table)

@@ -186,10 +186,10 @@ fn a_returned_node_has_all_keys_that_were_not_changed() {
     assert_eq!(client.cmd(&["DEL", &overwritten]).integer(), 1);
 
     scene.return_slot();
-    for name in ["kept", "awaited"].iter() {
+    for name in &["kept", "awaited"] {
         scene.check(name, "\"old\"");
     }
-    for name in ["deleted", "overwritten", "expired", "deleted later"].iter() {
+    for name in &["deleted", "overwritten", "expired", "deleted later"] {
         scene.check(name, "nil");
     }
     // The returned node is an owner like any other: keys of its next absence return as well.
@@ -213,7 +213,7 @@ fn a_flush_during_the_absence_deletes_all_keys() {
     assert_eq!(scene.other.client.cmd(&["SET", &written, "new"]).text(), "OK");
     scene.change(&TableChange::Join(scene.own.member(0)));
     scene.return_slot();
-    for name in KEYS.iter() {
+    for name in &KEYS {
         scene.check(name, "nil");
     }
     scene.check("written", "\"new\"");
@@ -230,7 +230,7 @@ fn a_restart_of_the_interim_owner_ends_the_copy() {
     scene.change(&TableChange::Join(restarted));
     scene.change(&TableChange::Join(scene.own.member(0)));
     scene.return_slot();
-    for name in KEYS.iter() {
+    for name in &KEYS {
         scene.check(name, "nil");
     }
 }
@@ -245,7 +245,7 @@ fn a_recovery_ends_the_copy() {
     scene.change(&TableChange::Recover { generation: Generation(1), table });
     scene.own.install(&scene.table);
     scene.own.node.hub.cluster.router.extend_lease(u64::MAX - 1);
-    for name in KEYS.iter() {
+    for name in &KEYS {
         scene.check(name, "nil");
     }
 }

@@ -27,7 +27,7 @@ fn replicated_cluster() -> (Vec<Node>, SlotTable) {
     };
     table.apply(&in_sync).expect("a replica");
     let shared = Arc::new(table.clone());
-    for node in nodes.iter() {
+    for node in &nodes {
         node.follow(&shared);
     }
     (nodes, table)

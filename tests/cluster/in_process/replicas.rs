@@ -512,7 +512,7 @@ fn an_outdated_copy_receives_only_the_difference() {
     let mut primary = copied.primary.connect(false);
     let tag = format!("{{{}}}", copied.key);
     let mut run = |lines: &[&str]| {
-        for line in lines.iter() {
+        for line in lines {
             assert!(!primary.line(&line.replace('@', &tag)).is_error(), "{line}");
         }
         primary.line("DEBUG DIGEST").text()

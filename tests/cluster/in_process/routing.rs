@@ -355,7 +355,7 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
         &["SETBIT", &mine, "32000000", "1"],
         &["BITFIELD", &mine, "SET", "u8", "32000000", "1"],
     ] {
-        for key in fillers.iter() {
+        for key in &fillers {
             node.assert_reply(&["SET", key, &value], "+OK\r\n");
         }
         let withdrawn = run_in_gap(&mut node, &mine, words, |hub, _| {
@@ -365,7 +365,7 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
         node.hub.cluster.router.serve(&slot_set_of(&mine));
         node.assert_reply(&["EXISTS", &mine], ":0\r\n");
 
-        for key in fillers.iter() {
+        for key in &fillers {
             node.assert_reply(&["SET", key, &value], "+OK\r\n");
         }
         let reserved = run_in_gap(&mut node, &mine, words, |hub, _| hub.keyspace.reserve_shards(1 << own));

@@ -123,7 +123,7 @@ fn unexplained_returns(seen: &[Observation]) -> impl Iterator<Item = (Observatio
     let mut first_seen: BTreeMap<u64, u64> = BTreeMap::new();
     for one in &answered {
         let first_end = one.value.map(|value| first_seen.entry(value).or_insert(NEVER));
-        for first_end in first_end {
+        if let Some(first_end) = first_end {
             *first_end = one.answered_ns.min(*first_end);
         }
     }
@@ -164,7 +164,7 @@ pub fn stale_answers(history: &[Observation]) -> Vec<String> {
 
 fn by_key(history: &[Observation]) -> BTreeMap<usize, Vec<Observation>> {
     let mut keys: BTreeMap<usize, Vec<Observation>> = BTreeMap::new();
-    for seen in history.iter() {
+    for seen in history {
         keys.entry(seen.key).or_default().push(*seen);
     }
     keys

@@ -41,7 +41,7 @@ pub struct Grant {
 /// Pairs of conflicting grants of one lock. The nodes in `lost` lost all their locks once.
 pub fn conflicting_grants(grants: &[Grant], lost: &[usize]) -> Vec<(Grant, Grant)> {
     let mut by_lock: BTreeMap<usize, Vec<Grant>> = BTreeMap::new();
-    for grant in grants.iter() {
+    for grant in grants {
         by_lock.entry(grant.lock).or_default().push(*grant);
     }
     let mut found = Vec::new();

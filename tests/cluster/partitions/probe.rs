@@ -186,7 +186,7 @@ impl Shared {
             let number = (turn / 2) % KEYS;
             let round = turn / 2 / KEYS;
             let request = match turn % 2 {
-                1 if self.deletes && round % ROUNDS_PER_DELETION == 0 => Request::Delete,
+                1 if self.deletes && round.is_multiple_of(ROUNDS_PER_DELETION) => Request::Delete,
                 1 => Request::Write(self.next_value.fetch_add(1, Ordering::Relaxed)),
                 _ => Request::Read,
             };

@@ -172,7 +172,7 @@ fn an_isolated_leader_changes_no_voters() {
         let leader = net.leader().await;
         let others: Vec<NodeId> =
             net.nodes().iter().map(Consensus::id).filter(|id| *id != leader.id()).collect();
-        for other in others.iter() {
+        for other in &others {
             net.partition(&[*other]);
         }
         let alone = leader.reconfigure_voters(&[leader.id()]).await;

@@ -50,7 +50,7 @@ fn play(seed: u64, scenario: Scenario, durable: &[bool]) -> Option<u64> {
     let mut world = World::of(seed, durable);
     let founder = world.founder();
     if durable.contains(&true) && !durable[founder] {
-        for host in world.hosts.iter_mut() {
+        for host in &mut world.hosts {
             host.crash(&mut world.sim);
         }
         return None;
@@ -71,7 +71,7 @@ fn play(seed: u64, scenario: Scenario, durable: &[bool]) -> Option<u64> {
     }
     let took_ms = world.settle(FORM_MS);
     assert_eq!(world.seen.newest().members.len(), durable.len());
-    for host in world.hosts.iter_mut() {
+    for host in &mut world.hosts {
         host.crash(&mut world.sim);
     }
     Some(took_ms)

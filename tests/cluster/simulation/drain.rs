@@ -43,7 +43,7 @@ pub fn a_drain_succeeds_although_the_first_replies_are_lost() {
         world.hosts[leaver].crash(&mut world.sim);
         world.hosts[leaver].has_left = true;
         world.settle(SETTLE_MS);
-        for host in world.hosts.iter_mut() {
+        for host in &mut world.hosts {
             host.crash(&mut world.sim);
         }
     }
@@ -87,7 +87,7 @@ pub fn undrained_nodes_are_active_members_again() {
         let table = world.seen.newest();
         let is_active = |member: &Member| member.state == MembershipState::Active;
         assert!(table.members.len() == 3 && table.members.iter().all(is_active), "seed {seed}");
-        for host in world.hosts.iter_mut() {
+        for host in &mut world.hosts {
             host.crash(&mut world.sim);
         }
     }
@@ -122,7 +122,7 @@ pub fn a_node_that_stops_while_it_joins_leaves() {
             outcome.try_recv().ok()
         });
         assert_eq!(done, Some(Ok(())), "seed {seed}");
-        for host in world.hosts.iter_mut() {
+        for host in &mut world.hosts {
             host.crash(&mut world.sim);
         }
     }
@@ -145,7 +145,7 @@ pub fn a_draining_node_keeps_its_lease() {
         });
         assert_eq!(done, Some(Ok(())), "seed {seed}");
         drop(node);
-        for host in world.hosts.iter_mut() {
+        for host in &mut world.hosts {
             host.crash(&mut world.sim);
         }
     }

@@ -71,7 +71,7 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
             world.seen.deaths
         );
     }
-    for host in world.hosts.iter_mut() {
+    for host in &mut world.hosts {
         host.crash(&mut world.sim);
     }
 }
@@ -128,7 +128,7 @@ fn isolate(seed: u64, is_leader: bool) {
         let found = ask_until_answered(&mut world, other, &["GET", &key(number)]);
         assert_eq!(found, expected, "seed {seed}: {}, isolated leader: {is_leader}", key(number));
     }
-    for host in world.hosts.iter_mut() {
+    for host in &mut world.hosts {
         host.crash(&mut world.sim);
     }
 }

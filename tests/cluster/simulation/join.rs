@@ -65,7 +65,7 @@ pub fn a_new_node_has_one_slot_until_clients_can_know_it() {
         }
         world.settle(SETTLE_MS);
         assert_eq!(owned(&world), 4096, "seed {seed}");
-        for host in world.hosts.iter_mut() {
+        for host in &mut world.hosts {
             host.crash(&mut world.sim);
         }
     }

@@ -110,7 +110,7 @@ impl World {
         world.is_quiet = true;
         world.replicas = replicas;
         world.clients.has_replicas = replicas > 0;
-        for is_durable in durable.iter() {
+        for is_durable in durable {
             world.add_host_with(*is_durable);
         }
         world

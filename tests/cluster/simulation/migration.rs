@@ -235,7 +235,7 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8) -> Option<Outcome> {
             }
         }
     }
-    for host in world.hosts.iter_mut() {
+    for host in &mut world.hosts {
         host.crash(&mut world.sim);
     }
     Some(Outcome { unserved_ms: absences.longest * STEP_MS, lost })

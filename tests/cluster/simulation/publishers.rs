@@ -39,7 +39,7 @@ impl Publishers {
         for _ in 0..self.rng.below(BURST_MAX) {
             self.publish(&hosts[any]);
         }
-        for host in hosts.iter() {
+        for host in hosts {
             self.listen(host);
         }
     }

@@ -63,7 +63,7 @@ impl World {
     fn end(mut self, reforms: u32) {
         let table = self.seen.newest();
         assert_eq!((table.members.len(), table.recoveries()), (self.hosts.len(), reforms));
-        for host in self.hosts.iter_mut() {
+        for host in &mut self.hosts {
             host.crash(&mut self.sim);
         }
     }
@@ -76,13 +76,13 @@ pub fn returning_voters_join_the_recovered_cluster() {
         let (voters, others) = world.voters();
         let lost = &voters[..2];
         let left = if seed % 2 == 0 { others[0] } else { voters[2] };
-        for number in lost.iter() {
+        for number in lost {
             world.hosts[*number].crash(&mut world.sim);
         }
         let mut order = world.order_reform(left);
         assert_eq!(world.outcome(&mut order), Ok(()), "seed {seed}");
         world.settle(SETTLE_MS);
-        for number in lost.iter() {
+        for number in lost {
             world.hosts[*number].restart(&mut world.sim);
         }
         world.settle(SETTLE_MS);
@@ -95,7 +95,7 @@ pub fn isolated_voters_join_the_recovered_cluster() {
     for seed in 0..SEEDS {
         let mut world = World::rested(seed, 5);
         let (voters, others) = world.voters();
-        for number in voters[..2].iter() {
+        for number in &voters[..2] {
             world.cut_off(*number);
         }
         let mut order = world.order_reform(others[0]);
@@ -113,7 +113,7 @@ pub fn two_concurrent_recoveries_end_in_one_cluster() {
     for seed in 0..SEEDS {
         let mut world = World::rested(seed, 4);
         let (voters, others) = world.voters();
-        for number in voters[..2].iter() {
+        for number in &voters[..2] {
             world.hosts[*number].crash(&mut world.sim);
         }
         let two = [voters[2], others[0]];
@@ -125,7 +125,7 @@ pub fn two_concurrent_recoveries_end_in_one_cluster() {
         assert!(done.iter().any(Result::is_ok), "seed {seed}: {done:?}");
         heal(&mut world);
         world.settle(SETTLE_MS);
-        for number in voters[..2].iter() {
+        for number in &voters[..2] {
             world.hosts[*number].restart(&mut world.sim);
         }
         world.settle(SETTLE_MS);

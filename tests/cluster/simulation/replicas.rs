@@ -80,7 +80,7 @@ impl Replicated {
     }
 
     fn end(mut self) {
-        for host in self.world.hosts.iter_mut() {
+        for host in &mut self.world.hosts {
             host.crash(&mut self.world.sim);
         }
     }

@@ -59,7 +59,7 @@ pub fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
         each sends {mean} B/s of gossip at rest, {most} at most"
     );
     assert!(most <= GOSSIP_MAX, "{most} bytes of gossip in a second");
-    for host in world.hosts.iter_mut() {
+    for host in &mut world.hosts {
         host.crash(&mut world.sim);
     }
 }

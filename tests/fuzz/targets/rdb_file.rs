@@ -37,7 +37,7 @@ pub fn run(input: &[u8]) {
     let end = section::id_at_end(&input[input.len().saturating_sub(section::END_BYTES)..]);
     let mut reader = SectionReader::new(input, [start, end], ITEM_MAX_BYTES);
     while let Ok(Some(section)) = reader.next_section() {
-        for (_, batch) in section.verify().iter() {
+        if let Some((_, batch)) = &section.verify() {
             read(batch);
         }
     }

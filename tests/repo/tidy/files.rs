@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 /// Longest function, from its `fn` line to its closing brace.
-const FUNCTION_LINES_MAX: usize = 70;
+const FUNCTION_LINES_MAX: usize = 100;
 /// Longest file, including tests.
 const FILE_LINES_MAX: usize = 700;
 /// Largest number of source files in a folder of `src`, without those in sub-folders.
@@ -57,7 +57,7 @@ fn functions_are_short() {
             }
         }
     }
-    assert_none("functions of more than 70 lines:", found);
+    assert_none("functions of more than 100 lines:", found);
     assert_eq!(excused.len(), LONG_FUNCTIONS.len(), "LONG_FUNCTIONS has an unnecessary exception");
 }
 

@@ -70,7 +70,7 @@ pub(super) fn replication(text: &mut InfoText, context: &mut InfoContext<'_, '_>
     let (replicas, offset) = replicas(context.cx);
     let primary = context.cx.hub.persistence.status().primary.clone();
     text.field("role", if primary.is_some() { "slave" } else { "master" });
-    for link in primary.iter() {
+    if let Some(link) = &primary {
         primary_link(text, link);
     }
     text.field("connected_slaves", replicas.len());

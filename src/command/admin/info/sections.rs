@@ -82,7 +82,7 @@ fn percent(part: u64, whole: u64) -> String {
 
 /// Writes 0 for counters of features that do not exist here, because templates of monitoring tools expect them.
 pub(super) fn zeros(text: &mut InfoText, names: &[&str]) {
-    for name in names.iter() {
+    for name in names {
         text.field(name, 0);
     }
 }

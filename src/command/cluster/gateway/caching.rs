@@ -31,7 +31,7 @@ pub fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
     };
     match &session.transaction {
         Some(transaction) if command.spec.multi == MultiRule::Exec => {
-            for (command, args) in transaction.queue.iter() {
+            for (command, args) in &transaction.queue {
                 record(command, args.as_args());
             }
         }

@@ -44,7 +44,7 @@ impl MergeRule {
             let is_other_error = |part: &&&[u8]| !part.starts_with(b"-NOTBUSY ");
             let ok = parts.iter().find(|part| !is_error(part));
             let answer = ok.or_else(|| parts.iter().find(is_other_error)).or(parts.first());
-            for answer in answer {
+            if let Some(answer) = answer {
                 reply.raw(answer);
             }
             return;

@@ -124,7 +124,7 @@ impl KeyTransfer {
 
 fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for words in requests.iter() {
+    for words in requests {
         OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
     }
     bytes

@@ -416,7 +416,7 @@ mod tests {
         let mut rng = Rng::seeded(3);
         for _ in 0..5000 {
             let mut window = [0; WINDOW_BYTES];
-            for byte in window.iter_mut() {
+            for byte in &mut window {
                 *byte = rng.next_u64() as u8;
             }
             let before = window;

@@ -193,7 +193,7 @@ fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn write_results(cx: &mut Cx<'_>, results: &[i64]) {
     cx.reply.array(results.len());
-    for &result in results.iter() {
+    for &result in results {
         cx.reply.integer(result);
     }
 }

@@ -130,7 +130,7 @@ fn hgetall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     };
     cx.reply.map(hash.len(now_ms));
-    hash.for_each(now_ms, |field, value| {
+    hash.for_each_unexpired(now_ms, |field, value| {
         write_element(cx.reply, field);
         write_element(cx.reply, value);
     });
@@ -153,7 +153,9 @@ fn reply_names_or_values(cx: &mut Cx<'_>, args: Args<'_>, names: bool) -> Result
         return Ok(());
     };
     cx.reply.array(hash.len(now_ms));
-    hash.for_each(now_ms, |field, value| write_element(cx.reply, if names { field } else { value }));
+    hash.for_each_unexpired(now_ms, |field, value| {
+        write_element(cx.reply, if names { field } else { value })
+    });
     Ok(())
 }
 

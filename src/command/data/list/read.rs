@@ -155,7 +155,7 @@ impl<'a> LposSearch<'a> {
         }
     }
 
-    fn scan<'e>(&self, elements: impl Iterator<Item = (usize, Element<'e>)>, found: impl FnMut(usize)) {
+    fn scan<'e>(&self, elements: impl Iterator<Item = (usize, Element<'e>)>, mut found: impl FnMut(usize)) {
         let or_all = |number: usize| if number == 0 { usize::MAX } else { number };
         for element in elements
             .take(or_all(self.maxlen))

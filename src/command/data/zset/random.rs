@@ -166,7 +166,7 @@ mod tests {
             let chosen = sample(&mut rng, count, 10);
             let different: HashSet<_> = chosen.iter().copied().collect();
             assert_eq!((chosen.len(), different.len()), (count, count));
-            for number in chosen.iter() {
+            for number in &chosen {
                 times[*number] += 1;
             }
         }

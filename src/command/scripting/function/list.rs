@@ -48,7 +48,7 @@ fn write_library(reply: &mut Reply, library: &Library, with_source: bool) {
     reply.bulk(ENGINE);
     reply.bulk(b"functions");
     reply.array(library.functions.len());
-    for function in library.functions.iter() {
+    for function in &library.functions {
         write_function(reply, function);
     }
     if with_source {
@@ -87,7 +87,7 @@ pub fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
             cx.reply.bulk(run.name.as_bytes());
             cx.reply.bulk(b"command");
             cx.reply.array(run.command.len());
-            for word in run.command.iter() {
+            for word in &run.command {
                 cx.reply.bulk(word);
             }
             cx.reply.bulk(b"duration_ms");

@@ -230,7 +230,7 @@ impl<T: ImportTarget> Copier<T> {
 
     fn add_by_value(&mut self, key: &[u8]) {
         self.by_value.take_if(|hashes| hashes.len() >= BY_VALUE_MAX);
-        for hashes in self.by_value.iter_mut() {
+        if let Some(hashes) = &mut self.by_value {
             hashes.insert(self.hasher.hash_one(key));
         }
     }
@@ -354,7 +354,7 @@ impl<T: ImportTarget> Copier<T> {
             };
             let requests: Vec<Request> = keys.iter().zip(source.fetch(&keys)?).map(request).collect();
             self.store(&requests)?;
-            for key in keys.iter() {
+            for key in &keys {
                 self.stale.remove(key);
             }
         }

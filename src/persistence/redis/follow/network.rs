@@ -58,7 +58,7 @@ impl NetworkTarget {
 
     /// Runs the requests with these numbers once, and stores their replies. An error of any node counts.
     fn run_once(&mut self, requests: &[Request], numbers: &[usize], replies: &mut [OwnedFrame]) {
-        for number in numbers.iter() {
+        for number in numbers {
             replies[*number] = OwnedFrame::Null;
         }
         for node in 0..self.topology.primaries.len() {

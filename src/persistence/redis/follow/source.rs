@@ -174,7 +174,7 @@ impl<'a> KeyReader<'a> {
     /// Runs a pipeline of commands that only read.
     fn run(&mut self, commands: &[OwnedArgs]) -> Result<Vec<OwnedFrame>, String> {
         let mut pipeline = Vec::new();
-        for command in commands.iter() {
+        for command in commands {
             command.as_args().encode_into(&mut pipeline);
         }
         let attempt = |connection: Option<ServerConnection>| {

@@ -510,7 +510,7 @@ impl Pipeline {
             self.timer = None;
             self.stalled = false;
         }
-        for remote_block in self.remote_block.iter_mut() {
+        if let Some(remote_block) = &mut self.remote_block {
             remote_block.check_permission(context);
         }
         if self.has_pending() && (self.notifier.has_failures.take() || fired || self.has_deferred) {
@@ -521,7 +521,7 @@ impl Pipeline {
                 break;
             }
             let Some(mut done) = self.pending.pop_front() else { break };
-            for remote_block in self.remote_block.iter() {
+            if let Some(remote_block) = &self.remote_block {
                 remote_block.report_denial(&mut done);
             }
             self.deferred_bytes -= done.deferred_output.pending_bytes();

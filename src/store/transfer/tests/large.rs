@@ -381,7 +381,7 @@ pub(in crate::store) fn change_elements(source: &Keyspace, rng: &mut Rng, count:
             if is_removed {
                 return hash.remove(&member, START_MS).is_some();
             }
-            let expiry = if number % 3 == 0 {
+            let expiry = if number.is_multiple_of(3) {
                 FieldExpiryUpdate::At(START_MS + 70_000 + number)
             } else {
                 FieldExpiryUpdate::Keep

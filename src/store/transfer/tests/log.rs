@@ -131,7 +131,7 @@ impl Copying {
     fn begin(primary: &Keyspace, seed: u64) -> Self {
         let slots = migrating_slots();
         let keyspace = keyspace(seed as u32 % 3, Policy::AllkeysLru, seed);
-        for &slot in slots.iter() {
+        for &slot in &slots {
             keyspace.follow_slot(slot, true);
         }
         Self {
@@ -253,7 +253,7 @@ impl World {
     /// Ends the replication, which must leave nothing behind.
     fn finish(mut self) -> u32 {
         self.compare();
-        for copy in self.copy.take() {
+        if let Some(copy) = self.copy.take() {
             copy.export.end(&self.primary);
         }
         for shard in 0..self.primary.shards() {
@@ -394,7 +394,7 @@ fn a_long_unit_is_sealed_in_steps() {
     let slot = migrating_slots()[0];
     let first = primary.lock(0).log_slots(&[number_of(&primary, slot)]);
     assert_eq!(primary.lock(0).log_position(), Some(first - 1), "nothing to wait for");
-    let mut write = |number: u32| {
+    let write = |number: u32| {
         let name = format!("{}{number}", MIGRATING[0]);
         set(&primary, name.as_bytes(), &[b'v'; 10_000], ExpiryUpdate::Clear, START_MS);
     };

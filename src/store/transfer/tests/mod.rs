@@ -118,7 +118,7 @@ pub(in crate::store) fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&m
 }
 
 pub(in crate::store) fn flush(keyspace: &Keyspace) {
-    for shard in keyspace.lock_set(keyspace.all_shards()).iter_mut() {
+    for shard in &mut keyspace.lock_set(keyspace.all_shards()) {
         shard.take_db(0);
     }
 }
@@ -232,7 +232,7 @@ fn parts_are_put_together_or_refused() {
             assert_eq!(send(&absent), Ok(()));
             assert_eq!(send(&records[at]), out_of_sequence);
         }
-        for record in records[..=at].iter() {
+        for record in &records[..=at] {
             assert_eq!(send(record), Ok(()));
         }
         if at + 1 == records.len() {
@@ -279,7 +279,7 @@ fn nothing_is_written_outside_the_slots_that_arrive() {
     target.show_slot(slots[0]);
     assert_eq!(import.apply(&target, &late, START_MS), Err(ImportError::UnexpectedSlot(slots[0])));
     target.show_slot(slot_of(b"{c}"));
-    for &slot in slots.iter() {
+    for &slot in &slots {
         target.show_slot(slot);
     }
     assert_eq!(target.entries(0), 1);
@@ -299,7 +299,7 @@ fn without_room_nothing_arrives_under_noeviction() {
     target.set_limit_bytes(target.used_bytes() + 4_000_000);
     let mut import = SlotImport::begin(&target, &migrating_slots());
     for _ in 0..3 {
-        for record in records.iter() {
+        for record in &records {
             import.apply(&target, record, START_MS).expect("the records are valid");
         }
     }
@@ -314,7 +314,7 @@ fn removals_without_room_void_the_old_copy() {
     let source = keyspace(0, Policy::AllkeysLru, 1);
     let slots = migrating_slots();
     let before = source.used_bytes();
-    for &slot in slots.iter() {
+    for &slot in &slots {
         source.record_removals(slot);
     }
     let delete = |number: usize| {

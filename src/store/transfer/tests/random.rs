@@ -80,7 +80,7 @@ impl World {
         let mut world = World::new(seed);
         let slots = migrating_slots();
         world.end_export();
-        for &slot in slots.iter() {
+        for &slot in &slots {
             world.source.record_removals(slot);
         }
         // Clients write to the target first.
@@ -147,7 +147,7 @@ impl World {
             }
             38 if rng.below(4) == 0 => {
                 self.untouched.clear();
-                for shard in self.source.lock_set(self.source.all_shards()).iter_mut() {
+                for shard in &mut self.source.lock_set(self.source.all_shards()) {
                     shard.swap_dbs(0, 1, *now_ms);
                 }
             }

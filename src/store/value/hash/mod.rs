@@ -453,7 +453,7 @@ impl<'a> HashRef<'a> {
 
     /// Calls `each` with the name and value of every field that has not expired.
     #[inline]
-    pub fn for_each(self, now_ms: u64, mut each: impl FnMut(Element<'a>, Element<'a>)) {
+    pub fn for_each_unexpired(self, now_ms: u64, mut each: impl FnMut(Element<'a>, Element<'a>)) {
         match self {
             Self::Packed(pack) => {
                 let mut elements = pack.iter();
@@ -537,7 +537,7 @@ impl<'a> HashRef<'a> {
         // Selection sampling: each remaining field is chosen with probability `wanted / left`.
         let mut left = len as u64;
         let mut wanted = count as u64;
-        self.for_each(now_ms, |name, value| {
+        self.for_each_unexpired(now_ms, |name, value| {
             if rng.below(left) < wanted {
                 each(name, value);
                 wanted -= 1;
@@ -558,7 +558,7 @@ impl<'a> HashRef<'a> {
     ) -> u64 {
         match self {
             Self::Packed(_) | Self::WithTtl(_) => {
-                self.for_each(now_ms, emit);
+                self.for_each_unexpired(now_ms, emit);
                 0
             }
             Self::Table(table) => table.scan(cursor, count, now_ms, |field| {

@@ -233,10 +233,10 @@ impl FieldTable {
 
     fn reindex_expiry(&mut self, hashed: u64, before_ms: Option<u64>, expires_at_ms: Option<u64>) {
         if before_ms != expires_at_ms {
-            for expires_at_ms in before_ms {
+            if let Some(expires_at_ms) = before_ms {
                 self.expiries.remove(expires_at_ms, hashed);
             }
-            for expires_at_ms in expires_at_ms {
+            if let Some(expires_at_ms) = expires_at_ms {
                 self.expiries.insert(expires_at_ms, hashed);
             }
         }
@@ -259,7 +259,7 @@ impl FieldTable {
         self.record_bytes -= record.0.heap_bytes();
         self.dirty_elements.mark_dirty(name);
         let field = record.field();
-        for expires_at_ms in field.expires_at_ms {
+        if let Some(expires_at_ms) = field.expires_at_ms {
             self.expiries.remove(expires_at_ms, hashed);
         }
         Some(!field.is_expired(now_ms))

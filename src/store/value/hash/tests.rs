@@ -46,7 +46,9 @@ fn compare(hash: &Hash, model: &Model, now_ms: u64) {
     let read: HashRef<'_> = hash.as_ref();
     let wanted = visible(model, now_ms);
     let mut found = BTreeMap::new();
-    read.for_each(now_ms, |name, value| assert!(found.insert(name.to_vec(), value.to_vec()).is_none()));
+    read.for_each_unexpired(now_ms, |name, value| {
+        assert!(found.insert(name.to_vec(), value.to_vec()).is_none())
+    });
     assert_eq!(found, wanted);
     assert_eq!(read.len(now_ms), wanted.len());
     assert_eq!(hash.is_empty(), model.is_empty());

@@ -182,7 +182,7 @@ impl<T> ElementTable<T> {
             let start = u64::from(bucket.prefix) * width;
             let end = start + width;
             if at == start && overflow.is_empty() && bucket.items.len() <= left {
-                for item in bucket.items.iter() {
+                for item in &bucket.items {
                     emit(item);
                 }
                 left -= bucket.items.len();

@@ -180,7 +180,7 @@ pub fn merge(into: &mut Registers, bytes: &[u8]) -> Result<(), CorruptHll> {
     }
     sparse::walk(bytes, |run, from| {
         if let RegisterRun::Value(value, length) = run {
-            for register in into[from..from + length].iter_mut() {
+            for register in &mut into[from..from + length] {
                 *register = value.max(*register);
             }
         }

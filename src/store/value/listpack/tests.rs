@@ -10,7 +10,7 @@ fn texts(pack: Pack<'_>) -> Vec<Vec<u8>> {
 
 fn packed(elements: &[&[u8]]) -> PackBuf {
     let mut buf = PackBuf::new();
-    for element in elements.iter() {
+    for element in elements {
         buf.push_back(element);
     }
     buf
@@ -130,7 +130,7 @@ fn step(rng: &mut Rng, buf: &mut PackBuf, model: &mut Vec<Vec<u8>>) {
         (13, _) => {
             let elements: Vec<Vec<u8>> = (0..rng.below(6)).map(|_| any_element(rng)).collect();
             buf.push_back_all(|pack| {
-                for element in elements.iter() {
+                for element in &elements {
                     pack.push(element);
                 }
             });

@@ -91,7 +91,7 @@ fn values(rng: &mut Rng, count: u64) -> Vec<Value> {
 fn values_survive_a_round_trip() {
     let mut rng = Rng::seeded(21);
     for count in [1, 2, 20, 150, 1500] {
-        for value in values(&mut rng, count).iter() {
+        for value in &values(&mut rng, count) {
             check_round_trip(value);
         }
     }

@@ -220,7 +220,7 @@ impl Stream {
     #[cfg(test)]
     pub fn validate(&self) {
         self.entries.validate();
-        for (_, group) in self.groups.iter() {
+        for (_, group) in &self.groups {
             group.validate();
         }
         assert!(self.groups.is_sorted_by(|a, b| a.0 < b.0));

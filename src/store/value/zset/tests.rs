@@ -105,7 +105,7 @@ fn both_encodings_match_a_model() {
                 let count = rng.below(9) as usize;
                 let removed: Vec<_> = sorted(&model).into_iter().skip(start).take(count).collect();
                 assert_eq!(set.remove_ranks(start..start + count), removed.len());
-                for (member, _) in removed.iter() {
+                for (member, _) in &removed {
                     model.remove(member);
                 }
                 compare(&set.clone(), &model, &mut rng);
@@ -187,7 +187,7 @@ fn members_are_selected_by_their_bytes() {
 fn invalid_listpacks_are_rejected() {
     let check = |elements: &[&str]| {
         let mut pack = PackBuf::new();
-        for element in elements.iter() {
+        for element in elements {
             pack.push_back(element.as_bytes());
         }
         SortedSet::check(PackedEncoding::SortedSet, pack.as_pack().bytes())

@@ -175,19 +175,19 @@ fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
     send_script(&mut client, &format!("{UNTIL_GO}return redis.call('INCR', KEYS[1])"), &key);
     wait_until_script_blocks_keys(&cluster, 1);
     let free = free_key(&cluster, 1);
-    for client in waiting.iter_mut() {
+    for client in &mut waiting {
         client.send(&["GET", &key]);
     }
     let began = Instant::now();
     while began.elapsed() < LONGER_THAN_RETRIES {
-        for other in others.iter_mut() {
+        for other in &mut others {
             other.check(&format!("GET {free}"), "nil");
         }
     }
     let mut control = cluster.connect(1);
     control.line("SUBSCRIBE go");
     client.expect("8");
-    for client in waiting.iter_mut() {
+    for client in &mut waiting {
         client.expect(r#""8""#);
     }
 }

@@ -94,7 +94,7 @@ impl QuickList {
         if self.trackers.0.is_some() && number < self.chunks.len() {
             self.mark_tracked_chunk(number);
             let edit = self.trackers.0.as_mut().and_then(|states| states.edit.as_mut());
-            for edit in edit {
+            if let Some(edit) = edit {
                 edit.remove(number);
             }
         }
@@ -143,7 +143,7 @@ impl QuickList {
 
     /// Starts tracking for a new copy, which is empty. Ends tracking for the previous one.
     pub fn track_copy(&mut self) -> TrackerId {
-        for chunk in self.chunks.iter_mut() {
+        for chunk in &mut self.chunks {
             chunk.copy_position = 0;
         }
         let tracker = TrackerId::unique();

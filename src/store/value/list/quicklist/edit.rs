@@ -158,7 +158,7 @@ impl QuickList {
         let Some((number, inner)) = self.locate(index) else { return self.chunks.len() };
         let offset = self.chunks.get(number).and_then(|chunk| chunk.pack.as_pack().seek(inner as i64));
         let Some(offset) = offset else { return number };
-        if !(inner > 0) {
+        if inner == 0 {
             return number;
         }
         if let Some(behind) = self.edit_chunk(number, |chunk| chunk.split_off(offset)) {
