@@ -2,6 +2,7 @@
 //! exit code.
 #![forbid(unsafe_code)]
 
+use anyhow::Context;
 use larder::app;
 use larder::cli::{self, Invocation, logging};
 use larder::config::store::ConfigStore;
@@ -18,13 +19,13 @@ fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
-            eprintln!("larder: {why}");
+            eprintln!("larder: {why:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn run() -> Result<(), String> {
+fn run() -> anyhow::Result<()> {
     match cli::parse(std::env::args_os(), std::env::vars_os())? {
         Invocation::Print(text) => print(&text),
         Invocation::Import(imported) => {
@@ -40,16 +41,16 @@ fn run() -> Result<(), String> {
     }
 }
 
-fn serve(config: Arc<ConfigStore>) -> Result<(), String> {
+fn serve(config: Arc<ConfigStore>) -> anyhow::Result<()> {
     let log = logging::start(&config.load())?;
     config.on_change(log.clone().listener());
     app::run(config, move || log.reopen())
 }
 
 /// Writes to the standard output. A closed pipe (`larder --help | head`) is not an error.
-fn print(text: &str) -> Result<(), String> {
+fn print(text: &str) -> anyhow::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("cannot print: {error}")),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error).context("cannot print"),
         _ => Ok(()),
     }
 }

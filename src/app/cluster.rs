@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc;
 use std::thread;
 
+use anyhow::{Context, anyhow, bail};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
@@ -57,7 +58,7 @@ pub fn start(
     config: &Config,
     clients: &[SocketAddr],
     saved: Option<SavedNode>,
-) -> Result<NodeThread, String> {
+) -> anyhow::Result<NodeThread> {
     let mut settings = NodeConfig { saved, ..settings(config, clients)? };
     let (has_no_clients, clients_gone) = oneshot::channel();
     let hub = Arc::clone(hub);
@@ -66,7 +67,7 @@ pub fn start(
         let runtime = match Builder::new_current_thread().enable_io().enable_time().build() {
             Ok(runtime) => runtime,
             Err(error) => {
-                drop(report.send(Err(format!("cannot start the cluster runtime: {error}"))));
+                drop(report.send(Err(anyhow!("cannot start the cluster runtime: {error}"))));
                 return None;
             }
         };
@@ -85,15 +86,15 @@ pub fn start(
                     Some(node.ownership().save())
                 }
                 Err(why) => {
-                    drop(report.send(Err(why.to_string())));
+                    drop(report.send(Err(why.into())));
                     None
                 }
             }
         })
     };
     let spawned = thread::Builder::new().name("larder-cluster".to_owned()).spawn(run);
-    let thread = spawned.map_err(|error| format!("cannot start the cluster thread: {error}"))?;
-    started.recv().unwrap_or_else(|_| Err("the cluster thread ended during the start".to_owned()))?;
+    let thread = spawned.context("cannot start the cluster thread")?;
+    started.recv().unwrap_or_else(|_| Err(anyhow!("the cluster thread ended during the start")))?;
     Ok(NodeThread { has_no_clients, thread })
 }
 
@@ -118,10 +119,10 @@ fn weight(config: &Config) -> u64 {
     }
 }
 
-fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, String> {
+fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfig> {
     let client_port = clients.first().map_or(config.port, SocketAddr::port);
     let port = match config.cluster_port {
-        0 => client_port.checked_add(PEER_PORT_OFFSET).ok_or_else(|| {
+        0 => client_port.checked_add(PEER_PORT_OFFSET).with_context(|| {
             format!(
                 "cluster-port: {client_port} + {PEER_PORT_OFFSET} is not a valid port; set --cluster-port"
             )
@@ -136,7 +137,7 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, Strin
     let announced = |configured: u16, own: u16| if configured == 0 { own } else { configured };
     let outside_port = announced(config.cluster_announce_external_port, config.cluster_external_port);
     if !config.cluster_announce_external_host.is_empty() && outside_port == 0 {
-        return Err("cluster-announce-external-host: requires cluster-external-port".to_owned());
+        bail!("cluster-announce-external-host: requires cluster-external-port");
     }
     Ok(NodeConfig {
         saved: None,
@@ -165,27 +166,25 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> Result<NodeConfig, Strin
 }
 
 /// Rejects texts that other nodes would ignore, since they would not report the reason.
-fn check_texts(config: &Config) -> Result<(), String> {
+fn check_texts(config: &Config) -> anyhow::Result<()> {
     for (name, host) in [
         ("cluster-announce-hostname", &config.cluster_announce_hostname),
         ("cluster-announce-external-host", &config.cluster_announce_external_host),
     ] {
         if !is_host(host) {
-            return Err(format!("{name}: '{host}' is neither an IP address nor a host name"));
+            bail!("{name}: '{host}' is neither an IP address nor a host name");
         }
     }
     if !is_safe_text(&config.cluster_zone) {
-        return Err(format!(
+        bail!(
             "cluster-zone: '{}' is invalid; use up to {GOSSIP_VALUE_MAX_BYTES} letters, digits and characters \
             such as - _ . : /, without spaces",
             config.cluster_zone
-        ));
+        );
     }
     let name_bytes = config.cluster_name.len();
     if name_bytes > CLUSTER_NAME_MAX_BYTES {
-        return Err(format!(
-            "cluster-name: {name_bytes} bytes exceed the maximum of {CLUSTER_NAME_MAX_BYTES}"
-        ));
+        bail!("cluster-name: {name_bytes} bytes exceed the maximum of {CLUSTER_NAME_MAX_BYTES}");
     }
     Ok(())
 }
@@ -197,7 +196,7 @@ fn is_host(text: &str) -> bool {
 }
 
 /// Listening addresses for other nodes: those of `cluster-bind` that this machine has, or else those for clients.
-fn listen_addresses(config: &Config, clients: &[SocketAddr], port: u16) -> Result<Vec<SocketAddr>, String> {
+fn listen_addresses(config: &Config, clients: &[SocketAddr], port: u16) -> anyhow::Result<Vec<SocketAddr>> {
     // Binding is the only test for an address; the port does not matter.
     let is_there = |address: &&BindAddress| !address.optional || UdpSocket::bind((address.ip, 0)).is_ok();
     let mut ips: Vec<IpAddr> = match config.cluster_bind.as_slice() {
@@ -205,7 +204,7 @@ fn listen_addresses(config: &Config, clients: &[SocketAddr], port: u16) -> Resul
         addresses => addresses.iter().filter(is_there).map(|address| address.ip).collect(),
     };
     if ips.is_empty() {
-        return Err("cluster-bind: this machine has none of these addresses".to_owned());
+        bail!("cluster-bind: this machine has none of these addresses");
     }
     ips.dedup();
     Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
@@ -220,7 +219,7 @@ fn announced_ips(
     config: &Config,
     clients: &[SocketAddr],
     peers: &[SocketAddr],
-) -> Result<Option<(IpAddr, IpAddr)>, String> {
+) -> anyhow::Result<Option<(IpAddr, IpAddr)>> {
     if config.cluster_announce_ip.is_empty() {
         let first = |served: &[SocketAddr]| served.iter().map(SocketAddr::ip).find(|ip| !ip.is_unspecified());
         let peer = first(peers);
@@ -229,7 +228,7 @@ fn announced_ips(
     }
     let ip = config.cluster_announce_ip.parse();
     ip.map(|ip| Some((ip, ip)))
-        .map_err(|_| format!("cluster-announce-ip: '{}' is not an IP address", config.cluster_announce_ip))
+        .map_err(|_| anyhow!("cluster-announce-ip: '{}' is not an IP address", config.cluster_announce_ip))
 }
 
 /// This machine's address as other nodes see it; loopback on a machine without a network.
@@ -258,7 +257,7 @@ mod tests {
         let mut config = Config { cluster_enabled: true, cluster_port: 9, ..Config::default() };
         config.cluster_allow_insecure = true;
         change(&mut config);
-        settings(&config, &[client.parse().expect("an address")])
+        settings(&config, &[client.parse().expect("an address")]).map_err(|error| format!("{error:#}"))
     }
 
     fn bound(at: &[&str]) -> Vec<BindAddress> {

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 
+use anyhow::bail;
 use tracing::{error, info, warn};
 
 use crate::app::security::FILE_CHECK;
 use crate::config::Config;
 use crate::config::secret::Secret;
 use crate::peer::node::Node;
-use crate::peer::transport::noise::stretch;
+use crate::peer::transport::noise::{Secrets, stretch};
 
 /// A shorter secret, such as `change-me`, can be guessed from a recorded handshake.
 const LENGTH_MIN: usize = 16;
@@ -22,7 +23,7 @@ type Keys = (Vec<u8>, Option<Vec<u8>>);
 ///
 /// # Errors
 /// Other machines can reach the node, and a secret is missing or short.
-pub fn keys(config: &Config, listen: &[SocketAddr]) -> Result<Keys, String> {
+pub fn keys(config: &Config, listen: &[SocketAddr]) -> anyhow::Result<Keys> {
     if !config.cluster_allow_insecure && !listen.iter().all(|address| address.ip().is_loopback()) {
         check_lengths(config)?;
     }
@@ -32,12 +33,11 @@ pub fn keys(config: &Config, listen: &[SocketAddr]) -> Result<Keys, String> {
     Ok((key(&config.cluster_secret).unwrap_or_default(), key(&config.cluster_secret_accepted)))
 }
 
-fn check_lengths(config: &Config) -> Result<(), String> {
+fn check_lengths(config: &Config) -> anyhow::Result<()> {
     if config.cluster_secret.expose().is_empty() {
-        return Err(
+        bail!(
             "cluster-secret: required for nodes on other machines; set the same secret on all nodes \
             (or cluster-allow-insecure, if the network is private)"
-                .to_owned(),
         );
     }
     let secrets = [
@@ -45,9 +45,9 @@ fn check_lengths(config: &Config) -> Result<(), String> {
         ("cluster-secret-accepted", &config.cluster_secret_accepted),
     ];
     match secrets.iter().find(|(_, secret)| (1..LENGTH_MIN).contains(&secret.expose().len())) {
-        Some((name, _)) => Err(format!(
+        Some((name, _)) => bail!(
             "{name}: must have at least {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one"
-        )),
+        ),
         None => Ok(()),
     }
 }
@@ -65,10 +65,10 @@ pub fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
             thread::sleep(FILE_CHECK);
             let result = reload(&mut config, &listen);
             if let (Ok(Some((own, accepted))), Some(node)) = (&result, node.upgrade()) {
-                node.rpc().pool().set_secrets((own, accepted.as_deref()));
+                node.rpc().pool().set_secrets(Secrets { own, accepted: accepted.as_deref() });
                 info!("loaded a new cluster secret from its file");
             }
-            let error = result.err();
+            let error = result.err().map(|error| format!("{error:#}"));
             if let Some(why) = error.as_ref().filter(|_| error != last_error) {
                 error!("{why}; the previous contents stay in use");
             }
@@ -81,7 +81,7 @@ pub fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
 }
 
 /// Reads the files into `config`. Returns the keys if a secret has changed.
-fn reload(config: &mut Config, listen: &[SocketAddr]) -> Result<Option<Keys>, String> {
+fn reload(config: &mut Config, listen: &[SocketAddr]) -> anyhow::Result<Option<Keys>> {
     let mut new = config.clone();
     new.read_cluster_secret_files()?;
     if new == *config {
@@ -89,9 +89,10 @@ fn reload(config: &mut Config, listen: &[SocketAddr]) -> Result<Option<Keys>, St
     }
     let is_replaced = new.cluster_secret != config.cluster_secret;
     if is_replaced && new.cluster_secret.expose() != config.cluster_secret_accepted.expose() {
-        return Err("cluster-secret-file: other nodes would reject the new secret; restore the old one, and first write the \
+        bail!(
+            "cluster-secret-file: other nodes would reject the new secret; restore the old one, and first write the \
             new one into cluster-secret-accepted-file on all nodes"
-            .to_owned());
+        );
     }
     let mut effective = new.clone();
     // Two files do not change at once. Other nodes may still send the previous secret while both have the new one.

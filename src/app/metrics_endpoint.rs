@@ -20,12 +20,12 @@ use crate::metrics::exporter::{
 };
 use crate::metrics::process;
 use crate::metrics::workers::Totals;
-use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer};
+use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer, NotReady};
 use crate::server::net::listener::BoundListener;
 use crate::store::keyspace::Keyspace;
 
 /// Serves the bound HTTP port. Call it once the server accepts clients.
-pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> Result<Option<HttpServer>, String> {
+pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> anyhow::Result<Option<HttpServer>> {
     let for_readiness = Arc::clone(hub);
     let for_tls = Arc::clone(hub);
     let sources = HttpSources {
@@ -41,12 +41,12 @@ pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> Result<Option<HttpSer
 /// A server is not ready while it loads a snapshot or shuts down. A cluster node is not ready before it has received its share of the
 /// slots for the first time, without a lease, and while it drains. So a rolling update waits for the keys, and for
 /// the replicas of all slots.
-pub fn readiness(hub: &Hub) -> Result<(), String> {
+pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     if hub.shutdown_signal.requested().is_some() {
-        return Err("stopping".to_owned());
+        return Err(NotReady("stopping".to_owned()));
     }
     if let Some(progress) = hub.persistence.load_progress(hub.clock.wall_ms()) {
-        return Err(progress);
+        return Err(NotReady(progress));
     }
     if !hub.cluster.is_enabled() {
         return Ok(());
@@ -57,11 +57,11 @@ pub fn readiness(hub: &Hub) -> Result<(), String> {
         (NodeState::Serving, _)
             if vitals.lacks_replicas && misplaced_slots(&hub.cluster.router.view()) == 0 =>
         {
-            Err("waiting for the replicas of all slots".to_owned())
+            Err(NotReady("waiting for the replicas of all slots".to_owned()))
         }
-        (NodeState::Serving, _) => Err("receiving its share of the slots".to_owned()),
-        (state, "") => Err(state.name().to_owned()),
-        (state, reason) => Err(format!("{}: {reason}", state.name())),
+        (NodeState::Serving, _) => Err(NotReady("receiving its share of the slots".to_owned())),
+        (state, "") => Err(NotReady(state.name().to_owned())),
+        (state, reason) => Err(NotReady(format!("{}: {reason}", state.name()))),
     }
 }
 

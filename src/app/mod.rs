@@ -13,6 +13,8 @@ mod security;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use anyhow::Context;
+
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::version;
@@ -47,7 +49,7 @@ use crate::store::keyspace::Keyspace;
 
 /// Runs the server until shutdown; SIGHUP calls `reopen_log`, and reloads users and certificates.
 /// The error is one line with the reason why the start failed.
-pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> Result<(), String> {
+pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
     let config = store.load();
     allocator::set_page_release(allocator::PageRelease::Delayed);
     for warning in store.warnings() {
@@ -64,8 +66,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
         reopen_log();
         let _ = reload.try_send(());
     };
-    shutdown::handle_signals(&hub, on_hangup)
-        .map_err(|error| format!("cannot install signal handlers: {error}"))?;
+    shutdown::handle_signals(&hub, on_hangup).context("cannot install signal handlers")?;
     let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot);
     hub.persistence.set_primary(config.replicaof.0.clone());
     // Binds before clients are served, so that a configured port in use fails the start.
@@ -87,7 +88,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> R
     let jobs = JobRunner::start(&hub, program.clone())?;
     let listeners = server.wait();
     jobs.stop();
-    let ended = restart::end(&hub, node.and_then(cluster::NodeThread::stop), (&program, listeners));
+    let ended = restart::end(&hub, node.and_then(cluster::NodeThread::stop), &program, listeners);
     drop(http);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());
     ended
@@ -142,13 +143,13 @@ fn warn_of_maxmemory(config: &Config) {
 
 /// Binds the HTTP port. If the port is in use and `metrics-port` has its default, the start continues without it,
 /// as for a second server on one machine.
-fn http_port(store: &ConfigStore, config: &Config) -> Result<Vec<BoundListener>, String> {
+fn http_port(store: &ConfigStore, config: &Config) -> anyhow::Result<Vec<BoundListener>> {
     HttpServer::bind(config).or_else(|why| {
         if store.is_explicit("metrics-port") {
             return Err(why);
         }
         tracing::warn!(
-            "{why}; /metrics, /healthz and /readyz are disabled: set --metrics-port to a free port"
+            "{why:#}; /metrics, /healthz and /readyz are disabled: set --metrics-port to a free port"
         );
         Ok(Vec::new())
     })
@@ -306,7 +307,7 @@ mod tests {
         let store = ConfigStore::new(Config { metrics_port, ..Config::default() }, None);
         assert!(http_port(&store, &store.load()).is_ok_and(|bound| bound.is_empty()));
         let store = store.with_explicit(vec!["metrics-port"]);
-        let why = http_port(&store, &store.load()).expect_err("it is in use");
+        let why = http_port(&store, &store.load()).expect_err("it is in use").to_string();
         assert!(why.contains(&metrics_port.to_string()), "{why}");
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use anyhow::Context;
 use tracing::{error, info, warn};
 
 use crate::command::acl::sources::{self, NO_CALLER};
@@ -26,7 +27,7 @@ pub fn follow_config(hub: &Arc<Hub>) {
         };
         if tls(before) != tls(after) {
             *hub.security.tls.write() =
-                TlsConfigs::load(after, hub.clock.wall_ms()).map_err(|why| ("tls-cert-file", why))?;
+                TlsConfigs::load(after, hub.clock.wall_ms()).map_err(|error| ("tls-cert-file", error.0))?;
         }
         Ok(())
     }));
@@ -42,7 +43,7 @@ pub fn follow_config(hub: &Arc<Hub>) {
 ///
 /// # Errors
 /// One line with the parameter or the line at fault.
-pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
+pub fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
     let config = hub.config.load();
     *hub.security.tls.write() = TlsConfigs::load(&config, hub.clock.wall_ms())?;
     sources::load_lines(hub, &config.user.0)?;
@@ -62,8 +63,10 @@ pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
         while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(FILE_CHECK) {
             let Some(hub) = Weak::upgrade(&weak) else { return };
             let users = if request.is_ok() { load_users(&hub) } else { Ok(()) };
-            let results = [reload_certificates(&hub), hub.config.reload_passwords(), users];
-            let errors: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+            let results =
+                [reload_certificates(&hub), hub.config.reload_passwords().map_err(Into::into), users];
+            let errors: Vec<String> =
+                results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
             for why in errors.iter().filter(|why| request.is_ok() || !last_errors.contains(*why)) {
                 error!("{why}; the previous contents stay in use");
             }
@@ -71,7 +74,7 @@ pub fn start(hub: &Arc<Hub>) -> Result<SyncSender<()>, String> {
         }
     };
     let spawned = thread::Builder::new().name("larder-reload".to_owned()).spawn(run);
-    spawned.map(|_| sender).map_err(|error| format!("cannot start a thread: {error}"))
+    spawned.map(|_| sender).context("cannot start a thread")
 }
 
 fn warn_if_open(hub: &Hub, config: &Config) {
@@ -97,15 +100,17 @@ fn warn_if_open(hub: &Hub, config: &Config) {
     }
 }
 
-fn load_users(hub: &Hub) -> Result<(), String> {
-    match hub.config.load().aclfile.as_str() {
-        "" => Ok(()),
-        path => sources::load_file(hub, path, NO_CALLER).inspect(|()| info!("loaded the users of {path}")),
+fn load_users(hub: &Hub) -> anyhow::Result<()> {
+    let path = &hub.config.load().aclfile;
+    if !path.is_empty() {
+        sources::load_file(hub, path, NO_CALLER)?;
+        info!("loaded the users of {path}");
     }
+    Ok(())
 }
 
 /// Open connections keep their sessions.
-fn reload_certificates(hub: &Hub) -> Result<(), String> {
+fn reload_certificates(hub: &Hub) -> anyhow::Result<()> {
     let Some(known) = hub.security.tls.read().clone() else { return Ok(()) };
     let config = hub.config.load();
     if TlsFiles::read(&config)? != known.files {

@@ -7,6 +7,7 @@ use crate::base::lock::RwLock;
 use crate::config::choices::{LogFormat, LogLevel};
 use crate::config::{Config, store::ChangeListener};
 use crate::hub::security::audit;
+use anyhow::{Context, anyhow};
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -36,16 +37,15 @@ struct LogFile {
     current: RwLock<Arc<File>>,
 }
 
-fn open(path: &str) -> Result<Arc<File>, String> {
+fn open(path: &str) -> anyhow::Result<Arc<File>> {
     let file = OpenOptions::new().create(true).append(true).open(path);
-    file.map(Arc::new)
-        .map_err(|error| format!("cannot open the log file {path} (parameter logfile): {error}"))
+    file.map(Arc::new).with_context(|| format!("cannot open the log file {path} (parameter logfile)"))
 }
 
 impl LogControl {
     /// Sets the minimum severity of log lines.
-    pub fn set_level(&self, level: LogLevel) -> Result<(), String> {
-        self.level.reload(filter(level)).map_err(|error| error.to_string())
+    pub fn set_level(&self, level: LogLevel) -> anyhow::Result<()> {
+        Ok(self.level.reload(filter(level))?)
     }
 
     /// Reopens `logfile`, so that logging continues in a new file after logrotate has renamed the old one.
@@ -53,7 +53,7 @@ impl LogControl {
         let Some(file) = &self.file else { return };
         match open(&file.path) {
             Ok(new) => *file.current.write() = new,
-            Err(why) => tracing::warn!("{why}; logging continues in the old file"),
+            Err(why) => tracing::warn!("{why:#}; logging continues in the old file"),
         }
     }
 
@@ -64,13 +64,13 @@ impl LogControl {
             if old.loglevel == new.loglevel {
                 return Ok(());
             }
-            self.set_level(new.loglevel).map_err(|why| ("loglevel", why))
+            self.set_level(new.loglevel).map_err(|why| ("loglevel", format!("{why:#}")))
         })
     }
 }
 
 /// Starts the log of this process as `config` says. Call it once. Fails if the log file cannot be opened.
-pub fn start(config: &Config) -> Result<LogControl, String> {
+pub fn start(config: &Config) -> anyhow::Result<LogControl> {
     let file = match config.logfile.as_str() {
         "" => None,
         path => Some(Arc::new(LogFile { path: path.to_owned(), current: RwLock::new(open(path)?) })),
@@ -101,7 +101,7 @@ pub fn start(config: &Config) -> Result<LogControl, String> {
         .with(filter)
         .with(lines)
         .try_init()
-        .map_err(|error| format!("cannot start the log: {error}"))?;
+        .map_err(|error| anyhow!("cannot start the log: {error}"))?;
     Ok(LogControl { level, file })
 }
 

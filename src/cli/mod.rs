@@ -4,21 +4,23 @@
 //! Flags follow redis-server: `--name value`, several values for list parameters, a configuration file as the
 //! first word. Each error is one line with the expected value.
 //!
+//! - [`args`]: the subcommands and their flags
 //! - [`cluster`](mod@cluster): `larder cluster`
 //! - [`probe`](mod@probe): `larder ping` and `larder healthcheck`
 //! - [`transfer`]: `larder import`, `larder export` and `larder upgrade`
 //! - [`redis_conf`]: `--import-config`, and `--check-config` for a `redis.conf`
 //! - [`logging`]: the log of this process
 
+pub mod args;
 pub mod cluster;
 pub mod logging;
 pub mod probe;
 pub mod redis_conf;
 pub mod transfer;
 
-use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use crate::base::version;
-use crate::cli::cluster::{ClusterCommand, ClusterTask};
+use crate::cli::args::{ProbeArgs, STEP_SECONDS, ServerFlags, Task};
+use crate::cli::cluster::ClusterCommand;
 use crate::cli::probe::{Health, Probe};
 use crate::cli::redis_conf::Imported;
 use crate::cli::transfer::Transfer;
@@ -30,8 +32,9 @@ use crate::config::sources::{self, Environment, Setting};
 use crate::config::store::ConfigStore;
 use crate::config::tls::TlsFiles;
 use crate::config::types::BindAddress;
+use anyhow::{Context, anyhow, bail};
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, Subcommand, value_parser};
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -68,11 +71,6 @@ const COMMON: [&str; 15] = [
 ];
 /// Names of other servers' programs, which the first word of the command line may repeat.
 const REDIS_PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
-/// Subcommands; they have their own flags.
-const SUBCOMMANDS: [&str; 7] = ["ping", "healthcheck", "cluster", "import", "export", "upgrade", "help"];
-
-/// Default timeout of a subcommand's steps.
-const STEP_SECONDS: u64 = 5;
 
 /// The action that the command line selects.
 #[derive(Debug)]
@@ -94,14 +92,14 @@ pub enum Invocation {
 pub fn parse(
     arguments: impl Iterator<Item = OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
-) -> Result<Invocation, String> {
-    let mut words = arguments.map(text).collect::<Result<Vec<String>, String>>()?;
+) -> anyhow::Result<Invocation> {
+    let mut words = arguments.map(text).collect::<anyhow::Result<Vec<String>>>()?;
     // The command in a compose file for Redis's image begins with the program.
     if words.get(1).is_some_and(|word| REDIS_PROGRAMS.contains(&word.as_str())) {
         words.remove(1);
     }
     let environment = environment(variables)?;
-    let is_subcommand = words.get(1).is_some_and(|word| SUBCOMMANDS.contains(&word.as_str()));
+    let is_subcommand = words.get(1).is_some_and(|word| word == "help" || Task::has_subcommand(word));
     let (words, ignored) = if is_subcommand { (words, Vec::new()) } else { join_flag_values(&words)? };
     let matches = match command().try_get_matches_from(words) {
         Ok(matches) => matches,
@@ -110,40 +108,48 @@ pub fn parse(
                 ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
                     Ok(Invocation::Print(error.to_string()))
                 }
-                _ => Err(one_line(&error.to_string())),
+                _ => Err(anyhow!(one_line(&error.to_string()))),
             };
         }
     };
-    match matches.subcommand() {
-        Some(("cluster", matches)) => cluster_call(matches, &environment).map(Invocation::Cluster),
-        Some((name @ ("import" | "export" | "upgrade"), matches)) => {
-            Ok(Invocation::Transfer(target(matches, &environment)?.0, Transfer::parse(name, matches)?))
-        }
-        Some((name, matches)) => probe(name, matches, &environment).map(Invocation::Probe),
-        None => server(&matches, &environment, ignored),
+    if matches.subcommand().is_none() {
+        return server(&matches, &environment, ignored);
     }
+    let target_of = |flags: &ServerFlags| anyhow::Ok(target(flags, &environment)?.0);
+    Ok(match Task::from_arg_matches(&matches)? {
+        Task::Ping(args) => Invocation::Probe(Probe { health: None, ..healthcheck(&args, &environment)? }),
+        Task::Healthcheck(args) => Invocation::Probe(healthcheck(&args, &environment)?),
+        Task::Cluster(task) => {
+            Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task })
+        }
+        Task::Import { import, server } => {
+            Invocation::Transfer(target_of(&server)?, Transfer::import(&import)?)
+        }
+        Task::Export { file, server } => Invocation::Transfer(target_of(&server)?, Transfer::Export(file)),
+        Task::Upgrade(server) => Invocation::Transfer(target_of(&server)?, Transfer::Upgrade),
+    })
 }
 
-fn text(word: OsString) -> Result<String, String> {
-    word.into_string().map_err(|word| format!("{}: not valid UTF-8", word.to_string_lossy()))
+fn text(word: OsString) -> anyhow::Result<String> {
+    word.into_string().map_err(|word| anyhow!("{}: not valid UTF-8", word.to_string_lossy()))
 }
 
 /// Reads Larder's variables. Others need not be valid UTF-8.
-fn environment(variables: impl Iterator<Item = (OsString, OsString)>) -> Result<Environment, String> {
+fn environment(variables: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Result<Environment> {
     let mut ours = Vec::new();
     for (name, value) in variables {
         let Some(name) = name.to_str().filter(|name| name.starts_with("LARDER_")) else {
             continue;
         };
-        ours.push((String::from(name), text(value).map_err(|why| format!("{name}: {why}"))?));
+        ours.push((String::from(name), text(value).with_context(|| name.to_owned())?));
     }
-    sources::environment(ours.into_iter())
+    Ok(sources::environment(ours.into_iter())?)
 }
 
 /// Joins each parameter's flag with its values, for example `--bind 127.0.0.1 -::1` to `--bind=127.0.0.1
 /// --bind=-::1`. Values may then begin with a dash, and a list ends at the next flag. Also returns the flags that
 /// only redis-server has.
-fn join_flag_values(words: &[String]) -> Result<(Vec<String>, Vec<Setting>), String> {
+fn join_flag_values(words: &[String]) -> anyhow::Result<(Vec<String>, Vec<Setting>)> {
     let mut result = Vec::with_capacity(words.len());
     let mut ignored = Vec::new();
     let mut words = words.iter().peekable();
@@ -160,7 +166,7 @@ fn join_flag_values(words: &[String]) -> Result<(Vec<String>, Vec<Setting>), Str
             result.push(word.clone());
             continue;
         }
-        let param = param::find_for_start(name).map_err(|why| format!("--{name}: {why}"))?;
+        let param = param::find_for_start(name).with_context(|| format!("--{name}"))?;
         let mut values: Vec<&str> = given.into_iter().collect();
         let wanted = if given.is_some() {
             0
@@ -181,7 +187,7 @@ fn join_flag_values(words: &[String]) -> Result<(Vec<String>, Vec<Setting>), Str
                 // As in Redis, this turns periodic snapshots off.
                 _ if param.name == "save" => values.push(""),
                 _ => {
-                    return Err(format!("--{}: missing value; expected {}", param.name, param.expects()));
+                    bail!("--{}: missing value; expected {}", param.name, param.expects());
                 }
             }
         }
@@ -212,7 +218,8 @@ fn command() -> Command {
     let print = |name: &'static str, help: &'static str| {
         Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
     };
-    Command::new("larder")
+    // The subcommands come first, because they would replace the `about` text by the comment of their enum.
+    Task::augment_subcommands(Command::new("larder"))
         .version(version::with_commit())
         .about("A cache server that speaks the Redis protocol")
         .after_help(
@@ -246,13 +253,6 @@ fn command() -> Command {
         ))
         .arg(print("print-parameters", "Print the table of parameters in Markdown").hide(true))
         .args(PARAMS.iter().map(flag))
-        .subcommand(probe_command("ping", "Send PING to a running server"))
-        .subcommand(probe_command(
-            "healthcheck",
-            "Exit with status 0 if a running server is ready, otherwise 1",
-        ))
-        .subcommand(cluster_command())
-        .subcommands(transfer::commands().map(with_connection_flags))
 }
 
 fn flag(param: &'static Param) -> Arg {
@@ -269,125 +269,16 @@ fn flag(param: &'static Param) -> Arg {
         .long_help(format!("{} [default: {default}]", param.doc()))
 }
 
-fn probe_command(name: &'static str, about: &'static str) -> Command {
-    with_connection_flags(Command::new(name).about(about)).arg(
-        Arg::new("timeout")
-            .long("timeout")
-            .help("Timeout in seconds for connecting and for each reply")
-            .value_parser(value_parser!(u64).range(1..=3600))
-            .default_value("5"),
-    )
-}
-
-fn cluster_command() -> Command {
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one JSON object");
-    let node = Arg::new("NODE").required(true).help("Node id, unique prefix of it, or host:port");
-    let of_undrain =
-        Arg::new("NODE").help("Node id, unique prefix of it, or host:port [default: the contacted node]");
-    let drain_force = Arg::new("force")
-        .long("force")
-        .action(ArgAction::SetTrue)
-        .help("Drain the node even if some of its keys do not fit into the others");
-    let force = Arg::new("force")
-        .long("force")
-        .required(true)
-        .action(ArgAction::SetTrue)
-        .help("Confirm that most voters are permanently lost; data on them is discarded");
-    let replicas = Arg::new("COUNT")
-        .required(true)
-        .value_parser(value_parser!(u64).range(0..=REPLICAS_MAX as u64))
-        .help("Number of nodes that have a copy of each slot, besides its owner; 0 for none");
-    let size = Arg::new("size")
-        .long("size")
-        .value_name("N")
-        .value_parser(value_parser!(u64).range(1..=CLUSTER_NODES_MAX as u64))
-        .default_value("1")
-        .help("Minimum number of nodes");
-    let limit = Arg::new("timeout")
-        .long("timeout")
-        .value_name("SECONDS")
-        .value_parser(value_parser!(u64).range(1..=86_400))
-        .default_value("60")
-        .help("Timeout in seconds for the whole wait");
-    Command::new("cluster")
-        .about("Administer a cluster through one of its nodes")
-        .subcommand_required(true)
-        .subcommand(
-            with_connection_flags(
-                Command::new("status").about("Show nodes, slots, migrations, leader and voters"),
-            )
-            .arg(json),
-        )
-        .subcommand(
-            with_connection_flags(
-                Command::new("drain").about("Migrate a node's slots to the others, then remove the node"),
-            )
-            .arg(node)
-            .arg(drain_force),
-        )
-        .subcommand(
-            with_connection_flags(
-                Command::new("undrain").about("Cancel a drain; a node that has left joins again"),
-            )
-            .arg(of_undrain),
-        )
-        .subcommand(
-            with_connection_flags(
-                Command::new("recover").about("Recover from quorum loss with the slot table of one node"),
-            )
-            .arg(force),
-        )
-        .subcommand(
-            with_connection_flags(Command::new("replicas").about("Set the number of replicas of each slot"))
-                .arg(replicas),
-        )
-        .subcommand(
-            with_connection_flags(
-                Command::new("wait").about("Wait until all nodes serve and slots are balanced"),
-            )
-            .arg(size)
-            .arg(limit),
-        )
-}
-
-/// Adds the flags for a connection; the short ones match redis-cli.
-fn with_connection_flags(command: Command) -> Command {
-    let option = |short: char, name: &'static str, help: &'static str| {
-        Arg::new(name).short(short).long(name).help(help)
-    };
-    let host = "Server host [default: from the configuration]";
-    let port = "Server port [default: from the configuration]";
-    let password =
-        "Password, visible to other users in `ps` [default: from the configuration or LARDER_REQUIREPASS]";
-    command
-        .disable_help_flag(true)
-        .arg(Arg::new("help").long("help").action(ArgAction::Help).help("Print help"))
-        .arg(option('h', "host", host))
-        .arg(option('p', "port", port).value_parser(value_parser!(u16)))
-        .arg(option('s', "unixsocket", "Unix socket, instead of host and port"))
-        .arg(option('u', "user", "ACL user [default: default]"))
-        .arg(option('a', "password", password).allow_hyphen_values(true))
-        .arg(
-            Arg::new("config")
-                .long("config")
-                .value_name("FILE")
-                .value_parser(value_parser!(PathBuf))
-                .help("Configuration file of the server"),
-        )
-}
-
-/// The configuration file: from the flag, the first argument or the variable, in this order.
-fn file_of(matches: &ArgMatches, environment: &Environment) -> Option<PathBuf> {
-    let flag = matches.get_one::<PathBuf>("config");
-    let word = matches.try_get_one::<PathBuf>("FILE").ok().flatten();
-    flag.or(word).cloned().or_else(|| environment.file.as_ref().map(PathBuf::from))
+/// The configuration file: that of the command line, or else that of the variable.
+fn file_of(given: Option<&PathBuf>, environment: &Environment) -> Option<PathBuf> {
+    given.cloned().or_else(|| environment.file.as_ref().map(PathBuf::from))
 }
 
 fn server(
     matches: &ArgMatches,
     environment: &Environment,
     ignored: Vec<Setting>,
-) -> Result<Invocation, String> {
+) -> anyhow::Result<Invocation> {
     if matches.get_flag("print-parameters") {
         return Ok(Invocation::Print(Config::markdown()));
     }
@@ -404,7 +295,7 @@ fn server(
     if let Some(path) = matches.get_one::<PathBuf>("import-config") {
         return redis_conf::read(path).map(Invocation::Import);
     }
-    let path = file_of(matches, environment);
+    let path = file_of(matches.get_one("config").or(matches.get_one("FILE")), environment);
     let mut settings = sources::gather(path.as_deref(), &environment.settings, &flags(matches))?;
     settings.extend(ignored);
     let config = sources::configure(&settings)?;
@@ -439,10 +330,11 @@ fn flags(matches: &ArgMatches) -> Vec<Setting> {
     settings
 }
 
-fn probe(name: &str, matches: &ArgMatches, environment: &Environment) -> Result<Probe, String> {
-    let (target, config) = target(matches, environment)?;
+fn healthcheck(args: &ProbeArgs, environment: &Environment) -> anyhow::Result<Probe> {
+    let flags = &args.server;
+    let (target, config) = target(flags, environment)?;
     // The configuration describes the page of its own server, not that of a server named by flags.
-    let is_named = ["host", "port", "unixsocket"].iter().any(|flag| matches.contains_id(flag));
+    let is_named = flags.host.is_some() || flags.port.is_some() || flags.unixsocket.is_some();
     let readiness = match config.metrics_port {
         0 => None,
         _ if is_named => None,
@@ -453,49 +345,19 @@ fn probe(name: &str, matches: &ArgMatches, environment: &Environment) -> Result<
         )),
         port => Some(Endpoint::Tcp(connectable_host(&config.metrics_bind), port)),
     };
-    let seconds = matches.get_one::<u64>("timeout").copied().unwrap_or(STEP_SECONDS);
-    Ok(Probe {
-        endpoint: target.endpoint,
-        user: target.user,
-        password: target.password,
-        timeout: Duration::from_secs(seconds),
-        health: (name != "ping").then_some(Health { readiness }),
-    })
-}
-
-fn cluster_call(matches: &ArgMatches, environment: &Environment) -> Result<ClusterCommand, String> {
-    let Some((name, matches)) = matches.subcommand() else {
-        return Err(String::from(
-            "cluster: missing subcommand; expected status, drain, undrain, recover, replicas or wait",
-        ));
-    };
-    let (target, _) = target(matches, environment)?;
-    let number = |name: &str| matches.get_one::<u64>(name).copied().unwrap_or(1);
-    let task = match name {
-        "drain" => ClusterTask::Drain {
-            node: matches.get_one::<String>("NODE").cloned().unwrap_or_default(),
-            force: matches.get_flag("force"),
-        },
-        "undrain" => ClusterTask::Undrain { node: matches.get_one::<String>("NODE").cloned() },
-        "recover" => ClusterTask::Recover,
-        "replicas" => ClusterTask::SetReplicas { count: number("COUNT") },
-        "wait" => {
-            ClusterTask::Wait { size: number("size") as usize, limit: Duration::from_secs(number("timeout")) }
-        }
-        _ => ClusterTask::Status { json: matches.get_flag("json") },
-    };
-    Ok(ClusterCommand { target, task })
+    let target = ServerTarget { timeout: Duration::from_secs(args.timeout), ..target };
+    Ok(Probe { target, health: Some(Health { readiness }) })
 }
 
 /// The server named by flags or by the configuration.
-fn target(matches: &ArgMatches, environment: &Environment) -> Result<(ServerTarget, Config), String> {
-    let path = file_of(matches, environment);
+fn target(flags: &ServerFlags, environment: &Environment) -> anyhow::Result<(ServerTarget, Config)> {
+    let path = file_of(flags.config.as_ref(), environment);
     let config = sources::configure(&sources::gather(path.as_deref(), &environment.settings, &[])?)?;
-    let given = |name: &str| matches.get_one::<String>(name).cloned();
-    let host = given("host");
-    let port = matches.get_one::<u16>("port").copied();
+
+    let host = flags.host.clone();
+    let port = flags.port;
     let by_name = host.is_some() || port.is_some();
-    let socket = given("unixsocket").or_else(|| {
+    let socket = flags.unixsocket.clone().or_else(|| {
         Some(config.unixsocket.clone()).filter(|path| !path.is_empty() && config.port == 0 && !by_name)
     });
     let host = host.unwrap_or_else(|| connectable_host(&config.bind));
@@ -509,8 +371,8 @@ fn target(matches: &ArgMatches, environment: &Environment) -> Result<(ServerTarg
             }
             None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
         },
-        user: given("user").unwrap_or_default(),
-        password: given("password").unwrap_or_else(|| String::from(config.requirepass.expose())),
+        user: flags.user.clone().unwrap_or_default(),
+        password: flags.password.clone().unwrap_or_else(|| String::from(config.requirepass.expose())),
         timeout: Duration::from_secs(STEP_SECONDS),
     };
     Ok((target, config))

@@ -3,6 +3,7 @@
 //! Supported parameters are kept in their order. Each omitted line gets a note. Invalid or unsupported values are
 //! no error, since the file was written for another server.
 
+use crate::config::error::SettingError;
 use crate::config::file;
 use crate::config::param::{self, Param};
 use crate::config::params::Config;
@@ -21,12 +22,12 @@ pub struct Imported {
 }
 
 /// Converts the file at `path`.
-pub fn read(path: &Path) -> Result<Imported, String> {
+pub fn read(path: &Path) -> anyhow::Result<Imported> {
     Ok(convert(&path.display().to_string(), &file::contents(path)?))
 }
 
 /// Says line by line which directives of the file at `path` have no meaning here.
-pub fn check(path: &Path) -> Result<String, String> {
+pub fn check(path: &Path) -> anyhow::Result<String> {
     let Imported { toml, mut notes } = read(path)?;
     let name = path.display();
     let kept = toml.lines().count();
@@ -56,7 +57,7 @@ fn convert(name: &str, text: &str) -> Imported {
         }) {
             Ok(Some(param)) if kept.iter().all(|known| known.name != param.name) => kept.push(param),
             Ok(_) => {}
-            Err(note) => notes.push(note),
+            Err(note) => notes.push(note.to_string()),
         }
     }
     if kept.iter().all(|param| param.name != "maxmemory-policy") {
@@ -71,7 +72,7 @@ fn convert(name: &str, text: &str) -> Imported {
 }
 
 /// Parses a line; `None` for a comment or an empty line. The error is the note for an omitted directive.
-fn setting(line: &str, origin: String) -> Result<Option<Setting>, String> {
+fn setting(line: &str, origin: String) -> Result<Option<Setting>, SettingError> {
     let line = line.trim();
     if line.starts_with('#') {
         return Ok(None);
@@ -79,14 +80,16 @@ fn setting(line: &str, origin: String) -> Result<Option<Setting>, String> {
     let mut bytes = Vec::new();
     let mut ranges = Vec::new();
     inline::split(line.as_bytes(), &mut bytes, &mut ranges)
-        .map_err(|_| format!("{origin}: unbalanced quotes; omitted"))?;
+        .map_err(|_| SettingError(format!("{origin}: unbalanced quotes; omitted")))?;
     let words: Vec<_> = Args::new(&bytes, &ranges).iter().map(String::from_utf8_lossy).collect();
     let Some((name, values)) = words.split_first() else {
         return Ok(None);
     };
     match param::find(name) {
-        None => Err(format!("{origin}: {name} is not supported; omitted")),
-        Some(param) if !param.effective => Err(format!("{origin}: {name} is omitted. {}", param.doc())),
+        None => Err(SettingError(format!("{origin}: {name} is not supported; omitted"))),
+        Some(param) if !param.effective => {
+            Err(SettingError(format!("{origin}: {name} is omitted. {}", param.doc())))
+        }
         Some(param) => Ok(Some(Setting { param, text: values.join(" "), origin })),
     }
 }

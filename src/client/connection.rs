@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io::{self, Read};
 use std::time::Duration;
 
+use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
 
@@ -31,62 +32,64 @@ pub struct ServerConnection {
 
 impl ServerConnection {
     /// Connects, and authenticates if there is a password. The error is one line for the user, as for all methods.
-    pub fn open(target: &ServerTarget) -> Result<Self, String> {
-        let mut link =
-            Self { stream: target.endpoint.connect(target.timeout)?, received: Vec::new(), used: 0 };
-        if !target.password.is_empty() {
-            let words = ["AUTH", &target.user, &target.password];
-            let words: Vec<&str> = words.into_iter().filter(|word| !word.is_empty()).collect();
-            link.call(&words).map_err(|why| format!("authentication failed: {why}"))?;
+    pub fn open(target: &ServerTarget) -> anyhow::Result<Self> {
+        let mut link = Self::open_without_login(target)?;
+        if let Some(words) = target.auth_command() {
+            link.call(&words).context("authentication failed")?;
         }
         Ok(link)
     }
 
+    /// Connects, and sends nothing.
+    pub fn open_without_login(target: &ServerTarget) -> anyhow::Result<Self> {
+        Ok(Self { stream: target.endpoint.connect(target.timeout)?, received: Vec::new(), used: 0 })
+    }
+
     /// Sends a command and reads its reply. An error reply becomes an `Err`.
-    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<OwnedFrame, String> {
+    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> anyhow::Result<OwnedFrame> {
         self.send_command(words)?;
         match self.reply()? {
-            OwnedFrame::Error(line) => Err(line),
+            OwnedFrame::Error(line) => Err(anyhow!(line)),
             frame => Ok(frame),
         }
     }
 
     /// [`call`](Self::call) for a command that replies with text.
-    pub fn call_text(&mut self, words: &[&str]) -> Result<String, String> {
-        text_of(&self.call(words)?).ok_or_else(|| String::from("unexpected reply type from the server"))
+    pub fn call_text(&mut self, words: &[&str]) -> anyhow::Result<String> {
+        text_of(&self.call(words)?).context("unexpected reply type from the server")
     }
 
     /// [`call`](Self::call) for a command that replies with `field:value` lines.
-    pub fn call_fields(&mut self, words: &[&str]) -> Result<Fields, String> {
+    pub fn call_fields(&mut self, words: &[&str]) -> anyhow::Result<Fields> {
         self.call_text(words).map(|text| fields_of(&text))
     }
 
     /// Sends a command without reading a reply.
-    pub fn send_command<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<(), String> {
+    pub fn send_command<W: AsRef<[u8]>>(&mut self, words: &[W]) -> anyhow::Result<()> {
         let mut request = Vec::new();
         OwnedArgs::from_slices(words).as_args().encode_into(&mut request);
         self.send(&request)
     }
 
     /// Sends encoded requests.
-    pub fn send(&mut self, requests: &[u8]) -> Result<(), String> {
+    pub fn send(&mut self, requests: &[u8]) -> anyhow::Result<()> {
         let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
-        sent.map_err(|error| format!("cannot send to the server: {error}"))
+        sent.context("cannot send to the server")
     }
 
     /// Reads the next reply, which may be an error reply.
-    pub fn reply(&mut self) -> Result<OwnedFrame, String> {
+    pub fn reply(&mut self) -> anyhow::Result<OwnedFrame> {
         let mut framer = ReplyFramer::default();
         loop {
             let unused = &self.received[self.used..];
             match framer.find_end(unused) {
                 Ok(Some(length)) => {
                     self.used += length;
-                    return decode_reply(&unused[..length]).ok_or_else(|| String::from(INVALID_REPLY));
+                    return decode_reply(&unused[..length]).context(INVALID_REPLY);
                 }
                 Ok(None) if unused.len() < REPLY_BYTES_MAX => {}
-                Ok(None) => return Err(format!("the reply exceeds {REPLY_BYTES_MAX} bytes")),
-                Err(_) => return Err(String::from(INVALID_REPLY)),
+                Ok(None) => bail!("the reply exceeds {REPLY_BYTES_MAX} bytes"),
+                Err(_) => bail!(INVALID_REPLY),
             }
             self.received.drain(..std::mem::take(&mut self.used));
             let before = self.received.len();
@@ -94,9 +97,9 @@ impl ServerConnection {
             let read = self.stream.read(&mut self.received[before..]);
             self.received.truncate(before + *read.as_ref().unwrap_or(&0));
             match read {
-                Ok(0) => return Err(String::from("the server closed the connection")),
+                Ok(0) => bail!("the server closed the connection"),
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
-                    return Err(format!("no reply from the server: {error}"));
+                    bail!("no reply from the server: {error}");
                 }
                 _ => {}
             }
@@ -109,8 +112,8 @@ impl ServerConnection {
     }
 
     /// Sets the time after which a read fails.
-    pub fn limit_reads(&self, timeout: Duration) -> Result<(), String> {
-        self.stream.limit_reads(timeout).map_err(|error| error.to_string())
+    pub fn limit_reads(&self, timeout: Duration) -> anyhow::Result<()> {
+        Ok(self.stream.limit_reads(timeout)?)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::LookupIpStrategy;
 use tokio::runtime::Builder;
@@ -14,28 +15,31 @@ use crate::base::limits::SEEDS_RESOLVE_MS;
 ///
 /// # Errors
 /// The configuration cannot be read.
-pub fn new_resolver() -> Result<TokioResolver, String> {
-    let mut builder = TokioResolver::builder_tokio().map_err(|error| error.to_string())?;
+pub fn new_resolver() -> anyhow::Result<TokioResolver> {
+    let mut builder = TokioResolver::builder_tokio().map_err(without_causes)?;
     let options = builder.options_mut();
     options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
     options.cache_size = 0;
-    builder.build().map_err(|error| error.to_string())
+    builder.build().map_err(without_causes)
 }
 
 /// The addresses of a name or of a literal address. Call it outside any runtime.
 ///
 /// # Errors
 /// The reason that there is no address.
-pub fn resolve_blocking(host: &str) -> Result<Vec<IpAddr>, String> {
+pub fn resolve_blocking(host: &str) -> anyhow::Result<Vec<IpAddr>> {
     if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
         return Ok(vec![ip]);
     }
-    let runtime =
-        Builder::new_current_thread().enable_io().enable_time().build().map_err(|error| error.to_string())?;
+    let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
     runtime.block_on(async {
         let found = timeout(Duration::from_millis(SEEDS_RESOLVE_MS), new_resolver()?.lookup_ip(host)).await;
-        let found =
-            found.map_err(|_| "no answer from the name servers")?.map_err(|error| error.to_string())?;
+        let found = found.map_err(|_| anyhow!("no answer from the name servers"))?.map_err(without_causes)?;
         Ok(found.iter().collect())
     })
+}
+
+/// The resolver's messages include their causes, which a printed chain would repeat.
+fn without_causes(error: impl std::fmt::Display) -> anyhow::Error {
+    anyhow!("{error}")
 }

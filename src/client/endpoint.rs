@@ -2,14 +2,16 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Ipv6Addr, SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use url::Url;
 
 use crate::client::dns::resolve_blocking;
 use crate::config::tls::{TlsFiles, provider};
@@ -57,27 +59,40 @@ impl ServerTarget {
     ///
     /// # Errors
     /// The expected form. The text never repeats the password.
-    pub fn from_url(url: &str, timeout: Duration) -> Result<(Self, Option<u64>), String> {
+    pub fn from_url(url: &str, timeout: Duration) -> anyhow::Result<(Self, Option<u64>)> {
         const FORM: &str = "expected a URL such as redis://user:password@host:6379/0";
-        let (scheme, rest) = url.split_once("://").ok_or(FORM)?;
-        let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        Self::parse_url(url, timeout).context(FORM)
+    }
+
+    fn parse_url(url: &str, timeout: Duration) -> Option<(Self, Option<u64>)> {
+        let (scheme, rest) = url.split_once("://")?;
+        // The credentials bypass `Url`, which would end them at a `/`, `?` or `#` in the password.
+        let (credentials, address) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
-        let (address, db) = rest.split_once('/').unwrap_or((rest, ""));
-        let (host, port) = match address.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().map_err(|_| FORM)?),
-            None => (address, DEFAULT_PORT),
+        let url = match address.rsplit_once(':') {
+            // CLUSTER NODES shows an IPv6 address without brackets.
+            Some((ip, port)) if ip.parse::<Ipv6Addr>().is_ok() => format!("redis://[{ip}]:{port}"),
+            _ => format!("redis://{address}"),
         };
-        let host =
-            Some(host.trim_matches(['[', ']']).to_owned()).filter(|host| !host.is_empty()).ok_or(FORM)?;
+        let url = Url::parse(&url).ok().filter(|url| url.query().is_none() && url.fragment().is_none())?;
+        let host = unescape(url.host_str()?.trim_matches(['[', ']']))?;
+        let port = url.port().unwrap_or(DEFAULT_PORT);
         let endpoint = match scheme {
             "redis" | "valkey" => Endpoint::Tcp(host, port),
             "rediss" | "valkeys" => Endpoint::Tls(host, port),
-            _ => return Err(FORM.to_owned()),
+            _ => return None,
         };
-        let db = (!db.is_empty()).then(|| db.parse()).transpose().map_err(|_| FORM)?;
-        let user = unescape(user).ok_or(FORM)?;
-        let password = unescape(password).ok_or(FORM)?;
-        Ok((Self { endpoint, user, password, timeout }, db))
+        let db = match url.path().strip_prefix('/') {
+            None | Some("") => None,
+            Some(db) => Some(db.parse().ok()?),
+        };
+        Some((Self { endpoint, user: unescape(user)?, password: unescape(password)?, timeout }, db))
+    }
+
+    /// The words of AUTH; `None` without a password.
+    pub fn auth_command(&self) -> Option<Vec<&str>> {
+        let words = ["AUTH", &self.user, &self.password].into_iter().filter(|word| !word.is_empty());
+        (!self.password.is_empty()).then(|| words.collect())
     }
 
     /// The same credentials and transport for another node. An empty host stands for this one's.
@@ -137,7 +152,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// One line for the user.
-    pub fn connect(&self, timeout: Duration) -> Result<Box<dyn ByteStream>, String> {
+    pub fn connect(&self, timeout: Duration) -> anyhow::Result<Box<dyn ByteStream>> {
         let stream: io::Result<Box<dyn ByteStream>> = match self {
             Self::Tcp(host, port) => connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _),
             Self::Tls(host, port) => {
@@ -155,7 +170,7 @@ impl Endpoint {
                 .and_then(|stream| stream.set_write_timeout(Some(timeout)).map(|()| Box::new(stream) as _)),
         };
         let stream = stream.and_then(|stream| stream.limit_reads(timeout).map(|()| stream));
-        stream.map_err(|error| format!("cannot connect to {self}: {error}"))
+        stream.with_context(|| format!("cannot connect to {self}"))
     }
 }
 
@@ -215,6 +230,10 @@ mod tests {
         assert_eq!(
             parse("redis://secret@[::1]/"),
             Some((Endpoint::Tcp(text("::1"), 6379), text(""), text("secret"), None))
+        );
+        assert_eq!(
+            parse("redis://:a/b#c?d@e@::1:7/3"),
+            Some((Endpoint::Tcp(text("::1"), 7), text(""), text("a/b#c?d@e"), Some(3)))
         );
         for url in [
             "cache:6379",

@@ -1,5 +1,6 @@
 //! The primaries of a cluster with their slots, by CLUSTER SLOTS. A single server counts as one primary of all slots.
 
+use anyhow::{Context, anyhow};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::base::slot::SLOT_COUNT;
@@ -21,15 +22,15 @@ impl Topology {
     ///
     /// # Errors
     /// That of the last seed.
-    pub fn discover(seeds: &[ServerTarget]) -> Result<Self, String> {
-        let mut found = Err("no server is named".to_owned());
+    pub fn discover(seeds: &[ServerTarget]) -> anyhow::Result<Self> {
+        let mut found = Err(anyhow!("no server is named"));
         for seed in seeds {
             found = found.or_else(|_| Self::ask(seed));
         }
         found
     }
 
-    fn ask(seed: &ServerTarget) -> Result<Self, String> {
+    fn ask(seed: &ServerTarget) -> anyhow::Result<Self> {
         let mut link = ServerConnection::open(seed)?;
         let is_cluster =
             link.call_fields(&["INFO", "cluster"])?.get("cluster_enabled").is_some_and(|on| on == "1");
@@ -39,11 +40,12 @@ impl Topology {
             return Ok(topology);
         }
         if let OwnedFrame::Array(ranges) = link.call(&["CLUSTER", "SLOTS"])? {
-            let added = ranges.iter().try_for_each(|range| topology.add_range(seed, range));
-            added.ok_or("invalid reply to CLUSTER SLOTS")?;
+            for range in &ranges {
+                topology.add_range(seed, range).context("invalid reply to CLUSTER SLOTS")?;
+            }
         }
         if topology.primaries.is_empty() {
-            Err(format!("{} knows no owner of any slot", seed.endpoint))
+            Err(anyhow!("{} knows no owner of any slot", seed.endpoint))
         } else {
             Ok(topology)
         }

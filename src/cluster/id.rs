@@ -13,6 +13,13 @@ use crate::base::rng::Rng;
 /// Length of a node id in bytes. Its text has twice as many hex digits.
 pub const NODE_ID_BYTES: usize = 20;
 
+/// One process of a node. A restarted node keeps its id and has a higher incarnation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeProcess {
+    pub id: NodeId,
+    pub incarnation: u64,
+}
+
 /// Id of a node, ordered by its bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub [u8; NODE_ID_BYTES]);

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::id::NodeId;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_table::{Member, SlotTable};
 
 /// Added to a lease, with 10 % for different clock rates, before its holder is declared dead.
@@ -32,7 +33,7 @@ pub struct LeaseTable {
     /// Sum of the leader's pauses during this leadership.
     paused_ns: u64,
     /// Processes declared dead. They get no lease again, because their slots may be reassigned at any moment.
-    expired: BTreeSet<(NodeId, u64)>,
+    expired: BTreeSet<NodeProcess>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +60,7 @@ impl LeaseTable {
     /// still be committed in this leadership.
     pub fn restart_timeouts(&mut self, now_ns: u64) {
         for (id, grant) in &mut self.granted {
-            if !self.expired.contains(&(*id, grant.incarnation)) {
+            if !self.expired.contains(&NodeProcess { id: *id, incarnation: grant.incarnation }) {
                 grant.granted_at_ns = now_ns;
                 grant.paused_ns = self.paused_ns;
             }
@@ -87,7 +88,7 @@ impl LeaseTable {
     /// get one.
     #[must_use]
     pub fn grant(&mut self, member: &Member, now_ns: u64) -> bool {
-        if self.expired.contains(&(member.id, member.incarnation)) {
+        if self.expired.contains(&NodeProcess { id: member.id, incarnation: member.incarnation }) {
             return false;
         }
         match self.granted.get_mut(&member.id).filter(|grant| grant.incarnation == member.incarnation) {
@@ -107,7 +108,7 @@ impl LeaseTable {
 
     /// Declares processes dead whose leases have expired at `now_ns`. They get no lease until the slot table
     /// has removed them.
-    pub fn expire(&mut self, now_ns: u64) -> Vec<(NodeId, u64)> {
+    pub fn expire(&mut self, now_ns: u64) -> Vec<NodeProcess> {
         let expired: Vec<_> = self.expired_leases(now_ns).collect();
         self.expired.extend(&expired);
         expired
@@ -122,7 +123,7 @@ impl LeaseTable {
             let has_returned = |id: NodeId| {
                 table.absent.iter().any(|process| process.id == id && process.removed_at > known)
             };
-            self.expired.retain(|(id, _)| !has_returned(*id));
+            self.expired.retain(|process| !has_returned(process.id));
             self.granted.retain(|id, _| !has_returned(*id));
             self.sync_members(now_ns);
         }
@@ -130,7 +131,7 @@ impl LeaseTable {
 
     fn sync_members(&mut self, now_ns: u64) {
         let table = Arc::clone(&self.table);
-        self.expired.retain(|(id, incarnation)| table.current_member(*id, *incarnation).is_some());
+        self.expired.retain(|process| table.current_member(process.id, process.incarnation).is_some());
         self.granted.retain(|id, grant| table.current_member(*id, grant.incarnation).is_some());
         for member in &table.members {
             self.granted.entry(member.id).or_insert(LeaseGrant {
@@ -142,18 +143,18 @@ impl LeaseTable {
     }
 
     /// Processes that have renewed no lease for half of their timeout. They may be dead, too.
-    pub fn overdue(&self, now_ns: u64) -> Vec<(NodeId, u64)> {
+    pub fn overdue(&self, now_ns: u64) -> Vec<NodeProcess> {
         self.without_grant(now_ns, 2).collect()
     }
 
     /// Processes whose leases have certainly expired.
-    fn expired_leases(&self, now_ns: u64) -> impl Iterator<Item = (NodeId, u64)> + '_ {
+    fn expired_leases(&self, now_ns: u64) -> impl Iterator<Item = NodeProcess> + '_ {
         self.without_grant(now_ns, 1)
     }
 
     /// Processes without a grant for their timeout divided by `parts`. Pauses of the leader at most double that
     /// time, or a leader with too little processor time would never remove a dead node.
-    fn without_grant(&self, now_ns: u64, parts: u64) -> impl Iterator<Item = (NodeId, u64)> + '_ {
+    fn without_grant(&self, now_ns: u64, parts: u64) -> impl Iterator<Item = NodeProcess> + '_ {
         self.granted
             .iter()
             .filter(move |(id, grant)| {
@@ -161,7 +162,7 @@ impl LeaseTable {
                 let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
                 now_ns >= grant.granted_at_ns.saturating_add(timeout_ns + paused_ns)
             })
-            .map(|(id, grant)| (*id, grant.incarnation))
+            .map(|(id, grant)| NodeProcess { id: *id, incarnation: grant.incarnation })
     }
 }
 
@@ -201,10 +202,10 @@ mod tests {
         assert_eq!(leases.expired_leases(99 + timeout_ns).count(), 0, "a new leader waits for all members");
         assert!(leases.grant(&member(1), 1_000));
         let expired: Vec<_> = leases.expired_leases(100 + timeout_ns).collect();
-        assert_eq!(expired, [(member(0).id, 1)]);
+        assert_eq!(expired, [member(0).process()]);
         assert_eq!(leases.expired_leases(1_000 + timeout_ns).count(), 2);
         assert!(leases.grant(&member(1), timeout_ns / 2 + 100));
-        assert_eq!(leases.overdue(timeout_ns + 99), [(member(0).id, 1)], "it has missed some renewals");
+        assert_eq!(leases.overdue(timeout_ns + 99), [member(0).process()], "it has missed some renewals");
     }
 
     /// The leader runs for a tenth of the time, as if suspended again and again. No pause alone is long enough to
@@ -219,7 +220,7 @@ mod tests {
             assert!(!leases.has_expired(second * second_ns), "no member could renew its lease");
         }
         assert!(leases.grant(&member(0), 4 * second_ns));
-        assert_eq!(leases.expire(2 * timeout_ns), [(member(1).id, 1)], "a dead member is still found");
+        assert_eq!(leases.expire(2 * timeout_ns), [member(1).process()], "a dead member is still found");
         assert_eq!(leases.expire(4 * second_ns + timeout_ns).len(), 2, "earlier pauses do not count");
     }
 
@@ -231,7 +232,7 @@ mod tests {
         let leases = LeaseTable::begin(&Arc::new(table), LEASE_NS / 4, 0);
         assert_eq!(leases.expired_leases(LEASE_NS).count(), 0);
         let expired: Vec<_> = leases.expired_leases(5_500_000_000).collect();
-        assert_eq!(expired, [(member(0).id, 1)], "the other lease may still be valid on a slow clock");
+        assert_eq!(expired, [member(0).process()], "the other lease may still be valid on a slow clock");
         assert_eq!(leases.expired_leases(5_500_000_000 + MARGIN_NS).count(), 2);
     }
 
@@ -240,7 +241,7 @@ mod tests {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
         assert!(leases.grant(&member(0), LEASE_NS));
-        assert_eq!(leases.expire(2 * LEASE_NS), [(member(1).id, 1)]);
+        assert_eq!(leases.expire(2 * LEASE_NS), [member(1).process()]);
         assert!(!leases.grant(&member(1), 2 * LEASE_NS), "its slots may be reassigned");
         let leave = TableChange::Leave { id: member(1).id, incarnation: 1 };
         let without = change(&mut leases, &table, &leave, 2 * LEASE_NS);
@@ -258,7 +259,7 @@ mod tests {
         table.apply(&TableChange::Join(member(1))).expect("the same process");
         leases.update_table(&Arc::new(table), 2 * LEASE_NS);
         assert!(leases.grant(&member(1), 2 * LEASE_NS));
-        assert_eq!(leases.expire(2 * LEASE_NS), [(member(0).id, 1)], "only its removal is missing");
+        assert_eq!(leases.expire(2 * LEASE_NS), [member(0).process()], "only its removal is missing");
     }
 
     /// Otherwise a leader that regains its quorum in the same term could grant a lease to a process before its
@@ -269,11 +270,11 @@ mod tests {
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
         assert!(leases.grant(&member(0), 2 * LEASE_NS));
         let late_ns = 2 * LEASE_NS + LEASE_NS / 2;
-        assert_eq!(leases.expire(late_ns), [(member(1).id, 1)]);
+        assert_eq!(leases.expire(late_ns), [member(1).process()]);
         leases.restart_timeouts(4 * LEASE_NS);
         leases.update_table(&table, 4 * LEASE_NS);
         assert!(!leases.grant(&member(1), 4 * LEASE_NS), "its slots may be reassigned at any moment");
-        assert_eq!(leases.expire(4 * LEASE_NS), [(member(1).id, 1)], "only its removal is proposed again");
+        assert_eq!(leases.expire(4 * LEASE_NS), [member(1).process()], "only its removal is proposed again");
     }
 
     #[test]
@@ -284,6 +285,6 @@ mod tests {
         restarted.incarnation = 2;
         let late_ns = 2 * LEASE_NS;
         change(&mut leases, &table, &TableChange::Join(restarted), late_ns);
-        assert_eq!(leases.expired_leases(late_ns + LEASE_NS).collect::<Vec<_>>(), [(member(0).id, 1)]);
+        assert_eq!(leases.expired_leases(late_ns + LEASE_NS).collect::<Vec<_>>(), [member(0).process()]);
     }
 }

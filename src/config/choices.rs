@@ -1,5 +1,6 @@
 //! Parameter types with a fixed set of names: enumerations and keyspace event classes.
 
+use crate::config::error::InvalidValue;
 use crate::config::param::ValueKind;
 use crate::config::types::Value;
 
@@ -23,13 +24,16 @@ fn names<T: Choice>() -> Vec<&'static str> {
 }
 
 impl<T: Choice> Value for T {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         match T::NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
             Some(&(_, choice)) => {
                 *self = choice;
                 Ok(())
             }
-            None => Err(format!("argument(s) must be one of the following: {}", names::<T>().join(", "))),
+            None => Err(InvalidValue(format!(
+                "argument(s) must be one of the following: {}",
+                names::<T>().join(", ")
+            ))),
         }
     }
 
@@ -282,7 +286,7 @@ impl KeyspaceEvents {
 }
 
 impl Value for KeyspaceEvents {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let mut bits = 0;
         for letter in text.chars() {
             let known = Self::LETTERS.iter().chain(&Self::MARKS).find(|(known, _)| *known == letter);
@@ -290,7 +294,7 @@ impl Value for KeyspaceEvents {
                 ('A', _) => Self::ALL,
                 (_, Some((_, bit))) => *bit,
                 _ => {
-                    return Err(String::from("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."));
+                    return Err(InvalidValue::new("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."));
                 }
             };
         }
@@ -327,7 +331,7 @@ mod tests {
         assert_eq!(level.print(&ValueKind::Plain), "warning");
         let why = level.assign(&ValueKind::Plain, "loud").expect_err("no such level");
         assert_eq!(
-            why,
+            why.to_string(),
             "argument(s) must be one of the following: debug, verbose, notice, warning, error, nothing"
         );
     }

@@ -3,6 +3,7 @@
 //! Reading reports every mistake in one pass, each with file, line number and expected value. Writing is atomic: a
 //! temporary file is synced, then renamed over the old one.
 
+use crate::config::error::SettingError;
 use crate::config::param::{self, Param, ValueKind};
 use crate::config::params::{Config, PARAMS};
 use crate::config::sources::Setting;
@@ -18,15 +19,16 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const COMMENT_WIDTH: usize = 110;
 
 /// Reads the settings of the file at `path`.
-pub fn read(path: &Path) -> Result<Vec<Setting>, String> {
+pub fn read(path: &Path) -> Result<Vec<Setting>, SettingError> {
     let name = path.display().to_string();
     parse(&name, &contents(path)?)
 }
 
 /// The text of a configuration file of at most `FILE_BYTES_MAX` bytes.
-pub fn contents(path: &Path) -> Result<String, String> {
-    let cannot =
-        |why: &dyn std::fmt::Display| format!("cannot read the configuration file {}: {why}", path.display());
+pub fn contents(path: &Path) -> Result<String, SettingError> {
+    let cannot = |why: &dyn std::fmt::Display| {
+        SettingError(format!("cannot read the configuration file {}: {why}", path.display()))
+    };
     let size = fs::metadata(path).map_err(|error| cannot(&error))?.len();
     if size > FILE_BYTES_MAX {
         return Err(cannot(&format!("longer than {FILE_BYTES_MAX} bytes")));
@@ -35,12 +37,12 @@ pub fn contents(path: &Path) -> Result<String, String> {
 }
 
 /// Parses settings from `text`. Errors call the file `name`.
-pub fn parse(name: &str, text: &str) -> Result<Vec<Setting>, String> {
+pub fn parse(name: &str, text: &str) -> Result<Vec<Setting>, SettingError> {
     let document = Document::parse(text).map_err(|error| {
         let line = line_of(text, error.span());
         let what = error.message().lines().next().unwrap_or("not TOML");
         let hint = if name.ends_with(".conf") { "; `--import-config` converts a redis.conf" } else { "" };
-        format!("{name}:{line}: {what}; expected lines such as `port = 6379` (TOML){hint}")
+        SettingError(format!("{name}:{line}: {what}; expected lines such as `port = 6379` (TOML){hint}"))
     })?;
     let mut settings = Vec::new();
     let mut mistakes = Vec::new();
@@ -52,15 +54,15 @@ pub fn parse(name: &str, text: &str) -> Result<Vec<Setting>, String> {
         let read = setting(key, item, origin, &settings);
         match read.and_then(|setting| setting.store(&mut trial).map(|()| setting)) {
             Ok(setting) => settings.push(setting),
-            Err(mistake) => mistakes.push(mistake),
+            Err(mistake) => mistakes.push(mistake.to_string()),
         }
     }
-    if mistakes.is_empty() { Ok(settings) } else { Err(mistakes.join("\n")) }
+    if mistakes.is_empty() { Ok(settings) } else { Err(SettingError(mistakes.join("\n"))) }
 }
 
 /// Parses one line. `earlier` holds the settings before it, to detect duplicates.
-fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Result<Setting, String> {
-    let param = param::find_for_start(key).map_err(|why| format!("{origin}: {why}"))?;
+fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Result<Setting, SettingError> {
+    let param = param::find_for_start(key).map_err(|error| error.at(&origin))?;
     if param.name.is_empty() {
         // A stand-in for many parameters, whose warning must name this one.
         return Ok(Setting {
@@ -70,14 +72,14 @@ fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Resul
         });
     }
     if let Some(earlier) = earlier.iter().find(|known| known.param.name == param.name) {
-        return Err(format!(
+        return Err(SettingError(format!(
             "{origin}: '{key}' sets the same parameter as {}; keep one of the two",
             earlier.origin
-        ));
+        )));
     }
     match words(param, item) {
         Some(text) => Ok(Setting { param, text, origin }),
-        None => Err(format!("{origin}: {key}: expected {}, not a table", param.expects())),
+        None => Err(SettingError(format!("{origin}: {key}: expected {}, not a table", param.expects()))),
     }
 }
 
@@ -162,13 +164,13 @@ fn wrapped(text: &str) -> Vec<String> {
 /// CONFIG REWRITE: writes `config` into the file at `path`.
 /// Changed values are replaced; missing ones are appended unless they are the default. Comments, order and
 /// permissions stay.
-pub fn rewrite(path: &Path, config: &Config) -> Result<(), String> {
+pub fn rewrite(path: &Path, config: &Config) -> Result<(), SettingError> {
     // Resolve a symbolic link, so that the rename replaces its target and not the link.
-    let path = fs::canonicalize(path).map_err(|error| error.to_string())?;
+    let path = fs::canonicalize(path).map_err(|error| SettingError(error.to_string()))?;
     let text = contents(&path)?;
     let document: DocumentMut =
-        text.parse().map_err(|_| String::from("the file is no longer valid TOML; repair it first"))?;
-    replace(&path, &updated(document, config)).map_err(|error| error.to_string())
+        text.parse().map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
+    replace(&path, &updated(document, config)).map_err(|error| SettingError(error.to_string()))
 }
 
 fn updated(mut document: DocumentMut, config: &Config) -> String {
@@ -235,7 +237,7 @@ mod tests {
     fn complaint(text: &str) -> String {
         let parsed =
             parse("f.toml", text).and_then(|settings| sources::apply(&mut Config::default(), &settings));
-        parsed.expect_err("the text is wrong")
+        parsed.expect_err("the text is wrong").to_string()
     }
 
     #[test]

@@ -10,11 +10,13 @@
 //! - [`types`], [`choices`], [`persistence`]: value types, their parsing and printing
 //! - [`file`](mod@file), [`sources`]: the TOML file; precedence of flags, environment and file
 //! - [`secret`], [`tls`]: passwords and certificates, and their files
+//! - [`error`]: invalid values and settings
 //! - [`store`]: the published snapshot, CONFIG GET and SET
 //! - [`container`]: memory limit and cores of this machine or container
 
 pub mod choices;
 pub mod container;
+pub mod error;
 pub mod file;
 pub mod param;
 pub mod params;

@@ -2,6 +2,7 @@
 //!
 //! Rows are constants. They hold no value, only the functions that read and write one in a [`Config`].
 
+use crate::config::error::{InvalidValue, SettingError};
 use crate::config::params::{Config, PARAMS};
 use crate::config::redis_only;
 
@@ -29,7 +30,7 @@ pub enum ValueKind {
 #[derive(Clone, Copy, Debug)]
 pub struct Access {
     /// Parses and stores a value. The error says what the argument must be.
-    pub assign: fn(&mut Config, &ValueKind, &str) -> Result<(), String>,
+    pub assign: fn(&mut Config, &ValueKind, &str) -> Result<(), InvalidValue>,
     /// The value as CONFIG GET shows it.
     pub print: fn(&Config, &ValueKind) -> String,
     /// The value as the configuration file holds it.
@@ -106,7 +107,7 @@ impl Param {
             strict: false,
             documentation: "",
             access: Access {
-                assign: |_, _, _| Err(String::from("row without a field")),
+                assign: |_, _, _| Err(InvalidValue::new("row without a field")),
                 print: |_, _| String::new(),
                 toml: |_, _| toml_edit::Value::from(""),
                 expects: |_| String::new(),
@@ -174,7 +175,7 @@ impl Param {
     }
 
     /// Parses `text` (words separated by spaces) into this parameter's field.
-    pub fn assign(&self, config: &mut Config, text: &str) -> Result<(), String> {
+    pub fn assign(&self, config: &mut Config, text: &str) -> Result<(), InvalidValue> {
         (self.access.assign)(config, &self.kind, text)
     }
 
@@ -224,8 +225,8 @@ pub fn find(name: &str) -> Option<&'static Param> {
 ///
 /// # Errors
 /// The parameter is unknown, or the server cannot do without it.
-pub fn find_for_start(name: &str) -> Result<&'static Param, String> {
-    find(name).or_else(|| redis_only::ignored(name)).ok_or_else(|| unknown(name))
+pub fn find_for_start(name: &str) -> Result<&'static Param, SettingError> {
+    find(name).or_else(|| redis_only::ignored(name)).ok_or_else(|| SettingError(unknown(name)))
 }
 
 /// "unknown parameter 'x'", with the alternative or a similar name if there is one.
@@ -249,30 +250,15 @@ fn nearest(name: &str) -> Option<&'static str> {
     PARAMS
         .iter()
         .flat_map(Param::names)
-        .map(|known| (edits(&typed, known), known))
+        .map(|known| (strsim::levenshtein(&typed, known), known))
         .min_by_key(|&(distance, _)| distance)
         .filter(|&(distance, _)| distance <= allowed)
         .map(|(_, known)| known)
 }
 
-/// Levenshtein distance in bytes.
-fn edits(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (taken, &byte) in from.as_bytes().iter().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = taken + 1;
-        for (index, &other) in to.as_bytes().iter().enumerate() {
-            let replaced = diagonal + usize::from(byte != other);
-            diagonal = row[index + 1];
-            row[index + 1] = replaced.min(diagonal + 1).min(row[index] + 1);
-        }
-    }
-    row[to.len()]
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{edits, find, nearest, unknown};
+    use super::{find, nearest, unknown};
 
     #[test]
     fn names_are_found_in_any_letter_case_and_by_alias() {
@@ -288,12 +274,5 @@ mod tests {
         assert_eq!(nearest("zzzzzz"), None);
         assert!(unknown("prot").contains("'port'"));
         assert!(unknown(&"x".repeat(100_000)).contains("--print-config"));
-    }
-
-    #[test]
-    fn edits_counts_single_changes() {
-        assert_eq!(edits("port", "port"), 0);
-        assert_eq!(edits("prot", "port"), 2);
-        assert_eq!(edits("", "abc"), 3);
     }
 }

@@ -1,5 +1,6 @@
 //! Value types of the parameters for snapshots and for replication from Redis.
 
+use crate::config::error::InvalidValue;
 use crate::config::param::ValueKind;
 use crate::config::types::Value;
 
@@ -8,9 +9,9 @@ use crate::config::types::Value;
 pub struct FileName(pub String);
 
 impl Value for FileName {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         if text.contains('/') || matches!(text, "" | "." | "..") {
-            return Err(String::from("argument must be a file name, not a path"));
+            return Err(InvalidValue::new("argument must be a file name, not a path"));
         }
         self.0 = text.to_owned();
         Ok(())
@@ -37,13 +38,17 @@ impl SavePoints {
 }
 
 impl Value for SavePoints {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let numbers: Vec<Option<u64>> = text.split_whitespace().map(|word| word.parse().ok()).collect();
         let point = |pair: &[Option<u64>]| match *pair {
             [Some(seconds @ 1..), Some(changes)] => Some((seconds, changes)),
             _ => None,
         };
-        self.0 = numbers.chunks(2).map(point).collect::<Option<_>>().ok_or("Invalid save parameters")?;
+        self.0 = numbers
+            .chunks(2)
+            .map(point)
+            .collect::<Option<_>>()
+            .ok_or_else(|| InvalidValue::new("Invalid save parameters"))?;
         Ok(())
     }
 
@@ -63,13 +68,13 @@ impl Value for SavePoints {
 pub struct HostAndPort(pub Option<(String, u16)>);
 
 impl Value for HostAndPort {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         const INVALID: &str = "argument must be a host and a port";
         self.0 = match text.split_whitespace().collect::<Vec<_>>()[..] {
             [] => None,
             [no, one] if no.eq_ignore_ascii_case("no") && one.eq_ignore_ascii_case("one") => None,
-            [host, port] => Some((host.to_owned(), port.parse().map_err(|_| INVALID)?)),
-            _ => return Err(String::from(INVALID)),
+            [host, port] => Some((host.to_owned(), port.parse().map_err(|_| InvalidValue::new(INVALID))?)),
+            _ => return Err(InvalidValue::new(INVALID)),
         };
         Ok(())
     }

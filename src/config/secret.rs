@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
+use crate::config::error::{InvalidValue, SettingError};
 use crate::config::param::ValueKind;
 use crate::config::types::Value;
 use crate::config::{Config, file};
@@ -25,13 +26,13 @@ impl Secret {
     }
 
     /// Reads the file, unless `path` is empty. A final line end is not part of the secret.
-    fn read(&mut self, path: &str) -> Result<(), String> {
+    fn read(&mut self, path: &str) -> Result<(), SettingError> {
         if path.is_empty() {
             return Ok(());
         }
         match file::contents(Path::new(path))?.trim_end_matches(['\r', '\n']) {
             // A file that is being written must not remove the password.
-            "" => return Err(format!("the file {path} is empty; write the secret into it")),
+            "" => return Err(SettingError(format!("the file {path} is empty; write the secret into it"))),
             text => self.from_file = Some(text.to_owned()),
         }
         Ok(())
@@ -45,12 +46,12 @@ impl fmt::Debug for Secret {
 }
 
 impl Value for Secret {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         match text {
             HIDDEN if !self.expose().is_empty() => {}
-            HIDDEN => return Err(String::from("CONFIG GET shows this text in place of the secret")),
+            HIDDEN => return Err(InvalidValue::new("CONFIG GET shows this text in place of the secret")),
             _ if self.from_file.is_some() => {
-                return Err(String::from("the value comes from a file; change the file"));
+                return Err(InvalidValue::new("the value comes from a file; change the file"));
             }
             _ => self.text = text.to_owned(),
         }
@@ -77,7 +78,7 @@ impl fmt::Debug for Lines {
 }
 
 impl Value for Lines {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         self.0 = text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect();
         Ok(())
     }
@@ -100,7 +101,7 @@ impl Config {
     ///
     /// # Errors
     /// A file is unreadable or empty.
-    pub fn read_password_files(&mut self) -> Result<(), String> {
+    pub fn read_password_files(&mut self) -> Result<(), SettingError> {
         self.requirepass.read(&self.requirepass_file)?;
         self.masterauth.read(&self.masterauth_file)
     }
@@ -109,7 +110,7 @@ impl Config {
     ///
     /// # Errors
     /// A file is unreadable or empty.
-    pub fn read_secret_files(&mut self) -> Result<(), String> {
+    pub fn read_secret_files(&mut self) -> Result<(), SettingError> {
         self.read_cluster_secret_files()?;
         self.read_password_files()
     }
@@ -118,7 +119,7 @@ impl Config {
     ///
     /// # Errors
     /// A file is unreadable or empty.
-    pub fn read_cluster_secret_files(&mut self) -> Result<(), String> {
+    pub fn read_cluster_secret_files(&mut self) -> Result<(), SettingError> {
         // A rotation writes the files in the other order, so an old secret is never read with a later accepted one.
         self.cluster_secret_accepted.read(&self.cluster_secret_accepted_file)?;
         self.cluster_secret.read(&self.cluster_secret_file)

@@ -2,6 +2,7 @@
 //!
 //! Parsing the command line belongs to `cli`; here a flag is already a [`Setting`].
 
+use crate::config::error::{InvalidValue, SettingError};
 use crate::config::file;
 use crate::config::param::{self, Param, ValueKind};
 use crate::config::params::{Config, PARAMS};
@@ -44,7 +45,7 @@ pub struct Environment {
 }
 
 /// Reads the `LARDER_` variables. One that names no parameter is an error.
-pub fn environment(variables: impl Iterator<Item = (String, String)>) -> Result<Environment, String> {
+pub fn environment(variables: impl Iterator<Item = (String, String)>) -> Result<Environment, SettingError> {
     let mut found = Environment::default();
     for (variable, value) in variables {
         let Some(name) = variable.strip_prefix(PREFIX) else {
@@ -59,7 +60,7 @@ pub fn environment(variables: impl Iterator<Item = (String, String)>) -> Result<
             continue;
         }
         let name = name.to_ascii_lowercase().replace('_', "-");
-        let param = param::find_for_start(&name).map_err(|why| format!("{variable}: {why}"))?;
+        let param = param::find_for_start(&name).map_err(|error| error.at(&variable))?;
         found.settings.push(Setting { param, text: value, origin: variable });
     }
     Ok(found)
@@ -95,12 +96,12 @@ impl Setting {
     }
 
     /// Stores the value unless it is ignored. The error is one line with the origin and the expected value.
-    pub fn store(&self, config: &mut Config) -> Result<(), String> {
+    pub fn store(&self, config: &mut Config) -> Result<(), SettingError> {
         if self.reason_to_ignore().is_some() {
             return Ok(());
         }
         let Self { param, text, .. } = self;
-        param.assign(config, text).map_err(|why| {
+        param.assign(config, text).map_err(|InvalidValue(why)| {
             let got = if param.secret { "something else" } else { text };
             // Redis's texts for CONFIG SET only repeat the expected value.
             let is_usual = ["argument", "Invalid"].iter().any(|usual| why.starts_with(usual));
@@ -109,15 +110,16 @@ impl Setting {
                 _ if is_usual => String::new(),
                 _ => format!(" ({why})"),
             };
-            format!("{}: expected {}, got '{got}'{reason}", self.place(), param.expects())
+            SettingError(format!("{}: expected {}, got '{got}'{reason}", self.place(), param.expects()))
         })
     }
 }
 
 /// Stores all settings. The error has one line per invalid setting.
-pub fn apply(config: &mut Config, settings: &[Setting]) -> Result<(), String> {
-    let mistakes: Vec<String> = settings.iter().filter_map(|setting| setting.store(config).err()).collect();
-    if mistakes.is_empty() { Ok(()) } else { Err(mistakes.join("\n")) }
+pub fn apply(config: &mut Config, settings: &[Setting]) -> Result<(), SettingError> {
+    let mistakes: Vec<String> =
+        settings.iter().filter_map(|setting| setting.store(config).err()).map(|error| error.0).collect();
+    if mistakes.is_empty() { Ok(()) } else { Err(SettingError(mistakes.join("\n"))) }
 }
 
 /// The settings of all sources; a later setting of the same parameter wins.
@@ -125,7 +127,7 @@ pub fn gather(
     file: Option<&Path>,
     environment: &[Setting],
     flags: &[Setting],
-) -> Result<Vec<Setting>, String> {
+) -> Result<Vec<Setting>, SettingError> {
     let mut settings = file.map_or_else(|| Ok(Vec::new()), file::read)?;
     settings.extend_from_slice(environment);
     settings.extend_from_slice(flags);
@@ -133,23 +135,25 @@ pub fn gather(
 }
 
 /// The configuration that results from `settings`.
-pub fn configure(settings: &[Setting]) -> Result<Config, String> {
+pub fn configure(settings: &[Setting]) -> Result<Config, SettingError> {
     let mut config = Config::default();
     apply(&mut config, settings)?;
     config.reconcile();
     if config.is_clustered() && config.replicaof.0.is_some() {
-        return Err(String::from(
+        return Err(SettingError::new(
             "replicaof: a cluster node cannot replicate another server; use `larder import`",
         ));
     }
     if !config.user.0.is_empty() && !config.aclfile.is_empty() {
-        return Err(String::from("user: cannot be combined with aclfile; move the users into that file"));
+        return Err(SettingError::new(
+            "user: cannot be combined with aclfile; move the users into that file",
+        ));
     }
     if config.tls_cluster && config.tls_port == 0 {
-        return Err(String::from("tls-cluster: requires tls-port"));
+        return Err(SettingError::new("tls-cluster: requires tls-port"));
     }
     if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {
-        return Err(String::from("port 0: a cluster node with only tls-port requires tls-cluster"));
+        return Err(SettingError::new("port 0: a cluster node with only tls-port requires tls-cluster"));
     }
     config.read_secret_files()?;
     Ok(config)
@@ -191,10 +195,13 @@ mod tests {
     #[test]
     fn an_unknown_variable_and_a_wrong_value_are_named() {
         let wrong = environment(variables(&[("LARDER_MAXMEMRY", "1")])).expect_err("no such name");
-        assert_eq!(wrong, "LARDER_MAXMEMRY: unknown parameter 'maxmemry'; did you mean 'maxmemory'?");
+        assert_eq!(
+            wrong.to_string(),
+            "LARDER_MAXMEMRY: unknown parameter 'maxmemry'; did you mean 'maxmemory'?"
+        );
         let found = environment(variables(&[("LARDER_HZ", "fast")])).expect("a known name");
         let why = configure(&found.settings).expect_err("no number");
-        assert_eq!(why, "LARDER_HZ: hz: expected an integer from 1 to 500, got 'fast'");
+        assert_eq!(why.to_string(), "LARDER_HZ: hz: expected an integer from 1 to 500, got 'fast'");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 use crate::base::glob;
 use crate::base::lock::{Mutex, RwLock};
+use crate::config::error::{InvalidValue, SettingError};
 use crate::config::file;
 use crate::config::param::{self, Param};
 use crate::config::params::{Config, PARAMS};
@@ -24,34 +25,23 @@ pub type ChangeListener = Box<dyn Fn(&Config, &Config) -> Result<(), (&'static s
 pub type ChangeObserver = Box<dyn Fn(&Config, &Config) + Send + Sync>;
 
 /// Reason why CONFIG SET or CONFIG REWRITE failed, with Redis's error text.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
+    #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
     /// The parameter is immutable, or the value is invalid.
+    #[error("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")]
     Refused {
         /// Name as the client wrote it.
         name: String,
         why: String,
     },
     /// CONFIG REWRITE without a configuration file.
+    #[error("ERR The server is running without a config file")]
     NoFile,
     /// The file could not be written; the old one is unchanged.
+    #[error("ERR Rewriting config file: {0}")]
     Rewrite(String),
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unknown(name) => {
-                write!(formatter, "ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
-            }
-            Self::Refused { name, why } => {
-                write!(formatter, "ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
-            }
-            Self::NoFile => formatter.write_str("ERR The server is running without a config file"),
-            Self::Rewrite(why) => write!(formatter, "ERR Rewriting config file: {why}"),
-        }
-    }
 }
 
 /// The current configuration, shared by all threads.
@@ -167,9 +157,12 @@ impl ConfigStore {
     pub fn set(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
         let settings = resolve_pairs(pairs)?;
         self.change(|new| {
-            let refused =
-                |change: &ParamChange<'_>, why| ConfigError::Refused { name: change.name.clone(), why };
-            settings.iter().try_for_each(|change| change.apply(new).map_err(|why| refused(change, why)))
+            for change in settings {
+                change
+                    .apply(new)
+                    .map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name, why })?;
+            }
+            Ok(())
         })
     }
 
@@ -177,15 +170,16 @@ impl ConfigStore {
     ///
     /// # Errors
     /// A file is unreadable or empty.
-    pub fn reload_passwords(&self) -> Result<(), String> {
+    pub fn reload_passwords(&self) -> Result<(), SettingError> {
         let old = self.load();
         let mut new = Config::clone(&old);
         new.read_password_files()?;
         if new == *old {
             return Ok(());
         }
-        let read = |new: &mut Config| new.read_password_files().map_err(ConfigError::Rewrite);
-        self.change(read).map_err(|_| String::from("a file with a password has changed again"))?;
+        let read =
+            |new: &mut Config| new.read_password_files().map_err(|error| ConfigError::Rewrite(error.0));
+        self.change(read).map_err(|_| SettingError::new("a file with a password has changed again"))?;
         tracing::info!("loaded a new password from its file");
         Ok(())
     }
@@ -218,7 +212,7 @@ impl ConfigStore {
     pub fn rewrite(&self) -> Result<(), ConfigError> {
         let path = self.file.as_deref().ok_or(ConfigError::NoFile)?;
         let _one_at_a_time = self.listeners.lock();
-        file::rewrite(path, &self.load()).map_err(ConfigError::Rewrite)
+        file::rewrite(path, &self.load()).map_err(|error| ConfigError::Rewrite(error.0))
     }
 }
 
@@ -239,9 +233,9 @@ struct ParamChange<'a> {
 }
 
 impl ParamChange<'_> {
-    fn apply(&self, config: &mut Config) -> Result<(), String> {
+    fn apply(&self, config: &mut Config) -> Result<(), InvalidValue> {
         let text =
-            std::str::from_utf8(self.value).map_err(|_| String::from("argument must be UTF-8 text"))?;
+            std::str::from_utf8(self.value).map_err(|_| InvalidValue::new("argument must be UTF-8 text"))?;
         self.param.assign(config, text)
     }
 }

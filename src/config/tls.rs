@@ -15,6 +15,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use crate::config::choices::ClientAuth;
+use crate::config::error::SettingError;
 use crate::config::{Config, file};
 
 /// The clock of a certificate's issuer may be ahead by this much.
@@ -44,23 +45,19 @@ struct PemFile {
 }
 
 impl PemFile {
-    fn read(parameter: &'static str, path: &str) -> Result<Self, String> {
+    fn read(parameter: &'static str, path: &str) -> Result<Self, SettingError> {
         let text = if path.is_empty() { Ok(String::new()) } else { file::contents(Path::new(path)) };
-        Ok(Self {
-            parameter,
-            path: path.to_owned(),
-            text: text.map_err(|why| format!("{parameter}: {why}"))?,
+        Ok(Self { parameter, path: path.to_owned(), text: text.map_err(|error| error.at(parameter))? })
+    }
+
+    fn error(&self, why: impl std::fmt::Display) -> SettingError {
+        SettingError(match self.path.as_str() {
+            "" => format!("{}: required for these TLS settings", self.parameter),
+            path => format!("{}: {path}: {why}", self.parameter),
         })
     }
 
-    fn error(&self, why: impl std::fmt::Display) -> String {
-        match self.path.as_str() {
-            "" => format!("{}: required for these TLS settings", self.parameter),
-            path => format!("{}: {path}: {why}", self.parameter),
-        }
-    }
-
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, SettingError> {
         let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.text.as_bytes()).collect();
         let found = Some(parsed.map_err(|why| self.error(why))?).filter(|found| !found.is_empty());
         found.ok_or_else(|| self.error("the file has no certificate in PEM format"))
@@ -75,32 +72,32 @@ struct Identity {
 }
 
 impl Identity {
-    fn private_key(&self) -> Result<PrivateKeyDer<'static>, String> {
+    fn private_key(&self) -> Result<PrivateKeyDer<'static>, SettingError> {
         PrivateKeyDer::from_pem_slice(self.key.text.as_bytes())
             .map_err(|_| self.key.error("the file has no private key in PEM format without a passphrase"))
     }
 
-    fn unusable_key(&self, why: rustls::Error) -> String {
+    fn unusable_key(&self, why: rustls::Error) -> SettingError {
         self.key.error(format_args!("the key cannot be used with {}: {why}", self.certificate.path))
     }
 
     /// Checks only the server's own certificate. Clients may not need an expired one further up the chain.
-    fn check_dates(&self, now_ms: u64) -> Result<(), String> {
+    fn check_dates(&self, now_ms: u64) -> Result<(), SettingError> {
         check_dates(&self.certificate.certificates()?[0], now_ms).map_err(|why| self.certificate.error(why))
     }
 }
 
 /// Checks that a certificate is valid at this Unix time. Malformed ones pass, as rustls has the better error.
-fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), String> {
+fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), SettingError> {
     let Ok(parsed) = Certificate::from_der(certificate) else { return Ok(()) };
     let validity = parsed.tbs_certificate().validity();
     let start = validity.not_before;
     let end = validity.not_after;
     let now = now_ms / 1000;
     if end.to_unix_duration().as_secs() < now {
-        Err(format!("the certificate expired at {end}; renew it"))
+        Err(SettingError(format!("the certificate expired at {end}; renew it")))
     } else if start.to_unix_duration().as_secs() > now + CLOCK_SKEW_SECONDS {
-        Err(format!("the certificate is not valid before {start}; check this machine's clock"))
+        Err(SettingError(format!("the certificate is not valid before {start}; check this machine's clock")))
     } else {
         Ok(())
     }
@@ -139,7 +136,7 @@ impl TlsConfigs {
     ///
     /// # Errors
     /// One line with the parameter at fault.
-    pub fn load(config: &Config, now_ms: u64) -> Result<Option<Arc<Self>>, String> {
+    pub fn load(config: &Config, now_ms: u64) -> Result<Option<Arc<Self>>, SettingError> {
         if !config.uses_tls() {
             return Ok(None);
         }
@@ -165,7 +162,7 @@ impl TlsConfigs {
 impl TlsFiles {
     /// # Errors
     /// One line with the parameter whose file is unreadable.
-    pub fn read(config: &Config) -> Result<Self, String> {
+    pub fn read(config: &Config) -> Result<Self, SettingError> {
         Ok(Self {
             own: Identity {
                 certificate: PemFile::read("tls-cert-file", &config.tls_cert_file)?,
@@ -187,7 +184,7 @@ impl TlsFiles {
 
     /// Checks that at least one CA is within its validity period, because rustls ignores these dates. With `is_cluster`,
     /// other nodes with the same CAs must accept this node.
-    fn check_authorities(&self, now_ms: u64, is_cluster: bool) -> Result<(), String> {
+    fn check_authorities(&self, now_ms: u64, is_cluster: bool) -> Result<(), SettingError> {
         if self.authorities.path.is_empty() || self.client_auth == ClientAuth::No && !is_cluster {
             return Ok(());
         }
@@ -212,21 +209,24 @@ impl TlsFiles {
         })
     }
 
-    fn node_verifier(&self) -> Result<NodeVerifier, String> {
+    fn node_verifier(&self) -> Result<NodeVerifier, SettingError> {
         Ok(NodeVerifier { roots: self.roots()?, provider: provider() })
     }
 
-    fn roots(&self) -> Result<RootCertStore, String> {
+    fn roots(&self) -> Result<RootCertStore, SettingError> {
         let mut roots = RootCertStore::empty();
         let file = &self.authorities;
-        file.certificates()?
-            .into_iter()
-            .try_for_each(|root| roots.add(root))
-            .map_err(|why| file.error(why))?;
+        for root in file.certificates()? {
+            roots.add(root).map_err(|why| file.error(why))?;
+        }
         Ok(roots)
     }
 
-    fn server_config(&self, identity: &Identity, auth: ClientAuth) -> Result<Arc<ServerConfig>, String> {
+    fn server_config(
+        &self,
+        identity: &Identity,
+        auth: ClientAuth,
+    ) -> Result<Arc<ServerConfig>, SettingError> {
         let chain = identity.certificate.certificates()?;
         let key = identity.private_key()?;
         let verifier = if auth == ClientAuth::No {
@@ -238,7 +238,8 @@ impl TlsFiles {
             builder.build().map_err(|why| self.authorities.error(why))?
         };
         let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|why| why.to_string())?.with_client_cert_verifier(verifier);
+        let builder =
+            builder.map_err(|why| SettingError(why.to_string()))?.with_client_cert_verifier(verifier);
         builder.with_single_cert(chain, key).map(Arc::new).map_err(|why| identity.unusable_key(why))
     }
 
@@ -246,11 +247,13 @@ impl TlsFiles {
     ///
     /// # Errors
     /// One line with the parameter at fault.
-    pub fn client_config(&self) -> Result<Arc<ClientConfig>, String> {
+    pub fn client_config(&self) -> Result<Arc<ClientConfig>, SettingError> {
         let verifier = Arc::new(self.node_verifier()?);
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let builder =
-            builder.map_err(|why| why.to_string())?.dangerous().with_custom_certificate_verifier(verifier);
+        let builder = builder
+            .map_err(|why| SettingError(why.to_string()))?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
         if self.own.certificate.path.is_empty() {
             return Ok(Arc::new(builder.with_no_client_auth()));
         }

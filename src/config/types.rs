@@ -4,6 +4,7 @@
 //! values parse back to the same value.
 
 use crate::config::container;
+use crate::config::error::InvalidValue;
 use crate::config::param::ValueKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use toml_edit::{Array, Value as Toml};
@@ -11,7 +12,7 @@ use toml_edit::{Array, Value as Toml};
 /// The type of a parameter's field.
 pub trait Value {
     /// Parses and stores `text`. On error the value is unchanged, and the error says what the argument must be.
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), String>;
+    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue>;
     /// The value as CONFIG GET shows it.
     fn print(&self, kind: &ValueKind) -> String;
     /// The value as the configuration file holds it.
@@ -81,12 +82,12 @@ fn toml_list<T: Into<String>>(items: impl IntoIterator<Item = T>) -> Toml {
     Toml::from(list)
 }
 
-fn parse_integer(kind: &ValueKind, text: &str) -> Result<i64, String> {
+fn parse_integer(kind: &ValueKind, text: &str) -> Result<i64, InvalidValue> {
     let number: i64 =
-        text.parse().map_err(|_| String::from("argument couldn't be parsed into an integer"))?;
+        text.parse().map_err(|_| InvalidValue::new("argument couldn't be parsed into an integer"))?;
     match *kind {
         ValueKind::Integer { min, max } if number < min || number > max => {
-            Err(format!("argument must be between {min} and {max} inclusive"))
+            Err(InvalidValue(format!("argument must be between {min} and {max} inclusive")))
         }
         _ => Ok(number),
     }
@@ -103,13 +104,13 @@ fn expects_integer(kind: &ValueKind) -> String {
 }
 
 impl Value for bool {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         *self = if text.eq_ignore_ascii_case("yes") {
             true
         } else if text.eq_ignore_ascii_case("no") {
             false
         } else {
-            return Err(String::from("argument must be 'yes' or 'no'"));
+            return Err(InvalidValue::new("argument must be 'yes' or 'no'"));
         };
         Ok(())
     }
@@ -128,7 +129,7 @@ impl Value for bool {
 }
 
 impl Value for i64 {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         *self = parse_integer(kind, text)?;
         Ok(())
     }
@@ -148,14 +149,14 @@ impl Value for i64 {
 
 /// An integer, or a memory size where the row has [`ValueKind::Memory`].
 impl Value for u64 {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let ValueKind::Memory { min, max } = *kind else {
             *self = parse_integer(kind, text)? as u64;
             return Ok(());
         };
-        let bytes = parse_memory(text).ok_or_else(|| String::from("argument must be a memory value"))?;
+        let bytes = parse_memory(text).ok_or_else(|| InvalidValue::new("argument must be a memory value"))?;
         if bytes < min || bytes > max {
-            return Err(format!("argument must be between {min} and {max} inclusive"));
+            return Err(InvalidValue(format!("argument must be between {min} and {max} inclusive")));
         }
         *self = bytes;
         Ok(())
@@ -184,10 +185,10 @@ impl Value for u64 {
 }
 
 impl Value for u16 {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         *self = parse_integer(kind, text)?
             .try_into()
-            .map_err(|_| String::from("argument must be between 0 and 65535 inclusive"))?;
+            .map_err(|_| InvalidValue::new("argument must be between 0 and 65535 inclusive"))?;
         Ok(())
     }
 
@@ -205,7 +206,7 @@ impl Value for u16 {
 }
 
 impl Value for String {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         *self = text.to_owned();
         Ok(())
     }
@@ -220,7 +221,7 @@ impl Value for String {
 }
 
 impl Value for Vec<String> {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         *self = text.split([' ', ',']).filter(|word| !word.is_empty()).map(str::to_owned).collect();
         Ok(())
     }
@@ -243,11 +244,11 @@ impl Value for Vec<String> {
 pub struct Fixed;
 
 impl Value for Fixed {
-    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         match *kind {
             ValueKind::Only { value, .. } if text.eq_ignore_ascii_case(value) => Ok(()),
-            ValueKind::Only { value, why } => Err(format!("argument must be '{value}': {why}")),
-            _ => Err(String::from("the parameter has a single valid value")),
+            ValueKind::Only { value, why } => Err(InvalidValue(format!("argument must be '{value}': {why}"))),
+            _ => Err(InvalidValue::new("the parameter has a single valid value")),
         }
     }
 
@@ -289,25 +290,25 @@ impl MemoryLimit {
         self.bytes
     }
 
-    fn resolve(percent: u8) -> Result<Self, String> {
+    fn resolve(percent: u8) -> Result<Self, InvalidValue> {
         let available = container::memory_bytes()
-            .ok_or_else(|| String::from("cannot determine total memory; set maxmemory in bytes"))?;
+            .ok_or_else(|| InvalidValue::new("cannot determine total memory; set maxmemory in bytes"))?;
         Ok(Self { bytes: (u128::from(available) * u128::from(percent) / 100) as u64, percent: Some(percent) })
     }
 }
 
 impl Value for MemoryLimit {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let Some(number) = text.strip_suffix('%') else {
             let bytes = parse_memory(text)
-                .ok_or_else(|| String::from("argument must be a memory value or a percentage"))?;
+                .ok_or_else(|| InvalidValue::new("argument must be a memory value or a percentage"))?;
             *self = Self::of_bytes(bytes);
             return Ok(());
         };
         match number.parse::<u8>() {
             Ok(percent @ 1..=100) => *self = Self::resolve(percent)?,
             _ => {
-                return Err(String::from("percentage argument must be between 1 and 100"));
+                return Err(InvalidValue::new("percentage argument must be between 1 and 100"));
             }
         }
         Ok(())
@@ -352,16 +353,16 @@ impl ClientsLimit {
 }
 
 impl Value for ClientsLimit {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let share = text.strip_suffix('%').map(str::parse::<u64>);
         self.amount = match (&share, parse_memory(text)) {
             (Some(Ok(percent @ 0..=100)), _) => *percent,
             (Some(Ok(_)), _) => {
-                return Err(String::from("percentage argument must be less or equal to 100"));
+                return Err(InvalidValue::new("percentage argument must be less or equal to 100"));
             }
             (None, Some(bytes)) => bytes,
             _ => {
-                return Err(String::from("argument must be a memory or percent value"));
+                return Err(InvalidValue::new("argument must be a memory or percent value"));
             }
         };
         self.is_percentage = share.is_some();
@@ -410,10 +411,12 @@ impl std::fmt::Display for BindAddress {
 }
 
 impl Value for Vec<BindAddress> {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let parsed: Option<Self> = text.split_whitespace().map(BindAddress::parse).collect();
         *self = parsed.ok_or_else(|| {
-            String::from("argument must be IP addresses, '*' or '::*', with a prefix '-' for optional ones")
+            InvalidValue::new(
+                "argument must be IP addresses, '*' or '::*', with a prefix '-' for optional ones",
+            )
         })?;
         Ok(())
     }
@@ -437,10 +440,10 @@ impl Value for Vec<BindAddress> {
 pub struct FileMode(pub u32);
 
 impl Value for FileMode {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         match u32::from_str_radix(text, 8) {
             Ok(mode) if mode <= 0o777 => self.0 = mode,
-            _ => return Err(String::from("argument must be an octal mode from 0 to 777")),
+            _ => return Err(InvalidValue::new("argument must be an octal mode from 0 to 777")),
         }
         Ok(())
     }
@@ -459,14 +462,14 @@ impl Value for FileMode {
 pub struct Percentiles(pub Vec<f64>);
 
 impl Value for Percentiles {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let mut list = Vec::new();
         for word in text.split_whitespace() {
             let percent: f64 = word
                 .parse()
-                .map_err(|_| String::from("Invalid latency-tracking-info-percentiles parameters"))?;
+                .map_err(|_| InvalidValue::new("Invalid latency-tracking-info-percentiles parameters"))?;
             if !(0.0..=100.0).contains(&percent) {
-                return Err(String::from(
+                return Err(InvalidValue::new(
                     "latency-tracking-info-percentiles parameters should sit between [0.0,100.0]",
                 ));
             }
@@ -526,10 +529,10 @@ impl OutputLimits {
 
 /// Groups of `class hard soft seconds`; omitted classes keep their limits.
 impl Value for OutputLimits {
-    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), String> {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if words.is_empty() || !words.len().is_multiple_of(4) {
-            return Err(String::from("Wrong number of arguments in buffer limit configuration."));
+            return Err(InvalidValue::new("Wrong number of arguments in buffer limit configuration."));
         }
         let mut changed = *self;
         for group in words.chunks_exact(4) {
@@ -538,7 +541,7 @@ impl Value for OutputLimits {
                 "replica" | "slave" => &mut changed.replica,
                 "pubsub" => &mut changed.pubsub,
                 _ => {
-                    return Err(String::from(
+                    return Err(InvalidValue::new(
                         "Invalid client class specified in buffer limit configuration.",
                     ));
                 }
@@ -546,7 +549,7 @@ impl Value for OutputLimits {
             let (Some(hard_bytes), Some(soft_bytes), Ok(soft_seconds)) =
                 (parse_memory(group[1]), parse_memory(group[2]), group[3].parse::<u32>())
             else {
-                return Err(String::from(
+                return Err(InvalidValue::new(
                     "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
                 ));
             };

@@ -69,15 +69,15 @@ pub fn set_page_release(release: PageRelease) {
 }
 
 /// Returns free pages to the operating system (MEMORY PURGE). Fails if an arena rejects the setting.
-pub fn purge() -> Result<(), String> {
-    let count = arenas::narenas::read().map_err(|error| error.to_string())?;
+pub fn purge() -> tikv_jemalloc_ctl::Result<()> {
+    let count = arenas::narenas::read()?;
     for arena in 0..count {
         let name = format!("arena.{arena}.dirty_decay_ms\0");
         let name = name.name();
         // A decay time of 0 purges dirty pages immediately; the former value is restored afterwards.
         let Ok(before_ms) = Access::<isize>::read(name) else { continue };
         let purged = Access::<isize>::write(name, 0);
-        Access::<isize>::write(name, before_ms).and(purged).map_err(|error| error.to_string())?;
+        Access::<isize>::write(name, before_ms).and(purged)?;
     }
     Ok(())
 }

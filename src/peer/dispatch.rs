@@ -13,7 +13,7 @@ use super::node::Node;
 use super::pubsub_state::DedupFilter;
 use super::raft::ProposeError;
 use crate::base::cpu_yield::suspend_yielding;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{TableChange, TableVersion};
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::peer::control::recovery;
@@ -41,7 +41,7 @@ impl RpcServer {
 impl RequestHandler for RpcServer {
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         let node = Arc::clone(&self.node);
-        let from = (from.node_id, from.incarnation);
+        let from = from.process();
         Box::pin(async move {
             let (response, payload) = match message::decode::<RpcRequest>(&body) {
                 Some((request, payload)) => handle_request(&node, from, request, payload).await,
@@ -63,7 +63,7 @@ impl RequestHandler for RpcServer {
                 let start = body.len() - payload.len();
                 let records = Bytes::from(body).slice(start..);
                 let filter = &self.pubsub_filter;
-                pubsub::receive(self.node.hub(), filter, from, number, (scope, messages), records);
+                pubsub::receive(self.node.hub(), filter, from, number, scope, messages, records);
             }
             RpcRequest::Blocks { .. } => {
                 let start = body.len() - payload.len();
@@ -73,7 +73,7 @@ impl RequestHandler for RpcServer {
                 }
             }
             RpcRequest::Applied { .. } => {
-                self.node.streams().receive_applied((from.node_id, from.incarnation), &request);
+                self.node.streams().receive_applied(from.process(), &request);
             }
             RpcRequest::TableUpdate => {
                 if let Some(table) = decode_table(payload) {
@@ -91,11 +91,11 @@ impl RequestHandler for RpcServer {
 
 async fn handle_request(
     node: &Arc<Node>,
-    process: (NodeId, u64),
+    process: NodeProcess,
     request: RpcRequest,
     payload: &[u8],
 ) -> (RpcResponse, Vec<u8>) {
-    let (from, _) = process;
+    let from = process.id;
     let response = match request {
         RpcRequest::Raft => return (RpcResponse::Raft, node.consensus().handle(payload).await),
         RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request).await,

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::Member;
 use crate::hub::Hub;
 use crate::peer::gossip::membership::Gossip;
@@ -98,6 +98,11 @@ impl Node {
     /// Increases with each start of the node.
     pub fn incarnation(&self) -> u64 {
         self.local.incarnation()
+    }
+
+    /// This process of the node.
+    pub fn process(&self) -> NodeProcess {
+        NodeProcess { id: self.id(), incarnation: self.incarnation() }
     }
 
     /// State that is shared with the workers.

@@ -140,7 +140,8 @@ pub fn receive(
     filter: &DedupFilter,
     from: &PeerHello,
     number: u64,
-    (scope, messages): (Scope, u64),
+    scope: Scope,
+    messages: u64,
     records: Bytes,
 ) {
     // Node ids are random, so any 8 bytes spread the nodes over the workers.

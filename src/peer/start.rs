@@ -1,6 +1,5 @@
 //! Creates a node and starts its tasks, on any runtime and network: those of the machine, or simulated ones.
 
-use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -15,7 +14,7 @@ use super::raft::{
 };
 use crate::base::limits::BOOTSTRAP_MESSAGES_MAX;
 use crate::base::rng::Rng;
-use crate::cluster::id::{ClusterId, NodeId};
+use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_table::{ClientAddress, Member, MembershipState};
 use crate::hub::Hub;
@@ -42,6 +41,7 @@ use crate::peer::rpc::message::RpcRequest;
 use crate::peer::slots::client_notices;
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::transport::net::{Net, PeerListener};
+use crate::peer::transport::noise::Secrets;
 use crate::peer::transport::pool::{ConnectionPool, Identity};
 
 /// Settings of a node.
@@ -116,31 +116,22 @@ impl NodeConfig {
 }
 
 /// Reason that a node cannot start, in one line for the operator.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
+    #[error(transparent)]
     StateFile(StateFileError),
+    #[error(transparent)]
     BootstrapFile(BootstrapFileError),
+    #[error(transparent)]
     Consensus(ConsensusError),
+    #[error("cannot listen for other nodes at {0}: {1}")]
     Listen(SocketAddr, io::Error),
+    #[error("cluster-seeds: {0}")]
     InvalidSeed(SeedError),
     /// The hub belongs to another node already.
+    #[error("the cluster node was started twice")]
     AlreadyStarted,
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::StateFile(error) => error.fmt(f),
-            Self::BootstrapFile(error) => error.fmt(f),
-            Self::Consensus(error) => error.fmt(f),
-            Self::Listen(address, error) => write!(f, "cannot listen for other nodes at {address}: {error}"),
-            Self::InvalidSeed(error) => write!(f, "cluster-seeds: {error}"),
-            Self::AlreadyStarted => f.write_str("the cluster node was started twice"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// Sends Raft messages as RPC requests.
 struct RpcRaftTransport {
@@ -191,8 +182,8 @@ pub async fn start(
     let known_cluster = bootstrap_files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
     let cluster = known_cluster.unwrap_or_default();
     let (identity, identity_changes) = watch::channel(config.identity(id, incarnation, cluster));
-    let secret = (config.cluster_secret.as_slice(), config.accepted_secret.as_deref());
-    let pool = ConnectionPool::new(Arc::clone(&net), identity_changes, secret, hub.clock.clone());
+    let secrets = Secrets { own: &config.cluster_secret, accepted: config.accepted_secret.as_deref() };
+    let pool = ConnectionPool::new(Arc::clone(&net), identity_changes, secrets, hub.clock.clone());
     let rpc = Arc::new(RpcClient::new(pool.clone()));
     let (joined, has_joined) = watch::channel(false);
     let seeds = start_seeds(&config, has_joined, &hub)?;
@@ -203,7 +194,7 @@ pub async fn start(
     let consensus = Consensus::open(storage, transport, timing, Rng::seeded(rng.next_u64())).await;
     let consensus = consensus.map_err(StartError::Consensus)?;
     let lease_grantor = LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns());
-    let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), (id, incarnation), cluster));
+    let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), NodeProcess { id, incarnation }, cluster));
     if config.saved.as_ref().is_some_and(|saved| !ownership.restore(saved)) {
         tracing::warn!("the snapshot belongs to another node or cluster; its keys are discarded");
     }
@@ -276,7 +267,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(reconnect::run(Arc::clone(node)));
     tokio::spawn(recovery::fence_old_generation(node.consensus().clone(), Arc::clone(&ownership)));
     tokio::spawn(holder::renew_forever(Arc::clone(node)));
-    tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), (node.id(), node.incarnation())));
+    tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), node.process()));
     tokio::spawn(source::run(Arc::clone(node)));
     tokio::spawn(sender::seal_blocks(Arc::clone(node)));
     tokio::spawn(in_sync::run(Arc::clone(node)));

@@ -3,7 +3,6 @@
 //! Each node can submit changes. The Raft leader commits them, and sends the new table to all members. A node
 //! that missed a table learns of it by gossip or with its next lease, and fetches it.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,24 +28,15 @@ const RETRY_MS: u64 = 20;
 const ARRIVAL_MS: u64 = 10 * RETRY_MS;
 
 /// Reason that a submitted change has no new table version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
     /// The slot table does not allow the change.
+    #[error("{0}")]
     Rejected(ChangeError),
     /// No leader responded in time. The change may still be committed.
+    #[error("no leader responded; the change may still be applied")]
     NoLeader,
 }
-
-impl fmt::Display for SubmitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Rejected(error) => error.fmt(f),
-            Self::NoLeader => f.write_str("no leader responded; the change may still be applied"),
-        }
-    }
-}
-
-impl std::error::Error for SubmitError {}
 
 /// Submits changes and installs tables; see the module.
 pub struct TableClient {

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use rustix::fs::{Advice, fadvise};
 
 use crate::config::types::human_memory;
@@ -89,7 +90,9 @@ impl Write for ReplacingFile {
 impl Drop for ReplacingFile {
     fn drop(&mut self) {
         // The next attempt replaces a file that cannot be removed.
-        let _ = self.temporary.as_ref().map(fs::remove_file);
+        if let Some(temporary) = &self.temporary {
+            let _ = fs::remove_file(temporary);
+        }
     }
 }
 
@@ -97,7 +100,7 @@ impl Drop for ReplacingFile {
 ///
 /// # Errors
 /// One line for the operator. The last snapshot is unchanged.
-pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> Result<(), String> {
+pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<()> {
     let started_ms = hub.clock.wall_ms();
     let changes = hub.stats.changes();
     let total_keys =
@@ -118,8 +121,8 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> Result<(), Stri
     });
     let ended_ms = hub.clock.wall_ms();
     let shown = path.display();
-    let result = result.map_err(|error| format!("cannot save the snapshot {shown}: {error}"));
-    if let Ok(saved) = result {
+    let result = result.with_context(|| format!("cannot save the snapshot {shown}"));
+    if let Ok(saved) = &result {
         let seconds = ended_ms.saturating_sub(started_ms) as f64 / 1e3;
         tracing::info!(
             "saved {} keys ({}) in {shown} in {seconds:.2} s",
@@ -130,7 +133,7 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> Result<(), Stri
     let save = &mut hub.persistence.status().save;
     save.running = None;
     save.last_attempt = Some((started_ms, ended_ms));
-    save.error = result.clone().err();
+    save.error = result.as_ref().err().map(|error| format!("{error:#}"));
     save.failures += u64::from(result.is_err());
     let saved = result?;
     save.succeeded_ms = ended_ms;

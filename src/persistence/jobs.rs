@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use anyhow::Context;
 use tracing::{error, info, warn};
 
 use crate::hub::Hub;
@@ -43,7 +44,7 @@ struct Jobs {
 impl JobRunner {
     /// # Errors
     /// The thread cannot start.
-    pub fn start(hub: &Arc<Hub>, program: Program) -> Result<Self, String> {
+    pub fn start(hub: &Arc<Hub>, program: Program) -> anyhow::Result<Self> {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let jobs = Jobs {
             hub: Arc::clone(hub),
@@ -54,7 +55,7 @@ impl JobRunner {
             senders: Vec::new(),
         };
         let thread =
-            spawn("larder-persist", move || jobs.run()).ok_or("cannot start the thread for snapshots")?;
+            spawn("larder-persist", move || jobs.run()).context("cannot start the thread for snapshots")?;
         Ok(Self { hub: Arc::clone(hub), is_stopping, thread })
     }
 
@@ -129,7 +130,7 @@ impl Jobs {
                 if must_end { Err(io::Error::other("the server is stopping or loading")) } else { Ok(()) }
             };
             let saved = file::save(&hub, &path, SaveOptions { pace, node: None, progress: &progress });
-            saved.unwrap_or_else(|reason| error!("{reason}"));
+            saved.unwrap_or_else(|reason| error!("{reason:#}"));
         });
     }
 
@@ -166,7 +167,7 @@ impl Jobs {
         if !std::mem::take(&mut self.hub.persistence.status().is_upgrade_requested) {
             return;
         }
-        let plan = self.program.plan_upgrade(&self.hub);
+        let plan = self.program.plan_upgrade(&self.hub).map_err(|error| format!("{error:#}"));
         self.hub.persistence.status().upgrade = Some(plan.clone().map(|(_, words)| words));
         match plan {
             Ok((ending, words)) => {

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use tracing::{error, info, warn};
 
 use crate::cluster::saved_node::SavedNode;
@@ -33,8 +34,9 @@ pub fn find_snapshot(hub: &Hub, config: &Config, inherited: Option<File>) -> Opt
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
     }
     // A failure shows at the first snapshot, with its reason. A cluster node creates the directory with its state.
-    let _ =
-        config.snapshot_path().filter(|_| !config.is_clustered()).map(|_| fs::create_dir_all(&config.dir));
+    if config.snapshot_path().is_some() && !config.is_clustered() {
+        let _ = fs::create_dir_all(&config.dir);
+    }
     let (file, path) = match (inherited, config.snapshot_path()) {
         (Some(file), _) => (file, None),
         (None, path) => match File::open(path.as_ref()?) {
@@ -112,8 +114,9 @@ pub fn end_load(hub: &Hub) {
 pub fn end(
     hub: &Hub,
     node: Option<(SavedNode, SlotSet)>,
-    (program, listeners): (&Program, Vec<TcpListener>),
-) -> Result<(), String> {
+    program: &Program,
+    listeners: Vec<TcpListener>,
+) -> anyhow::Result<()> {
     let has_keys = !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
     let options = SaveOptions { pace: SavePace::Full, node: node.as_ref(), progress: &|_| Ok(()) };
     let saves = has_keys && hub.keeps_keys_at_shutdown();
@@ -132,12 +135,12 @@ pub fn end(
                 .ok()
         });
     // A failed save must not prevent the restart.
-    let save_or_log = || save_file().unwrap_or_else(|reason| error!("{reason}"));
+    let save_or_log = || save_file().unwrap_or_else(|reason| error!("{reason:#}"));
     let is_in_memory = in_memory.is_some();
     if !is_in_memory {
         save_or_log();
     }
     // The old binary may reject the new configuration and exit, which would lose the snapshot in memory.
     let on_failure = || is_in_memory.then(save_or_log).unwrap_or_default();
-    Err(format!("cannot restart: {}", program.replace_this_process(in_memory, listeners, on_failure)))
+    Err(anyhow!("cannot restart: {}", program.replace_this_process(in_memory, listeners, on_failure)))
 }

@@ -16,6 +16,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use anyhow::{Context, bail};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -74,9 +75,9 @@ impl Program {
     ///
     /// # Errors
     /// The reason why the server goes on as it is.
-    pub fn plan_upgrade(&self, hub: &Hub) -> Result<(Ending, String), String> {
+    pub fn plan_upgrade(&self, hub: &Hub) -> anyhow::Result<(Ending, String)> {
         if hub.persistence.has(Restriction::Loading) || hub.shutdown_signal.requested().is_some() {
-            return Err("the server is loading or shutting down".to_owned());
+            bail!("the server is loading or shutting down");
         }
         let version = self.output(&["--version".into()])?;
         self.output(&[&["--print-config".into()], self.flags()].concat())?;
@@ -95,7 +96,7 @@ impl Program {
             (true, _) => memory,
             (false, true) => format!("{memory}, so it goes through the disk"),
             (false, false) => {
-                return Err(format!("{memory}; free some memory, or restart the server with --dir"));
+                bail!("{memory}; free some memory, or restart the server with --dir");
             }
         };
         let changed =
@@ -113,16 +114,12 @@ impl Program {
         &self.arguments[usize::from(is_program)..]
     }
 
-    fn output(&self, arguments: &[OsString]) -> Result<String, String> {
+    fn output(&self, arguments: &[OsString]) -> anyhow::Result<String> {
         let path = self.path.display();
         let output = Command::new(&self.path).args(arguments).stdin(Stdio::null()).output();
-        let output = output.map_err(|error| format!("cannot run {path}: {error}"))?;
+        let output = output.with_context(|| format!("cannot run {path}"))?;
         if !output.status.success() {
-            return Err(format!(
-                "{path} fails ({}): {}",
-                output.status,
-                String::from_utf8_lossy(&output.stderr).trim()
-            ));
+            bail!("{path} fails ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }

@@ -1,7 +1,6 @@
 //! The items of an RDB file. A key includes the optional fields before it.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use crate::rdb::skip;
 use crate::store::capture::records::KeyMeta;
@@ -66,30 +65,23 @@ pub enum Item<'a> {
 }
 
 /// Reason why bytes cannot be read. The items before them are valid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
+    #[error("it is not in RDB format")]
     NotRdb,
     /// The bytes end within an item.
+    #[error("it ends too early")]
     Truncated,
+    #[error("it has a malformed item")]
     Malformed,
     /// The length of an item with this first byte is unknown, so the reader cannot skip it.
+    #[error("it has an item of the unknown RDB type {0}")]
     UnknownType(u8),
     /// An item is longer than this number of bytes.
+    #[error("it has a value of more than {0} bytes")]
     TooLong(usize),
+    #[error("its checksum is wrong")]
     Checksum,
-}
-
-impl fmt::Display for FormatError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotRdb => f.write_str("it is not in RDB format"),
-            Self::Truncated => f.write_str("it ends too early"),
-            Self::Malformed => f.write_str("it has a malformed item"),
-            Self::UnknownType(kind) => write!(f, "it has an item of the unknown RDB type {kind}"),
-            Self::TooLong(bytes) => write!(f, "it has a value of more than {bytes} bytes"),
-            Self::Checksum => f.write_str("its checksum is wrong"),
-        }
-    }
 }
 
 impl From<MalformedValue> for FormatError {

@@ -1,7 +1,6 @@
 //! Reads an RDB file from its start to its end, in batches of whole items. It holds one batch, or one item that is
 //! larger, and verifies the checksum at the end.
 
-use std::fmt;
 use std::io::{self, Read};
 
 use crate::base::crc64::continue_crc64;
@@ -12,25 +11,12 @@ const READ_BYTES: usize = 256 * 1024;
 const CHECKSUM_BYTES: usize = 8;
 
 /// Reason why a file cannot be read to its end.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
     Format(FormatError),
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Format(error) => error.fmt(f),
-        }
-    }
-}
-
-impl From<io::Error> for ReadError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
 }
 
 impl From<FormatError> for ReadError {

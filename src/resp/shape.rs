@@ -46,16 +46,21 @@ pub enum Shape {
     Nothing,
 }
 
+/// A reply that does not have its shape. The text has the expected and the actual reply.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ShapeMismatch(pub String);
+
 impl Shape {
     /// Checks whether `reply`, one complete reply in version `proto`, has this shape. Errors match every shape.
     ///
     /// # Errors
     /// A message with the expected and the actual reply.
-    pub fn check(&self, reply: &[u8], proto: Proto) -> Result<(), String> {
+    pub fn check(&self, reply: &[u8], proto: Proto) -> Result<(), ShapeMismatch> {
         if reply.starts_with(b"-") || self.fits(reply, proto) {
             return Ok(());
         }
-        Err(format!("expected {self:?} under {proto:?}, got {}", reply.escape_ascii()))
+        Err(ShapeMismatch(format!("expected {self:?} under {proto:?}, got {}", reply.escape_ascii())))
     }
 
     fn fits(&self, reply: &[u8], proto: Proto) -> bool {

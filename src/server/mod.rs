@@ -31,6 +31,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use anyhow::Context;
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -58,7 +59,7 @@ pub struct Server {
 impl Server {
     /// Binds all addresses for which it has no `inherited` socket, and starts the threads. On error nothing is running,
     /// and the message is a single line.
-    pub fn start(hub: Arc<Hub>, config: &Config, inherited: Vec<TcpListener>) -> Result<Self, String> {
+    pub fn start(hub: Arc<Hub>, config: &Config, inherited: Vec<TcpListener>) -> anyhow::Result<Self> {
         net::fd_limit::ensure_limit(&hub)?;
         let bound = net::listener::bind(config, inherited)?;
         let is_tls = config.tls_cluster || config.tls_port != 0 && config.port == 0;
@@ -67,7 +68,7 @@ impl Server {
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
         let server = Self { hub, local_addrs, threads, kept_listeners: Arc::default() };
         // If a thread fails to start, dropping the server stops the others.
-        server.start_threads(bound).map_err(|error| format!("cannot start a thread: {error}"))?;
+        server.start_threads(bound).context("cannot start a thread")?;
         Ok(server)
     }
 
@@ -166,7 +167,7 @@ fn accept(
             drop(duplicates);
             info!("shutdown aborted; accepting connections again");
             bound = net::listener::rebind(&addresses, &hub.config.load()).unwrap_or_else(|reason| {
-                error!("{reason}; shutting down");
+                error!("{reason:#}; shutting down");
                 hub.shutdown_signal.request(ShutdownMode::Graceful, "failed listener");
                 Vec::new()
             });

@@ -142,7 +142,7 @@ fn only_loaded_keys_are_served_during_a_load() {
     }
     assert!(
         app::metrics_endpoint::readiness(&hub)
-            .is_err_and(|reason| reason.starts_with("loading the snapshot: 0 %"))
+            .is_err_and(|reason| reason.0.starts_with("loading the snapshot: 0 %"))
     );
     hub.persistence.set(Restriction::Loading, false);
     assert!(!fails("GET c") && !fails("DBSIZE"));

@@ -270,7 +270,7 @@ fn parse(line: &str) -> Result<(), String> {
         "larder.toml" => OsString::from("config/larder.toml"),
         word => OsString::from(word),
     });
-    cli::parse(words, iter::empty()).map(drop).map_err(|why| format!("{line}: {why}"))
+    cli::parse(words, iter::empty()).map(drop).map_err(|why| format!("{line}: {why:#}"))
 }
 
 #[test]

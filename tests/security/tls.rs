@@ -209,7 +209,9 @@ fn certificates_that_clients_or_nodes_would_reject_are_refused() {
     let tls_ca_cert_file = own.files[0].clone();
     let config = Config { tls_port: 1, tls_cert_file, tls_key_file, tls_ca_cert_file, ..Config::default() };
     let now_ms = Clock::system().wall_ms();
-    let refusal = |config: &Config, at_ms| TlsConfigs::load(config, at_ms).err().unwrap_or_default();
+    let refusal = |config: &Config, at_ms| {
+        TlsConfigs::load(config, at_ms).err().map(|error| error.0).unwrap_or_default()
+    };
     assert!(refusal(&config, now_ms - DAY_MS).contains("long.cert: the certificate is not valid before"));
     assert!(refusal(&config, now_ms + 40 * DAY_MS).contains("/ca: the certificate expired"));
 

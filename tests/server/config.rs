@@ -80,7 +80,7 @@ fn variables(list: &[(&str, &str)]) -> impl Iterator<Item = (OsString, OsString)
 
 /// The configuration that results from these arguments and variables.
 fn served(arguments: &[&str], environment: &[(&str, &str)]) -> Result<ConfigStore, String> {
-    match cli::parse(words(arguments), variables(environment))? {
+    match cli::parse(words(arguments), variables(environment)).map_err(|error| format!("{error:#}"))? {
         Invocation::Serve(store) => Ok(store),
         other => panic!("{arguments:?} does not serve: {other:?}"),
     }

@@ -4,6 +4,7 @@ use crate::base::slot::SLOT_COUNT;
 use crate::client::connection::{Fields, ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 use crate::cluster::forecast::{NodeMemory, Shortfall, SlotCounts};
+use anyhow::anyhow;
 use redis_protocol::resp2::types::OwnedFrame;
 use std::thread;
 
@@ -70,21 +71,21 @@ pub struct ClusterReport {
     /// CLUSTER INFO of the contacted node.
     pub info: Fields,
     /// Each node with its report, or the reason why there is none.
-    pub nodes: Vec<(NodeEntry, Result<NodeReport, String>)>,
+    pub nodes: Vec<(NodeEntry, anyhow::Result<NodeReport>)>,
     /// Nodes that have left for a restart, each with its progress in words.
     pub restarting: Vec<(NodeEntry, String)>,
 }
 
 impl ClusterReport {
     /// Queries the target, then all nodes in its list.
-    pub fn collect(target: &ServerTarget) -> Result<Self, String> {
+    pub fn collect(target: &ServerTarget) -> anyhow::Result<Self> {
         let mut connection = ServerConnection::open(target)?;
         let info = cluster_info(&mut connection)?;
         let seen = parse_nodes(&connection.call_text(&["CLUSTER", "NODES"])?);
         let mut own = Some(query(&mut connection));
         let mut report = Self { info, ..Self::default() };
         for chunk in seen.chunks(CONCURRENT_NODES_MAX) {
-            let answers: Vec<Option<Result<NodeReport, String>>> = thread::scope(|scope| {
+            let answers: Vec<Option<anyhow::Result<NodeReport>>> = thread::scope(|scope| {
                 let queries: Vec<_> = chunk
                     .iter()
                     .map(|node| (!node.myself).then(|| scope.spawn(|| query_node(target, node))))
@@ -92,8 +93,7 @@ impl ClusterReport {
                 queries.into_iter().map(|thread| thread?.join().ok()).collect()
             });
             for (node, answer) in chunk.iter().zip(answers) {
-                let answer =
-                    answer.or_else(|| own.take()).unwrap_or_else(|| Err(String::from("not queried")));
+                let answer = answer.or_else(|| own.take()).unwrap_or_else(|| Err(anyhow!("not queried")));
                 report.nodes.push((node.clone(), answer));
             }
         }
@@ -106,7 +106,7 @@ impl ClusterReport {
         let progress = |(id, address): (&str, &str)| {
             let node = NodeEntry { id: id.to_owned(), address: address.to_owned(), ..NodeEntry::default() };
             let info = connect(target, &node).and_then(|mut connection| cluster_info(&mut connection));
-            (node, info.map_or_else(|why| format!("not reachable yet: {why}"), |info| node_state(&info)))
+            (node, info.map_or_else(|why| format!("not reachable yet: {why:#}"), |info| node_state(&info)))
         };
         self.restarting = thread::scope(|scope| {
             let queries: Vec<_> =
@@ -184,7 +184,7 @@ impl ClusterReport {
         let version = self.field("cluster_table_version");
         for (node, node_report) in &self.nodes {
             let node_report = match node_report {
-                Err(why) => return Some(format!("{}: {why}", node.address)),
+                Err(why) => return Some(format!("{}: {why:#}", node.address)),
                 Ok(node_report) => node_report,
             };
             let field = |name: &str| node_report.info.get(name).map_or("", String::as_str);
@@ -220,25 +220,25 @@ pub fn node_state(info: &Fields) -> String {
     }
 }
 
-fn query_node(target: &ServerTarget, node: &NodeEntry) -> Result<NodeReport, String> {
+fn query_node(target: &ServerTarget, node: &NodeEntry) -> anyhow::Result<NodeReport> {
     query(&mut connect(target, node)?)
 }
 
-fn connect(target: &ServerTarget, node: &NodeEntry) -> Result<ServerConnection, String> {
+fn connect(target: &ServerTarget, node: &NodeEntry) -> anyhow::Result<ServerConnection> {
     let (host, port) = node.address.rsplit_once(':').unwrap_or((&node.address, ""));
-    let port = port.parse().map_err(|_| format!("'{}' is not an address", node.address))?;
+    let port = port.parse().map_err(|_| anyhow!("'{}' is not an address", node.address))?;
     ServerConnection::open(&target.at(host, port))
 }
 
 /// Fields of CLUSTER INFO and INFO cluster. Only INFO has values with colons, since clients split CLUSTER INFO at
 /// each colon.
-fn cluster_info(connection: &mut ServerConnection) -> Result<Fields, String> {
+fn cluster_info(connection: &mut ServerConnection) -> anyhow::Result<Fields> {
     let mut info = connection.call_fields(&["CLUSTER", "INFO"])?;
     info.extend(connection.call_fields(&["INFO", "cluster"])?);
     Ok(info)
 }
 
-fn query(connection: &mut ServerConnection) -> Result<NodeReport, String> {
+fn query(connection: &mut ServerConnection) -> anyhow::Result<NodeReport> {
     let info = cluster_info(connection)?;
     let migrations = parse_migrations(&connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?);
     // A node without a lease rejects DBSIZE.
@@ -337,7 +337,7 @@ mod tests {
         assert_eq!(report.first_problem(1), None);
         assert!(report.first_problem(2).is_some_and(|why| why.contains("1 of 2 nodes")));
         assert_eq!(report.nodes_with_same_table(), 1);
-        report.nodes.push((NodeEntry::default(), Err("gone".to_owned())));
+        report.nodes.push((NodeEntry::default(), Err(anyhow::anyhow!("gone"))));
         assert_eq!(report.nodes_with_same_table(), 1, "a node without a report does not count");
         assert!(report.first_problem(2).is_some_and(|why| why.contains("gone")));
         report.nodes[1].1 = node_report("cluster_state:ok\r\ncluster_table_version:3\r\n");

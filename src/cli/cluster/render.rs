@@ -112,7 +112,7 @@ fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
             role(report, node).to_owned(),
             match node_report {
                 Ok(node_report) => node_state(&node_report.info),
-                Err(why) => why.clone(),
+                Err(why) => format!("{why:#}"),
             },
         ]);
     }
@@ -215,12 +215,12 @@ pub fn json(report: &ClusterReport) -> String {
     cluster.number("nodes_with_same_table", Some(report.nodes_with_same_table() as u64));
     cluster
         .list("nodes", report.nodes.iter().map(|(node, node_report)| node_json(report, node, node_report)));
-    cluster.list("restarting", report.restarting.iter().map(restart_json));
+    cluster.list("restarting", report.restarting.iter().map(|(node, progress)| restart_json(node, progress)));
     cluster.list("migrations", report.migrations().map(migration_json));
     cluster.finish() + "\n"
 }
 
-fn node_json(report: &ClusterReport, node: &NodeEntry, node_report: &Result<NodeReport, String>) -> String {
+fn node_json(report: &ClusterReport, node: &NodeEntry, node_report: &anyhow::Result<NodeReport>) -> String {
     let known = node_report.as_ref().ok();
     let field = |name: &str| known.and_then(|node_report| node_report.info.get(name)).map(String::as_str);
     let mut object = JsonObject::default();
@@ -239,11 +239,11 @@ fn node_json(report: &ClusterReport, node: &NodeEntry, node_report: &Result<Node
     object.number("version", field("cluster_table_version").and_then(|version| version.parse().ok()));
     object.text("state", field("cluster_state").unwrap_or_default());
     object.text("node_state", field("cluster_node_state").unwrap_or_default());
-    object.text("error", node_report.as_ref().err().map_or("", String::as_str));
+    object.text("error", &node_report.as_ref().err().map_or_else(String::new, |why| format!("{why:#}")));
     object.finish()
 }
 
-fn restart_json((node, progress): &(NodeEntry, String)) -> String {
+fn restart_json(node: &NodeEntry, progress: &str) -> String {
     let mut object = JsonObject::default();
     object.text("id", &node.id);
     object.text("address", &node.address);

@@ -9,6 +9,8 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::Duration;
 
+use anyhow::{Context, bail};
+
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
@@ -39,10 +41,10 @@ struct Export<'a> {
     report: Report<'a>,
 }
 
-pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> Result<String, String> {
-    let unwritable = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
-    let file = ReplacingFile::create(path, SavePace::Full).map_err(unwritable)?;
-    let writer = SnapshotWriter::begin(file, Rng::from_entropy().next_u64()).map_err(unwritable)?;
+pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> anyhow::Result<String> {
+    let unwritable = || format!("cannot write {}", path.display());
+    let file = ReplacingFile::create(path, SavePace::Full).with_context(unwritable)?;
+    let writer = SnapshotWriter::begin(file, Rng::from_entropy().next_u64()).with_context(unwritable)?;
     let mut export = Export {
         writer,
         records: RecordBuffer::default(),
@@ -61,18 +63,18 @@ pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> Res
         match SLOT_COUNT - export.slots.len() {
             0 => break,
             count if round == ROUNDS_MAX => {
-                return Err(format!("no node serves {count} slots; see `larder cluster status`"));
+                bail!("no node serves {count} slots; see `larder cluster status`");
             }
             _ => thread::sleep(ROUND_PAUSE),
         }
     }
-    let (file, bytes) = export.writer.finish(&mut export.records).map_err(unwritable)?;
-    file.commit().map_err(unwritable)?;
+    let (file, bytes) = export.writer.finish(&mut export.records).with_context(unwritable)?;
+    file.commit().with_context(unwritable)?;
     Ok(format!("exported {} keys ({}) to {}\n", export.records.keys, human_memory(bytes), path.display()))
 }
 
 impl Export<'_> {
-    fn add_node(&mut self, node: &ServerTarget) -> Result<(), String> {
+    fn add_node(&mut self, node: &ServerTarget) -> anyhow::Result<()> {
         let never = AtomicBool::new(false);
         let clock = Clock::system();
         let mut added = SlotSet::default();
@@ -96,14 +98,14 @@ impl Export<'_> {
                     }
                     _ => Ok(()),
                 };
-                written.map_err(|error| format!("cannot write the file: {error}"))?;
+                written.context("cannot write the file")?;
             }
             if timer.has_elapsed(clock.wall_ms()) {
                 (self.report)(&format!("{}: {} keys so far", node.endpoint, self.records.keys));
             }
             Ok(())
         });
-        copied.and_then(|copied| copied).map_err(|why| format!("{}: {why}", node.endpoint))?;
+        copied.and_then(|copied| copied).with_context(|| node.endpoint.to_string())?;
         self.slots = self.slots.union(&added);
         Ok(())
     }

@@ -10,6 +10,8 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
+use anyhow::{Context, anyhow};
+
 use super::{LiveImport, ProgressTimer, Report, verify};
 use crate::base::clock::Clock;
 use crate::client::connection::ServerConnection;
@@ -34,22 +36,22 @@ fn skipped_line(skipped: &SkippedKeys) -> String {
     if skipped.total() == 0 { String::new() } else { format!("skipped keys: {skipped}\n") }
 }
 
-pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) -> Result<String, String> {
-    let unreadable = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
+pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
+    let unreadable = || format!("cannot read {}", path.display());
     let open = || {
-        let file = File::open(path).map_err(|error| unreadable(&error))?;
-        BatchReader::open(file, ITEM_MAX_BYTES).map_err(|error| unreadable(&error))
+        let file = File::open(path).with_context(unreadable)?;
+        BatchReader::open(file, ITEM_MAX_BYTES).with_context(unreadable)
     };
     // No key of a damaged file may reach the target.
     let mut reader = open()?;
-    while reader.next_batch().map_err(|error| unreadable(&error))?.is_some() {}
+    while reader.next_batch().with_context(unreadable)?.is_some() {}
     let total_bytes = reader.position();
     let mut reader = open()?;
     let clock = Clock::system();
     let mut copier = Copier::new(NetworkTarget::open(server)?, None, true);
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
-    while let Some(batch) = reader.next_batch().map_err(|error| unreadable(&error))? {
+    while let Some(batch) = reader.next_batch().with_context(unreadable)? {
         keys += copier.copy_batch(&batch, clock.wall_ms())?;
         if timer.has_elapsed(clock.wall_ms()) {
             report(&format!("{} %: {keys} keys", reader.position() * 100 / total_bytes));
@@ -67,12 +69,12 @@ struct Source {
 
 impl Source {
     /// The end of the source's replication stream.
-    fn offset(&self) -> Result<u64, String> {
+    fn offset(&self) -> anyhow::Result<u64> {
         let fields = ServerConnection::open(&self.server)?.call_fields(&["INFO", "replication"])?;
         fields
             .get("master_repl_offset")
             .and_then(|offset| offset.parse().ok())
-            .ok_or_else(|| "the source has no replication offset".to_owned())
+            .context("the source has no replication offset")
     }
 
     /// Bytes of changes that the target lacks; `None` while the stream is not followed.
@@ -81,16 +83,16 @@ impl Source {
         Some(self.offset().ok()?.saturating_sub(self.progress.offset.load(Ordering::Acquire)))
     }
 
-    fn call(&self, words: &[&str]) -> Result<(), String> {
+    fn call(&self, words: &[&str]) -> anyhow::Result<()> {
         ServerConnection::open(&self.server)?.call(words).map(drop)
     }
 }
 
 /// The numbers of checked keys and the skipped keys of one source.
-type Outcome = Result<(usize, SkippedKeys), String>;
+type Outcome = anyhow::Result<(usize, SkippedKeys)>;
 
 impl LiveImport {
-    pub(super) fn run(&self, server: &ServerTarget, report: Report<'_>) -> Result<String, String> {
+    pub(super) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
         let source = |server| Source { server, progress: ImportProgress::default() };
         let sources: Vec<Source> =
             Topology::discover(&self.seeds)?.primaries.into_iter().map(source).collect();
@@ -109,14 +111,16 @@ impl LiveImport {
             }
             let outcomes = threads
                 .into_iter()
-                .map(|thread| thread.join().unwrap_or_else(|_| Err("the import has crashed".to_owned())));
+                .map(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("the import has crashed"))));
             (cut_over, outcomes.collect::<Vec<Outcome>>())
         });
         let has_paused = cut_over.is_some() && self.pause_seconds > 0;
         self.summary(&sources, cut_over.unwrap_or(Ok(())), outcomes).inspect_err(|_| {
             // The source stays in use. Its pause also ends without this.
-            for source in sources.iter().filter(|_| has_paused) {
-                let _ = source.call(&["CLIENT", "UNPAUSE"]);
+            if has_paused {
+                for source in &sources {
+                    let _ = source.call(&["CLIENT", "UNPAUSE"]);
+                }
             }
         })
     }
@@ -180,25 +184,27 @@ impl LiveImport {
     }
 
     /// Pauses the writes of all sources, and tells each thread where its stream ends.
-    fn cut_over(&self, sources: &[Source], report: Report<'_>) -> Result<(), String> {
+    fn cut_over(&self, sources: &[Source], report: Report<'_>) -> anyhow::Result<()> {
         report("cutting over");
         for source in sources.iter().filter(|_| self.pause_seconds > 0) {
             let paused = source.call(&["CLIENT", "PAUSE", &(self.pause_seconds * 1000).to_string(), "WRITE"]);
             paused.map_err(|why| {
-                format!("cannot pause the source: {why}; stop its writers, and import with --pause 0")
+                anyhow!("cannot pause the source: {why:#}; stop its writers, and import with --pause 0")
             })?;
         }
-        sources.iter().try_for_each(|source| {
-            source.offset().map(|offset| *source.progress.last_offset.lock() = Some(offset))
-        })
+        for source in sources {
+            let offset = source.offset()?;
+            *source.progress.last_offset.lock() = Some(offset);
+        }
+        Ok(())
     }
 
     fn summary(
         &self,
         sources: &[Source],
-        cut_over: Result<(), String>,
+        cut_over: anyhow::Result<()>,
         outcomes: Vec<Outcome>,
-    ) -> Result<String, String> {
+    ) -> anyhow::Result<String> {
         let mut checked = 0;
         let mut skipped = SkippedKeys::default();
         for outcome in outcomes {

@@ -13,7 +13,8 @@ mod verify;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use anyhow::Context;
+use clap::{Args, value_parser};
 
 use crate::client::endpoint::ServerTarget;
 
@@ -47,55 +48,45 @@ pub struct LiveImport {
     pause_seconds: u64,
 }
 
-/// The subcommands, without the flags that name the server.
-pub fn commands() -> [Command; 3] {
-    let source = "An RDB file, or redis://user:password@host:port of a server or of nodes of a cluster; rediss:// for TLS. \
-                  A final /N copies only database N, into database 0";
-    let import = Command::new("import")
-        .about("Copy the keys of a Redis or Valkey and follow its changes, or load an RDB file")
-        .arg(Arg::new("SOURCE").required(true).num_args(1..).help(source))
-        .arg(Arg::new("cut-over").long("cut-over").action(ArgAction::SetTrue).help("Cut over as soon as the target has caught up, without waiting for Enter"))
-        .arg(Arg::new("pause").long("pause").value_name("SECONDS").value_parser(value_parser!(u64).range(0..=86_400)).default_value("60").help("Time for which the source accepts no writes at the cut-over; 0 if its writers are stopped"));
-    let file = Arg::new("OUTPUT")
-        .value_name("FILE")
-        .required(true)
-        .value_parser(value_parser!(PathBuf))
-        .help("The file to write");
-    [
-        import,
-        Command::new("export")
-            .about("Write the keys of a server or of a whole cluster to one RDB file")
-            .arg(file),
-        Command::new("upgrade").about("Replace a running server by the installed program, and keep its keys"),
-    ]
+/// The arguments of `larder import`. The comments on fields are the help texts.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// An RDB file, or redis://user:password@host:port of a server or of nodes of a cluster; rediss:// for TLS.
+    /// A final /N copies only database N, into database 0
+    #[arg(value_name = "SOURCE", required = true)]
+    sources: Vec<String>,
+    /// Cut over as soon as the target has caught up, without waiting for Enter
+    #[arg(long)]
+    cut_over: bool,
+    /// Time for which the source accepts no writes at the cut-over; 0 if its writers are stopped
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    #[arg(value_parser = value_parser!(u64).range(0..=86_400))]
+    pause: u64,
 }
 
 impl Transfer {
-    /// Reads the arguments of the subcommand `name`.
+    /// The import that the arguments describe.
     ///
     /// # Errors
     /// A source is invalid.
-    pub fn parse(name: &str, matches: &ArgMatches) -> Result<Self, String> {
-        if name != "import" {
-            let output = matches.try_get_one::<PathBuf>("OUTPUT").ok().flatten();
-            return Ok(output.cloned().map_or(Self::Upgrade, Self::Export));
-        }
-        let sources: Vec<&String> = matches.get_many("SOURCE").into_iter().flatten().collect();
-        if let [path] = sources[..]
+    pub fn import(args: &ImportArgs) -> anyhow::Result<Self> {
+        if let [path] = &args.sources[..]
             && !path.contains("://")
         {
             return Ok(Self::ImportFile(path.into()));
         }
-        let urls = sources
-            .iter()
-            .map(|url| ServerTarget::from_url(url, STEP_TIMEOUT).map_err(|why| format!("import: {why}")));
-        let (seeds, dbs): (Vec<_>, Vec<_>) = urls.collect::<Result<_, _>>()?;
-        let pause_seconds = matches.get_one("pause").copied().unwrap_or(0);
+        let mut seeds = Vec::new();
+        let mut only_db = None;
+        for url in &args.sources {
+            let (seed, db) = ServerTarget::from_url(url, STEP_TIMEOUT).context("import")?;
+            seeds.push(seed);
+            only_db = only_db.or(db);
+        }
         Ok(Self::ImportLive(LiveImport {
             seeds,
-            only_db: dbs.into_iter().flatten().next(),
-            cuts_over: matches.get_flag("cut-over"),
-            pause_seconds,
+            only_db,
+            cuts_over: args.cut_over,
+            pause_seconds: args.pause,
         }))
     }
 
@@ -103,7 +94,7 @@ impl Transfer {
     ///
     /// # Errors
     /// One line for the user.
-    pub fn run(&self, server: &ServerTarget, report: Report<'_>) -> Result<String, String> {
+    pub fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
         let server = &ServerTarget { timeout: STEP_TIMEOUT, ..server.clone() };
         match self {
             Self::ImportFile(path) => import::from_file(path, server, report),

@@ -3,6 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
+use anyhow::bail;
+
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::client::connection::{Fields, ServerConnection};
@@ -14,7 +16,7 @@ const SILENCE_MAX_MS: u64 = 600_000;
 /// Longest time in which its port may be closed.
 const CLOSED_MAX_MS: u64 = 60_000;
 
-pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> Result<String, String> {
+pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
     let info = |link: &mut ServerConnection| link.call_fields(&["INFO", "server", "persistence"]);
     let field = |fields: &Fields, name: &str| fields.get(name).cloned().unwrap_or_default();
     let mut link = ServerConnection::open(server)?;
@@ -30,11 +32,11 @@ pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> Result<String, S
         let fields = match ServerConnection::open(&patient).and_then(|mut link| info(&mut link)) {
             Ok(fields) => fields,
             Err(_) if clock.wall_ms() < answered_ms + CLOSED_MAX_MS => continue,
-            Err(why) => return Err(format!("the server has not come back: {why}; see its log")),
+            Err(why) => bail!("the server has not come back: {why:#}; see its log"),
         };
         answered_ms = clock.wall_ms();
         if let Some(reason) = fields.get("upgrade_error") {
-            return Err(format!("no upgrade: {reason}"));
+            bail!("no upgrade: {reason}");
         }
         if let Some(plan) = fields.get("upgrade_plan").filter(|_| !has_plan) {
             has_plan = true;

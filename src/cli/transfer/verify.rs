@@ -3,13 +3,14 @@
 use crate::base::clock::Clock;
 use crate::base::slot::slot_of;
 use crate::client::endpoint::ServerTarget;
-use crate::persistence::redis::follow::copier::{Copier, DbKey};
+use crate::persistence::redis::follow::copier::Copier;
 use crate::persistence::redis::follow::network::NetworkTarget;
 use crate::persistence::redis::follow::source::{FetchedValue, KeyReader, fetched_value};
 use crate::persistence::redis::follow::target::{ImportTarget, Request};
 use crate::resp::args::OwnedArgs;
 use crate::store::value::digest::of_value;
 use crate::store::value::{Thresholds, rdb};
+use anyhow::bail;
 
 /// Keys that expire within this time are left out, because the two servers are not read at the same moment.
 const EXPIRING_MS: u64 = 2_000;
@@ -21,7 +22,7 @@ const EXPIRING_MS: u64 = 2_000;
 pub(super) fn compare_sample(
     source: &ServerTarget,
     copier: &mut Copier<NetworkTarget>,
-) -> Result<usize, String> {
+) -> anyhow::Result<usize> {
     let address = || source.clone();
     let mut reader = KeyReader::new(&address);
     let clock = Clock::system();
@@ -30,7 +31,7 @@ pub(super) fn compare_sample(
     sample.sort_unstable();
     sample.dedup();
     for key in sample {
-        let copy = read_copy(copier, &key)?;
+        let copy = read_copy(copier, key.0, &key.1)?;
         let original = reader.fetch(std::slice::from_ref(&key))?.pop().flatten();
         let is_expiring = |value: &FetchedValue| {
             value.as_ref().is_some_and(|(_, ttl_ms)| (1..EXPIRING_MS).contains(ttl_ms))
@@ -48,17 +49,15 @@ pub(super) fn compare_sample(
         }
         if digest(&copy) != digest(&original) {
             let name = key.1.escape_ascii();
-            return Err(format!(
-                "the key '{name}' differs between source and target: did a client write to one of them?"
-            ));
+            bail!("the key '{name}' differs between source and target: did a client write to one of them?");
         }
         equal += 1;
     }
     Ok(equal)
 }
 
-fn read_copy(copier: &mut Copier<NetworkTarget>, (db, key): &DbKey) -> Result<FetchedValue, String> {
-    let db = copier.target_db(*db).unwrap_or(0);
+fn read_copy(copier: &mut Copier<NetworkTarget>, db: u64, key: &[u8]) -> anyhow::Result<FetchedValue> {
+    let db = copier.target_db(db).unwrap_or(0);
     let slot = Some(slot_of(key));
     let request = |name: &[u8]| Request {
         db,

@@ -524,13 +524,14 @@ impl Bootstrap {
         let all_seeds = seeds.len() + view.unresolved_names;
         if !may_bootstrap(
             &promised,
-            (&seeds, all_seeds),
+            &seeds,
+            all_seeds,
             expected_nodes,
             waited_ms >= self.config.missing_nodes_timeout_ms,
         ) {
             return;
         }
-        let all_present = are_all_present(&promised, (&seeds, all_seeds), expected_nodes);
+        let all_present = are_all_present(&promised, &seeds, all_seeds, expected_nodes);
         // This node comes first, because it has the Raft log. Seeds follow, because every other proposer would
         // need their promise.
         let mut voters = promised.clone();
@@ -549,7 +550,8 @@ impl Bootstrap {
 /// durable. `seeds` are the resolved ones, and `all_seeds` counts the unresolved names, too.
 fn may_bootstrap(
     promised: &[(NodeId, SocketAddr, bool)],
-    (seeds, all_seeds): (&BTreeSet<SocketAddr>, usize),
+    seeds: &BTreeSet<SocketAddr>,
+    all_seeds: usize,
     expected_nodes: usize,
     timed_out: bool,
 ) -> bool {
@@ -557,14 +559,15 @@ fn may_bootstrap(
     let durable_seeds = seeds_among(durable_promises.clone(), seeds);
     let majority = |of: usize| of / 2 + 1;
     let needed = if timed_out { majority(expected_nodes) } else { expected_nodes };
-    are_all_present(promised, (seeds, all_seeds), expected_nodes)
+    are_all_present(promised, seeds, all_seeds, expected_nodes)
         || (durable_promises.count() >= needed && durable_seeds >= majority(all_seeds))
 }
 
 /// Whether all expected nodes and all seeds have promised.
 fn are_all_present(
     promised: &[(NodeId, SocketAddr, bool)],
-    (seeds, all_seeds): (&BTreeSet<SocketAddr>, usize),
+    seeds: &BTreeSet<SocketAddr>,
+    all_seeds: usize,
     expected_nodes: usize,
 ) -> bool {
     promised.len() >= expected_nodes && seeds_among(promised.iter(), seeds) == all_seeds

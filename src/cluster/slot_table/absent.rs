@@ -11,8 +11,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::entries::SlotEntry;
+use super::validate::InvalidTable;
 use super::{ChangeError, Member, SlotTable};
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::placement::Candidate;
 
 /// Removed processes whose copies the table remembers. The oldest are dropped first. Each takes up to 45 bytes
@@ -28,6 +29,13 @@ pub struct AbsentMember {
     pub removed_at: u64,
     /// Time for which its replicas are not replaced, because it has announced a restart; 0 after a failure.
     pub grace_ms: u32,
+}
+
+impl AbsentMember {
+    /// The process that was removed.
+    pub fn process(&self) -> NodeProcess {
+        NodeProcess { id: self.id, incarnation: self.incarnation }
+    }
 }
 
 /// Copy of a range of slots at an absent member.
@@ -127,14 +135,16 @@ impl SlotTable {
         Ok(())
     }
 
-    pub(super) fn validate_absent(&self) -> Result<(), String> {
+    pub(super) fn validate_absent(&self) -> Result<(), InvalidTable> {
         let is_ascending = self.absent.is_sorted_by(|a, b| a.removed_at < b.removed_at);
         if !is_ascending || self.absent.len() > ABSENT_MAX {
-            return Err("the absent members are not sorted, or there are too many".to_owned());
+            return Err(InvalidTable("the absent members are not sorted, or there are too many".to_owned()));
         }
         let mut copies = self.ranges.iter().filter_map(|range| range.old_copy);
         match copies.find(|copy| self.holder(*copy).is_none()) {
-            Some(copy) => Err(format!("no absent member was removed at version {}", copy.removed_at)),
+            Some(copy) => {
+                Err(InvalidTable(format!("no absent member was removed at version {}", copy.removed_at)))
+            }
             None => Ok(()),
         }
     }

@@ -13,9 +13,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::entries::SlotEntry;
+use super::validate::InvalidTable;
 use super::{ChangeError, Member, SlotRange, SlotTable, TableChange};
 use crate::base::limits::REPLICAS_MAX;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::placement::NO_OWNER;
 use crate::cluster::slot_set::SlotSet;
 
@@ -31,6 +32,13 @@ pub struct ReplicaChange {
     pub joins: bool,
     /// First and last slots of ascending ranges.
     pub slots: Vec<(u16, u16)>,
+}
+
+impl ReplicaChange {
+    /// The process that joins or leaves.
+    pub fn process(&self) -> NodeProcess {
+        NodeProcess { id: self.replica, incarnation: self.replica_incarnation }
+    }
 }
 
 impl SlotTable {
@@ -69,9 +77,11 @@ impl SlotTable {
     /// Change by which the processes in `silent`, which may be dead, leave the in-sync members of a dead
     /// primary's slots. Otherwise one of them could take a slot over although another replica is alive. If all
     /// replicas of a slot are silent, they stay.
-    pub fn silent_replicas(&self, primary: (NodeId, u64), silent: &[(NodeId, u64)]) -> Option<TableChange> {
-        let silent: Vec<&Member> =
-            silent.iter().filter_map(|(id, incarnation)| self.current_member(*id, *incarnation)).collect();
+    pub fn silent_replicas(&self, primary: NodeProcess, silent: &[NodeProcess]) -> Option<TableChange> {
+        let silent: Vec<&Member> = silent
+            .iter()
+            .filter_map(|process| self.current_member(process.id, process.incarnation))
+            .collect();
         let is_silent =
             |index: u16| self.members.get(usize::from(index)).is_none_or(|member| silent.contains(&member));
         let removal = |replica: &&Member| {
@@ -79,14 +89,14 @@ impl SlotTable {
             let is_affected = |range: &&SlotRange| {
                 range.in_sync.contains(&index) && !range.in_sync.iter().all(|other| is_silent(*other))
             };
-            let affected = self.owned_ranges(primary.0).filter(is_affected);
+            let affected = self.owned_ranges(primary.id).filter(is_affected);
             let slots: Vec<(u16, u16)> = affected.map(|range| (range.start, range.end)).collect();
             let replica_incarnation = replica.incarnation;
             let replica = replica.id;
             (!slots.is_empty()).then_some(ReplicaChange { replica, replica_incarnation, joins: false, slots })
         };
         let changes: Vec<ReplicaChange> = silent.iter().filter_map(removal).collect();
-        let (id, incarnation) = primary;
+        let NodeProcess { id, incarnation } = primary;
         // A replica may leave whatever was decided since.
         (!changes.is_empty()).then_some(TableChange::SetInSync { id, incarnation, changes, known: u64::MAX })
     }
@@ -100,17 +110,17 @@ impl SlotTable {
         Ok(())
     }
 
-    /// Executes [`SetInSync`](super::TableChange::SetInSync) for a primary, given by id and incarnation.
+    /// Executes [`SetInSync`](super::TableChange::SetInSync) for a primary.
     pub(super) fn set_in_sync(
         &mut self,
-        primary: (NodeId, u64),
+        primary: NodeProcess,
         changes: &[ReplicaChange],
         known: u64,
     ) -> Result<(), ChangeError> {
         for change in changes {
             check_ranges(&change.slots, self.unit_count())?;
         }
-        let owner = self.current_index(primary.0, primary.1)?;
+        let owner = self.current_index(primary.id, primary.incarnation)?;
         let decided_at = self.version + 1;
         let mut result = Err(ChangeError::NoChange);
         for ReplicaChange { replica, replica_incarnation, joins, slots } in changes {
@@ -136,16 +146,16 @@ impl SlotTable {
         result
     }
 
-    /// Executes [`HandOver`](super::TableChange::HandOver) for a primary, given by id and incarnation.
+    /// Executes [`HandOver`](super::TableChange::HandOver) for a primary.
     pub(super) fn hand_over(
         &mut self,
-        primary: (NodeId, u64),
+        primary: NodeProcess,
         slots: &[(u16, u16, NodeId)],
         known: u64,
     ) -> Result<(), ChangeError> {
         let parts: Vec<(u16, u16)> = slots.iter().map(|(start, end, _)| (*start, *end)).collect();
         check_ranges(&parts, self.unit_count())?;
-        let owner = self.current_index(primary.0, primary.1)? as u16;
+        let owner = self.current_index(primary.id, primary.incarnation)? as u16;
         let targets: Vec<Option<usize>> = slots.iter().map(|(.., target)| self.index_of(*target)).collect();
         let change = |part: usize, range: &mut SlotRange| {
             let is_target = |index: &&u16| Some(usize::from(**index)) == targets[part];
@@ -182,9 +192,9 @@ impl SlotTable {
         }
     }
 
-    pub(super) fn validate_in_sync(&self) -> Result<(), String> {
+    pub(super) fn validate_in_sync(&self) -> Result<(), InvalidTable> {
         if usize::from(self.replicas) > REPLICAS_MAX {
-            return Err("there are too many replicas".to_owned());
+            return Err(InvalidTable("there are too many replicas".to_owned()));
         }
         let is_valid = |range: &SlotRange| {
             let members = range.in_sync.iter().take_while(|index| usize::from(**index) < self.members.len());
@@ -195,9 +205,10 @@ impl SlotTable {
                 && (range.owner != NO_OWNER || count == 0)
         };
         match self.ranges.iter().find(|range| !is_valid(range)) {
-            Some(range) => {
-                Err(format!("the in-sync members of slots {}-{} are invalid", range.start, range.end))
-            }
+            Some(range) => Err(InvalidTable(format!(
+                "the in-sync members of slots {}-{} are invalid",
+                range.start, range.end
+            ))),
             None => Ok(()),
         }
     }
@@ -234,7 +245,7 @@ mod tests {
 
     use super::{NO_REPLICAS, ReplicaChange, SlotSet};
     use crate::base::slot::SLOT_COUNT;
-    use crate::cluster::id::{ClusterId, NodeId};
+    use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
     use crate::cluster::migration_backoff::MigrationBackoff;
     use crate::cluster::placement::NO_OWNER;
     use crate::cluster::rebalance::{misplaced, plan};
@@ -351,17 +362,17 @@ mod tests {
     fn no_silent_replica_takes_over_while_another_is_alive() {
         let mut table = replicated(4, 2);
         let before = table.version;
-        let [first, second] = [0, 1].map(|number| (member(number).id, 1));
+        let [first, second] = [0, 1].map(|number| member(number).process());
         let removal = table.silent_replicas(first, &[first, second]).expect("a silent replica");
         table.apply(&removal).expect("a replica that leaves");
-        for (id, incarnation) in [first, second] {
+        for NodeProcess { id, incarnation } in [first, second] {
             table.apply(&TableChange::Leave { id, incarnation }).expect("a member");
         }
         let is_lost = |range: &SlotRange| range.epoch > before && range.continues == 0;
         assert!(!table.ranges.iter().any(is_lost), "one replica of each slot is alive");
 
         let table = replicated(3, 2);
-        let all = [0, 1, 2].map(|number| (member(number).id, 1));
+        let all = [0, 1, 2].map(|number| member(number).process());
         assert!(table.silent_replicas(first, &all).is_none(), "one of them may be alive");
     }
 
@@ -547,12 +558,9 @@ mod tests {
         assert_eq!(postcard::from_bytes::<SlotTable>(&encoded).expect("decodes"), table);
     }
 
-    type Process = (NodeId, u64);
-
     /// Owner and in-sync members of a slot.
-    fn copies(table: &SlotTable, slot: u16) -> (Option<Process>, BTreeSet<Process>) {
-        let process = |member: &Member| (member.id, member.incarnation);
-        (table.owner(slot).map(process), table.in_sync(slot).map(process).collect())
+    fn copies(table: &SlotTable, slot: u16) -> (Option<NodeProcess>, BTreeSet<NodeProcess>) {
+        (table.owner(slot).map(Member::process), table.in_sync(slot).map(Member::process).collect())
     }
 
     /// Checks one slot after a change. `known` is the version that a proposal names.
@@ -569,10 +577,11 @@ mod tests {
         if old_owner == owner {
             return;
         }
-        let stays = |process: &Process| known.is_some() && Some(*process) != owner;
+        let stays = |process: &NodeProcess| known.is_some() && Some(*process) != owner;
         let expected = old_in_sync.iter().copied().chain(old_owner).filter(stays).collect();
         assert_eq!(in_sync, expected, "slot {slot}: only a hand-over keeps the other copies");
-        let is_alive = |(id, incarnation): &Process| table.current_member(*id, *incarnation).is_some();
+        let is_alive =
+            |process: &NodeProcess| table.current_member(process.id, process.incarnation).is_some();
         if old_in_sync.iter().any(is_alive) {
             assert!(owner.is_some_and(|owner| old_in_sync.contains(&owner)), "slot {slot}");
             assert_eq!(new.continues, old.epoch, "slot {slot}");

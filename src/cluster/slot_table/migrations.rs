@@ -1,6 +1,7 @@
 //! Migrations in the slot table: their start, commit and cancellation.
 
 use super::entries::SlotEntry;
+use super::validate::InvalidTable;
 use super::{ChangeError, MembershipState, SlotMigration, SlotRange, SlotTable};
 use crate::base::limits::MIGRATIONS_MAX;
 use crate::cluster::id::NodeId;
@@ -94,9 +95,9 @@ impl SlotTable {
         self.migrations.retain(|migration| migration.source != id && migration.target != id);
     }
 
-    pub(super) fn validate_migrations(&self) -> Result<(), String> {
+    pub(super) fn validate_migrations(&self) -> Result<(), InvalidTable> {
         if self.migrations.len() > MIGRATIONS_MAX {
-            return Err("there are too many migrations".to_owned());
+            return Err(InvalidTable("there are too many migrations".to_owned()));
         }
         let mut moving = vec![false; self.unit_count()];
         for migration in &self.migrations {
@@ -105,14 +106,17 @@ impl SlotTable {
                 let twice =
                     moving.get_mut(slot as usize).is_none_or(|moving| std::mem::replace(moving, true));
                 if !owned || twice {
-                    return Err(format!(
+                    return Err(InvalidTable(format!(
                         "the source of migration {} does not own slot {slot}, or the slot migrates twice",
                         migration.id
-                    ));
+                    )));
                 }
             }
             if self.current_member(migration.target, migration.target_incarnation).is_none() {
-                return Err(format!("the target of migration {} is not a member", migration.id));
+                return Err(InvalidTable(format!(
+                    "the target of migration {} is not a member",
+                    migration.id
+                )));
             }
         }
         Ok(())

@@ -22,17 +22,16 @@ mod migrations;
 pub mod replica_plan;
 mod restart;
 pub mod settings;
+pub mod validate;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
-use super::id::{ClusterId, NodeId};
+use super::id::{ClusterId, NodeId, NodeProcess};
 use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
-use crate::base::slot::SLOT_COUNT;
 use crate::cluster::placement::{self, Candidate, NO_OWNER};
 use crate::cluster::slot_set::SlotSet;
 use absent::{AbsentMember, OldCopy};
@@ -116,6 +115,11 @@ pub struct Member {
 }
 
 impl Member {
+    /// The process of the node that is the member.
+    pub fn process(&self) -> NodeProcess {
+        NodeProcess { id: self.id, incarnation: self.incarnation }
+    }
+
     /// Duration of its leases, in ns.
     pub fn lease_ns(&self) -> u64 {
         u64::from(self.lease_ms) * 1_000_000
@@ -255,43 +259,36 @@ pub enum TableChange {
 }
 
 /// Reason why a change was refused. The table is unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ChangeError {
+    #[error("the cluster exists already")]
     AlreadyBootstrapped,
+    #[error("the slot table already has this state")]
     NoChange,
     /// The node is no member, or a later process has replaced this one.
+    #[error("the node is not a member, or was restarted")]
     Stale,
+    #[error("the cluster has its maximum number of nodes")]
     TooManyNodes,
+    #[error("too many slot migrations are running")]
     TooManyMigrations,
     /// The slots do not belong to the source or are migrating, or the target is draining.
+    #[error("the slots cannot be migrated between these nodes")]
     NotMigratable,
     /// The migration has ended, or never existed.
+    #[error("the slot migration has ended")]
     UnknownMigration,
     /// The ranges of slots are not ascending.
+    #[error("the slot ranges are not ascending")]
     InvalidSlots,
     /// The table has changed since the proposal was made.
+    #[error("the slot table has changed")]
     Outdated,
     /// No other member can take the slots, or the change would end the old copy of another member.
+    #[error("no other node is active, or this one stands in for an absent node")]
     Indispensable,
+    #[error("the settings of this kind would exceed 64 KB")]
     SettingsTooLarge,
-}
-
-impl fmt::Display for ChangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::AlreadyBootstrapped => "the cluster exists already",
-            Self::NoChange => "the slot table already has this state",
-            Self::Stale => "the node is not a member, or was restarted",
-            Self::TooManyNodes => "the cluster has its maximum number of nodes",
-            Self::TooManyMigrations => "too many slot migrations are running",
-            Self::NotMigratable => "the slots cannot be migrated between these nodes",
-            Self::UnknownMigration => "the slot migration has ended",
-            Self::InvalidSlots => "the slot ranges are not ascending",
-            Self::SettingsTooLarge => "the settings of this kind would exceed 64 KB",
-            Self::Outdated => "the slot table has changed",
-            Self::Indispensable => "no other node is active, or this one stands in for an absent node",
-        })
-    }
 }
 
 /// Version of a slot table across recoveries. Later tables compare greater.
@@ -357,13 +354,13 @@ impl SlotTable {
             TableChange::ForgetAbsent { removed_at } => self.forget_absent(*removed_at)?,
             TableChange::SetReplicas(replicas) => self.set_replicas(*replicas)?,
             TableChange::SetInSync { id, incarnation, changes, known } => {
-                self.set_in_sync((*id, *incarnation), changes, *known)?
+                self.set_in_sync(NodeProcess { id: *id, incarnation: *incarnation }, changes, *known)?
             }
             TableChange::HandOver { id, incarnation, slots, known } => {
-                self.hand_over((*id, *incarnation), slots, *known)?
+                self.hand_over(NodeProcess { id: *id, incarnation: *incarnation }, slots, *known)?
             }
             TableChange::Restart { id, incarnation, grace_ms, known } => {
-                self.restart((*id, *incarnation), *grace_ms, *known)?
+                self.restart(NodeProcess { id: *id, incarnation: *incarnation }, *grace_ms, *known)?
             }
             TableChange::Resume { member, predecessor } => self.resume(member, *predecessor)?,
             TableChange::SetUsers(changes) => self.users.apply(changes, self.version + 1)?,
@@ -489,39 +486,6 @@ impl SlotTable {
     /// FNV-1a hash of the encoded table, to compare the tables of two nodes.
     pub fn digest(&self) -> u64 {
         fnv1a(&postcard::to_allocvec(self).unwrap_or_default())
-    }
-
-    /// Checks the invariants of the module documentation.
-    ///
-    /// # Errors
-    /// Describes the first violation.
-    pub fn validate(&self) -> Result<(), String> {
-        self.validate_units(SLOT_COUNT)
-    }
-
-    fn validate_units(&self, units: usize) -> Result<(), String> {
-        if !self.members.is_sorted_by(|a, b| a.id < b.id) || self.members.len() > CLUSTER_NODES_MAX {
-            return Err("the members are not sorted by id, or there are too many".to_owned());
-        }
-        let mut next = 0usize;
-        for range in &self.ranges {
-            if range.start as usize != next || range.end < range.start || range.end as usize >= units {
-                return Err(format!("the slot range {}-{} should start at {next}", range.start, range.end));
-            }
-            if range.owner != NO_OWNER && range.owner as usize >= self.members.len() {
-                return Err(format!(
-                    "the owner of the slot range {}-{} is not a member",
-                    range.start, range.end
-                ));
-            }
-            next = range.end as usize + 1;
-        }
-        if next != units && !self.ranges.is_empty() {
-            return Err(format!("the slots from {next} on are missing"));
-        }
-        self.validate_absent()?;
-        self.validate_in_sync()?;
-        self.validate_migrations()
     }
 
     fn bootstrap(&mut self, cluster: ClusterId, members: &[Member], replicas: u8) -> Result<(), ChangeError> {

@@ -9,7 +9,7 @@ use super::absent::AbsentMember;
 use super::in_sync::NO_REPLICAS;
 use super::{ChangeError, Member, SlotTable};
 use crate::base::limits::CLUSTER_NODES_MAX;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 
 impl SlotTable {
     /// The nodes that have announced a restart and have not returned yet.
@@ -46,7 +46,7 @@ impl SlotTable {
     /// again, so any other change voids it.
     pub(super) fn restart(
         &mut self,
-        (id, incarnation): (NodeId, u64),
+        NodeProcess { id, incarnation }: NodeProcess,
         grace_ms: u32,
         known: u64,
     ) -> Result<(), ChangeError> {

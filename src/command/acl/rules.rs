@@ -16,14 +16,19 @@ const TOO_MANY: &str = "The user has too many rules";
 const INVALID_HASH: &str =
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
 
+/// An invalid user or rule, or an unusable file of users. The text is for the client or the operator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct AclError(pub String);
+
 /// Checks the name of a new user.
 ///
 /// # Errors
 /// The name would not survive in a file or in CLIENT LIST.
-pub fn user_name(name: &[u8]) -> Result<&str, String> {
+pub fn user_name(name: &[u8]) -> Result<&str, AclError> {
     let is_valid = |name: &&str| (1..=NAME_MAX_BYTES).contains(&name.len()) && is_word(name);
     let name = std::str::from_utf8(name).ok().filter(is_valid);
-    name.ok_or_else(|| "Usernames can't contain spaces or null characters".to_owned())
+    name.ok_or_else(|| AclError("Usernames can't contain spaces or null characters".to_owned()))
 }
 
 fn is_word(text: &str) -> bool {
@@ -39,13 +44,13 @@ pub fn apply<'a>(
     before: Option<&User>,
     words: impl Iterator<Item = &'a [u8]>,
     initial: InitialChannels,
-) -> Result<User, String> {
+) -> Result<User, AclError> {
     let mut user = before.cloned().unwrap_or_else(|| new_user(name.to_owned(), initial));
     for rule in join_selectors(words)? {
         let is_password = matches!(rule.first(), Some(b'>' | b'<'));
         let shown = || String::from_utf8_lossy(if is_password { &rule[..1] } else { &rule }).into_owned();
         apply_to_user(&mut user, &rule, initial)
-            .map_err(|why| format!("Error in ACL SETUSER modifier '{}': {why}", shown()))?;
+            .map_err(|why| AclError(format!("Error in ACL SETUSER modifier '{}': {why}", shown())))?;
     }
     Ok(user)
 }
@@ -54,7 +59,7 @@ pub fn apply<'a>(
 ///
 /// # Errors
 /// As for [`apply`].
-pub fn parse(name: &str, rules: &str, initial: InitialChannels) -> Result<User, String> {
+pub fn parse(name: &str, rules: &str, initial: InitialChannels) -> Result<User, AclError> {
     apply(name, None, rules.split_whitespace().map(str::as_bytes), initial)
 }
 
@@ -68,12 +73,12 @@ fn new_selector(initial: InitialChannels) -> Selector {
 }
 
 /// Joins the words of each selector to one rule.
-fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, String> {
+fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u8>>, AclError> {
     let mut rules = Vec::<Vec<u8>>::new();
     let mut is_open = false;
     for (count, word) in words.enumerate() {
         if count == RULES_MAX {
-            return Err(TOO_MANY.to_owned());
+            return Err(AclError(TOO_MANY.to_owned()));
         }
         match rules.last_mut().filter(|_| is_open) {
             Some(selector) => selector.extend(b" ".iter().chain(word)),
@@ -82,10 +87,10 @@ fn join_selectors<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<Vec<u
         is_open = (is_open || word.starts_with(b"(")) && !word.ends_with(b")");
     }
     match rules.last().filter(|_| is_open).and_then(|selector| selector.split(|byte| *byte == b' ').next()) {
-        Some(start) => Err(format!(
+        Some(start) => Err(AclError(format!(
             "Unmatched parenthesis in acl selector starting at '{}'.",
             String::from_utf8_lossy(start)
-        )),
+        ))),
         None => Ok(rules),
     }
 }

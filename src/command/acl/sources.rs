@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tracing::{error, warn};
 
 use crate::cluster::slot_table::settings::AgreedSettings;
-use crate::command::acl::rules;
+use crate::command::acl::rules::{self, AclError};
 use crate::config::choices::InitialChannels;
 use crate::config::file;
 use crate::hub::Hub;
@@ -33,7 +33,7 @@ pub fn parse_file(text: &str, initial: InitialChannels) -> Result<UserMap, (usiz
         };
         let user =
             rules::user_name(name.as_bytes()).and_then(|name| rules::parse(name, &words.join(" "), initial));
-        if users.insert(name.to_owned(), Arc::new(user.map_err(|why| (number, why))?)).is_some() {
+        if users.insert(name.to_owned(), Arc::new(user.map_err(|AclError(why)| (number, why))?)).is_some() {
             return Err((number, format!("Duplicate user '{name}' found")));
         }
     }
@@ -44,18 +44,18 @@ pub fn parse_file(text: &str, initial: InitialChannels) -> Result<UserMap, (usiz
 ///
 /// # Errors
 /// One line with the place of the mistake. The users are unchanged.
-pub fn load_file(hub: &Hub, path: &str, caller: u64) -> Result<(), String> {
-    let text = file::contents(Path::new(path))?;
-    set_local(hub, &text, caller).map_err(|(line, why)| format!("{path}:{line}: {why}"))
+pub fn load_file(hub: &Hub, path: &str, caller: u64) -> Result<(), AclError> {
+    let text = file::contents(Path::new(path)).map_err(|error| AclError(error.0))?;
+    set_local(hub, &text, caller).map_err(|(line, why)| AclError(format!("{path}:{line}: {why}")))
 }
 
 /// As [`load_file`], for the lines of the parameter `user`.
 ///
 /// # Errors
 /// One line with the place of the mistake.
-pub fn load_lines(hub: &Hub, lines: &[String]) -> Result<(), String> {
+pub fn load_lines(hub: &Hub, lines: &[String]) -> Result<(), AclError> {
     let text: String = lines.iter().map(|line| format!("user {line}\n")).collect();
-    set_local(hub, &text, NO_CALLER).map_err(|(line, why)| format!("user: line {line}: {why}"))
+    set_local(hub, &text, NO_CALLER).map_err(|(line, why)| AclError(format!("user: line {line}: {why}")))
 }
 
 fn set_local(hub: &Hub, text: &str, caller: u64) -> Result<(), (usize, String)> {
@@ -71,11 +71,11 @@ fn set_local(hub: &Hub, text: &str, caller: u64) -> Result<(), (usize, String)> 
 ///
 /// # Errors
 /// One line with the reason. The file is unchanged.
-pub(super) fn save_file(hub: &Hub, path: &str) -> Result<(), String> {
+pub(super) fn save_file(hub: &Hub, path: &str) -> Result<(), AclError> {
     let users = hub.security.users.read(UserSources::all);
     let text: String = users.iter().map(|(name, user)| format!("user {name} {user}\n")).collect();
     let replaced = std::fs::canonicalize(path).and_then(|target| file::replace(&target, &text));
-    replaced.map_err(|error| format!("cannot write {path}: {error}"))
+    replaced.map_err(|error| AclError(format!("cannot write {path}: {error}")))
 }
 
 /// Replaces the passwords of the local default user after a change of `requirepass`.
@@ -138,7 +138,7 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
     }
     let user = |(name, text): (&String, &String)| {
         // A later version may know more commands. The user must not get more permissions than intended.
-        let report = |why: &String| error!("the user {name} cannot log in at this node: {why}");
+        let report = |why: &AclError| error!("the user {name} cannot log in at this node: {why}");
         let parsed = (!text.is_empty())
             .then(|| rules::parse(name, text, InitialChannels::None).inspect_err(report).unwrap_or_default());
         (name.clone(), parsed.map(|user| Arc::new(User { name: name.clone(), ..user })))

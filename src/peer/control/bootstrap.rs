@@ -4,7 +4,6 @@
 //! With a data directory, a promise is on disk before it is sent.
 
 use std::error::Error;
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -56,22 +55,13 @@ pub struct BootstrapContext {
 }
 
 /// Reason that a node cannot continue its bootstrap.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
+    #[error("cannot bootstrap the cluster: {0}")]
     File(BootstrapFileError),
+    #[error("cannot bootstrap the cluster: {0}")]
     Consensus(ConsensusError),
 }
-
-impl fmt::Display for BootstrapError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(error) => write!(f, "cannot bootstrap the cluster: {error}"),
-            Self::Consensus(error) => write!(f, "cannot bootstrap the cluster: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for BootstrapError {}
 
 impl From<BootstrapFileError> for BootstrapError {
     fn from(error: BootstrapFileError) -> Self {

@@ -1,6 +1,5 @@
 //! Files of the bootstrap in the data directory: the promise to another node, and the id of the cluster.
 
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -12,22 +11,13 @@ const PROMISE_FILE: &str = "cluster.promise";
 const CLUSTER_FILE: &str = "cluster.id";
 
 /// Reason that a file of the bootstrap cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BootstrapFileError {
+    #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
+    #[error("{0} is invalid: remove the data directory")]
     Invalid(PathBuf),
 }
-
-impl fmt::Display for BootstrapFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
-            Self::Invalid(path) => write!(f, "{} is invalid: remove the data directory", path.display()),
-        }
-    }
-}
-
-impl std::error::Error for BootstrapFileError {}
 
 /// Reads the promise of an earlier process of this node.
 ///

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::migration_backoff::MigrationBackoff;
 use crate::cluster::owner_ages::OwnerAges;
 use crate::cluster::rebalance;
@@ -149,7 +149,7 @@ async fn expire_nodes(node: &Arc<Node>, table: &Arc<SlotTable>, late_nodes: &mut
         // Without it, the slots may go to a dead replica, and then lose their keys.
         let _ = node.consensus().propose(removal).await;
     }
-    for (id, incarnation) in expired {
+    for NodeProcess { id, incarnation } in expired {
         tracing::warn!("node {} is down (lease expired); reassigning its slots", id.short());
         if let Ok(Ok(version)) = node.consensus().propose(TableChange::Leave { id, incarnation }).await {
             increment(&node.hub().cluster.counters.nodes_failed);

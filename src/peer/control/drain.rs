@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
 use crate::hub::cluster::AdminError;
 use crate::peer::control::linger::Linger;
@@ -36,14 +36,14 @@ const SUBMIT_RETRY_MS: u64 = 5_000;
 /// cancelled.
 pub async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
     let table = node.ownership().table();
-    let incarnation = table.member(id).ok_or(AdminError::NotAMember)?.incarnation;
+    let member = table.member(id).ok_or(AdminError::NotAMember)?.process();
     if !has_drain_target(&table, id) {
         return Err(AdminError::NoDrainTarget);
     }
     if id != node.id() {
-        return submit_state(node, (id, incarnation), MembershipState::Draining).await.map(drop);
+        return submit_state(node, member, MembershipState::Draining).await.map(drop);
     }
-    let process = (id, node.incarnation());
+    let process = node.process();
     loop {
         // Set first: a process that is not registered now registers as draining.
         node.local().set_state(MembershipState::Draining);
@@ -81,7 +81,7 @@ pub async fn drain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
 }
 
 /// Waits until the slot table lists this process.
-async fn until_registered(node: &Arc<Node>, (id, incarnation): (NodeId, u64)) {
+async fn until_registered(node: &Arc<Node>, NodeProcess { id, incarnation }: NodeProcess) {
     // The current table may be older than the removal of the process.
     node.tables().refresh().await;
     let mut tables = node.ownership().subscribe();
@@ -141,14 +141,14 @@ async fn until_no_drain_target(node: &Arc<Node>) {
 pub async fn undrain(node: &Arc<Node>, id: NodeId) -> Result<(), AdminError> {
     if id != node.id() {
         let table = node.ownership().table();
-        let incarnation = table.member(id).ok_or(AdminError::NotAMember)?.incarnation;
-        return submit_state(node, (id, incarnation), MembershipState::Active).await.map(drop);
+        let member = table.member(id).ok_or(AdminError::NotAMember)?.process();
+        return submit_state(node, member, MembershipState::Active).await.map(drop);
     }
     if node.local().has_left() {
         let rejoined = timeout(Duration::from_millis(REJOIN_MS), rejoin(node)).await;
         return rejoined.unwrap_or(Err(AdminError::NoLeader));
     }
-    match submit_state(node, (id, node.incarnation()), MembershipState::Active).await {
+    match submit_state(node, node.process(), MembershipState::Active).await {
         // With an earlier table, `leave_when_drained` would set the state back to draining.
         Ok(Some(version)) => node.tables().wait_for_version(version).await,
         Ok(None) => {}
@@ -178,7 +178,7 @@ async fn rejoin(node: &Arc<Node>) -> Result<(), AdminError> {
 /// slot table counts as the response, and the change is submitted again for [`SUBMIT_RETRY_MS`].
 async fn submit_state(
     node: &Arc<Node>,
-    (id, incarnation): (NodeId, u64),
+    NodeProcess { id, incarnation }: NodeProcess,
     state: MembershipState,
 ) -> Result<Option<u64>, AdminError> {
     let has_state = || {

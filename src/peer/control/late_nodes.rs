@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::SlotTable;
 use crate::peer::node::Node;
 
@@ -14,7 +14,7 @@ pub struct LateNodes {
     /// End of the grace period on the boot clock; 0 for a process without a snapshot.
     deadline_ns: u64,
     /// Processes that gossip has reported as alive, by id and incarnation.
-    seen: BTreeSet<(NodeId, u64)>,
+    seen: BTreeSet<NodeProcess>,
     logged: BTreeSet<NodeId>,
 }
 
@@ -31,22 +31,22 @@ impl LateNodes {
         if node.clock().boot_ns() < self.deadline_ns {
             let view = node.gossip().view().borrow().clone();
             let alive = view.peers.values().filter(|peer| peer.alive);
-            self.seen.extend(alive.map(|peer| (peer.id, peer.incarnation)));
+            self.seen.extend(alive.map(|peer| NodeProcess { id: peer.id, incarnation: peer.incarnation }));
         }
     }
 
     /// Whether a process without a lease should stay a member. It must have stopped before this one started, and own
     /// slots that no returned replica can take over.
-    pub fn is_awaited(&mut self, node: &Node, table: &SlotTable, process: (NodeId, u64)) -> bool {
-        let has_returned = |id: NodeId| id == node.id() || self.seen.iter().any(|seen| seen.0 == id);
+    pub fn is_awaited(&mut self, node: &Node, table: &SlotTable, process: NodeProcess) -> bool {
+        let has_returned = |id: NodeId| id == node.id() || self.seen.iter().any(|seen| seen.id == id);
         let has_successor = |slot: u16| table.in_sync(slot).any(|member| has_returned(member.id));
         let is_awaited = node.clock().boot_ns() < self.deadline_ns
             && !self.seen.contains(&process)
-            && table.owned_ranges(process.0).any(|range| !has_successor(range.start));
-        if is_awaited && self.logged.insert(process.0) {
+            && table.owned_ranges(process.id).any(|range| !has_successor(range.start));
+        if is_awaited && self.logged.insert(process.id) {
             tracing::warn!(
                 "waiting for node {} to restart, for at most cluster-restart-grace",
-                process.0.short()
+                process.id.short()
             );
         }
         is_awaited

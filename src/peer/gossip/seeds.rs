@@ -35,30 +35,24 @@ pub enum Seed {
 }
 
 /// Reason that a configured seed is invalid.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SeedError {
+    #[error("seed '{seed}': invalid port '{port}'")]
     InvalidPort { seed: String, port: String },
+    #[error("seed '{seed}' is neither an address nor a name")]
     InvalidName { seed: String },
 }
 
-impl fmt::Display for SeedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InvalidPort { seed, port } => write!(f, "seed '{seed}': invalid port '{port}'"),
-            Self::InvalidName { seed } => write!(f, "seed '{seed}' is neither an address nor a name"),
-        }
-    }
-}
-
-impl std::error::Error for SeedError {}
-
 /// Reason that a name has no address.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
+    #[error("the lookup timed out")]
     Timeout,
     /// The lookup succeeded, but found no address.
+    #[error("the name has no address")]
     NoAddress,
     /// The lookup failed, for this reason.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -67,18 +61,6 @@ impl ResolveError {
         Self::Failed(error.to_string())
     }
 }
-
-impl fmt::Display for ResolveError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Timeout => "the lookup timed out",
-            Self::NoAddress => "the name has no address",
-            Self::Failed(reason) => reason,
-        })
-    }
-}
-
-impl std::error::Error for ResolveError {}
 
 impl Seed {
     /// Parses `host`, `host:port`, `_service._tcp.name`, or an address with or without a port. An IPv6

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cluster::id::NodeId;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
@@ -19,12 +19,12 @@ use crate::peer::slots::ownership::SlotOwnership;
 const CHECK_MS: u64 = 100;
 
 /// Notifies clients each time that the lease of `process` (id and incarnation) expires while it is a member.
-pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: (NodeId, u64)) {
+pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodeProcess) {
     let mut lease = LeaseWatch::default();
     loop {
         let now_ns = hub.clock.boot_ns();
         let expiry = lease.check(hub.cluster.router.is_leased(now_ns), now_ns);
-        let is_member = || ownership.table().current_member(process.0, process.1).is_some();
+        let is_member = || ownership.table().current_member(process.id, process.incarnation).is_some();
         if expiry.is_new && is_member() {
             increment(&hub.cluster.counters.leases_expired);
         }

@@ -31,7 +31,7 @@ use crate::base::clock::Clock;
 use crate::base::limits::CLUSTER_NODES_MAX;
 use crate::base::lock::Mutex;
 use crate::cluster::generation::{Generation, Term};
-use crate::cluster::id::NodeId;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::lease::LeaseTable;
 use crate::cluster::slot_table::{Member, SlotTable};
 use crate::hub::Hub;
@@ -61,9 +61,16 @@ pub struct LeaseGrantor {
     confirmation_requests: mpsc::Sender<oneshot::Sender<bool>>,
 }
 
+/// Identifies a leadership. A term alone does not, because each generation has a Raft group of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderTerm {
+    generation: Generation,
+    term: Term,
+}
+
 /// State of one leadership of this node.
 struct Leadership {
-    generation_and_term: (Generation, Term),
+    generation_and_term: LeaderTerm,
     leases: LeaseTable,
     /// Arrival of the last request after which a quorum confirmed the leadership.
     confirmed_at_ns: u64,
@@ -113,7 +120,7 @@ impl LeaseGrantor {
     }
 
     /// Whether leases are granted under this leadership.
-    pub fn is_active(&self, leadership: (Generation, Term)) -> bool {
+    pub fn is_active(&self, leadership: LeaderTerm) -> bool {
         let now_ns = self.clock.boot_ns();
         self.leadership
             .lock()
@@ -122,7 +129,7 @@ impl LeaseGrantor {
     }
 
     /// Starts or resumes a leadership. Each member may still hold a lease of the previous one.
-    pub fn begin_leadership(&self, leadership: (Generation, Term), table: &Arc<SlotTable>) {
+    pub fn begin_leadership(&self, leadership: LeaderTerm, table: &Arc<SlotTable>) {
         let now_ns = self.clock.boot_ns();
         match &mut *self.leadership.lock() {
             Some(current) if current.generation_and_term == leadership => {
@@ -165,7 +172,7 @@ impl LeaseGrantor {
 
     /// Returns the processes whose leases have certainly expired although they could have renewed them. They
     /// get no further lease.
-    pub async fn expire(&self, table: &Arc<SlotTable>) -> Vec<(NodeId, u64)> {
+    pub async fn expire(&self, table: &Arc<SlotTable>) -> Vec<NodeProcess> {
         let checked_ns = self.clock.boot_ns();
         let has_expired = |current: &mut Leadership| {
             current.leases.update_table(table, checked_ns);
@@ -196,7 +203,7 @@ impl LeaseGrantor {
     }
 
     /// Returns the processes that have missed several renewals of their lease, and may be dead.
-    pub fn overdue(&self) -> Vec<(NodeId, u64)> {
+    pub fn overdue(&self) -> Vec<NodeProcess> {
         let now_ns = self.clock.boot_ns();
         self.leadership.lock().as_ref().map_or_else(Vec::new, |current| current.leases.overdue(now_ns))
     }
@@ -241,10 +248,10 @@ impl LeaseGrantor {
 }
 
 /// Generation and term of the current leadership, of whichever node.
-pub fn generation_and_term(consensus: &Consensus) -> (Generation, Term) {
+pub fn generation_and_term(consensus: &Consensus) -> LeaderTerm {
     let status = consensus.status();
     let status = status.borrow();
-    (status.generation, status.term)
+    LeaderTerm { generation: status.generation, term: status.term }
 }
 
 /// Measures how late a timer ends, and excludes that time from the timeouts of the members.

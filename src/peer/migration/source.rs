@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{SlotMigration, SlotTable, TableChange};
 use crate::hub::cluster::counters::increment;
@@ -69,7 +70,7 @@ async fn migrate(node: Arc<Node>, migration: SlotMigration) {
 
 async fn transfer(node: &Arc<Node>, migration: &SlotMigration) -> Result<(), TransferError> {
     let slots = SlotSet::from_ranges(&[(migration.start, migration.end)]);
-    let target = (migration.target, migration.target_incarnation);
+    let target = NodeProcess { id: migration.target, incarnation: migration.target_incarnation };
     let hand_over = HandOver::new(node, BTreeMap::from([(target, slots.clone())]));
     let mut pause = None;
     let mut completes_copy = false;

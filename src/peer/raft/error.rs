@@ -1,66 +1,52 @@
 //! Errors of operations on the consensus itself: start, recovery and changes of the voters.
 
-use std::fmt;
-
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::ChangeError;
 
 /// Reason that an operation on the consensus failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConsensusError {
     /// This node is the leader, so there is nothing to recover from.
+    #[error("this node is the leader")]
     IsLeader,
+    #[error("this node is not the leader")]
     NotLeader,
+    #[error("this node was not elected leader in time")]
     NotElected,
     /// The slot table belongs to no cluster.
+    #[error("this node has no slot table of a cluster")]
     NoCluster,
+    #[error("the cluster is bootstrapped already")]
     AlreadyBootstrapped,
     /// Another node has recovered the cluster.
+    #[error("another node has recovered the cluster")]
     AlreadyRecovered,
+    #[error("too many recoveries; bootstrap a new cluster")]
     TooManyRecoveries,
+    #[error("the slot table is invalid: {0}")]
     InvalidTable(String),
+    #[error("the slot table cannot be recovered: {0}")]
     Rejected(ChangeError),
+    #[error("the list of voters is empty")]
     NoVoters,
+    #[error("no quorum of voters responds")]
     NoQuorum,
     /// Another change of the voters is in progress.
+    #[error("another change of the voters is in progress")]
     Busy,
     /// No other voter is up to date enough to lead.
+    #[error("no other voter is up to date enough to lead")]
     NoSuccessor,
     /// These nodes did not catch up with the log in time.
+    #[error("{} did not catch up with the log", .0.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))]
     NotCaughtUp(Vec<NodeId>),
     /// This node did not take over the leadership in time.
+    #[error("{0} did not take over the leadership")]
     NotTakenOver(NodeId),
     /// The Raft state cannot be written.
+    #[error("cannot write the raft state: {0}")]
     Storage(String),
     /// An error of openraft.
+    #[error("raft failed: {0}")]
     Raft(String),
 }
-
-impl fmt::Display for ConsensusError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::IsLeader => "this node is the leader",
-            Self::NotLeader => "this node is not the leader",
-            Self::NotElected => "this node was not elected leader in time",
-            Self::NoCluster => "this node has no slot table of a cluster",
-            Self::AlreadyBootstrapped => "the cluster is bootstrapped already",
-            Self::AlreadyRecovered => "another node has recovered the cluster",
-            Self::TooManyRecoveries => "too many recoveries; bootstrap a new cluster",
-            Self::NoVoters => "the list of voters is empty",
-            Self::NoQuorum => "no quorum of voters responds",
-            Self::Busy => "another change of the voters is in progress",
-            Self::NoSuccessor => "no other voter is up to date enough to lead",
-            Self::InvalidTable(error) => return write!(f, "the slot table is invalid: {error}"),
-            Self::Rejected(error) => return write!(f, "the slot table cannot be recovered: {error}"),
-            Self::NotCaughtUp(nodes) => {
-                let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-                return write!(f, "{} did not catch up with the log", names.join(", "));
-            }
-            Self::NotTakenOver(node) => return write!(f, "{node} did not take over the leadership"),
-            Self::Storage(error) => return write!(f, "cannot write the raft state: {error}"),
-            Self::Raft(error) => return write!(f, "raft failed: {error}"),
-        })
-    }
-}
-
-impl std::error::Error for ConsensusError {}

@@ -4,7 +4,6 @@
 //! A message names its sender, its receiver and the Raft generation. A message that is malformed,
 //! inconsistent, or meant for another node or generation is refused and never reaches openraft.
 
-use std::fmt;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -121,26 +120,17 @@ fn is_leader_vote(vote: &Vote, node: NodeId) -> bool {
 }
 
 /// Reason that a Raft message is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// The message has so many bytes.
+    #[error("the message is too long: {0} bytes")]
     TooLong(usize),
+    #[error("the message cannot be decoded: {0}")]
     Undecodable(postcard::Error),
     /// The parts of the message contradict each other.
+    #[error("the message is inconsistent")]
     Inconsistent,
 }
-
-impl fmt::Display for MessageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong(bytes) => write!(f, "the message is too long: {bytes} bytes"),
-            Self::Undecodable(error) => write!(f, "the message cannot be decoded: {error}"),
-            Self::Inconsistent => f.write_str("the message is inconsistent"),
-        }
-    }
-}
-
-impl std::error::Error for MessageError {}
 
 /// Decodes a message. Never panics, whatever the bytes.
 ///

@@ -9,7 +9,6 @@
 //! endian).
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -39,62 +38,39 @@ const TAIL_BYTES: usize = 8;
 pub(super) const TERM_AND_INDEX_MAX: u64 = u64::MAX / 2;
 
 /// Reason that the data directory or its state file cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
+    #[error("data directory {0}: {1}")]
     Directory(PathBuf, io::Error),
     /// Another process has locked the directory.
+    #[error("data directory {0}: another Larder process uses this directory")]
     Locked(PathBuf),
+    #[error("{0}: {1}")]
     File(PathBuf, io::Error),
+    #[error("{0}: {1}; remove the file to join as a new node")]
     Invalid(PathBuf, InvalidState),
+    #[error("cannot encode the raft state: {0}")]
     Encoding(postcard::Error),
 }
 
-impl fmt::Display for StateFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory(dir, error) => write!(f, "data directory {}: {error}", dir.display()),
-            Self::Locked(dir) => {
-                write!(f, "data directory {}: another Larder process uses this directory", dir.display())
-            }
-            Self::File(path, error) => write!(f, "{}: {error}", path.display()),
-            Self::Invalid(path, error) => {
-                write!(f, "{}: {error}; remove the file to join as a new node", path.display())
-            }
-            Self::Encoding(error) => write!(f, "cannot encode the raft state: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for StateFileError {}
-
 /// Reason that the content of a state file is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidState {
     /// The file is too large, or does not start like a state file.
+    #[error("it is not a Larder state file")]
     NotStateFile,
+    #[error(
+        "its format is {0}, but this version reads format {FORMAT} (after an upgrade of all nodes, \
+        empty all their data directories)"
+    )]
     Format(u32),
+    #[error("it is damaged: the checksum is wrong")]
     Checksum,
+    #[error("it cannot be decoded: {0}")]
     Undecodable(postcard::Error),
+    #[error("{0}")]
     Inconsistent(&'static str),
 }
-
-impl fmt::Display for InvalidState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotStateFile => f.write_str("it is not a Larder state file"),
-            Self::Format(format) => write!(
-                f,
-                "its format is {format}, but this version reads format {FORMAT} (after an upgrade of all nodes, \
-                empty all their data directories)"
-            ),
-            Self::Checksum => f.write_str("it is damaged: the checksum is wrong"),
-            Self::Undecodable(error) => write!(f, "it cannot be decoded: {error}"),
-            Self::Inconsistent(problem) => f.write_str(problem),
-        }
-    }
-}
-
-impl std::error::Error for InvalidState {}
 
 /// The slot table at a log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]

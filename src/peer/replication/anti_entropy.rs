@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::base::slot::Slot;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::cluster::counters::increment;
 use crate::peer::node::Node;
 use crate::peer::replication::checksum::{checksums, digest_seed};
-use crate::peer::replication::streams::Process;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
@@ -63,7 +63,7 @@ fn next_slots(node: &Node, left: &SlotSet) -> SlotSet {
 }
 
 /// Compares slots with a replica, and ends its copies of those that have diverged.
-pub async fn verify(node: &Node, replica: Process, slots: &SlotSet) {
+pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
     let first = differences(node, replica, slots).await;
     if first.is_empty() {
         return;
@@ -77,17 +77,17 @@ pub async fn verify(node: &Node, replica: Process, slots: &SlotSet) {
         tracing::error!(
             "the copy of slot {} on node {} has diverged and is being replaced; please report this",
             slot.number(),
-            replica.0.short()
+            replica.id.short()
         );
     }
     node.streams().remove_slots(replica, &diverged);
 }
 
 /// The differences between the checksums, for the in-sync slots that have one and were at rest.
-async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap<Slot, u64> {
+async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTreeMap<Slot, u64> {
     let streams = node.streams();
     let seed = digest_seed(node.id(), node.incarnation());
-    let in_sync = slots.intersection(&node.ownership().table().in_sync_slots(replica.0));
+    let in_sync = slots.intersection(&node.ownership().table().in_sync_slots(replica.id));
     let before: Vec<(Slot, u64)> =
         in_sync.iter().filter_map(|slot| Some((slot, last_change(node, slot)?))).collect();
     let at_rest = || -> SlotSet {
@@ -106,7 +106,7 @@ async fn differences(node: &Node, replica: Process, slots: &SlotSet) -> BTreeMap
         return BTreeMap::new();
     }
     let request = RpcRequest::Checksums { slots: slots.to_ranges(), seed };
-    let reply = node.rpc().call(replica.0, &request, &[], Duration::from_millis(RESPONSE_TIMEOUT_MS)).await;
+    let reply = node.rpc().call(replica.id, &request, &[], Duration::from_millis(RESPONSE_TIMEOUT_MS)).await;
     let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
         return BTreeMap::new();
     };

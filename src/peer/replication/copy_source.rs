@@ -12,13 +12,13 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::sleep;
 
 use crate::base::slot::Slot;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{SlotMigration, SlotTable};
 use crate::peer::node::Node;
 use crate::peer::replication::checksum::digest_seed;
 use crate::peer::replication::error::TransferError;
 use crate::peer::replication::stream::MESSAGE_BYTES;
-use crate::peer::replication::streams::Process;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::transfer::export::SlotExport;
@@ -46,7 +46,7 @@ const RETRY_MS: u64 = 1;
 /// A first copy in progress. If it is dropped before it has joined the stream, the other node drops its part.
 pub struct FirstCopy<'a> {
     node: &'a Node,
-    to: Process,
+    to: NodeProcess,
     slots: SlotSet,
     migration: Option<SlotMigration>,
     /// The slot table at the begin.
@@ -69,13 +69,13 @@ impl<'a> FirstCopy<'a> {
     /// The node is unreachable or full, or the slots have another owner.
     pub async fn begin(
         node: &'a Node,
-        to: Process,
+        to: NodeProcess,
         slots: SlotSet,
         migration: Option<SlotMigration>,
     ) -> Result<Self, TransferError> {
         let streams = node.streams();
         let table = node.ownership().table();
-        let turn = streams.copy_turn(to.0).lock_owned().await;
+        let turn = streams.copy_turn(to.id).lock_owned().await;
         let slots = slots.without(&streams.slots(to));
         let list: Vec<Slot> = slots.iter().collect();
         let deadline_ns = node.clock().boot_ns() + BEGIN_TIMEOUT_MS * 1_000_000;
@@ -257,7 +257,7 @@ impl<'a> FirstCopy<'a> {
                 if let Some(first) =
                     self.export.hand_to_log(&hub.keyspace, shard, now_ms, &mut self.send_buffer)
                 {
-                    break streams.hold(self.to, &self.slots, (shard, first));
+                    break streams.hold(self.to, &self.slots, shard, first);
                 }
                 sleep(Duration::from_millis(RETRY_MS)).await;
                 self.send_round().await?;
@@ -285,10 +285,12 @@ impl<'a> FirstCopy<'a> {
         let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
         let mut tables = self.node.ownership().subscribe();
         // A dead node does not respond, and the slots are needed for another copy.
+        let has_left =
+            |table: &Arc<SlotTable>| table.current_member(self.to.id, self.to.incarnation).is_none();
         tokio::select! {
             biased;
-            reply = self.node.rpc().call_bulk(self.to.0, request, payload, timeout) => Ok(reply?.response),
-            _ = tables.wait_for(|table| table.current_member(self.to.0, self.to.1).is_none()) => Err(TransferError::Outdated),
+            reply = self.node.rpc().call_bulk(self.to.id, request, payload, timeout) => Ok(reply?.response),
+            _ = tables.wait_for(has_left) => Err(TransferError::Outdated),
         }
     }
 
@@ -309,7 +311,7 @@ impl Drop for FirstCopy<'_> {
 /// Whether a copy that began with the table `began` may go on. A copy for a replica gives way to a migration.
 fn is_current(
     node: &Node,
-    to: Process,
+    to: NodeProcess,
     slots: &SlotSet,
     migration: Option<SlotMigration>,
     began: &SlotTable,
@@ -320,6 +322,6 @@ fn is_current(
     }
     let changed =
         table.slots_where(|range| range.epoch > began.version).union(&table.migrating_slots(|_| true));
-    table.current_member(to.0, to.1).is_some()
+    table.current_member(to.id, to.incarnation).is_some()
         && slots.is_subset(&table.owned_slots(node.id()).without(&changed))
 }

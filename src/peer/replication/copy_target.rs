@@ -6,6 +6,7 @@ use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
+use crate::peer::replication::error::RequestRefused;
 use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
@@ -41,7 +42,7 @@ impl IncomingCopy {
         ownership: Arc<SlotOwnership>,
         primary: NodeId,
         request: CopyRequest,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RequestRefused> {
         let slots = SlotSet::from_ranges(&request.slots);
         let unlisted = ownership.begin_copies(primary, &slots, request.completes_copy);
         let unlisted = unlisted.ok_or("the other node has another slot table")?.iter().collect();
@@ -68,7 +69,7 @@ impl IncomingCopy {
     }
 
     /// Lists the next old keys with their digests.
-    pub async fn list_old_keys(&mut self, seed: u64) -> Result<RpcResponse, String> {
+    pub async fn list_old_keys(&mut self, seed: u64) -> Result<RpcResponse, RequestRefused> {
         let mut keys = Vec::new();
         for _ in 0..LIST_STEPS_MAX {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
@@ -86,9 +87,14 @@ impl IncomingCopy {
     }
 
     /// Applies the next message, which the primary sent at `sent_ms` by its clock. Returns the number of its keys.
-    pub async fn apply(&mut self, (sequence, sent_ms): (u64, u64), records: &[u8]) -> Result<u64, String> {
+    pub async fn apply(
+        &mut self,
+        sequence: u64,
+        sent_ms: u64,
+        records: &[u8],
+    ) -> Result<u64, RequestRefused> {
         if sequence != self.messages {
-            return Err("records of the copy are missing".to_owned());
+            return Err("records of the copy are missing".into());
         }
         self.import.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
         let mut rest = records;
@@ -99,7 +105,7 @@ impl IncomingCopy {
             let done =
                 self.import.apply(&self.hub.keyspace, rest, self.hub.clock.wall_ms()).map_err(|error| {
                     self.ownership.discard_copies(&self.slots);
-                    error.to_string()
+                    RequestRefused(error.to_string())
                 })?;
             rest = &rest[done.min(rest.len())..];
             yield_to_others().await;
@@ -109,10 +115,10 @@ impl IncomingCopy {
     }
 
     /// Ends the copy after this number of messages. Returns the keys that the primary must send again.
-    pub fn complete(mut self, messages: u64) -> Result<Vec<Vec<u8>>, String> {
+    pub fn complete(mut self, messages: u64) -> Result<Vec<Vec<u8>>, RequestRefused> {
         self.check_current()?;
         if messages != self.messages || self.has_old_keys() {
-            return Err("records of the copy are missing".to_owned());
+            return Err("records of the copy are missing".into());
         }
         self.ownership.complete_copies(&self.slots);
         Ok(self.import.take_lost_keys().into_iter().map(Vec::from).collect())

@@ -1,50 +1,33 @@
 //! Reasons why a first copy or a hand-over fails. The slots stay as they were, and the step can be repeated.
 
-use std::fmt;
-
 use crate::peer::rpc::client::RpcError;
 use crate::peer::rpc::message::RpcResponse;
 
 /// A reason; its text is for the log.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum TransferError {
+    #[error("a script or another copy uses the slots")]
     SlotsInUse,
+    #[error("clients change the slots faster than they can be sent")]
     ChangesTooFast,
+    #[error("too many keys were removed to keep the old copy of the target")]
     TooManyRemovals,
     /// The slot table has changed.
+    #[error("the slot table has changed")]
     Outdated,
+    #[error("the other node did not apply the changes in time")]
     ReplicaBehind,
     /// The other node has dropped its copy, or the log has dropped changes that it needs.
+    #[error("the other node has lost its copy")]
     CopyLost,
+    #[error("the other node is full; add a node or raise maxmemory")]
     NoRoom,
-    Rpc(RpcError),
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error("{0}")]
     Refused(String),
+    #[error("the other node sent an unexpected response; run the same version on both nodes")]
     UnexpectedResponse,
-}
-
-impl fmt::Display for TransferError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::SlotsInUse => "a script or another copy uses the slots",
-            Self::ChangesTooFast => "clients change the slots faster than they can be sent",
-            Self::TooManyRemovals => "too many keys were removed to keep the old copy of the target",
-            Self::Outdated => "the slot table has changed",
-            Self::ReplicaBehind => "the other node did not apply the changes in time",
-            Self::CopyLost => "the other node has lost its copy",
-            Self::NoRoom => "the other node is full; add a node or raise maxmemory",
-            Self::Rpc(error) => return error.fmt(f),
-            Self::Refused(reason) => reason,
-            Self::UnexpectedResponse => {
-                "the other node sent an unexpected response; run the same version on both nodes"
-            }
-        })
-    }
-}
-
-impl From<RpcError> for TransferError {
-    fn from(error: RpcError) -> Self {
-        Self::Rpc(error)
-    }
 }
 
 /// The error for a response other than the expected one.
@@ -55,5 +38,16 @@ impl From<RpcResponse> for TransferError {
             RpcResponse::NoRoom => Self::NoRoom,
             _ => Self::UnexpectedResponse,
         }
+    }
+}
+
+/// The reason why this node refuses a request of a primary, which logs it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RequestRefused(pub String);
+
+impl From<&str> for RequestRefused {
+    fn from(reason: &str) -> Self {
+        Self(reason.to_owned())
     }
 }

@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{MembershipState, SlotTable, TableChange};
 use crate::peer::node::Node;
 use crate::peer::replication::error::TransferError;
-use crate::peer::replication::streams::Process;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::slots::pause::Pause;
 use crate::peer::table_client::SubmitError;
@@ -34,13 +34,13 @@ const ATTEMPT_MS: u64 = 200;
 pub struct HandOver<'a> {
     node: &'a Node,
     /// The new owners with their slots.
-    successors: BTreeMap<Process, SlotSet>,
+    successors: BTreeMap<NodeProcess, SlotSet>,
     slots: SlotSet,
 }
 
 impl<'a> HandOver<'a> {
     /// The streams to the `successors` must have their slots.
-    pub fn new(node: &'a Node, successors: BTreeMap<Process, SlotSet>) -> Self {
+    pub fn new(node: &'a Node, successors: BTreeMap<NodeProcess, SlotSet>) -> Self {
         let slots = successors.values().fold(SlotSet::default(), |all, slots| all.union(slots));
         Self { node, successors, slots }
     }
@@ -74,7 +74,7 @@ impl<'a> HandOver<'a> {
         let limit = Duration::from_millis(PAUSE_MAX_MS);
         let table = self.node.ownership().table().full_version();
         let requests = self.successors.iter().map(|(successor, slots)| {
-            let to = successor.0;
+            let to = successor.id;
             let request = RpcRequest::PrepareHandOver { slots: slots.to_ranges(), table };
             async move {
                 match self.node.rpc().call(to, &request, &[], 2 * limit).await?.response {
@@ -134,7 +134,7 @@ impl<'a> HandOver<'a> {
         }
         drop(pause);
         let table = ownership.table();
-        let has_arrived = |(to, slots): (&Process, &SlotSet)| slots.is_subset(&table.owned_slots(to.0));
+        let has_arrived = |(to, slots): (&NodeProcess, &SlotSet)| slots.is_subset(&table.owned_slots(to.id));
         self.successors.iter().all(has_arrived).then_some(()).ok_or(TransferError::Outdated)
     }
 }
@@ -161,16 +161,16 @@ pub async fn run(node: Arc<Node>) {
 }
 
 /// The in-sync members that can take own slots over. A slot goes to the member that the placement names, if possible.
-fn successors(node: &Node, table: &SlotTable) -> BTreeMap<Process, SlotSet> {
+fn successors(node: &Node, table: &SlotTable) -> BTreeMap<NodeProcess, SlotSet> {
     let own = node.hub().cluster.router.served().without(&table.migrating_slots(|_| true));
-    let mut successors = BTreeMap::<Process, SlotSet>::new();
+    let mut successors = BTreeMap::<NodeProcess, SlotSet>::new();
     let mut targets = None;
     for slot in own.intersection(&table.slots_with_successor()).iter() {
         let target = targets.get_or_insert_with(|| table.target_owners())[usize::from(slot.number())];
         let target = table.members.get(usize::from(target)).map(|member| member.id);
         let replicas = table.in_sync(slot.number()).filter(|member| member.accepts_slots());
         if let Some(member) = replicas.min_by_key(|member| Some(member.id) != target) {
-            successors.entry((member.id, member.incarnation)).or_default().insert(slot);
+            successors.entry(member.process()).or_default().insert(slot);
         }
     }
     successors
@@ -179,7 +179,7 @@ fn successors(node: &Node, table: &SlotTable) -> BTreeMap<Process, SlotSet> {
 async fn drain(hand_over: &HandOver<'_>, table: &SlotTable) -> Result<(), TransferError> {
     let mut slots = Vec::new();
     for (to, set) in &hand_over.successors {
-        slots.extend(set.to_ranges().into_iter().map(|(start, end)| (start, end, to.0)));
+        slots.extend(set.to_ranges().into_iter().map(|(start, end)| (start, end, to.id)));
     }
     slots.sort_unstable();
     let node = hand_over.node;

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::ReplicaChange;
 use crate::cluster::slot_table::{MembershipState, SlotTable, TableChange};
@@ -22,7 +22,6 @@ use crate::peer::replication::copy_batches::CopyBatches;
 use crate::peer::replication::copy_source::FirstCopy;
 use crate::peer::replication::error::TransferError;
 use crate::peer::replication::sender;
-use crate::peer::replication::streams::Process;
 use crate::peer::table_client::SubmitError;
 
 /// Time between two checks, and between two proposals of this node.
@@ -63,8 +62,8 @@ struct InSyncSets {
     owned: SlotSet,
     /// Slots of which this node should be a replica; `None` until the plan for that table is known.
     planned: Option<SlotSet>,
-    replicas: BTreeMap<Process, Replica>,
-    copies: JoinSet<(Process, Result<(), TransferError>)>,
+    replicas: BTreeMap<NodeProcess, Replica>,
+    copies: JoinSet<(NodeProcess, Result<(), TransferError>)>,
     /// Nodes that the plan avoids, each until a time on the monotonic clock.
     out_of_memory: BTreeMap<NodeId, u64>,
     /// At most one.
@@ -166,19 +165,22 @@ impl InSyncSets {
             .filter(|other| other.source == id)
             .filter_map(|other| table.member(other.target));
         for member in in_sync.chain(targets) {
-            self.replicas.entry((member.id, member.incarnation)).or_default();
+            self.replicas.entry(member.process()).or_default();
         }
         let undecided =
             table.slots_where(|range| range.decided_at <= self.proposed_on).intersection(&unchanged);
         for (process, replica) in &mut self.replicas {
-            let own = table.current_member(process.0, process.1).map(|_| owned.clone()).unwrap_or_default();
-            replica.in_sync = table.in_sync_slots(process.0).intersection(&own);
-            replica.migrating = table.migrating_slots(|other| other.target == process.0).intersection(&own);
+            let own = table
+                .current_member(process.id, process.incarnation)
+                .map(|_| owned.clone())
+                .unwrap_or_default();
+            replica.in_sync = table.in_sync_slots(process.id).intersection(&own);
+            replica.migrating = table.migrating_slots(|other| other.target == process.id).intersection(&own);
             replica.proposed = replica.proposed.intersection(&undecided).intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
             // A completed old copy has keys that this node lacks, so it is no replica after a cancelled migration.
             let cancelled = before.migrating_slots(|other| {
-                other.completes_copy && other.target == process.0 && !table.has_migration(other.id)
+                other.completes_copy && other.target == process.id && !table.has_migration(other.id)
             });
             self.node.streams().remove_slots(*process, &changed.union(&cancelled));
         }
@@ -194,7 +196,7 @@ impl InSyncSets {
             (replica.joins, replica.leaves) = Default::default();
         }
         for change in plan.changes(self.node.id()) {
-            let replica = self.replicas.entry((change.replica, change.replica_incarnation)).or_default();
+            let replica = self.replicas.entry(change.process()).or_default();
             let slots = if change.joins { &mut replica.joins } else { &mut replica.leaves };
             *slots = SlotSet::from_ranges(&change.slots).intersection(&self.owned);
         }
@@ -221,12 +223,12 @@ impl InSyncSets {
     fn update_streams(&mut self) {
         let node = Arc::clone(&self.node);
         // An unused stream stays until it has told its node to drop the last copies.
-        let is_needed = |process: &Process, replica: &Replica| {
-            let is_member = self.table.current_member(process.0, process.1).is_some();
+        let is_needed = |process: &NodeProcess, replica: &Replica| {
+            let is_member = self.table.current_member(process.id, process.incarnation).is_some();
             is_member
                 && (!replica.used().is_empty() || !replica.is_stalled && !node.streams().is_idle(*process))
         };
-        let processes: Vec<Process> = self
+        let processes: Vec<NodeProcess> = self
             .replicas
             .iter()
             .filter(|(process, replica)| is_needed(process, replica))
@@ -237,10 +239,10 @@ impl InSyncSets {
         }
         let unlogged = node.ownership().unlogged();
         if !unlogged.all.is_empty() {
-            let continued = |(process, replica): (&Process, &Replica)| {
+            let continued = |(process, replica): (&NodeProcess, &Replica)| {
                 (*process, replica.in_sync.intersection(&unlogged.continued))
             };
-            let replicas: Vec<(Process, SlotSet)> = self.replicas.iter().map(continued).collect();
+            let replicas: Vec<(NodeProcess, SlotSet)> = self.replicas.iter().map(continued).collect();
             node.streams().adopt(&unlogged.all.intersection(&self.owned), &replicas);
         }
         self.update_counted();
@@ -284,7 +286,7 @@ impl InSyncSets {
                 self.replicas
                     .iter()
                     .filter(|(_, replica)| replica.counted.contains(slot))
-                    .map(|(process, _)| process.0),
+                    .map(|(process, _)| process.id),
             );
             replication.set_replicas(slot, &nodes);
         }
@@ -306,7 +308,7 @@ impl InSyncSets {
                 replica.in_sync.union(&replica.joins).without(&replica.leaves).intersection(&healthy);
             let joining = replica.joins.intersection(&replica.ready).intersection(&healthy);
             for (joins, slots) in [(false, listed.without(&staying)), (true, joining)] {
-                let (replica, replica_incarnation) = *process;
+                let NodeProcess { id: replica, incarnation: replica_incarnation } = *process;
                 changes.push(ReplicaChange { replica, replica_incarnation, joins, slots: slots.to_ranges() });
             }
         }
@@ -321,7 +323,7 @@ impl InSyncSets {
         }
         self.log_lost_replicas();
         for change in changes.iter().filter(|change| change.joins) {
-            let replica = self.replicas.entry((change.replica, change.replica_incarnation)).or_default();
+            let replica = self.replicas.entry(change.process()).or_default();
             replica.proposed = replica.proposed.union(&SlotSet::from_ranges(&change.slots));
         }
         self.proposed_on = self.table.version;
@@ -350,7 +352,10 @@ impl InSyncSets {
                 ),
             };
             if lost > 0 {
-                tracing::info!("node {} is no longer in sync with {lost} slots: {reason}", process.0.short());
+                tracing::info!(
+                    "node {} is no longer in sync with {lost} slots: {reason}",
+                    process.id.short()
+                );
             }
         }
     }
@@ -395,20 +400,20 @@ impl InSyncSets {
         }
     }
 
-    fn end_copy(&mut self, process: Process, result: Result<(), TransferError>) {
+    fn end_copy(&mut self, process: NodeProcess, result: Result<(), TransferError>) {
         let Some(replica) = self.replicas.get_mut(&process) else {
             return;
         };
         let now_ns = self.node.clock().mono_ns();
         if matches!(result, Err(TransferError::NoRoom)) && replica.batches.current().len() == 1 {
-            self.out_of_memory.insert(process.0, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
+            self.out_of_memory.insert(process.id, now_ns + OUT_OF_MEMORY_MS * 1_000_000);
             self.planned = None;
         }
-        replica.batches.end(process.0, result, now_ns);
+        replica.batches.end(process.id, result, now_ns);
     }
 }
 
-async fn copy_slots(node: &Node, to: Process, slots: SlotSet) -> Result<(), TransferError> {
+async fn copy_slots(node: &Node, to: NodeProcess, slots: SlotSet) -> Result<(), TransferError> {
     let mut copy = FirstCopy::begin(node, to, slots, None).await?;
     // The log may keep up even if the rounds do not shrink.
     copy.send_rounds().await?;
@@ -419,7 +424,7 @@ async fn copy_slots(node: &Node, to: Process, slots: SlotSet) -> Result<(), Tran
 
 /// Finds the counted slots of which a replica has every acknowledged write. These are the writes from before it was
 /// counted, because replies to all later ones wait for it.
-fn update_ready(node: &Node, process: Process, replica: &mut Replica) {
+fn update_ready(node: &Node, process: NodeProcess, replica: &mut Replica) {
     if replica.waiting.is_empty() {
         replica.waiting = replica.counted.intersection(&replica.joins).without(&replica.ready);
         replica.ready_at = node.streams().log_positions(&replica.waiting);

@@ -18,15 +18,15 @@ use tokio::time::{sleep, timeout};
 
 use crate::base::lock::Mutex;
 use crate::base::slot::slot_of;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::migration::progress::ProgressRegistry;
 use crate::peer::replication::blocks::{self, BlockPart, PartialUnit};
 use crate::peer::replication::checksum::checksums;
 use crate::peer::replication::copy_target::IncomingCopy;
+use crate::peer::replication::error::RequestRefused;
 use crate::peer::replication::stream::MESSAGE_BYTES;
-use crate::peer::replication::streams::Process;
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::peer::slots::followed::CopiesOf;
@@ -65,7 +65,7 @@ pub struct ReplicaReceiver {
 /// A node whose slots this one replicates.
 #[derive(Default)]
 struct Primary {
-    process: Process,
+    process: NodeProcess,
     queue: Mutex<Option<StreamQueue>>,
     copies: AsyncMutex<Copies>,
     incoming: AsyncMutex<Option<IncomingCopy>>,
@@ -129,29 +129,29 @@ impl ReplicaReceiver {
     }
 
     /// The state of a primary. `None` if the process is no member.
-    fn primary(&self, process: Process) -> Option<Arc<Primary>> {
+    fn primary(&self, process: NodeProcess) -> Option<Arc<Primary>> {
         let table = self.ownership.table();
-        table.current_member(process.0, process.1)?;
+        table.current_member(process.id, process.incarnation)?;
         let mut primaries = self.primaries.lock();
         primaries.retain(|_, known| {
-            let is_current = table.current_member(known.process.0, known.process.1).is_some();
+            let is_current = table.current_member(known.process.id, known.process.incarnation).is_some();
             if !is_current {
                 *known.queue.lock() = None;
             }
             is_current
         });
-        if let Some(known) = primaries.get(&process.0) {
+        if let Some(known) = primaries.get(&process.id) {
             return Some(Arc::clone(known));
         }
         let primary = Arc::new(Primary { process, ..Primary::default() });
-        primaries.insert(process.0, Arc::clone(&primary));
+        primaries.insert(process.id, Arc::clone(&primary));
         Some(primary)
     }
 
     /// Handles the requests of a primary.
     pub async fn handle(
         self: &Arc<Self>,
-        from: Process,
+        from: NodeProcess,
         request: &RpcRequest,
         payload: &[u8],
     ) -> RpcResponse {
@@ -160,10 +160,10 @@ impl ReplicaReceiver {
         };
         let result = match request {
             RpcRequest::Attach { table, .. } if *table > self.ownership.table().full_version() => {
-                Err("the replica has an earlier slot table".to_owned())
+                Err("the replica has an earlier slot table".into())
             }
             RpcRequest::Attach { stream, slots, kept, copy, .. } => {
-                self.attach(&primary, (*stream, *copy), slots, kept).await
+                self.attach(&primary, *stream, *copy, slots, kept).await
             }
             RpcRequest::PrepareCopy(request) => self.prepare_copy(&primary, request).await,
             RpcRequest::ListOldKeys { copy, .. } | RpcRequest::CopyRecords { copy, .. } => {
@@ -172,34 +172,42 @@ impl ReplicaReceiver {
             RpcRequest::CompleteCopy { copy, messages } => {
                 self.complete_copy(&primary, *copy, *messages).await
             }
-            RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.0, slots),
+            RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.id, slots),
             RpcRequest::Checksums { slots, seed } => {
                 let slots = SlotSet::from_ranges(slots);
                 Ok(RpcResponse::Checksums(checksums(&self.hub, &self.ownership, &slots, *seed).await))
             }
             _ => return RpcResponse::Malformed,
         };
-        result.unwrap_or_else(RpcResponse::Refused)
+        result.unwrap_or_else(|RequestRefused(reason)| RpcResponse::Refused(reason))
     }
 
-    fn prepare_hand_over(&self, primary: NodeId, slots: &[(u16, u16)]) -> Result<RpcResponse, String> {
+    fn prepare_hand_over(
+        &self,
+        primary: NodeId,
+        slots: &[(u16, u16)],
+    ) -> Result<RpcResponse, RequestRefused> {
         if !self.hub.cluster.router.is_leased(self.hub.clock.boot_ns()) {
-            return Err("the new owner has no lease".to_owned());
+            return Err("the new owner has no lease".into());
         }
         match self.ownership.expect_hand_over(primary, &SlotSet::from_ranges(slots)) {
             true => Ok(RpcResponse::Done),
-            false => Err("the new owner has lost its copy, or has another slot table".to_owned()),
+            false => Err("the new owner has lost its copy, or has another slot table".into()),
         }
     }
 
-    async fn prepare_copy(&self, primary: &Primary, request: &CopyRequest) -> Result<RpcResponse, String> {
+    async fn prepare_copy(
+        &self,
+        primary: &Primary,
+        request: &CopyRequest,
+    ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
         if primary.last_copy.fetch_max(request.copy, Ordering::Relaxed) >= request.copy {
-            return Err("a later copy has begun".to_owned());
+            return Err("a later copy has begun".into());
         }
         *incoming = None;
         primary.expected_bytes.store(0, Ordering::Relaxed);
-        let from = primary.process.0;
+        let from = primary.process.id;
         self.release_copies(primary, &self.ownership.copies_of(from).complete);
         let slots = SlotSet::from_ranges(&request.slots);
         let growth_bytes = self.ownership.copy_growth_bytes(&slots, request.bytes);
@@ -219,7 +227,7 @@ impl ReplicaReceiver {
     /// Ends the copies of a primary's slots except the `kept` ones. Does nothing once the process has left the table:
     /// a restarted node has the same id, and its copies must stay.
     fn release_copies(&self, primary: &Primary, kept: &SlotSet) {
-        let (id, incarnation) = primary.process;
+        let NodeProcess { id, incarnation } = primary.process;
         if self.ownership.table().current_member(id, incarnation).is_some() {
             self.ownership.release_copies(id, kept);
         }
@@ -240,14 +248,14 @@ impl ReplicaReceiver {
         number: u64,
         request: &RpcRequest,
         records: &[u8],
-    ) -> Result<RpcResponse, String> {
+    ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
         let copy =
             incoming.as_mut().filter(|copy| copy.request.copy == number).ok_or("the copy has ended")?;
         match *request {
             RpcRequest::ListOldKeys { seed, .. } => copy.list_old_keys(seed).await,
             RpcRequest::CopyRecords { sequence, now_ms, .. } => {
-                let keys = copy.apply((sequence, now_ms), records).await?;
+                let keys = copy.apply(sequence, now_ms, records).await?;
                 if let Some(id) = copy.request.migration {
                     self.imports.record(id, keys, records.len() as u64);
                 }
@@ -262,7 +270,7 @@ impl ReplicaReceiver {
         primary: &Primary,
         number: u64,
         messages: u64,
-    ) -> Result<RpcResponse, String> {
+    ) -> Result<RpcResponse, RequestRefused> {
         let mut incoming = primary.incoming.lock().await;
         let copy = incoming.take_if(|copy| copy.request.copy == number).ok_or("the copy has ended")?;
         primary.expected_bytes.store(0, Ordering::Relaxed);
@@ -270,7 +278,7 @@ impl ReplicaReceiver {
         let slots = copy.slots.clone();
         let missing = copy.complete(messages)?;
         if missing.iter().map(Vec::len).sum::<usize>() > MISSING_MAX_BYTES {
-            return Err("the replica has lost too many keys of the copy".to_owned());
+            return Err("the replica has lost too many keys of the copy".into());
         }
         copies.promised = copies.promised.union(&slots);
         Ok(RpcResponse::CopyCompleted { missing })
@@ -280,14 +288,15 @@ impl ReplicaReceiver {
     async fn attach(
         self: &Arc<Self>,
         primary: &Arc<Primary>,
-        (stream, copy): (u64, u64),
+        stream: u64,
+        copy: u64,
         slots: &[(u16, u16)],
         kept: &[(u16, u16)],
-    ) -> Result<RpcResponse, String> {
+    ) -> Result<RpcResponse, RequestRefused> {
         // Waits until the messages of the earlier stream are applied, or end with it.
         let mut copies = primary.copies.lock().await;
         if stream <= copies.stream {
-            return Err("a later stream is open".to_owned());
+            return Err("a later stream is open".into());
         }
         copies.stream = stream;
         copies.messages = 0;
@@ -295,7 +304,7 @@ impl ReplicaReceiver {
         copies.units.clear();
         let wanted = SlotSet::from_ranges(slots);
         let kept = SlotSet::from_ranges(kept);
-        let from = primary.process.0;
+        let from = primary.process.id;
         let present = self.ownership.copies_of(from);
         let last_copy = primary.last_copy.load(Ordering::Relaxed);
         // Streams and copies share their numbers, so a higher one has overtaken this request.
@@ -344,7 +353,7 @@ impl ReplicaReceiver {
             return Err(PeerError::Undecodable);
         };
         let primary = self.primaries.lock().get(&from.node_id).map(Arc::clone);
-        let primary = primary.filter(|primary| primary.process.1 == from.incarnation);
+        let primary = primary.filter(|primary| primary.process.incarnation == from.incarnation);
         let primary = primary.ok_or(PeerError::OldStream)?;
         let mut queue = primary.queue.lock();
         let open = queue.as_ref().filter(|queue| queue.stream == stream).ok_or(PeerError::OldStream)?;
@@ -380,12 +389,12 @@ impl ReplicaReceiver {
             }
             idle_ms = if next.is_ok() { 0 } else { idle_ms + wait_ms };
             let result = match &next {
-                Ok(Some(message)) => self.apply_message(&mut copies, primary.process.0, message).await,
+                Ok(Some(message)) => self.apply_message(&mut copies, primary.process.id, message).await,
                 Err(_) if idle_ms < STREAM_IDLE_MS => Ok(()),
                 Ok(None) | Err(_) => Err(None),
             };
             if let Err(Some(error)) = result {
-                let address = self.rpc.address(primary.process.0);
+                let address = self.rpc.address(primary.process.id);
                 if let Some(peer) = address {
                     self.rpc.pool().peer_errors().record(error, peer);
                 }
@@ -404,7 +413,7 @@ impl ReplicaReceiver {
             };
             drop(copies);
             // If it is lost, the next one has the same, or the primary opens another stream.
-            self.rpc.notify(primary.process.0, &response, &[]);
+            self.rpc.notify(primary.process.id, &response, &[]);
             if is_refused {
                 primary.queue.lock().take_if(|queue| queue.stream == stream);
                 return self.end_idle_copies(&primary, stream).await;

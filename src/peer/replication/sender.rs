@@ -11,9 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::id::NodeProcess;
 use crate::peer::node::Node;
 use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
-use crate::peer::replication::streams::{Process, UnsealedShards};
+use crate::peer::replication::streams::UnsealedShards;
 use crate::peer::rpc::message::RpcResponse;
 use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
 use crate::store::keyspace::Keyspace;
@@ -77,7 +78,7 @@ fn seal_units(keyspace: &Keyspace, shards: u64) {
 }
 
 /// Sends the changes of its slots to a replica, as long as the node has a stream to it.
-pub async fn send_changes(node: Arc<Node>, to: Process) {
+pub async fn send_changes(node: Arc<Node>, to: NodeProcess) {
     let streams = node.streams();
     let Some(wake) = streams.wake_signal(to) else { return };
     // A later stream to the same process has another signal, and a task of its own.
@@ -92,7 +93,7 @@ pub async fn send_changes(node: Arc<Node>, to: Process) {
         while is_current() && streams.open_stream(to).is_some() {
             if streams.next_message(to, &mut buffer) {
                 let message = Bytes::from(std::mem::take(&mut buffer));
-                if let Err(error) = node.rpc().replicate(to.0, message.clone()).await {
+                if let Err(error) = node.rpc().replicate(to.id, message.clone()).await {
                     tracing::debug!("cannot send changes to a replica: {error}");
                     streams.close(to);
                 }
@@ -119,12 +120,12 @@ fn reclaim(message: Bytes) -> Vec<u8> {
 }
 
 /// Opens a stream to a replica. Returns whether it is open.
-async fn open(node: &Arc<Node>, to: Process) -> bool {
+async fn open(node: &Arc<Node>, to: NodeProcess) -> bool {
     let Some((number, request)) = node.streams().reopen(to) else { return false };
     let limit = Duration::from_millis(OPEN_TIMEOUT_MS);
-    match node.rpc().call(to.0, &request, &[], limit).await.map(|reply| reply.response) {
+    match node.rpc().call(to.id, &request, &[], limit).await.map(|reply| reply.response) {
         Ok(RpcResponse::Refused(reason)) => {
-            tracing::debug!("node {} refuses a stream of changes: {reason}", to.0.short());
+            tracing::debug!("node {} refuses a stream of changes: {reason}", to.id.short());
             false
         }
         Ok(response) => node.streams().open(to, number, &response),

@@ -298,7 +298,7 @@ impl Stream {
             if payload.len() >= MESSAGE_BYTES {
                 break;
             }
-            self.add_blocks(keyspace, (shard, sealed[shard]), payload, &mut message.blocks);
+            self.add_blocks(keyspace, shard, sealed[shard], payload, &mut message.blocks);
             if !self.is_open {
                 return false;
             }
@@ -330,7 +330,8 @@ impl Stream {
     fn add_blocks(
         &mut self,
         keyspace: &Keyspace,
-        (shard, sealed): (usize, u64),
+        shard: usize,
+        sealed: u64,
         payload: &mut Vec<u8>,
         ends: &mut Vec<(u8, u64)>,
     ) {

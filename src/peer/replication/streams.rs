@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 use crate::base::lock::Mutex;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::replication::stream::Stream;
@@ -25,9 +25,6 @@ const LAG_PER_STALL: u64 = 4;
 /// Time between two steps from which this node counts as suspended. While slots are logged, it seals them several
 /// times in it.
 const SUSPENDED_MS: u64 = 100;
-
-/// Id and incarnation of a node.
-pub type Process = (NodeId, u64);
 
 /// The streams of this node; see the module.
 pub struct ReplicaStreams {
@@ -120,12 +117,12 @@ impl ReplicaStreams {
     }
 
     /// Ends the streams to all other processes than these, and returns those that have no stream yet.
-    pub fn set_replicas(&self, replicas: &[Process]) -> Vec<Process> {
+    pub fn set_replicas(&self, replicas: &[NodeProcess]) -> Vec<NodeProcess> {
         let mut state = self.state.lock();
         let now_ns = self.hub.clock.mono_ns();
         let before = state.streams.len();
         state.streams.retain(|id, (stream, wake)| {
-            let is_current = replicas.contains(&(*id, stream.incarnation));
+            let is_current = replicas.contains(&NodeProcess { id: *id, incarnation: stream.incarnation });
             if !is_current {
                 self.hub.replication.forget(*id);
                 wake.notify_one();
@@ -135,9 +132,9 @@ impl ReplicaStreams {
         if state.streams.len() < before {
             self.end_unused_logs(&mut state);
         }
-        let is_new = |replica: &&Process| !state.streams.contains_key(&replica.0);
-        let added: Vec<Process> = replicas.iter().filter(is_new).copied().collect();
-        for &(id, incarnation) in &added {
+        let is_new = |replica: &&NodeProcess| !state.streams.contains_key(&replica.id);
+        let added: Vec<NodeProcess> = replicas.iter().filter(is_new).copied().collect();
+        for &NodeProcess { id, incarnation } in &added {
             let stream = Stream::new(incarnation, self.hub.keyspace.shards(), now_ns);
             state.streams.insert(id, (stream, Arc::default()));
         }
@@ -148,19 +145,20 @@ impl ReplicaStreams {
     /// stream.
     fn with_stream<R>(
         &self,
-        to: Process,
+        to: NodeProcess,
         with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
     ) -> Option<R> {
         let mut state = self.state.lock();
         let StreamsState { streams, sealed, .. } = &mut *state;
-        let (stream, wake) = streams.get_mut(&to.0).filter(|(stream, _)| stream.incarnation == to.1)?;
+        let (stream, wake) =
+            streams.get_mut(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
         let result = with((stream, sealed, wake));
         let applied = stream.take_applied();
         if !applied.is_empty() {
             self.progress.notify_waiters();
         }
         for (shard, block) in applied {
-            self.hub.replication.record_applied(to.0, shard, block);
+            self.hub.replication.record_applied(to.id, shard, block);
         }
         Some(result)
     }
@@ -171,22 +169,28 @@ impl ReplicaStreams {
     }
 
     /// The processes to which this node has streams.
-    pub fn replicas(&self) -> Vec<Process> {
-        self.state.lock().streams.iter().map(|(id, (stream, _))| (*id, stream.incarnation)).collect()
+    pub fn replicas(&self) -> Vec<NodeProcess> {
+        self.state
+            .lock()
+            .streams
+            .iter()
+            .map(|(id, (stream, _))| NodeProcess { id: *id, incarnation: stream.incarnation })
+            .collect()
     }
 
     /// The signal that there may be changes to send. `None` once the stream has ended for good.
-    pub fn wake_signal(&self, to: Process) -> Option<Arc<Notify>> {
+    pub fn wake_signal(&self, to: NodeProcess) -> Option<Arc<Notify>> {
         let state = self.state.lock();
-        let (_, wake) = state.streams.get(&to.0).filter(|(stream, _)| stream.incarnation == to.1)?;
+        let (_, wake) =
+            state.streams.get(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
         Some(Arc::clone(wake))
     }
 
     /// Ends the present stream to a replica. Returns the request that opens the next one, and its number.
-    pub fn reopen(&self, to: Process) -> Option<(u64, RpcRequest)> {
+    pub fn reopen(&self, to: NodeProcess) -> Option<(u64, RpcRequest)> {
         let stream = self.next_number();
-        let copy = self.state.lock().copies.get(&to.0).copied().unwrap_or(0);
-        let joining = self.state.lock().joining.get(&to.0).cloned().unwrap_or_default();
+        let copy = self.state.lock().copies.get(&to.id).copied().unwrap_or(0);
+        let joining = self.state.lock().joining.get(&to.id).cloned().unwrap_or_default();
         let table = self.hub.cluster.router.view().table.full_version();
         self.with_stream(to, |(current, ..)| {
             current.close();
@@ -197,7 +201,7 @@ impl ReplicaStreams {
     }
 
     /// Opens a stream if the replica has accepted the request. Returns whether it has.
-    pub fn open(&self, to: Process, number: u64, response: &RpcResponse) -> bool {
+    pub fn open(&self, to: NodeProcess, number: u64, response: &RpcResponse) -> bool {
         let RpcResponse::Attached { slots, blocks, credit, missing } = response else { return false };
         let slots = SlotSet::from_ranges(slots);
         let credit = *credit as usize;
@@ -216,7 +220,7 @@ impl ReplicaStreams {
     }
 
     /// Ends the present stream to a replica. Its task opens the next one.
-    pub fn close(&self, to: Process) {
+    pub fn close(&self, to: NodeProcess) {
         self.with_stream(to, |(stream, _, wake)| {
             stream.close();
             wake.notify_one();
@@ -224,21 +228,21 @@ impl ReplicaStreams {
     }
 
     /// Number of the present stream to a replica; `None` while none is open.
-    pub fn open_stream(&self, to: Process) -> Option<u64> {
+    pub fn open_stream(&self, to: NodeProcess) -> Option<u64> {
         self.with_stream(to, |(stream, ..)| stream.is_open.then_some(stream.number))?
     }
 
     /// Whether a node knows that it needs no copy of this node's slots.
-    pub fn is_idle(&self, to: Process) -> bool {
+    pub fn is_idle(&self, to: NodeProcess) -> bool {
         let is_idle =
             |stream: &Stream| stream.is_open && stream.slots.is_empty() && stream.counted.is_empty();
-        let is_copying = self.state.lock().copies.contains_key(&to.0);
+        let is_copying = self.state.lock().copies.contains_key(&to.id);
         self.with_stream(to, |(stream, ..)| is_idle(stream) && !is_copying).unwrap_or(true)
     }
 
     /// Replaces `out` with the next message for a replica. Returns false if there is none. A stream without responses is
     /// closed instead.
-    pub fn next_message(&self, to: Process, out: &mut Vec<u8>) -> bool {
+    pub fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
         let keyspace = &self.hub.keyspace;
         let now_ns = self.hub.clock.mono_ns();
         self.state.lock().note_time(now_ns);
@@ -263,7 +267,7 @@ impl ReplicaStreams {
     }
 
     /// Handles [`RpcRequest::Applied`]. Other notifications are ignored.
-    pub fn receive_applied(&self, from: Process, notification: &RpcRequest) {
+    pub fn receive_applied(&self, from: NodeProcess, notification: &RpcRequest) {
         let RpcRequest::Applied {
             stream,
             messages,
@@ -301,7 +305,7 @@ impl ReplicaStreams {
     }
 
     /// Sends keys that a replica has lost as a whole. Until they arrive, blocks do not count as applied.
-    pub fn repair(&self, to: Process, missing: &[Vec<u8>]) {
+    pub fn repair(&self, to: NodeProcess, missing: &[Vec<u8>]) {
         for name in missing {
             let key = self.hub.keyspace.shard_map().key(name);
             let mut shard = self.hub.keyspace.lock(key.shard);
@@ -376,7 +380,7 @@ impl ReplicaStreams {
 
     /// Begins the log of slots that this node has taken over and does not serve yet. The `replicas` have the same keys
     /// in their slots, so their streams continue without a copy.
-    pub fn adopt(&self, slots: &SlotSet, replicas: &[(Process, SlotSet)]) {
+    pub fn adopt(&self, slots: &SlotSet, replicas: &[(NodeProcess, SlotSet)]) {
         let keyspace = &self.hub.keyspace;
         let mut first = Vec::new();
         for (shard, numbers) in self.by_shard(slots) {
@@ -416,23 +420,23 @@ impl ReplicaStreams {
     }
 
     /// Records the begin of a first copy, and returns its number.
-    pub fn begin_copy(&self, to: Process) -> u64 {
+    pub fn begin_copy(&self, to: NodeProcess) -> u64 {
         let number = self.next_number();
-        self.state.lock().copies.insert(to.0, number);
+        self.state.lock().copies.insert(to.id, number);
         number
     }
 
     /// Records that the log continues a first copy in a shard, from the block `first` on. The stream holds
     /// these blocks until the slots have joined.
-    pub fn hold(&self, to: Process, slots: &SlotSet, (shard, first): (usize, u64)) {
+    pub fn hold(&self, to: NodeProcess, slots: &SlotSet, shard: usize, first: u64) {
         self.with_stream(to, |(stream, ..)| stream.hold(shard, first));
-        self.state.lock().joining.insert(to.0, slots.clone());
+        self.state.lock().joining.insert(to.id, slots.clone());
         self.note_logged(slots, &[(shard, first)]);
     }
 
     /// Adds slots to a stream after their first copy, which the replica completed during the stream `number`. Returns
     /// false while the replica lacks earlier blocks, and `None` if the stream has ended for good.
-    pub fn join(&self, to: Process, number: Option<u64>, slots: &SlotSet) -> Option<bool> {
+    pub fn join(&self, to: NodeProcess, number: Option<u64>, slots: &SlotSet) -> Option<bool> {
         let shard_map = self.hub.keyspace.shard_map();
         let has_joined = self.with_stream(to, |(stream, _, wake)| {
             // The process may have left the slot table and returned since, and its new stream holds nothing.
@@ -441,7 +445,7 @@ impl ReplicaStreams {
             is_held.then(|| stream.join(slots))
         })??;
         if has_joined {
-            self.state.lock().joining.remove(&to.0);
+            self.state.lock().joining.remove(&to.id);
             if number.is_none() || self.open_stream(to) != number {
                 // The next stream shows whether the replica still has the copy.
                 self.close(to);
@@ -451,8 +455,8 @@ impl ReplicaStreams {
     }
 
     /// Records the end of a first copy. If it has not joined, the replica drops it when the next stream opens.
-    pub fn end_copy(&self, to: Process, has_joined: bool) {
-        self.state.lock().copies.remove(&to.0);
+    pub fn end_copy(&self, to: NodeProcess, has_joined: bool) {
+        self.state.lock().copies.remove(&to.id);
         if has_joined {
             return;
         }
@@ -462,19 +466,19 @@ impl ReplicaStreams {
             wake.notify_one();
         });
         let mut state = self.state.lock();
-        if state.joining.remove(&to.0).is_some() {
+        if state.joining.remove(&to.id).is_some() {
             self.end_unused_logs(&mut state);
         }
     }
 
     /// Slots of which a replica has a copy that follows the changes.
-    pub fn slots(&self, to: Process) -> SlotSet {
+    pub fn slots(&self, to: NodeProcess) -> SlotSet {
         self.with_stream(to, |(stream, ..)| stream.slots.clone()).unwrap_or_default()
     }
 
     /// Sets the slots for which replies wait for a replica. Call it after each change of them, and of its
     /// copies.
-    pub fn set_counted(&self, to: Process, counted: &SlotSet) {
+    pub fn set_counted(&self, to: NodeProcess, counted: &SlotSet) {
         let shard_map = self.hub.keyspace.shard_map();
         self.with_stream(to, |(stream, _, wake)| {
             stream.set_counted(counted, |slot| shard_map.shard_of(slot));
@@ -488,7 +492,7 @@ impl ReplicaStreams {
     }
 
     /// Removes slots from the stream to a replica, which then drops its copies.
-    pub fn remove_slots(&self, to: Process, removed: &SlotSet) {
+    pub fn remove_slots(&self, to: NodeProcess, removed: &SlotSet) {
         let is_changed = self.with_stream(to, |(stream, _, wake)| {
             let is_changed = stream.slots.intersects(removed);
             if is_changed {
@@ -505,7 +509,7 @@ impl ReplicaStreams {
 
     /// Whether a replica has made no progress for this long although there are changes, cannot be reached, or lags by
     /// `LAG_PER_STALL` times as long.
-    pub fn is_stalled(&self, to: Process, limit_ns: u64) -> bool {
+    pub fn is_stalled(&self, to: NodeProcess, limit_ns: u64) -> bool {
         let now_ns = self.hub.clock.mono_ns();
         self.state.lock().note_time(now_ns);
         let is_stalled = self.with_stream(to, |(stream, sealed, _)| {
@@ -544,7 +548,7 @@ impl ReplicaStreams {
     }
 
     /// Whether a replica has applied these blocks, one for each shard.
-    pub fn has_applied(&self, to: Process, blocks: &[u64]) -> bool {
+    pub fn has_applied(&self, to: NodeProcess, blocks: &[u64]) -> bool {
         self.with_stream(to, |(stream, ..)| stream.is_open && stream.has_applied(blocks)).unwrap_or(false)
     }
 

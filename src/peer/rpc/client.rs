@@ -4,7 +4,6 @@
 //! the wrong node, because connections authenticate the node id.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -18,28 +17,15 @@ use crate::peer::transport::frame::LinkClass;
 use crate::peer::transport::pool::{ConnectionPool, Destination, LinkError};
 
 /// Reason that a request or notification failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
+    #[error("the address of node {} is unknown", .0.short())]
     UnknownAddress(NodeId),
+    #[error("node {} at {address}: {error}", .node.short())]
     Connection { node: NodeId, address: SocketAddr, error: LinkError },
+    #[error("node {} at {address} sent an invalid response", .node.short())]
     InvalidResponse { node: NodeId, address: SocketAddr },
 }
-
-impl fmt::Display for RpcError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownAddress(node) => write!(f, "the address of node {} is unknown", node.short()),
-            Self::Connection { node, address, error } => {
-                write!(f, "node {} at {address}: {error}", node.short())
-            }
-            Self::InvalidResponse { node, address } => {
-                write!(f, "node {} at {address} sent an invalid response", node.short())
-            }
-        }
-    }
-}
-
-impl std::error::Error for RpcError {}
 
 /// Sends requests and notifications to nodes by id.
 pub struct RpcClient {

@@ -39,7 +39,7 @@ impl SlotOwnership {
         stale: &SlotSet,
     ) {
         let table = Arc::clone(&state.view.table);
-        let id = self.process.0;
+        let id = self.process.id;
         let mut unchanged = SlotSet::default();
         let mut continued = SlotSet::default();
         // A recovery may continue from an older table, which does not know all later owners.
@@ -104,7 +104,7 @@ impl SlotOwnership {
         let router = &self.hub.cluster.router;
         let copies = &mut state.copies;
         copies.revision += 1;
-        let in_sync = state.view.table.in_sync_slots(self.process.0);
+        let in_sync = state.view.table.in_sync_slots(self.process.id);
         router.set_copies(&copies.complete.intersection(&in_sync).without(&copies.in_unit));
         // FLUSHALL waits for these slots: their replicas would miss it.
         let arriving = copies.arriving.union(&state.unlogged.all).union(&state.announcing);
@@ -132,8 +132,7 @@ impl SlotOwnership {
     pub fn set_planned_copies(&self, planned: &SlotSet) {
         let mut state = self.state.lock();
         state.copies.planned = planned.clone();
-        let is_absent =
-            state.view.table.absent.iter().any(|absent| (absent.id, absent.incarnation) == self.process);
+        let is_absent = state.view.table.absent.iter().any(|absent| absent.process() == self.process);
         if !is_absent && state.predecessor.is_none() {
             self.purge_outdated(&mut state, &SlotSet::all().without(planned));
         }
@@ -153,7 +152,7 @@ impl SlotOwnership {
         let copies = &state.copies;
         let stored = copies.followed.union(&copies.outdated).len() as u64;
         let missing = (copies.planned.len() as u64).saturating_sub(stored);
-        let owned = state.view.table.owned_slots(self.process.0).len() as u64;
+        let owned = state.view.table.owned_slots(self.process.id).len() as u64;
         let planned_bytes = keyspace.counted_bytes() / (stored + owned).max(1) * missing;
         let has_room = keyspace.admits_copies(growth_bytes, planned_bytes, self.hub.clock.wall_ms());
         if !has_room {
@@ -176,8 +175,8 @@ impl SlotOwnership {
         self.drop_flushed_copies(&mut state);
         let table = &state.view.table;
         let keyspace = &self.hub.keyspace;
-        let busy = table.in_sync_slots(self.process.0).union(&state.copies.in_unit);
-        if primary == self.process.0 || !slots.is_subset(&table.owned_slots(primary).without(&busy)) {
+        let busy = table.in_sync_slots(self.process.id).union(&state.copies.in_unit);
+        if primary == self.process.id || !slots.is_subset(&table.owned_slots(primary).without(&busy)) {
             return None;
         }
         let mut unchecked = SlotSet::default();
@@ -224,7 +223,7 @@ impl SlotOwnership {
     pub fn release_copies(&self, primary: NodeId, kept: &SlotSet) {
         let followed = self.copies_of(primary).followed;
         let mut state = self.state.lock();
-        let needed = state.view.table.in_sync_slots(self.process.0).union(&state.copies.arriving);
+        let needed = state.view.table.in_sync_slots(self.process.id).union(&state.copies.arriving);
         self.retire(&mut state, &followed.without(kept).without(&needed));
         self.publish_copies(&mut state);
     }
@@ -240,7 +239,7 @@ impl SlotOwnership {
     /// if this node lacks a complete copy, or if the current table gives no reason for the hand-over.
     pub fn expect_hand_over(&self, primary: NodeId, slots: &SlotSet) -> bool {
         let has_copies = || slots.is_subset(&self.copies_of(primary).complete);
-        if !has_copies() || !slots.is_subset(&expected_slots(&self.table(), self.process.0)) {
+        if !has_copies() || !slots.is_subset(&expected_slots(&self.table(), self.process.id)) {
             return false;
         }
         suspend_yielding();

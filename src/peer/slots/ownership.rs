@@ -24,7 +24,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::base::lock::Mutex;
 use crate::base::slot::{SLOT_COUNT, Slot};
-use crate::cluster::id::{ClusterId, NodeId};
+use crate::cluster::id::{ClusterId, NodeProcess};
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::NO_REPLICAS;
@@ -41,7 +41,7 @@ const DIRTY_SLOTS_PER_STEP: usize = 256;
 pub struct SlotOwnership {
     pub(super) hub: Arc<Hub>,
     /// Id and incarnation of this node.
-    pub(super) process: (NodeId, u64),
+    pub(super) process: NodeProcess,
     /// The cluster that this node belonged to before its start, if any.
     known_cluster: ClusterId,
     pub(super) state: Mutex<OwnershipState>,
@@ -90,9 +90,9 @@ impl SlotOwnership {
     /// Creates the state of a node without keys. With a bootstrapped `known_cluster`, tables of other
     /// clusters are refused: a restarted member must not follow a foreign cluster that answers first. `process`
     /// is the node's id and incarnation.
-    pub fn new(hub: Arc<Hub>, process: (NodeId, u64), known_cluster: ClusterId) -> Self {
+    pub fn new(hub: Arc<Hub>, process: NodeProcess, known_cluster: ClusterId) -> Self {
         let state = OwnershipState {
-            view: Arc::new(RoutingView::new(Arc::default(), process.0)),
+            view: Arc::new(RoutingView::new(Arc::default(), process.id)),
             epochs: vec![0; SLOT_COUNT],
             kept: vec![0; SLOT_COUNT],
             copies: Copies::default(),
@@ -143,7 +143,7 @@ impl SlotOwnership {
         if table.generation > state.view.table.generation {
             router.end_lease();
         }
-        let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.0));
+        let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.id));
         self.hub.keyspace.set_rebalanced(table.replicas > 0);
         self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
         self.drop_flushed_copies(&mut state);
@@ -185,7 +185,7 @@ impl SlotOwnership {
     /// Returns the slots that this node has lost, and those whose keys are stale from now on. The keys of a lost slot
     /// are not stale while the table names them as the old copy of this process.
     fn revoke(&self, state: &mut OwnershipState, view: &RoutingView) -> (SlotSet, SlotSet) {
-        let (id, incarnation) = self.process;
+        let NodeProcess { id, incarnation } = self.process;
         let mut lost = SlotSet::default();
         let mut stale = SlotSet::default();
         let mut present = vec![0; SLOT_COUNT];
@@ -239,7 +239,7 @@ impl SlotOwnership {
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
         let busy = state.dirty.union(&state.copies.in_unit);
-        for range in view.table.owned_ranges(self.process.0) {
+        for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
                     if busy.contains(slot) {

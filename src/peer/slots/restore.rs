@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use crate::base::slot::Slot;
+use crate::cluster::id::NodeProcess;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership, all_slots};
@@ -23,14 +24,14 @@ impl SlotOwnership {
             (0..).zip(state.kept.iter().copied()).filter(|(_, epoch)| *epoch != 0).collect();
         let kept_slots: SlotSet = kept.iter().filter_map(|(number, _)| Slot::new(*number)).collect();
         // A copy with half of a unit is like one that has missed changes.
-        let complete = copies.complete.without(&copies.in_unit).without(&table.owned_slots(self.process.0));
-        let others = copies.followed.union(&copies.outdated).without(&table.owned_slots(self.process.0));
+        let complete = copies.complete.without(&copies.in_unit).without(&table.owned_slots(self.process.id));
+        let others = copies.followed.union(&copies.outdated).without(&table.owned_slots(self.process.id));
         let outdated = others.without(&complete).without(&kept_slots);
         let slots = all_slots().filter(is_owned).collect::<SlotSet>().union(&kept_slots).union(&others);
         let (recording, removals) = self.hub.keyspace.recorded_removals();
         let node = SavedNode {
-            id: self.process.0,
-            incarnation: state.predecessor.unwrap_or(self.process.1),
+            id: self.process.id,
+            incarnation: state.predecessor.unwrap_or(self.process.incarnation),
             table: (**table).clone(),
             kept,
             complete: complete.to_ranges(),
@@ -46,7 +47,7 @@ impl SlotOwnership {
     pub fn restore(&self, saved: &SavedNode) -> bool {
         let keyspace = &self.hub.keyspace;
         let owned = saved.table.owned_slots(saved.id);
-        let is_own = saved.id == self.process.0 && saved.incarnation < self.process.1;
+        let is_own = saved.id == self.process.id && saved.incarnation < self.process.incarnation;
         let is_restored = is_own && self.install(Arc::new(saved.table.clone()));
         let mut state = self.state.lock();
         let others = if is_restored { SlotSet::all().without(&owned) } else { SlotSet::all() };
@@ -100,10 +101,10 @@ impl SlotOwnership {
 
     /// Ends the restored copies when a table lists this process. No primary sends their changes.
     pub(super) fn end_restore(&self, state: &mut OwnershipState) {
-        let (id, incarnation) = self.process;
+        let NodeProcess { id, incarnation } = self.process;
         let table = &state.view.table;
         let is_listed = table.current_member(id, incarnation).is_some()
-            || table.absent.iter().any(|process| (process.id, process.incarnation) == self.process);
+            || table.absent.iter().any(|absent| absent.process() == self.process);
         if state.predecessor.take_if(|_| is_listed).is_some() {
             let followed = state.copies.followed.clone();
             self.retire(state, &followed);

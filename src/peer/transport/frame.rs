@@ -17,7 +17,7 @@ use crate::base::limits::{
     PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_HELLO_MAX_BYTES, PEER_PUBLISH_MAX_BYTES,
     PEER_REPLICATION_MAX_BYTES,
 };
-use crate::cluster::id::{ClusterId, NodeId};
+use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
 use crate::peer::transport::peer_error::PeerError;
 
 /// Major version of the protocol. Nodes with different ones reject each other.
@@ -79,6 +79,13 @@ pub struct PeerHello {
     /// The address that the initiator connected to. The responder sends its own address.
     pub dialed_addr: SocketAddr,
     pub cluster_name: String,
+}
+
+impl PeerHello {
+    /// The process at the other end.
+    pub fn process(&self) -> NodeProcess {
+        NodeProcess { id: self.node_id, incarnation: self.incarnation }
+    }
 }
 
 impl PeerHello {

@@ -93,9 +93,18 @@ pub struct ClusterSecret {
     greeting: [u8; GREETING_BYTES],
 }
 
+/// The secrets that authenticate peers.
+#[derive(Clone, Copy)]
+pub struct Secrets<'a> {
+    /// This node opens its connections with it. Empty for none.
+    pub own: &'a [u8],
+    /// A second one that other nodes may use during a change.
+    pub accepted: Option<&'a [u8]>,
+}
+
 impl ClusterSecret {
     /// Derives the keys of the cluster `cluster_name` from its secret and, during a change, a second one.
-    pub fn new(secrets: (&[u8], Option<&[u8]>), cluster_name: &str) -> Self {
+    pub fn new(secrets: Secrets<'_>, cluster_name: &str) -> Self {
         let psk = |secret: &[u8]| {
             let name = Blake2s256::new_with_prefix(b"larder cluster-secret\0")
                 .chain_update((cluster_name.len() as u64).to_be_bytes())
@@ -103,7 +112,7 @@ impl ClusterSecret {
             name.chain_update(secret).finalize().into()
         };
         Self {
-            psks: [secrets.0].into_iter().chain(secrets.1).map(psk).collect(),
+            psks: [secrets.own].into_iter().chain(secrets.accepted).map(psk).collect(),
             greeting: greeting(cluster_name),
         }
     }
@@ -185,7 +194,7 @@ pub async fn initiate(
         other => other,
     })?;
     noise.read_message(&answer, &mut []).map_err(|_| PeerError::WrongSecret)?;
-    into_halves(stream, (noise, secret.psks[0]), class, traffic)
+    into_halves(stream, noise, secret.psks[0], class, traffic)
 }
 
 /// Performs the handshake on an accepted connection. The first message then tells its link class.
@@ -211,7 +220,7 @@ pub async fn respond(
     let mut answer = [0; HANDSHAKE_BYTES];
     noise.write_message(&[], &mut answer).map_err(|_| PeerError::Malformed)?;
     stream.write_all(&answer).await?;
-    into_halves(stream, (noise, key), LinkClass::Control, traffic)
+    into_halves(stream, noise, key, LinkClass::Control, traffic)
 }
 
 async fn read_greeting(stream: &mut Box<dyn PeerStream>) -> Result<[u8; GREETING_BYTES], DisconnectReason> {
@@ -236,7 +245,8 @@ async fn read_exact(stream: &mut Box<dyn PeerStream>, into: &mut [u8]) -> Result
 
 fn into_halves(
     stream: Box<dyn PeerStream>,
-    (noise, key): (HandshakeState, SharedKey),
+    noise: HandshakeState,
+    key: SharedKey,
     class: LinkClass,
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {

@@ -63,7 +63,8 @@ async fn connect_while_needed(
         let Some(first) = first else {
             return;
         };
-        let connecting = dial(inner, key);
+        let (to, class) = key;
+        let connecting = dial(inner, to, class);
         let connected = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), connecting);
         let end = match connected.await.unwrap_or(Err(PeerError::HandshakeTimeout.into())) {
             Ok(connection) => {
@@ -141,7 +142,8 @@ struct OutboundConnection<'a> {
 /// Connects, encrypts and exchanges hellos.
 async fn dial(
     inner: &Arc<PoolState>,
-    (to, class): OutboundKey,
+    to: SocketAddr,
+    class: LinkClass,
 ) -> Result<OutboundConnection<'_>, DisconnectReason> {
     let stream = inner.net.connect(to).await?;
     let secret = inner.secret.borrow().clone();

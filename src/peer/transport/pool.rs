@@ -27,7 +27,7 @@ use crate::base::clock::Clock;
 use crate::base::limits::{PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use crate::cluster::id::NodeId;
 use crate::peer::transport::connections::PeerConnectionState;
-use crate::peer::transport::noise::{ClusterSecret, Traffic};
+use crate::peer::transport::noise::{ClusterSecret, Secrets, Traffic};
 use crate::peer::transport::peer_error::PeerErrorCounters;
 use crate::peer::transport::{inbound, outbound};
 
@@ -68,18 +68,18 @@ pub struct ConnectionPool {
 
 impl ConnectionPool {
     /// Creates a pool without connections. The cluster name in `identity` and the secrets authenticate
-    /// peers: the own one, and another that is accepted, too.
+    /// peers.
     pub fn new(
         net: Arc<dyn Net>,
         identity: watch::Receiver<Identity>,
-        secrets: (&[u8], Option<&[u8]>),
+        secrets: Secrets<'_>,
         clock: Clock,
     ) -> Self {
         Self { inner: Arc::new(PoolState::new(net, identity, secrets, clock)) }
     }
 
     /// Replaces the secrets. Connections that they no longer allow end, and this node opens its own ones again.
-    pub fn set_secrets(&self, secrets: (&[u8], Option<&[u8]>)) {
+    pub fn set_secrets(&self, secrets: Secrets<'_>) {
         let secret = ClusterSecret::new(secrets, &self.inner.identity.borrow().cluster_name);
         self.inner.secret.send_replace(secret);
     }

@@ -1,7 +1,6 @@
 //! Types and state that the connection pool shares with the tasks of its connections.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -16,6 +15,7 @@ use super::peer_error::{PeerError, PeerErrorCounters};
 use crate::base::clock::Clock;
 use crate::base::lock::Mutex;
 use crate::cluster::id::{ClusterId, NodeId};
+use crate::peer::transport::noise::Secrets;
 
 /// Identity that this node presents to its peers. They get a new hello when it changes; name, id and
 /// incarnation never do.
@@ -62,42 +62,33 @@ impl Identity {
 }
 
 /// Reason that a request or notification failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// The connection failed, now or within the backoff. The message was not sent.
+    #[error("unreachable: {0}")]
     Unreachable(String),
     /// The connection broke. The peer may have served the request.
+    #[error("connection lost")]
     Lost,
     /// No reply in time. The peer may have served the request.
+    #[error("no reply in time")]
     Timeout,
     /// Too many connections or requests on this node. The message was not sent.
+    #[error("too many connections or requests")]
     Full,
     /// The peer has too many requests in progress and did not serve this one.
+    #[error("the peer is busy")]
     Busy,
     /// Another node uses the address. The message was not sent.
+    #[error("the address belongs to node {}", .0.short())]
     WrongNode(NodeId),
     /// The body is longer than its link class allows. The message was not sent.
+    #[error("message too long")]
     TooLong,
     /// The pool is closed.
+    #[error("this node is shutting down")]
     Closed,
 }
-
-impl fmt::Display for LinkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(reason) => write!(f, "unreachable: {reason}"),
-            Self::Lost => f.write_str("connection lost"),
-            Self::Timeout => f.write_str("no reply in time"),
-            Self::Full => f.write_str("too many connections or requests"),
-            Self::Busy => f.write_str("the peer is busy"),
-            Self::WrongNode(id) => write!(f, "the address belongs to node {}", id.short()),
-            Self::TooLong => f.write_str("message too long"),
-            Self::Closed => f.write_str("this node is shutting down"),
-        }
-    }
-}
-
-impl std::error::Error for LinkError {}
 
 /// Serves the messages of other nodes. Both methods run on the connection's own task and must not block.
 pub trait RequestHandler: Send + Sync + 'static {
@@ -138,7 +129,7 @@ impl PoolState {
     pub fn new(
         net: Arc<dyn Net>,
         identity: watch::Receiver<Identity>,
-        secrets: (&[u8], Option<&[u8]>),
+        secrets: Secrets<'_>,
         clock: Clock,
     ) -> Self {
         let secret = ClusterSecret::new(secrets, &identity.borrow().cluster_name);

@@ -43,6 +43,11 @@ pub enum LuaEnvironment {
     Functions,
 }
 
+/// Lua's message for a source that does not compile; it says where and why.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CompileError(pub String);
+
 /// A compiled script or function. It runs only on the engine that compiled it.
 #[derive(Clone, Debug)]
 pub struct CompiledCode {
@@ -52,8 +57,8 @@ pub struct CompiledCode {
 
 impl CompiledCode {
     /// The outcome of compiling `source`.
-    fn of(function: Result<Function, Error>, source: &[u8]) -> Result<Self, String> {
-        let function = function.map_err(|error| readonly_tables::full_message(&error))?;
+    fn of(function: Result<Function, Error>, source: &[u8]) -> Result<Self, CompileError> {
+        let function = function.map_err(|error| CompileError(readonly_tables::full_message(&error)))?;
         Ok(Self { function, visible_tables: VisibleTables::from_source(source) })
     }
 
@@ -186,7 +191,7 @@ impl Engine {
     ///
     /// # Errors
     /// The source does not compile; the text says where and why.
-    pub fn compile(&self, source: &[u8]) -> Result<CompiledCode, String> {
+    pub fn compile(&self, source: &[u8]) -> Result<CompiledCode, CompileError> {
         let globals = &self.sandbox.readonly_globals;
         CompiledCode::of(sandbox::compile_script(&self.lua, globals, source, SCRIPT_SOURCE), source)
     }
@@ -195,16 +200,16 @@ impl Engine {
     ///
     /// # Errors
     /// As [`Self::compile`].
-    pub fn compile_to_keep(&mut self, source: &[u8]) -> Result<i64, String> {
+    pub fn compile_to_keep(&mut self, source: &[u8]) -> Result<i64, CompileError> {
         let code = self.compile(source)?;
-        self.scripts.add(code).map_err(|error| readonly_tables::full_message(&error))
+        self.scripts.add(code).map_err(|error| CompileError(readonly_tables::full_message(&error)))
     }
 
     /// Compiles source code under another source name, such as `@user_function`.
     ///
     /// # Errors
     /// As [`Self::compile`].
-    pub fn compile_named(&self, source: &[u8], name: &str) -> Result<CompiledCode, String> {
+    pub fn compile_named(&self, source: &[u8], name: &str) -> Result<CompiledCode, CompileError> {
         CompiledCode::of(sandbox::compile(&self.lua, &self.sandbox.readonly_globals, source, name), source)
     }
 

@@ -79,7 +79,7 @@ fn bytes(reply: &Reply) -> String {
 fn run_on(engine: &mut Engine, host: &mut MockHost, source: &str, proto: Proto) -> Result<String, Failure> {
     let script = match engine.compile(source.as_bytes()) {
         Ok(script) => script,
-        Err(error) => return Err(Failure::new(error)),
+        Err(error) => return Err(Failure::new(error.0)),
     };
     let keys = OwnedArgs::from_slices(&["k1", "k2"]);
     let argv = OwnedArgs::from_slices(&["a1"]);

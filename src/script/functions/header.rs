@@ -11,6 +11,17 @@ pub const BAD_NAME: &str = "Library names can only contain letters, numbers, or 
 /// Longest first line: the limit of an inline request.
 const LINE_MAX_BYTES: usize = 64 * 1024;
 
+/// The reason why a library cannot be loaded, in Redis's words.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LibraryError(pub String);
+
+impl From<&str> for LibraryError {
+    fn from(reason: &str) -> Self {
+        Self(reason.to_owned())
+    }
+}
+
 /// A library's source, divided into its header and its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LibraryHeader<'a> {
@@ -24,10 +35,10 @@ pub struct LibraryHeader<'a> {
 ///
 /// # Errors
 /// The line is missing or invalid; the text is Redis's.
-pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, String> {
+pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, LibraryError> {
     const INVALID: &str = "Invalid library metadata";
     if !source.starts_with(b"#!") {
-        return Err("Missing library metadata".to_owned());
+        return Err("Missing library metadata".into());
     }
     // As in C, a NUL ends the text.
     let end = memchr::memchr2(b'\n', 0, source).filter(|end| source[*end] == b'\n' && *end <= LINE_MAX_BYTES);
@@ -42,10 +53,15 @@ pub fn parse(source: &[u8]) -> Result<LibraryHeader<'_>, String> {
         match word.get(..5) {
             Some(key) if key.eq_ignore_ascii_case(b"name=") => {
                 if name.replace(&word[5..]).is_some() {
-                    return Err("Invalid metadata value, name argument was given multiple times".to_owned());
+                    return Err("Invalid metadata value, name argument was given multiple times".into());
                 }
             }
-            _ => return Err(format!("Invalid metadata value given: {}", String::from_utf8_lossy(word))),
+            _ => {
+                return Err(LibraryError(format!(
+                    "Invalid metadata value given: {}",
+                    String::from_utf8_lossy(word)
+                )));
+            }
         }
     }
     let name = checked_name(name.ok_or("Library name was not given")?)?;
@@ -78,7 +94,7 @@ mod tests {
                     assert_eq!((read.name.as_str(), read.code), ("a_1", b"\nreturn".as_slice()), "{line}");
                     assert!(read.engine.eq_ignore_ascii_case("lua"));
                 }
-                Err(error) => assert_eq!((error.as_str(), &line[..1]), ("Missing library metadata", " ")),
+                Err(error) => assert_eq!((error.0.as_str(), &line[..1]), ("Missing library metadata", " ")),
             }
         }
         for (source, expected) in [
@@ -94,7 +110,7 @@ mod tests {
             ("#!lua name=a foo=bar\n", "Invalid metadata value given: foo=bar"),
             ("#!lua name\n", "Invalid metadata value given: name"),
         ] {
-            assert_eq!(parse(source.as_bytes()).unwrap_err(), expected, "{source:?}");
+            assert_eq!(parse(source.as_bytes()).unwrap_err().0, expected, "{source:?}");
         }
         assert_eq!(parse(b"#! name=a\n").unwrap().engine, "");
     }

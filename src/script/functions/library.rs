@@ -14,6 +14,7 @@ use crate::script::engine::{CompiledCode, Engine, LuaEnvironment};
 use crate::script::failure::{Failure, RaisedError};
 use crate::script::functions::flags::ScriptFlags;
 use crate::script::functions::header;
+use crate::script::functions::header::LibraryError;
 use crate::script::host::Host;
 
 /// Source name of every library, as error messages show it.
@@ -81,19 +82,24 @@ impl FunctionInterpreter {
     ///
     /// # Errors
     /// The code does not compile, fails, or registers no function; the text is Redis's.
-    pub fn load(&mut self, host: &mut dyn Host, code: &[u8]) -> Result<Vec<RegisteredFunction>, String> {
+    pub fn load(
+        &mut self,
+        host: &mut dyn Host,
+        code: &[u8],
+    ) -> Result<Vec<RegisteredFunction>, LibraryError> {
         let compiled = self.engine.compile_named(code, SOURCE);
-        let compiled = compiled.map_err(|error| format!("Error compiling function: {error}"))?;
+        let compiled =
+            compiled.map_err(|error| LibraryError(format!("Error compiling function: {error}")))?;
         self.registry.loading.replace(Some(Vec::new()));
         let outcome = self.engine.run_with_globals(&self.load_globals, host, &compiled);
         let registered = self.registry.loading.take().unwrap_or_default();
         if let Err(failure) = outcome {
             self.unregister(registered.iter().map(|function| function.number));
             let line = String::from_utf8_lossy(&failure.line);
-            return Err(format!("Error registering functions: {line}"));
+            return Err(LibraryError(format!("Error registering functions: {line}")));
         }
         if registered.is_empty() {
-            return Err("No functions registered".to_owned());
+            return Err("No functions registered".into());
         }
         Ok(registered)
     }

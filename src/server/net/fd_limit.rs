@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use anyhow::{Context, bail};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
@@ -13,14 +14,12 @@ use crate::hub::Hub;
 
 /// Ensures descriptors for `maxclients` clients, now and at each CONFIG SET. Fails with a single line if none
 /// are left for clients.
-pub fn ensure_limit(hub: &Arc<Hub>) -> Result<(), String> {
+pub fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
     let reserved = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_WORKER * hub.stats.workers.len() as u64;
     let wanted = hub.config.load().maxclients;
     let possible = raise_limit(wanted, reserved);
     if possible == 0 {
-        return Err(format!(
-            "the limit of open files is too low for any client; raise it above {reserved} (ulimit -n)"
-        ));
+        bail!("the limit of open files is too low for any client; raise it above {reserved} (ulimit -n)");
     }
     if possible < wanted {
         warn!(
@@ -29,7 +28,7 @@ pub fn ensure_limit(hub: &Arc<Hub>) -> Result<(), String> {
         let lowered = possible.to_string();
         hub.config
             .set(&[(b"maxclients", lowered.as_bytes())])
-            .map_err(|error| format!("cannot lower maxclients to {lowered}: {error}"))?;
+            .with_context(|| format!("cannot lower maxclients to {lowered}"))?;
     }
     hub.config.on_change(Box::new(move |old: &Config, new: &Config| {
         let is_raised = new.maxclients > old.maxclients;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use anyhow::{Context, anyhow};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
@@ -40,9 +41,14 @@ use crate::server::net::listener::{self, BoundListener};
 /// Renders the metrics. Called for each request to `/metrics`, one at a time.
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
 
+/// The reason why the server accepts no requests, in one line.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct NotReady(pub String);
+
 /// Checks whether the server accepts requests, or returns the reason in one line. Called for each request to
 /// `/readyz`.
-pub type ReadinessCheck = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+pub type ReadinessCheck = Arc<dyn Fn() -> Result<(), NotReady> + Send + Sync>;
 
 /// Returns the present certificates. Called for each connection.
 pub type TlsSource = Arc<dyn Fn() -> Option<Arc<TlsConfigs>> + Send + Sync>;
@@ -78,14 +84,14 @@ pub struct HttpServer {
 impl HttpServer {
     /// Binds `metrics-bind` at `metrics-port` without serving yet. Port 0 disables it. An error is a single
     /// line.
-    pub fn bind(config: &Config) -> Result<Vec<BoundListener>, String> {
+    pub fn bind(config: &Config) -> anyhow::Result<Vec<BoundListener>> {
         if config.metrics_port == 0 {
             return Ok(Vec::new());
         }
         let mut bound = Vec::new();
         for &address in &config.metrics_bind {
             let one = listener::bind_one(address, config.metrics_port, HTTP_BACKLOG)
-                .map_err(|reason| format!("{reason} (parameters metrics-bind and metrics-port)"))?;
+                .map_err(|reason| anyhow!("{reason:#} (parameters metrics-bind and metrics-port)"))?;
             bound.extend(one);
         }
         Ok(bound)
@@ -93,11 +99,11 @@ impl HttpServer {
 
     /// Serves the bound listeners, or returns `None` if there are none.
     /// On error nothing is running, and the message is a single line.
-    pub fn start(bound: Vec<BoundListener>, sources: HttpSources) -> Result<Option<Self>, String> {
+    pub fn start(bound: Vec<BoundListener>, sources: HttpSources) -> anyhow::Result<Option<Self>> {
         if bound.is_empty() {
             return Ok(None);
         }
-        Self::spawn(bound, sources).map(Some).map_err(|error| format!("cannot start the HTTP port: {error}"))
+        Self::spawn(bound, sources).map(Some).context("cannot start the HTTP port")
     }
 
     fn spawn(bound: Vec<BoundListener>, sources: HttpSources) -> io::Result<Self> {
@@ -278,7 +284,7 @@ fn response(status: StatusCode, kind: HeaderValue, body: String) -> Response<Ful
 
 #[cfg(test)]
 mod tests {
-    use super::{HttpServer, HttpSources, MetricsRenderer, ReadinessCheck};
+    use super::{HttpServer, HttpSources, MetricsRenderer, NotReady, ReadinessCheck};
     use crate::base::limits::HTTP_CONNECTIONS_MAX;
     use crate::config::types::BindAddress;
     use crate::server::net::listener;
@@ -294,8 +300,9 @@ mod tests {
 
     fn started_with(page: MetricsRenderer, ready: &Arc<AtomicBool>) -> (HttpServer, SocketAddr) {
         let flag = Arc::clone(ready);
-        let ready: ReadinessCheck =
-            Arc::new(move || if flag.load(Ordering::Relaxed) { Ok(()) } else { Err("no lease".to_owned()) });
+        let ready: ReadinessCheck = Arc::new(move || {
+            if flag.load(Ordering::Relaxed) { Ok(()) } else { Err(NotReady("no lease".to_owned())) }
+        });
         let local = BindAddress::parse("127.0.0.1").expect("an address");
         let bound = listener::bind_one(local, 0, 16).expect("a free port").expect("loopback exists");
         let http = HttpServer::spawn(

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use rustix::io::Errno;
 use rustls::ServerConfig;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -96,7 +97,7 @@ impl Drop for SocketFile {
 pub fn bind(
     config: &Config,
     mut inherited: Vec<std::net::TcpListener>,
-) -> Result<Vec<BoundListener>, String> {
+) -> anyhow::Result<Vec<BoundListener>> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
     if config.port != 0 || config.unixsocket.is_empty() && config.tls_port == 0 {
@@ -109,9 +110,7 @@ pub fn bind(
     }
     bind_optional_ports(config, &mut inherited, &mut bound)?;
     if bound.is_empty() {
-        return Err(
-            "nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`".to_owned()
-        );
+        bail!("nothing to listen on: set `bind` to an address of this machine, or set `unixsocket`");
     }
     Ok(bound)
 }
@@ -121,7 +120,7 @@ fn inherit_or_bind(
     address: BindAddress,
     port: u16,
     backlog: i32,
-) -> Result<Option<BoundListener>, String> {
+) -> anyhow::Result<Option<BoundListener>> {
     let fits = |local: &SocketAddr| local.ip() == address.ip && (port == 0 || local.port() == port);
     let addresses = inherited.iter().map(|listener| listener.local_addr().ok().filter(fits));
     match addresses.enumerate().find_map(|(at, local)| Some((at, local?))) {
@@ -136,7 +135,7 @@ fn bind_optional_ports(
     config: &Config,
     inherited: &mut Vec<std::net::TcpListener>,
     bound: &mut Vec<BoundListener>,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     for &address in &config.bind {
         if let Some((listener, local)) = bind_optional_port(inherited, address, config.tls_port, config)? {
             bound.push(BoundListener::Tls(listener, local));
@@ -163,7 +162,7 @@ fn bind_optional_port(
     address: BindAddress,
     port: u16,
     config: &Config,
-) -> Result<Option<(std::net::TcpListener, SocketAddr)>, String> {
+) -> anyhow::Result<Option<(std::net::TcpListener, SocketAddr)>> {
     if port == 0 {
         return Ok(None);
     }
@@ -177,7 +176,7 @@ fn bind_optional_port(
 pub(in crate::server) fn rebind(
     addresses: &[SocketAddr],
     config: &Config,
-) -> Result<Vec<BoundListener>, String> {
+) -> anyhow::Result<Vec<BoundListener>> {
     let mut bound = Vec::new();
     let backlog = config.tcp_backlog as i32;
     for &address in addresses {
@@ -194,7 +193,7 @@ pub(in crate::server) fn bind_one(
     bind_address: BindAddress,
     port: u16,
     backlog: i32,
-) -> Result<Option<BoundListener>, String> {
+) -> anyhow::Result<Option<BoundListener>> {
     let address = SocketAddr::new(bind_address.ip, port);
     match listen_tcp(address, backlog).and_then(|listener| Ok((listener.local_addr()?, listener))) {
         Ok((local, listener)) => Ok(Some(BoundListener::Tcp(listener, local))),
@@ -202,7 +201,7 @@ pub(in crate::server) fn bind_one(
             debug!("not listening on {address}: {error}");
             Ok(None)
         }
-        Err(error) => Err(format!("cannot listen on {address}: {error}")),
+        Err(error) => bail!("cannot listen on {address}: {error}"),
     }
 }
 
@@ -228,36 +227,36 @@ fn listen_tcp(address: SocketAddr, backlog: i32) -> io::Result<std::net::TcpList
     Ok(socket.into())
 }
 
-fn bind_unix(path: &Path, mode: u32, backlog: i32) -> Result<BoundListener, String> {
-    let failed = |error: io::Error| format!("cannot listen on unix socket {}: {error}", path.display());
+fn bind_unix(path: &Path, mode: u32, backlog: i32) -> anyhow::Result<BoundListener> {
+    let failed = || format!("cannot listen on unix socket {}", path.display());
     remove_stale(path)?;
-    let socket = Socket::new(Domain::UNIX, Type::STREAM, None).map_err(failed)?;
-    socket.set_nonblocking(true).map_err(failed)?;
-    let address = socket2::SockAddr::unix(path).map_err(failed)?;
-    socket.bind(&address).map_err(failed)?;
-    let inode = fs::symlink_metadata(path).map_err(failed)?.ino();
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None).with_context(failed)?;
+    socket.set_nonblocking(true).with_context(failed)?;
+    let address = socket2::SockAddr::unix(path).with_context(failed)?;
+    socket.bind(&address).with_context(failed)?;
+    let inode = fs::symlink_metadata(path).with_context(failed)?.ino();
     let file = SocketFile { path: path.to_owned(), inode };
     if mode != 0 {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(failed)?;
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).with_context(failed)?;
     }
-    socket.listen(backlog).map_err(failed)?;
+    socket.listen(backlog).with_context(failed)?;
     Ok(BoundListener::Unix(socket.into(), file))
 }
 
 /// Removes the socket file of a dead server. Fails if a server is listening on it, or if it is another kind of
 /// file.
-fn remove_stale(path: &Path) -> Result<(), String> {
+fn remove_stale(path: &Path) -> anyhow::Result<()> {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());
     };
     if !metadata.file_type().is_socket() {
-        return Err(format!("unix socket {}: the file exists and is not a socket", path.display()));
+        bail!("unix socket {}: the file exists and is not a socket", path.display());
     }
     match std::os::unix::net::UnixStream::connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)
-            .map_err(|error| format!("cannot remove the stale unix socket {}: {error}", path.display())),
-        Err(error) => Err(format!("unix socket {} exists and cannot be probed: {error}", path.display())),
-        Ok(_) => Err(format!("unix socket {}: another server is listening on it", path.display())),
+            .with_context(|| format!("cannot remove the stale unix socket {}", path.display())),
+        Err(error) => bail!("unix socket {} exists and cannot be probed: {error}", path.display()),
+        Ok(_) => bail!("unix socket {}: another server is listening on it", path.display()),
     }
 }
 
@@ -561,7 +560,7 @@ mod tests {
     }
 
     fn bind_new(config: &Config) -> Result<Vec<BoundListener>, String> {
-        bind(config, Vec::new())
+        bind(config, Vec::new()).map_err(|error| format!("{error:#}"))
     }
 
     #[test]

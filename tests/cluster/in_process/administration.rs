@@ -7,6 +7,7 @@ use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::hub::cluster::{AdminRequest, NodeState, PeerStatus};
 use larder::hub::shutdown_signal::ShutdownMode;
+use larder::server::net::http::NotReady;
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
 use std::sync::Arc;
@@ -228,13 +229,13 @@ fn only_members_that_serve_slots_are_ready() {
         node_status.state = NodeState::Draining;
         node_status.reason = "12 slots left".to_owned();
     });
-    assert_eq!(metrics_endpoint::readiness(hub), Err("draining: 12 slots left".to_owned()));
+    assert_eq!(metrics_endpoint::readiness(hub), Err(NotReady("draining: 12 slots left".to_owned())));
     assert_eq!(metric().as_deref(), Some("0"));
     nodes[0].set_node_status(&table, |_| {});
     hub.cluster.router.end_lease();
-    assert_eq!(metrics_endpoint::readiness(hub), Err("lease_expired".to_owned()));
+    assert_eq!(metrics_endpoint::readiness(hub), Err(NotReady("lease_expired".to_owned())));
     hub.shutdown_signal.request(ShutdownMode::Immediate, "test");
-    assert_eq!(metrics_endpoint::readiness(hub), Err("stopping".to_owned()));
+    assert_eq!(metrics_endpoint::readiness(hub), Err(NotReady("stopping".to_owned())));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use larder::base::slot::slot_of;
-use larder::cluster::id::ClusterId;
+use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::TableChange;
 use larder::command::core::context::WorkerLocal;
@@ -54,7 +54,11 @@ async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
     let hub = hub();
     let source = member(0, 7000);
     let target = member(1, 7001);
-    let ownership = SlotOwnership::new(Arc::clone(&hub), (source.id, 1), ClusterId::default());
+    let ownership = SlotOwnership::new(
+        Arc::clone(&hub),
+        NodeProcess { id: source.id, incarnation: 1 },
+        ClusterId::default(),
+    );
     let mut table = bootstrapped_table(vec![source.clone()]);
     let mut change = |change: TableChange| {
         let version = table.apply(&change).expect("a valid change");

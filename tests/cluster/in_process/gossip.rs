@@ -14,6 +14,7 @@ use larder::peer::gossip::membership::{Gossip, GossipConfig, MembershipView};
 use larder::peer::gossip::metadata::NodeMetadata;
 use larder::peer::transport::frame::PeerHello;
 use larder::peer::transport::net::{BoxFuture, Net, TcpNet};
+use larder::peer::transport::noise::Secrets;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::pool::{ConnectionPool, Identity, RequestHandler};
 use tokio::sync::watch;
@@ -81,8 +82,12 @@ impl Node {
             cluster,
             peer_addr: addr,
         });
-        let links =
-            ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), (b"secret", None), Clock::system());
+        let links = ConnectionPool::new(
+            Arc::new(TcpNet),
+            identity.subscribe(),
+            Secrets { own: b"secret", accepted: None },
+            Clock::system(),
+        );
         let config = GossipConfig {
             cluster_name: "larder".to_owned(),
             node_id: id,

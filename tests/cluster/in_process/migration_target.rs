@@ -9,7 +9,7 @@ use larder::app;
 use larder::base::clock::Clock;
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
-use larder::cluster::id::{ClusterId, NodeId};
+use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTable, TableChange};
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -100,7 +100,7 @@ pub fn begin_copy(
 /// Copies a slot without a network. Returns the number of keys that were sent.
 pub fn copy_slot(source: (NodeId, &Hub), target: (&Arc<Hub>, &Arc<SlotOwnership>), slot: Slot) -> u64 {
     let (mut copy, records) = begin_copy(source, target, slot);
-    let keys = finish(copy.apply((0, source.1.clock.wall_ms()), &records)).expect("valid records");
+    let keys = finish(copy.apply(0, source.1.clock.wall_ms(), &records)).expect("valid records");
     assert_eq!(copy.complete(1), Ok(Vec::new()));
     keys
 }
@@ -119,7 +119,11 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let empty = hub();
     let hub = hub();
     hub.cluster.router.extend_lease(u64::MAX);
-    let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), (me.id, 1), ClusterId::default()));
+    let ownership = Arc::new(SlotOwnership::new(
+        Arc::clone(&hub),
+        NodeProcess { id: me.id, incarnation: 1 },
+        ClusterId::default(),
+    ));
     let mut table = SlotTable::default();
     let mut change = |change: TableChange| {
         let version = table.apply(&change).expect("a change that fits");
@@ -133,7 +137,7 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let begin = TableChange::StartMigration { start, end, source: source.id, target: me.id };
     let first = change(begin.clone());
     let (mut copy, records) = begin_copy((source.id, &source_with_keys()), (&hub, &ownership), slot);
-    let mut taking = pin!(copy.apply((0, NOW_MS), &records));
+    let mut taking = pin!(copy.apply(0, NOW_MS, &records));
     let begun = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert!(begun.is_pending(), "the target yields before it has applied all records");
     change(TableChange::CancelMigration { id: first });

@@ -155,13 +155,13 @@ fn start(number: u8, with_gateway: bool) -> (Node, SocketAddr) {
         let gateway = if with_gateway { free_port() } else { 0 };
         match try_start_node(number, free_port(), gateway) {
             Ok(node) => return (node, SocketAddr::from((Ipv4Addr::LOCALHOST, gateway))),
-            Err(why) => last = why,
+            Err(why) => last = format!("{why:#}"),
         }
     }
     panic!("no node starts: {last}");
 }
 
-fn try_start_node(number: u8, port: u16, gateway: u16) -> Result<Node, String> {
+fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
     let setting = |name: &str, text: &str| Setting {
         param: param::find(name).expect("a parameter"),
         text: text.to_owned(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::generation::Generation;
-use larder::cluster::id::ClusterId;
+use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{Member, SlotTable, TableChange};
 use larder::peer::slots::ownership::SlotOwnership;
@@ -25,8 +25,11 @@ struct Process {
 impl Process {
     fn start(number: u8) -> Self {
         let node = start_node(number);
-        let ownership =
-            Arc::new(SlotOwnership::new(Arc::clone(&node.hub), (node.id, 1), ClusterId::default()));
+        let ownership = Arc::new(SlotOwnership::new(
+            Arc::clone(&node.hub),
+            NodeProcess { id: node.id, incarnation: 1 },
+            ClusterId::default(),
+        ));
         node.hub.cluster.router.extend_lease(u64::MAX - 1);
         let client = node.connect(false);
         Self { node, ownership, client }

@@ -12,7 +12,7 @@ use larder::app;
 use larder::base::clock::Clock;
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
-use larder::cluster::id::ClusterId;
+use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{ClientAddress, Member, SlotTable, TableChange, TableVersion};
@@ -148,7 +148,7 @@ impl Pair {
         let slots = vec![(0, 16_383)];
         let table = primary.ownership().table().full_version();
         let request = RpcRequest::Attach { stream, slots, kept: Vec::new(), copy: 0, table };
-        let from = (primary.id(), primary.incarnation());
+        let from = primary.process();
         let response = replica.receiver().handle(from, &request, &[]).await;
         assert!(matches!(response, RpcResponse::Attached { .. }), "{response:?}");
         stream
@@ -230,7 +230,7 @@ fn a_diverged_replica_is_reported_and_repaired() {
         pair.wait_until_equal().await;
         let [primary, replica] = &pair.nodes;
         let diverged = || primary.hub().cluster.counters.diverged_slots.load(Ordering::Relaxed);
-        let process = (replica.id(), replica.incarnation());
+        let process = replica.process();
         anti_entropy::verify(primary, process, &SlotSet::all()).await;
         assert_eq!(diverged(), 0);
         let keyspace = &replica.hub().keyspace;
@@ -245,7 +245,7 @@ fn a_diverged_replica_is_reported_and_repaired() {
             }
         };
         timeout(LIMIT, finding).await.expect("the checksums differ");
-        let is_in_sync = || primary.ownership().table().in_sync_slots(process.0).contains(key.slot);
+        let is_in_sync = || primary.ownership().table().in_sync_slots(process.id).contains(key.slot);
         eventually("the replica cannot be promoted", || !is_in_sync()).await;
         eventually("the replica is in sync again", is_in_sync).await;
         assert!(pair.is_equal() && diverged() == 1);
@@ -265,7 +265,7 @@ fn a_replica_drops_no_copies_before_it_has_the_slot_table() {
         let stream = primary.streams().next_number();
         let none = Vec::new();
         let request = RpcRequest::Attach { stream, slots: none.clone(), kept: none, copy: 0, table };
-        let from = (primary.id(), primary.incarnation());
+        let from = primary.process();
         let response = replica.receiver().handle(from, &request, &[]).await;
         assert!(matches!(response, RpcResponse::Refused(_)), "{response:?}");
         assert!(pair.is_equal());
@@ -336,8 +336,11 @@ impl Copied {
         let members = [(0, &primary), (1, &replica)];
         let members = members.map(|(number, node)| nodes::member(number, node.address.port()));
         let table = nodes::bootstrapped_table(members.to_vec());
-        let ownership =
-            Arc::new(SlotOwnership::new(Arc::clone(&replica.hub), (replica.id, 1), ClusterId::default()));
+        let ownership = Arc::new(SlotOwnership::new(
+            Arc::clone(&replica.hub),
+            NodeProcess { id: replica.id, incarnation: 1 },
+            ClusterId::default(),
+        ));
         replica.hub.cluster.router.extend_lease(u64::MAX - 1);
         primary.follow(&Arc::new(table.clone()));
         let is_own = |key: &String| {
@@ -417,7 +420,7 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
         let receiver = ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
         let table = copied.table.full_version();
         let attach = RpcRequest::Attach { stream: 1, slots: Vec::new(), kept: Vec::new(), copy: 0, table };
-        let response = Arc::new(receiver).handle((id, 1), &attach, &[]).await;
+        let response = Arc::new(receiver).handle(NodeProcess { id, incarnation: 1 }, &attach, &[]).await;
         assert!(matches!(response, RpcResponse::Attached { .. }), "{response:?}");
 
         copied.declare_dead();

@@ -20,6 +20,7 @@ use larder::cluster::id::{ClusterId, NodeId};
 use larder::peer::transport::frame::{LinkClass, PeerHello};
 use larder::peer::transport::net::{BoxFuture, Net, TcpNet};
 use larder::peer::transport::noise::OPENING_BYTES;
+use larder::peer::transport::noise::Secrets;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::pool::{ConnectionPool, Destination, Identity, LinkError, RequestHandler};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -98,8 +99,12 @@ impl Node {
             cluster,
             peer_addr: addr,
         });
-        let links =
-            ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), (secret, None), Clock::system());
+        let links = ConnectionPool::new(
+            Arc::new(TcpNet),
+            identity.subscribe(),
+            Secrets { own: secret, accepted: None },
+            Clock::system(),
+        );
         let echo = Arc::new(Echo::default());
         let serving = links.clone();
         let handler = echo.clone();

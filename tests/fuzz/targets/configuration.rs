@@ -10,7 +10,7 @@ pub fn run(input: &[u8]) {
     let mut config = Config::default();
     let outcome = file::parse("fuzzed", text).and_then(|settings| sources::apply(&mut config, &settings));
     match outcome {
-        Err(message) => assert!(!message.is_empty()),
+        Err(message) => assert!(!message.0.is_empty()),
         Ok(()) => {
             let written = file::render(&config);
             let mut again = Config::default();

@@ -23,7 +23,7 @@ impl ImportTarget for CheckingTarget {
         2
     }
 
-    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
+    fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
         assert!(requests.iter().all(|request| request.db < 2 && !request.commands.is_empty()));
         Ok(vec![OwnedFrame::Integer(0); requests.len()])
     }
@@ -32,7 +32,7 @@ impl ImportTarget for CheckingTarget {
         0
     }
 
-    fn begin_snapshot(&mut self, _: bool) -> Result<(), String> {
+    fn begin_snapshot(&mut self, _: bool) -> anyhow::Result<()> {
         Ok(())
     }
 }
@@ -46,7 +46,7 @@ fn units(input: &[u8], piece_bytes: usize) -> (Vec<StreamUnit>, StreamPosition) 
         while let Some(unit) = stream.next_unit()? {
             units.push(unit);
         }
-        Ok::<(), String>(())
+        anyhow::Ok(())
     });
     (units, stream.position().clone())
 }

@@ -8,6 +8,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use ahash::RandomState;
+use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::base::rng::Rng;
@@ -128,7 +129,7 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Forgets the changes before a new snapshot, and prepares the target.
-    pub fn begin_snapshot(&mut self, is_first: bool) -> Result<(), String> {
+    pub fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()> {
         self.queue = Vec::new();
         self.stale = BTreeSet::new();
         self.by_value = Some(HashSet::default());
@@ -136,10 +137,10 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Copies the keys and functions of a snapshot's batch. Returns the number of keys.
-    pub fn copy_batch(&mut self, batch: &Batch, now_ms: u64) -> Result<u64, String> {
+    pub fn copy_batch(&mut self, batch: &Batch, now_ms: u64) -> anyhow::Result<u64> {
         let mut requests = Vec::new();
         for item in batch.items() {
-            match item.map_err(|error| format!("cannot read the snapshot: {error}"))? {
+            match item.context("cannot read the snapshot")? {
                 (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key, now_ms)),
                 (_, Item::Function(source)) => {
                     let commands =
@@ -172,7 +173,8 @@ impl<T: ImportTarget> Copier<T> {
         // For RESTORE, 0 means no expiration.
         let expires_at_ms = key.meta.expires_at_ms.map_or(0, |expires_at_ms| expires_at_ms.max(1));
         Some(restore(
-            (target_db, &key.name),
+            target_db,
+            &key.name,
             [&[key.kind], key.body].concat(),
             expires_at_ms,
             &["ABSTTL", option, &number.to_string()],
@@ -180,24 +182,24 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Runs requests that store whole values.
-    fn store(&mut self, requests: &[Request]) -> Result<(), String> {
+    fn store(&mut self, requests: &[Request]) -> anyhow::Result<()> {
         for (request, reply) in requests.iter().zip(self.run(requests)?) {
             match reply {
-                OwnedFrame::Error(text) if text.starts_with("OOM") => return Err(TOO_SMALL.to_owned()),
+                OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TOO_SMALL),
                 OwnedFrame::Error(_) if request.slot.is_none() => {
                     self.skipped.add("invalid function library", 1)
                 }
                 OwnedFrame::Error(text) if text.starts_with("ERR") => {
                     self.skipped.add("unknown type or invalid value", 1)
                 }
-                OwnedFrame::Error(text) => return Err(format!("the target refuses keys: {text}")),
+                OwnedFrame::Error(text) => bail!("the target refuses keys: {text}"),
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
+    fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
         let replies = self.target.run(requests)?;
         let commands = requests.iter().flat_map(|request| &request.commands);
         self.unchecked_bytes += commands.map(|command| command.as_args().total_bytes()).sum::<usize>();
@@ -208,11 +210,11 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Fails if the target has evicted a key since the last check.
-    pub fn check_evictions(&mut self) -> Result<(), String> {
+    pub fn check_evictions(&mut self) -> anyhow::Result<()> {
         let evicted = self.target.evicted_keys();
         self.unchecked_bytes = 0;
         if evicted > std::mem::replace(&mut self.evicted_keys, evicted) {
-            Err(TOO_SMALL.to_owned())
+            Err(anyhow!(TOO_SMALL))
         } else {
             Ok(())
         }
@@ -266,7 +268,7 @@ impl<T: ImportTarget> Copier<T> {
         &mut self,
         commands: Vec<(u64, OwnedArgs)>,
         source: &mut KeyReader<'_>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Some(db) = commands.first().map(|(db, _)| *db) else { return Ok(()) };
         let plain_keys = |(own_db, command): &'_ (u64, OwnedArgs)| {
             let args = command.as_args();
@@ -298,13 +300,17 @@ impl<T: ImportTarget> Copier<T> {
         match <[_; 1]>::try_from(commands) {
             Ok([(db, command)]) => self.add_special(db, command, source),
             Err(commands) => {
-                commands.into_iter().try_for_each(|command| self.add_commands(vec![command], source))
+                // A transaction that cannot be replayed as a whole loses its atomicity.
+                for command in commands {
+                    self.add_commands(vec![command], source)?;
+                }
+                Ok(())
             }
         }
     }
 
     /// Handles a command that has no keys, or that cannot be replayed.
-    fn add_special(&mut self, db: u64, command: OwnedArgs, source: &mut KeyReader<'_>) -> Result<(), String> {
+    fn add_special(&mut self, db: u64, command: OwnedArgs, source: &mut KeyReader<'_>) -> anyhow::Result<()> {
         let args = command.as_args();
         let keys: Vec<Vec<u8>> = match keys_of(args) {
             Some(keys) => keys.into_iter().map(Vec::from).collect(),
@@ -325,9 +331,7 @@ impl<T: ImportTarget> Copier<T> {
         let is_plain_swap = self.only_db.is_none() && self.by_value.as_ref().is_some_and(HashSet::is_empty);
         if !is_scripting && !self.is_only_source || is_among(&["swapdb"], args) && !is_plain_swap {
             let name = String::from_utf8_lossy(&args[0]).to_uppercase();
-            return Err(format!(
-                "the source ran {name}, which the import cannot repeat; flush the target and import again"
-            ));
+            bail!("the source ran {name}, which the import cannot repeat; flush the target and import again");
         }
         // A retry would run after later commands, so a failure ends the import.
         self.queue.push(Request { db, slot: None, commands: vec![command], is_repeatable: false });
@@ -335,7 +339,7 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Replays the queued commands, and copies the marked keys by value.
-    pub fn flush(&mut self, source: &mut KeyReader<'_>) -> Result<(), String> {
+    pub fn flush(&mut self, source: &mut KeyReader<'_>) -> anyhow::Result<()> {
         for requests in std::mem::take(&mut self.queue).chunks(PIPELINE_MAX) {
             let replies = self.run(requests)?;
             for (request, reply) in requests.iter().zip(&replies) {
@@ -350,7 +354,7 @@ impl<T: ImportTarget> Copier<T> {
                     let commands = vec![OwnedArgs::from_slices(&[&b"DEL"[..], key])];
                     return Request { db, slot: Some(slot_of(key)), commands, is_repeatable: true };
                 };
-                restore((db, key), value, ttl_ms, &[])
+                restore(db, key, value, ttl_ms, &[])
             };
             let requests: Vec<Request> = keys.iter().zip(source.fetch(&keys)?).map(request).collect();
             self.store(&requests)?;
@@ -362,9 +366,9 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Marks the keys of a replayed request if it failed, or if an earlier one with any of its keys did.
-    fn check_replay(&mut self, request: &Request, reply: &OwnedFrame) -> Result<(), String> {
+    fn check_replay(&mut self, request: &Request, reply: &OwnedFrame) -> anyhow::Result<()> {
         if let (None, OwnedFrame::Error(text)) = (request.slot, reply) {
-            return Err(format!("the target refuses a command of the source: {text}"));
+            bail!("the target refuses a command of the source: {text}");
         }
         let inner = if request.commands.len() > 1 { &request.commands[1..] } else { &request.commands[..] };
         let replies = match reply {
@@ -387,7 +391,7 @@ impl<T: ImportTarget> Copier<T> {
 }
 
 /// RESTORE with REPLACE, for a type byte and a body.
-fn restore((db, key): (u64, &[u8]), mut value: Vec<u8>, ttl_ms: u64, options: &[&str]) -> Request {
+fn restore(db: u64, key: &[u8], mut value: Vec<u8>, ttl_ms: u64, options: &[&str]) -> Request {
     value_dump::close_body(&mut value);
     let ttl = ttl_ms.to_string();
     let words = [&b"RESTORE"[..], key, ttl.as_bytes(), &value, b"REPLACE"]

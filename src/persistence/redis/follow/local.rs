@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::client::connection::decode_reply;
@@ -47,8 +48,8 @@ pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
     let mut copier = Copier::new(target, None, true);
     match follow(&options, &mut copier, &link.progress, &hub.clock) {
         Err(reason) if !link.progress.is_cancelled.load(Ordering::Acquire) => {
-            tracing::error!("replication of {endpoint} has stopped: {reason}");
-            *link.progress.phase.lock() = ImportPhase::Failed(reason);
+            tracing::error!("replication of {endpoint} has stopped: {reason:#}");
+            *link.progress.phase.lock() = ImportPhase::Failed(format!("{reason:#}"));
         }
         _ => report("ended"),
     }
@@ -66,11 +67,11 @@ impl ImportTarget for LocalTarget<'_> {
         self.hub.config.load().databases
     }
 
-    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
+    fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
         let mut run = |request: &Request| {
             // After REPLICAOF NO ONE, clients write the same keys.
             if self.link.progress.is_cancelled.load(Ordering::Acquire) {
-                return Err("the replication was cancelled".to_owned());
+                bail!("the replication was cancelled");
             }
             let replies = request
                 .commands
@@ -85,7 +86,7 @@ impl ImportTarget for LocalTarget<'_> {
         self.hub.keyspace.removals().evicted
     }
 
-    fn begin_snapshot(&mut self, _: bool) -> Result<(), String> {
+    fn begin_snapshot(&mut self, _: bool) -> anyhow::Result<()> {
         let flush =
             [&["FLUSHALL", "ASYNC"], &["FUNCTION", "FLUSH"]].map(|words| OwnedArgs::from_slices(words));
         self.hub.persistence.begin_load(0, self.hub.clock.wall_ms());

@@ -4,6 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::client::connection::{ServerConnection, text_of};
@@ -32,11 +33,11 @@ impl NetworkTarget {
     ///
     /// # Errors
     /// One line for the user.
-    pub fn open(seed: &ServerTarget) -> Result<Self, String> {
+    pub fn open(seed: &ServerTarget) -> anyhow::Result<Self> {
         let topology = Topology::discover(std::slice::from_ref(seed))?;
         let OwnedFrame::Array(pair) = ServerConnection::open(seed)?.call(&["CONFIG", "GET", "databases"])?
         else {
-            return Err("invalid reply to CONFIG GET".to_owned());
+            bail!("invalid reply to CONFIG GET");
         };
         let databases = pair.get(1).and_then(text_of).and_then(|count| count.parse().ok()).unwrap_or(1);
         Ok(Self { seed: seed.clone(), links: Vec::new(), topology, databases })
@@ -46,8 +47,8 @@ impl NetworkTarget {
     fn with_link<R>(
         &mut self,
         node: usize,
-        with: impl FnOnce(&mut ServerConnection, &mut u64) -> Result<R, String>,
-    ) -> Result<R, String> {
+        with: impl FnOnce(&mut ServerConnection, &mut u64) -> anyhow::Result<R>,
+    ) -> anyhow::Result<R> {
         self.links.resize_with(self.topology.primaries.len(), || None);
         let (mut link, mut db) = match self.links[node].take() {
             Some(open) => open,
@@ -75,7 +76,7 @@ impl NetworkTarget {
                 self.with_link(node, |link, db| exchange(link, db, &batch))
             };
             let received = received
-                .unwrap_or_else(|reason| vec![OwnedFrame::Error(format!("LOST {reason}")); own.len()]);
+                .unwrap_or_else(|reason| vec![OwnedFrame::Error(format!("LOST {reason:#}")); own.len()]);
             for (number, reply) in own.into_iter().zip(received) {
                 if !matches!(replies[number], OwnedFrame::Error(_)) {
                     replies[number] = reply;
@@ -100,7 +101,7 @@ fn exchange(
     link: &mut ServerConnection,
     db: &mut u64,
     requests: &[&Request],
-) -> Result<Vec<OwnedFrame>, String> {
+) -> anyhow::Result<Vec<OwnedFrame>> {
     let mut pipeline = Vec::new();
     let mut counts = Vec::new();
     for request in requests {
@@ -129,7 +130,7 @@ impl ImportTarget for NetworkTarget {
         self.databases
     }
 
-    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String> {
+    fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
         let mut replies = vec![OwnedFrame::Null; requests.len()];
         let mut open = Vec::from_iter(0..requests.len());
         for _ in 0..ATTEMPTS {
@@ -145,7 +146,7 @@ impl ImportTarget for NetworkTarget {
             }
         }
         let reason = temporary_error(&replies[open[0]]).unwrap_or_default();
-        Err(format!("the target does not accept keys: {}", reason.trim_start_matches("LOST ")))
+        Err(anyhow!("the target does not accept keys: {}", reason.trim_start_matches("LOST ")))
     }
 
     fn evicted_keys(&mut self) -> u64 {
@@ -159,8 +160,8 @@ impl ImportTarget for NetworkTarget {
         nodes.map(of_node).sum()
     }
 
-    fn begin_snapshot(&mut self, is_first: bool) -> Result<(), String> {
+    fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()> {
         let advice = "the source no longer has the missed changes; raise its repl-backlog-size, flush the target and import again";
-        if is_first { Ok(()) } else { Err(advice.to_owned()) }
+        if is_first { Ok(()) } else { Err(anyhow!(advice)) }
     }
 }

@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::client::connection::ServerConnection;
@@ -50,11 +51,13 @@ impl<'a> ReplicationLink<'a> {
         source: &ServerTarget,
         port: Option<u16>,
         is_cancelled: &'a AtomicBool,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let mut connection = ServerConnection::open(source)?;
         connection.call(&["PING"])?;
         // Older servers know none of these options. Valkey 9 sends hashes with field TTLs only to its own version.
-        let _ = port.map(|port| connection.call(&["REPLCONF", "listening-port", &port.to_string()]));
+        if let Some(port) = port {
+            let _ = connection.call(&["REPLCONF", "listening-port", &port.to_string()]);
+        }
         let _ = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
         let _ = connection.call(&["REPLCONF", "version", "9.0.0"]);
         connection.limit_reads(POLL)?;
@@ -62,24 +65,24 @@ impl<'a> ReplicationLink<'a> {
     }
 
     /// Asks for the stream after `known`. Returns its position, and whether a snapshot comes first.
-    pub fn synchronize(&mut self, known: Option<&StreamPosition>) -> Result<(StreamPosition, bool), String> {
+    pub fn synchronize(&mut self, known: Option<&StreamPosition>) -> anyhow::Result<(StreamPosition, bool)> {
         let (id, offset) = known
             .map_or(("?", "-1".to_owned()), |known| (&known.id, known.offset.saturating_add(1).to_string()));
         self.connection.send_command(&["PSYNC", id, &offset])?;
         let line = self.line()?;
         match (&line.split(' ').collect::<Vec<_>>()[..], known.cloned()) {
             (["+FULLRESYNC", id, offset, ..], _) => {
-                let offset = offset.parse().map_err(|_| "invalid reply to PSYNC")?;
+                let offset = offset.parse().map_err(|_| anyhow!("invalid reply to PSYNC"))?;
                 Ok((StreamPosition { id: (*id).to_owned(), offset, db: 0 }, true))
             }
             (["+CONTINUE", id], Some(known)) => Ok((StreamPosition { id: (*id).to_owned(), ..known }, false)),
             (["+CONTINUE"], Some(known)) => Ok((known, false)),
-            _ => Err(format!("the source refuses PSYNC: {}", line.trim_start_matches('-').escape_default())),
+            _ => bail!("the source refuses PSYNC: {}", line.trim_start_matches('-').escape_default()),
         }
     }
 
     /// Asks for a snapshot without later changes.
-    pub fn request_snapshot(&mut self) -> Result<(), String> {
+    pub fn request_snapshot(&mut self) -> anyhow::Result<()> {
         self.connection.send(b"REPLCONF rdb-only 1\r\nSYNC\r\n")?;
         self.line().map(drop)
     }
@@ -87,15 +90,15 @@ impl<'a> ReplicationLink<'a> {
     /// Passes the batches of the snapshot that comes next to `visit`. An error of `visit` is returned as the inner one.
     pub fn read_snapshot(
         &mut self,
-        mut visit: impl FnMut(&Batch) -> Result<(), String>,
-    ) -> Result<Result<(), String>, String> {
+        mut visit: impl FnMut(&Batch) -> anyhow::Result<()>,
+    ) -> anyhow::Result<anyhow::Result<()>> {
         let line = self.line()?;
         let length = line
             .strip_prefix('$')
-            .ok_or_else(|| format!("the source sends no snapshot: {}", line.escape_default()))?;
-        let unreadable = |error| format!("cannot read the snapshot: {error}");
-        let mut reader = BatchReader::open(&mut *self, ITEM_MAX_BYTES).map_err(unreadable)?;
-        while let Some(batch) = reader.next_batch().map_err(unreadable)? {
+            .with_context(|| format!("the source sends no snapshot: {}", line.escape_default()))?;
+        let unreadable = "cannot read the snapshot";
+        let mut reader = BatchReader::open(&mut *self, ITEM_MAX_BYTES).context(unreadable)?;
+        while let Some(batch) = reader.next_batch().context(unreadable)? {
             if let Err(reason) = visit(&batch) {
                 return Ok(Err(reason));
             }
@@ -104,23 +107,23 @@ impl<'a> ReplicationLink<'a> {
         let surplus = reader.into_surplus();
         self.connection.unread(surplus);
         let rest = length.parse::<u64>().map_or(END_MARK_BYTES, |length| length.saturating_sub(position));
-        io::copy(&mut self.take(rest), &mut io::sink()).map_err(|error| unreadable(error.into()))?;
+        io::copy(&mut self.take(rest), &mut io::sink()).context(unreadable)?;
         Ok(Ok(()))
     }
 
     /// Reads a line. The source sends empty ones while it prepares a snapshot.
-    fn line(&mut self) -> Result<String, String> {
+    fn line(&mut self) -> anyhow::Result<String> {
         let mut line = Vec::new();
         let mut byte = [0];
         while line.len() < LINE_MAX_BYTES && (byte != *b"\n" || line.is_empty()) {
-            self.read_exact(&mut byte).map_err(|error| format!("no reply from the source: {error}"))?;
+            self.read_exact(&mut byte).context("no reply from the source")?;
             line.extend(byte.into_iter().filter(|byte| !b"\r\n".contains(byte)));
         }
         Ok(String::from_utf8_lossy(&line).into_owned())
     }
 
     /// Tells the source the offset up to which the target has its changes.
-    pub fn acknowledge(&mut self, offset: u64) -> Result<(), String> {
+    pub fn acknowledge(&mut self, offset: u64) -> anyhow::Result<()> {
         self.connection.send_command(&["REPLCONF", "ACK", &offset.to_string()])
     }
 
@@ -172,7 +175,7 @@ impl<'a> KeyReader<'a> {
     }
 
     /// Runs a pipeline of commands that only read.
-    fn run(&mut self, commands: &[OwnedArgs]) -> Result<Vec<OwnedFrame>, String> {
+    fn run(&mut self, commands: &[OwnedArgs]) -> anyhow::Result<Vec<OwnedFrame>> {
         let mut pipeline = Vec::new();
         for command in commands {
             command.as_args().encode_into(&mut pipeline);
@@ -181,7 +184,7 @@ impl<'a> KeyReader<'a> {
             let mut connection = connection.map_or_else(|| ServerConnection::open(&(self.source)()), Ok)?;
             connection.send(&pipeline)?;
             let replies = commands.iter().map(|_| connection.reply()).collect::<Result<Vec<_>, _>>()?;
-            Ok::<_, String>((connection, replies))
+            anyhow::Ok((connection, replies))
         };
         // The source may have closed an idle connection.
         let (connection, replies) = attempt(self.connection.take()).or_else(|_| attempt(None))?;
@@ -193,7 +196,7 @@ impl<'a> KeyReader<'a> {
     ///
     /// # Errors
     /// The source does not answer.
-    pub fn keys_of(&mut self, args: Args<'_>) -> Result<Vec<Vec<u8>>, String> {
+    pub fn keys_of(&mut self, args: Args<'_>) -> anyhow::Result<Vec<Vec<u8>>> {
         let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args.iter()).collect();
         let Some(OwnedFrame::Array(keys)) = self.run(&[OwnedArgs::from_slices(&words)])?.pop() else {
             return Ok(Vec::new());
@@ -208,7 +211,7 @@ impl<'a> KeyReader<'a> {
     ///
     /// # Errors
     /// The source does not answer, or refuses DUMP.
-    pub fn fetch(&mut self, keys: &[(u64, Box<[u8]>)]) -> Result<Vec<FetchedValue>, String> {
+    pub fn fetch(&mut self, keys: &[(u64, Box<[u8]>)]) -> anyhow::Result<Vec<FetchedValue>> {
         let commands = keys.iter().flat_map(|(db, key)| {
             let db = db.to_string();
             [[b"SELECT", db.as_bytes()], [b"DUMP", key], [b"PTTL", key]]
@@ -219,7 +222,7 @@ impl<'a> KeyReader<'a> {
             // The source has no such database. A cluster may refuse even database 0.
             [OwnedFrame::Error(_), ..] if *db != 0 => Ok(None),
             [_, OwnedFrame::Error(text), _] => {
-                Err(format!("the source refuses DUMP: {}", text.escape_default()))
+                Err(anyhow!("the source refuses DUMP: {}", text.escape_default()))
             }
             [_, dump, ttl] => Ok(fetched_value(dump, ttl)),
             _ => Ok(None),

@@ -35,8 +35,8 @@ pub struct FollowOptions<'a> {
 /// The reason why a connection has ended.
 enum Failure {
     /// Another connection may succeed.
-    Link(String),
-    Final(String),
+    Link(anyhow::Error),
+    Final(anyhow::Error),
 }
 
 /// The state of an import across connections.
@@ -61,7 +61,7 @@ pub fn follow<T: ImportTarget>(
     copier: &mut Copier<T>,
     progress: &ImportProgress,
     clock: &Clock,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let keys = KeyReader::new(options.source);
     let mut follower = Follower {
         options,
@@ -86,6 +86,8 @@ pub fn follow<T: ImportTarget>(
         if is_cancelled() || follower.failed_attempts >= options.attempts {
             return Err(reason);
         }
+        let reason = format!("{reason:#}");
+        // A source that stays away is reported once, not at each attempt.
         if reason != last_reason || follower.failed_attempts == 1 {
             (options.report)(&format!("{reason}; trying again"));
         }
@@ -167,7 +169,7 @@ impl<T: ImportTarget> Follower<'_, T> {
             if self.progress.last_offset.lock().is_some_and(|last| offset >= last) {
                 return Ok(());
             }
-            let read = link.poll(&mut buffer).map_err(|error| Failure::Link(error.to_string()))?;
+            let read = link.poll(&mut buffer).map_err(|error| Failure::Link(error.into()))?;
             stream.extend(&buffer[..read]);
             while let Some(unit) = stream.next_unit().map_err(Failure::Final)? {
                 match unit {

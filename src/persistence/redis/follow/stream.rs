@@ -4,6 +4,7 @@ use crate::base::num::parse_i64;
 use crate::persistence::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
 use crate::resp::args::OwnedArgs;
 use crate::resp::request::{RequestLimits, Scan, Scanner};
+use anyhow::{Context, bail};
 
 /// Longest command or transaction: the largest value, and the words around it.
 const UNIT_MAX_BYTES: usize = 2 * ITEM_MAX_BYTES;
@@ -57,14 +58,12 @@ impl CommandStream {
     ///
     /// # Errors
     /// The stream is invalid, or the unit is too long.
-    pub fn next_unit(&mut self) -> Result<Option<StreamUnit>, String> {
+    pub fn next_unit(&mut self) -> anyhow::Result<Option<StreamUnit>> {
         loop {
             let input = &self.input[self.used..];
             let held_bytes = self.transaction.as_ref().map_or(0, |(_, bytes)| *bytes);
             if input.len() + held_bytes > UNIT_MAX_BYTES {
-                return Err(format!(
-                    "the source sends a command or transaction of more than {UNIT_MAX_BYTES} bytes"
-                ));
+                bail!("the source sends a command or transaction of more than {UNIT_MAX_BYTES} bytes");
             }
             let scanned = if input.is_empty() {
                 return Ok(None);
@@ -77,7 +76,7 @@ impl CommandStream {
                 }
                 Scan::Nothing { consumed_bytes } => (consumed_bytes, None),
                 Scan::Incomplete { .. } => return Ok(None),
-                Scan::Error(_) => return Err("the source sends an invalid command".to_owned()),
+                Scan::Error(_) => bail!("the source sends an invalid command"),
             };
             self.used += length;
             self.offset = self.offset.saturating_add(length as u64);
@@ -92,14 +91,14 @@ impl CommandStream {
         }
     }
 
-    fn accept(&mut self, command: OwnedArgs, length: usize) -> Result<Option<StreamUnit>, String> {
+    fn accept(&mut self, command: OwnedArgs, length: usize) -> anyhow::Result<Option<StreamUnit>> {
         let args = command.as_args();
         match args[0].to_ascii_lowercase().as_slice() {
             b"ping" => {}
             b"replconf" => return Ok(Some(StreamUnit::AckRequest)),
             b"select" => {
                 let db = args.get(1).and_then(parse_i64).and_then(|db| u32::try_from(db).ok());
-                self.db = db.ok_or("the source selects an invalid database")?.into();
+                self.db = db.context("the source selects an invalid database")?.into();
             }
             b"multi" => _ = self.transaction.get_or_insert_default(),
             b"exec" => {

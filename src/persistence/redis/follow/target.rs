@@ -25,13 +25,13 @@ pub trait ImportTarget {
     fn databases(&self) -> u64;
 
     /// Runs requests in order. Returns the last reply of each; a request that failed on its way gets an error reply.
-    fn run(&mut self, requests: &[Request]) -> Result<Vec<OwnedFrame>, String>;
+    fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>>;
 
     /// Number of keys that the target has evicted since its start.
     fn evicted_keys(&mut self) -> u64;
 
     /// Prepares for the keys of a snapshot. If it is not the first, the target has outdated keys.
-    fn begin_snapshot(&mut self, is_first: bool) -> Result<(), String>;
+    fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()>;
 
     fn end_snapshot(&mut self) {}
 }

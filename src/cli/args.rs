@@ -1,0 +1,77 @@
+//! The subcommands and their flags. The comments on variants and fields are the help texts.
+
+use std::path::PathBuf;
+
+use clap::{ArgAction, Args, Subcommand, value_parser};
+
+use crate::cli::cluster::ClusterTask;
+use crate::cli::transfer::ImportArgs;
+
+/// Default timeout of a subcommand's steps.
+pub const STEP_SECONDS: u64 = 5;
+
+/// A task for a running server.
+#[derive(Debug, Subcommand)]
+pub enum Task {
+    /// Send PING to a running server
+    Ping(ProbeArgs),
+    /// Exit with status 0 if a running server is ready, otherwise 1
+    Healthcheck(ProbeArgs),
+    /// Administer a cluster through one of its nodes
+    #[command(subcommand, arg_required_else_help = false)]
+    Cluster(ClusterTask),
+    /// Copy the keys of a Redis or Valkey and follow its changes, or load an RDB file
+    Import {
+        #[command(flatten)]
+        import: ImportArgs,
+        #[command(flatten)]
+        server: ServerFlags,
+    },
+    /// Write the keys of a server or of a whole cluster to one RDB file
+    Export {
+        /// The file to write
+        file: PathBuf,
+        #[command(flatten)]
+        server: ServerFlags,
+    },
+    /// Replace a running server by the installed program, and keep its keys
+    Upgrade(ServerFlags),
+}
+
+/// The flags of `ping` and `healthcheck`.
+#[derive(Debug, Args)]
+pub struct ProbeArgs {
+    #[command(flatten)]
+    pub server: ServerFlags,
+    /// Timeout in seconds for connecting and for each reply
+    #[arg(long, value_name = "timeout", default_value_t = STEP_SECONDS)]
+    #[arg(value_parser = value_parser!(u64).range(1..=3600))]
+    pub timeout: u64,
+}
+
+/// The flags for a connection. The short ones match redis-cli, so `-h` is the host.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(disable_help_flag = true)]
+pub struct ServerFlags {
+    /// Print help
+    #[arg(long, action = ArgAction::Help)]
+    help: Option<bool>,
+    /// Server host [default: from the configuration]
+    #[arg(short, long, value_name = "host")]
+    pub host: Option<String>,
+    /// Server port [default: from the configuration]
+    #[arg(short, long, value_name = "port")]
+    pub port: Option<u16>,
+    /// Unix socket, instead of host and port
+    #[arg(short = 's', long, value_name = "unixsocket")]
+    pub unixsocket: Option<String>,
+    /// ACL user [default: default]
+    #[arg(short, long, value_name = "user")]
+    pub user: Option<String>,
+    /// Password, visible to other users in `ps` [default: from the configuration or LARDER_REQUIREPASS]
+    #[arg(short = 'a', long, value_name = "password", allow_hyphen_values = true)]
+    pub password: Option<String>,
+    /// Configuration file of the server
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+}

@@ -1,0 +1,48 @@
+//! Checks a slot table from another node or from a file.
+
+use crate::base::limits::CLUSTER_NODES_MAX;
+use crate::base::slot::SLOT_COUNT;
+use crate::cluster::slot_table::{NO_OWNER, SlotTable};
+
+/// The first invariant that a slot table violates.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidTable(pub String);
+
+impl SlotTable {
+    /// Checks the invariants in the documentation of [`slot_table`](super).
+    ///
+    /// # Errors
+    /// Describes the first violation.
+    pub fn validate(&self) -> Result<(), InvalidTable> {
+        self.validate_units(SLOT_COUNT)
+    }
+
+    pub(super) fn validate_units(&self, units: usize) -> Result<(), InvalidTable> {
+        if !self.members.is_sorted_by(|a, b| a.id < b.id) || self.members.len() > CLUSTER_NODES_MAX {
+            return Err(InvalidTable("the members are not sorted by id, or there are too many".to_owned()));
+        }
+        let mut next = 0usize;
+        for range in &self.ranges {
+            if range.start as usize != next || range.end < range.start || range.end as usize >= units {
+                return Err(InvalidTable(format!(
+                    "the slot range {}-{} should start at {next}",
+                    range.start, range.end
+                )));
+            }
+            if range.owner != NO_OWNER && range.owner as usize >= self.members.len() {
+                return Err(InvalidTable(format!(
+                    "the owner of the slot range {}-{} is not a member",
+                    range.start, range.end
+                )));
+            }
+            next = range.end as usize + 1;
+        }
+        if next != units && !self.ranges.is_empty() {
+            return Err(InvalidTable(format!("the slots from {next} on are missing")));
+        }
+        self.validate_absent()?;
+        self.validate_in_sync()?;
+        self.validate_migrations()
+    }
+}
