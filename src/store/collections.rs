@@ -11,7 +11,7 @@ use super::db::{Db, ExpiryUpdate, Found, NewString};
 use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX};
 use super::key::Key;
 use super::value::{Typed, Value, ValueRef, ValueType};
-use crate::store::memory::arena::{ArenaFull, Handle, SLOT_BYTES_MAX};
+use crate::store::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle};
 use crate::store::observe::change::Edit;
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than copying.
@@ -83,12 +83,12 @@ impl Db {
 
     #[inline]
     pub(super) fn type_at(&self, handle: Handle) -> ValueType {
-        let slot = self.arena.slot(handle);
-        match entry::kind(slot) {
+        let cell = self.arena.cell(handle);
+        match entry::kind(cell) {
             EntryKind::Inline => ValueType::String,
-            EntryKind::Packed => entry::packed(slot).0.value_type(),
+            EntryKind::Packed => entry::packed(cell).0.value_type(),
             EntryKind::Object => {
-                self.object_of(slot).map_or(ValueType::String, |object| object.value.value_type())
+                self.object_of(cell).map_or(ValueType::String, |object| object.value.value_type())
             }
         }
     }
@@ -101,39 +101,39 @@ impl Db {
 
     #[inline]
     pub(super) fn value_at(&self, handle: Handle) -> ValueRef<'_> {
-        let slot = self.arena.slot(handle);
-        match entry::kind(slot) {
-            EntryKind::Inline => ValueRef::Str(entry::payload(slot)),
+        let cell = self.arena.cell(handle);
+        match entry::kind(cell) {
+            EntryKind::Inline => ValueRef::Str(entry::payload(cell)),
             EntryKind::Packed => {
-                let (encoding, bytes) = entry::packed(slot);
+                let (encoding, bytes) = entry::packed(cell);
                 ValueRef::from_packed(encoding, bytes)
             }
             EntryKind::Object => self
                 .objects
-                .get(entry::object_number(slot))
+                .get(entry::object_number(cell))
                 .map_or(ValueRef::Str(&[]), |object| object.value.as_ref()),
         }
     }
 
     /// Copies an entry's value. Strings in objects are shared.
     pub(super) fn copy_value(&self, found: Found) -> Value {
-        let slot = self.arena.slot(self.handle(found));
-        match entry::kind(slot) {
-            EntryKind::Inline => Value::Str(bytes::Bytes::copy_from_slice(entry::payload(slot))),
+        let cell = self.arena.cell(self.handle(found));
+        match entry::kind(cell) {
+            EntryKind::Inline => Value::Str(bytes::Bytes::copy_from_slice(entry::payload(cell))),
             EntryKind::Packed => {
-                let (encoding, bytes) = entry::packed(slot);
+                let (encoding, bytes) = entry::packed(cell);
                 Value::from_packed(encoding, bytes.to_vec())
             }
             EntryKind::Object => self
                 .objects
-                .get(entry::object_number(slot))
+                .get(entry::object_number(cell))
                 .map_or(Value::Str(bytes::Bytes::new()), |object| object.value.clone()),
         }
     }
 
-    /// Whether the entry holds a string in its own slot.
+    /// Whether the entry holds a string in its own cell.
     pub(super) fn is_inline(&self, found: Found) -> bool {
-        entry::kind(self.arena.slot(self.handle(found))) == EntryKind::Inline
+        entry::kind(self.arena.cell(self.handle(found))) == EntryKind::Inline
     }
 
     /// Moves the value out of an entry's object; `None` if the entry has no object. The caller must remove the
@@ -142,11 +142,11 @@ impl Db {
         if self.has_open_slot() {
             self.before_change(self.key_hash(found.handle), Some(found.handle));
         }
-        let slot = self.arena.slot(self.handle(found));
-        if entry::kind(slot) != EntryKind::Object {
+        let cell = self.arena.cell(self.handle(found));
+        if entry::kind(cell) != EntryKind::Object {
             return None;
         }
-        let number = entry::object_number(slot);
+        let number = entry::object_number(cell);
         self.unindex_fields(self.handle(found), self.next_field_expiry_ms(self.handle(found)));
         let (value, before, after) = self.objects.edit(number, |object| {
             object.spare_bytes = 0;
@@ -174,7 +174,7 @@ impl Db {
             self.store_value(key, None, value.into_value(), None, now_ms)?;
             return Ok((edited.result, KeyOutcome::Created));
         };
-        match entry::kind(self.arena.slot(self.handle(found))) {
+        match entry::kind(self.arena.cell(self.handle(found))) {
             EntryKind::Inline => Err(EditError::WrongType),
             EntryKind::Packed => self.edit_packed(key, found, now_ms, edit),
             EntryKind::Object => self.edit_owned(key, found, now_ms, edit),
@@ -188,8 +188,8 @@ impl Db {
         now_ms: u64,
         edit: impl FnOnce(&mut T) -> EditOutcome<R>,
     ) -> Result<(R, KeyOutcome), EditError> {
-        let slot = self.arena.slot(self.handle(found));
-        let (encoding, bytes) = entry::packed(slot);
+        let cell = self.arena.cell(self.handle(found));
+        let (encoding, bytes) = entry::packed(cell);
         if encoding.value_type() != T::TYPE {
             return Err(EditError::WrongType);
         }
@@ -233,8 +233,8 @@ impl Db {
             self.before_change(key.hashed, Some(found.handle));
             self.track_logged_edit(key, found);
         }
-        let slot = self.arena.slot(self.handle(found));
-        let number = entry::object_number(slot);
+        let cell = self.arena.cell(self.handle(found));
+        let number = entry::object_number(cell);
         let has_fields = T::TYPE == ValueType::Hash;
         let fields_ms = if has_fields { self.next_field_expiry_ms(self.handle(found)) } else { None };
         let edited = self.objects.edit(number, |object| {
@@ -277,7 +277,7 @@ impl Db {
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
         if let Value::Str(bytes) = &value
-            && bytes.len() <= SLOT_BYTES_MAX
+            && bytes.len() <= CELL_BYTES_MAX
         {
             return self.set_string(key, found, NewString { bytes, raw: false }, expiry, now_ms);
         }

@@ -4,7 +4,7 @@
 //! Single-threaded and without a clock: callers pass `now_ms`, and `keyspace` puts the database behind the shard's
 //! lock. Replaced and removed values go to `garbage`. The holder of the lock drops them after its release.
 //!
-//! Invariants (`Db::validate` recounts them): every used slot of the arena is in the index once, under its key's
+//! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once, under its key's
 //! hash. An entry is in the expiry index if and only if it has an expiration. It is in an eviction queue if and
 //! only if the policy may evict it; during a queue rebuild, evictable entries may be missing.
 
@@ -20,7 +20,7 @@ use crate::store::cpu;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::S3Fifo;
 use crate::store::index::bucket::ShrinkMode;
-use crate::store::memory::arena::{Arena, ArenaFull, Handle, SLOT_BYTES_MAX, is_good_fit};
+use crate::store::memory::arena::{Arena, ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
 use crate::store::memory::object::{Object, ObjectTable};
 use crate::store::memory::sparse_blocks::DefragState;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
@@ -167,8 +167,8 @@ impl Db {
     /// Prefetches the first `bytes` of an entry.
     #[inline]
     pub(super) fn prefetch_entry_bytes(&self, handle: Handle, bytes: usize) {
-        let slot = self.arena.slot(handle);
-        cpu::prefetch(&slot[..slot.len().min(bytes)]);
+        let cell = self.arena.cell(handle);
+        cpu::prefetch(&cell[..cell.len().min(bytes)]);
     }
 
     /// Finds the key's entry. An expired entry is removed first.
@@ -195,9 +195,9 @@ impl Db {
     #[inline]
     pub fn touch(&mut self, found: Found, now_ms: u64) {
         let handle = self.handle(found);
-        let slot = self.arena.slot_mut(handle);
-        let is_first = entry::frequency(slot) == 0 && entry::queue(slot) != Queue::Main;
-        entry::touch(slot, access_clock(now_ms));
+        let cell = self.arena.cell_mut(handle);
+        let is_first = entry::frequency(cell) == 0 && entry::queue(cell) != Queue::Main;
+        entry::touch(cell, access_clock(now_ms));
         if is_first && self.observers.is_some() {
             self.log_first_access(handle);
         }
@@ -211,40 +211,40 @@ impl Db {
 
     #[inline]
     pub(super) fn string_at(&self, handle: Handle) -> &[u8] {
-        let slot = self.arena.slot(handle);
-        match entry::kind(slot) {
-            EntryKind::Inline => entry::payload(slot),
-            EntryKind::Object | EntryKind::Packed => self.shared_of(slot).map_or(&[], |bytes| bytes.as_ref()),
+        let cell = self.arena.cell(handle);
+        match entry::kind(cell) {
+            EntryKind::Inline => entry::payload(cell),
+            EntryKind::Object | EntryKind::Packed => self.shared_of(cell).map_or(&[], |bytes| bytes.as_ref()),
         }
     }
 
     /// The entry's string if it is an object, and can be shared without copying.
     #[inline]
     pub fn shared_string(&self, found: Found) -> Option<&Bytes> {
-        let slot = self.arena.slot(self.handle(found));
-        self.shared_of(slot)
+        let cell = self.arena.cell(self.handle(found));
+        self.shared_of(cell)
     }
 
-    fn shared_of(&self, slot: &[u8]) -> Option<&Bytes> {
-        if entry::kind(slot) != EntryKind::Object {
+    fn shared_of(&self, cell: &[u8]) -> Option<&Bytes> {
+        if entry::kind(cell) != EntryKind::Object {
             return None;
         }
-        match &self.objects.get(entry::object_number(slot))?.value {
+        match &self.objects.get(entry::object_number(cell))?.value {
             Value::Str(bytes) => Some(bytes),
             _ => None,
         }
     }
 
     /// The entry's object; `None` if the value is stored in the entry.
-    pub(super) fn object_of(&self, slot: &[u8]) -> Option<&Object> {
-        (entry::kind(slot) == EntryKind::Object)
-            .then(|| self.objects.get(entry::object_number(slot)))
+    pub(super) fn object_of(&self, cell: &[u8]) -> Option<&Object> {
+        (entry::kind(cell) == EntryKind::Object)
+            .then(|| self.objects.get(entry::object_number(cell)))
             .flatten()
     }
 
     /// Whether the string was edited in place, so that OBJECT ENCODING reports `raw`.
     pub fn is_raw(&self, found: Found) -> bool {
-        entry::is_raw(self.arena.slot(self.handle(found)))
+        entry::is_raw(self.arena.cell(self.handle(found)))
     }
 
     /// When the entry expires, in Unix ms.
@@ -255,7 +255,7 @@ impl Db {
 
     #[inline]
     pub(super) fn handle_expires_at_ms(&self, handle: Handle) -> Option<u64> {
-        entry::expires_at_ms(self.arena.slot(handle), self.expiry_origin_ms)
+        entry::expires_at_ms(self.arena.cell(handle), self.expiry_origin_ms)
     }
 
     /// Seconds since the last access. The 16-bit access clock wraps after 18 hours.
@@ -264,15 +264,15 @@ impl Db {
     }
 
     pub(super) fn idle_seconds_at(&self, handle: Handle, now_ms: u64) -> u64 {
-        u64::from(access_clock(now_ms).wrapping_sub(entry::access_clock(self.arena.slot(handle))))
+        u64::from(access_clock(now_ms).wrapping_sub(entry::access_clock(self.arena.cell(handle))))
     }
 
     /// Accesses since eviction last examined the entry, 0 to 3.
     pub fn frequency(&self, found: Found) -> u8 {
-        entry::frequency(self.arena.slot(self.handle(found)))
+        entry::frequency(self.arena.cell(self.handle(found)))
     }
 
-    /// Memory of an entry in bytes: slot, object, and its share of index and expiry index.
+    /// Memory of an entry in bytes: cell, object, and its share of index and expiry index.
     pub fn entry_bytes(&self, found: Found) -> usize {
         let expiry = if self.expires_at_ms(found).is_some() { size_of::<Handle>() } else { 0 };
         self.footprint(self.handle(found)) + 6 + expiry
@@ -290,7 +290,7 @@ impl Db {
         let expires_at_ms = self.resolve_expiry(found, expiry);
         let inline = key.bytes.len() <= INLINE_KEY_MAX
             && entry::entry_bytes(key.bytes.len(), expires_at_ms, new.bytes.len(), self.expiry_origin_ms)
-                <= SLOT_BYTES_MAX;
+                <= CELL_BYTES_MAX;
         if inline {
             let content = EntryContent {
                 kind: EntryKind::Inline,
@@ -318,17 +318,17 @@ impl Db {
         found: Found,
         expires_at_ms: Option<u64>,
     ) -> Result<(), ArenaFull> {
-        let slot = self.arena.slot(self.handle(found));
+        let cell = self.arena.cell(self.handle(found));
         let mut scratch = std::mem::take(&mut self.scratch);
         scratch.clear();
-        scratch.extend_from_slice(entry::payload(slot));
-        let kind = entry::kind(slot);
-        let raw = entry::is_raw(slot);
+        scratch.extend_from_slice(entry::payload(cell));
+        let kind = entry::kind(cell);
+        let raw = entry::is_raw(cell);
         let stored_key = if key.bytes.len() <= INLINE_KEY_MAX { key.bytes } else { &[] };
         let content = EntryContent { kind, key: stored_key, expires_at_ms, payload: &scratch, raw };
         let result = if kind != EntryKind::Inline
             || entry::entry_bytes(stored_key.len(), expires_at_ms, scratch.len(), self.expiry_origin_ms)
-                <= SLOT_BYTES_MAX
+                <= CELL_BYTES_MAX
         {
             self.write_entry(key, Some(found), content, None)
         } else {
@@ -369,9 +369,9 @@ impl Db {
         let bytes = self.footprint(handle);
         self.queues.remove(&mut self.arena, handle, bytes);
         self.index.remove(hashed, found.place, mode);
-        let slot = self.arena.slot(handle);
-        if entry::kind(slot) == EntryKind::Object {
-            let object = self.objects.remove(entry::object_number(slot));
+        let cell = self.arena.cell(handle);
+        if entry::kind(cell) == EntryKind::Object {
+            let object = self.objects.remove(entry::object_number(cell));
             self.garbage.extend(object);
         }
         self.arena.free(handle);
@@ -379,12 +379,12 @@ impl Db {
 
     #[inline]
     pub(super) fn key_of(&self, handle: Handle) -> &[u8] {
-        let slot = self.arena.slot(handle);
-        let key = entry::key(slot);
-        if !key.is_empty() || entry::kind(slot) != EntryKind::Object {
+        let cell = self.arena.cell(handle);
+        let key = entry::key(cell);
+        if !key.is_empty() || entry::kind(cell) != EntryKind::Object {
             return key;
         }
-        self.objects.get(entry::object_number(slot)).and_then(|object| object.key.as_deref()).unwrap_or(&[])
+        self.objects.get(entry::object_number(cell)).and_then(|object| object.key.as_deref()).unwrap_or(&[])
     }
 
     pub(super) fn key_hash(&self, handle: Handle) -> KeyHash {
@@ -404,12 +404,12 @@ impl Db {
         Some((hashed, Found { handle, place }))
     }
 
-    /// Used bytes of the entry's slot.
+    /// Used bytes of the entry's cell.
     pub(super) fn entry_length(&self, handle: Handle) -> usize {
-        entry::length(self.arena.slot(handle))
+        entry::length(self.arena.cell(handle))
     }
 
-    /// Bytes of slot and object.
+    /// Bytes of cell and object.
     pub(super) fn footprint(&self, handle: Handle) -> usize {
         footprint(&self.arena, &self.objects, handle)
     }
@@ -457,8 +457,8 @@ impl Db {
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
         let old_object = found.and_then(|found| {
-            let slot = self.arena.slot(self.handle(found));
-            (entry::kind(slot) == EntryKind::Object).then(|| entry::object_number(slot))
+            let cell = self.arena.cell(self.handle(found));
+            (entry::kind(cell) == EntryKind::Object).then(|| entry::object_number(cell))
         });
         self.write_entry(key, found, content, Some(access_clock(now_ms)))?;
         if let Some(number) = old_object {
@@ -480,9 +480,9 @@ impl Db {
     ) -> Result<(), ArenaFull> {
         self.has_changed = true;
         let handle = self.arena.allocate(length)?;
-        let slot = self.arena.slot_mut(handle);
-        entry::reset(slot, access_clock.unwrap_or(0));
-        entry::write(slot, content, self.expiry_origin_ms);
+        let cell = self.arena.cell_mut(handle);
+        entry::reset(cell, access_clock.unwrap_or(0));
+        entry::write(cell, content, self.expiry_origin_ms);
         self.link_entry(key, handle, content.expires_at_ms)?;
         self.reindex_fields(handle, None, handle);
         self.notify_change(Change {
@@ -496,7 +496,7 @@ impl Db {
         Ok(())
     }
 
-    /// Writes an entry into its slot, or into a new one if the size no longer fits. Updates index, queues and
+    /// Writes an entry into its cell, or into a new one if the size no longer fits. Updates index, queues and
     /// expiry index.
     fn write_entry(
         &mut self,
@@ -516,21 +516,21 @@ impl Db {
         let old_expires_at_ms = self.handle_expires_at_ms(old);
         let old_fields_ms = self.next_field_expiry_ms(old);
         let bytes_before = self.footprint(old);
-        let new = if is_good_fit(self.arena.slot(old).len(), length) {
+        let new = if is_good_fit(self.arena.cell(old).len(), length) {
             old
         } else {
             self.arena.allocate(length)?
         };
         if new != old {
-            let header = entry::header(self.arena.slot(old));
-            entry::copy_access_stats(self.arena.slot_mut(new), &header);
+            let header = entry::header(self.arena.cell(old));
+            entry::copy_access_stats(self.arena.cell_mut(new), &header);
             self.index.replace(key.hashed, found.place, new);
             self.arena.free(old);
         }
-        let slot = self.arena.slot_mut(new);
-        entry::write(slot, content, origin_ms);
+        let cell = self.arena.cell_mut(new);
+        entry::write(cell, content, origin_ms);
         if let Some(clock) = access_clock {
-            entry::touch(slot, clock);
+            entry::touch(cell, clock);
         }
         if (old, old_expires_at_ms) != (new, content.expires_at_ms) {
             self.has_changed = true;
@@ -572,7 +572,7 @@ impl Db {
         if let Some(expires_at_ms) = expires_at_ms {
             let arena = &self.arena;
             let origin_ms = self.expiry_origin_ms;
-            let expiry_of = |handle| entry::expires_at_ms(arena.slot(handle), origin_ms).unwrap_or(0);
+            let expiry_of = |handle| entry::expires_at_ms(arena.cell(handle), origin_ms).unwrap_or(0);
             self.expiry.insert(expires_at_ms, new, expiry_of);
         }
     }
@@ -587,7 +587,7 @@ impl Db {
         let hash_of = |handle| shard_map.hash(key_in(arena, objects, handle));
         index.insert(key.hashed, handle, hash_of).inspect_err(|_| arena.free(handle))?;
         if let Some(expires_at_ms) = expires_at_ms {
-            let expiry_of = |handle| entry::expires_at_ms(arena.slot(handle), *expiry_origin_ms).unwrap_or(0);
+            let expiry_of = |handle| entry::expires_at_ms(arena.cell(handle), *expiry_origin_ms).unwrap_or(0);
             self.expiry.insert(expires_at_ms, handle, expiry_of);
         }
         if self.is_evictable(key.hashed.slot, expires_at_ms) {
@@ -605,18 +605,18 @@ impl Db {
         self.expiry.validate(|handle| self.handle_expires_at_ms(handle).unwrap());
         let queued = self.queues.validate(&self.arena, |_, handle| self.footprint(handle));
         assert_eq!(self.index.entries(), self.arena.live_count());
-        let used = (0..self.arena.block_count()).flat_map(|block| self.arena.used_slots(block, 0));
+        let used = (0..self.arena.block_count()).flat_map(|block| self.arena.used_cells(block, 0));
         self.validate_fields(used);
         let mut with_ttl = 0;
         let mut evictable = 0;
         let mut objects = 0;
         for block in 0..self.arena.block_count() {
-            for handle in self.arena.used_slots(block, 0) {
+            for handle in self.arena.used_cells(block, 0) {
                 assert!(self.find_by_handle(handle).is_some(), "an entry is missing in the index");
-                let slot = self.arena.slot(handle);
+                let cell = self.arena.cell(handle);
                 with_ttl += usize::from(self.handle_expires_at_ms(handle).is_some());
                 evictable += usize::from(self.is_handle_evictable(handle));
-                objects += usize::from(entry::kind(slot) == EntryKind::Object);
+                objects += usize::from(entry::kind(cell) == EntryKind::Object);
             }
         }
         self.objects.validate(objects);
@@ -634,22 +634,22 @@ pub(super) fn access_clock(now_ms: u64) -> u16 {
     (now_ms / 1000) as u16
 }
 
-/// Bytes of an entry's slot and object.
+/// Bytes of an entry's cell and object.
 pub(super) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) -> usize {
-    let slot = arena.slot(handle);
-    match entry::kind(slot) {
-        EntryKind::Inline | EntryKind::Packed => slot.len(),
+    let cell = arena.cell(handle);
+    match entry::kind(cell) {
+        EntryKind::Inline | EntryKind::Packed => cell.len(),
         EntryKind::Object => {
-            slot.len() + objects.get(entry::object_number(slot)).map_or(0, Object::heap_bytes)
+            cell.len() + objects.get(entry::object_number(cell)).map_or(0, Object::heap_bytes)
         }
     }
 }
 
 fn key_in<'a>(arena: &'a Arena, objects: &'a ObjectTable, handle: Handle) -> &'a [u8] {
-    let slot = arena.slot(handle);
-    let key = entry::key(slot);
-    if !key.is_empty() || entry::kind(slot) != EntryKind::Object {
+    let cell = arena.cell(handle);
+    let key = entry::key(cell);
+    if !key.is_empty() || entry::kind(cell) != EntryKind::Object {
         return key;
     }
-    objects.get(entry::object_number(slot)).and_then(|object| object.key.as_deref()).unwrap_or(&[])
+    objects.get(entry::object_number(cell)).and_then(|object| object.key.as_deref()).unwrap_or(&[])
 }

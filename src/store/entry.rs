@@ -1,9 +1,9 @@
-//! The binary format of an entry: header, expiration, key and value in one slot of the
+//! The binary format of an entry: header, expiration, key and value in one cell of the
 //! [`crate::store::memory::arena`].
 //!
 //! ```text
 //! 0      kind (2 bits) · form of the expiration (2 bits) · raw encoding · reserved · queue (2 bits)
-//! 1      slack: unused bytes at the end (6 bits; 63: the slot's last two bytes hold it) · frequency (2 bits)
+//! 1      slack: unused bytes at the end (6 bits; 63: the cell's last two bytes hold it) · frequency (2 bits)
 //! 2      length of the key; a key above 255 bytes is stored in the object
 //! 3–4    access clock for OBJECT IDLETIME: seconds, wraps after 18 hours
 //! 5      segment of the eviction queue that holds the entry
@@ -12,7 +12,7 @@
 //! The reserved bit will mark optional fields between expiration and key: stale window, write stamp, tags,
 //! version, rule id. Entries without them need no extra bytes.
 
-use crate::store::memory::arena::SLOT_BYTES_MAX;
+use crate::store::memory::arena::CELL_BYTES_MAX;
 use crate::store::value::PackedEncoding;
 
 /// Bytes before the expiration.
@@ -32,9 +32,9 @@ const FREQUENCY_SHIFT: u8 = 6;
 const EXPIRY_EPOCH_MS: u64 = 1_767_225_600_000;
 
 const _: () = assert!(
-    crate::store::memory::arena::class_bytes(crate::store::memory::arena::CLASS_COUNT - 1) == SLOT_BYTES_MAX
+    crate::store::memory::arena::class_bytes(crate::store::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX
 );
-const _: () = assert!(SLOT_BYTES_MAX <= u16::MAX as usize);
+const _: () = assert!(CELL_BYTES_MAX <= u16::MAX as usize);
 
 /// Meaning of the bytes after the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub fn entry_bytes(
     HEADER_BYTES + expiry_bytes(encode_expiry(expires_at_ms, origin_ms).0) + key_bytes + payload_bytes
 }
 
-/// The contents that [`write()`] stores in a slot.
+/// The contents that [`write()`] stores in a cell.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryContent<'a> {
     pub kind: EntryKind,
@@ -117,45 +117,45 @@ pub struct EntryContent<'a> {
 }
 
 /// Writes an entry. Queue, segment, frequency and access clock remain.
-pub fn write(slot: &mut [u8], content: EntryContent<'_>, origin_ms: u64) {
+pub fn write(cell: &mut [u8], content: EntryContent<'_>, origin_ms: u64) {
     let (expiry_flags, stored) = encode_expiry(content.expires_at_ms, origin_ms);
     let expiry_size = expiry_bytes(expiry_flags);
     let key_at = HEADER_BYTES + expiry_size;
     let payload_at = key_at + content.key.len();
     let end = payload_at + content.payload.len();
     let raw = if content.raw { RAW } else { 0 };
-    slot[0] = (slot[0] & (0b11 << QUEUE_SHIFT)) | content.kind as u8 | expiry_flags | raw;
-    set_length(slot, end);
-    slot[2] = content.key.len() as u8;
-    slot[HEADER_BYTES..key_at].copy_from_slice(&stored.to_le_bytes()[..expiry_size]);
-    slot[key_at..payload_at].copy_from_slice(content.key);
-    slot[payload_at..end].copy_from_slice(content.payload);
+    cell[0] = (cell[0] & (0b11 << QUEUE_SHIFT)) | content.kind as u8 | expiry_flags | raw;
+    set_length(cell, end);
+    cell[2] = content.key.len() as u8;
+    cell[HEADER_BYTES..key_at].copy_from_slice(&stored.to_le_bytes()[..expiry_size]);
+    cell[key_at..payload_at].copy_from_slice(content.key);
+    cell[payload_at..end].copy_from_slice(content.payload);
 }
 
-/// Initializes the header of a newly allocated slot.
-pub fn reset(slot: &mut [u8], clock: u16) {
-    slot[0] = 0;
-    slot[1] = 0;
-    slot[3..5].copy_from_slice(&clock.to_le_bytes());
+/// Initializes the header of a newly allocated cell.
+pub fn reset(cell: &mut [u8], clock: u16) {
+    cell[0] = 0;
+    cell[1] = 0;
+    cell[3..5].copy_from_slice(&clock.to_le_bytes());
 }
 
 /// Copies queue, segment, frequency and access clock from another entry's header.
-pub fn copy_access_stats(slot: &mut [u8], from: &[u8; HEADER_BYTES]) {
-    slot[0] = from[0] & (0b11 << QUEUE_SHIFT);
-    slot[1] = from[1] & !SLACK_MASK;
-    slot[3..HEADER_BYTES].copy_from_slice(&from[3..HEADER_BYTES]);
+pub fn copy_access_stats(cell: &mut [u8], from: &[u8; HEADER_BYTES]) {
+    cell[0] = from[0] & (0b11 << QUEUE_SHIFT);
+    cell[1] = from[1] & !SLACK_MASK;
+    cell[3..HEADER_BYTES].copy_from_slice(&from[3..HEADER_BYTES]);
 }
 
-pub fn header(slot: &[u8]) -> [u8; HEADER_BYTES] {
+pub fn header(cell: &[u8]) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
-    header.copy_from_slice(&slot[..HEADER_BYTES]);
+    header.copy_from_slice(&cell[..HEADER_BYTES]);
     header
 }
 
 /// Meaning of the payload.
 #[inline]
-pub fn kind(slot: &[u8]) -> EntryKind {
-    match slot[0] & KIND_MASK {
+pub fn kind(cell: &[u8]) -> EntryKind {
+    match cell[0] & KIND_MASK {
         1 => EntryKind::Inline,
         2 => EntryKind::Object,
         _ => EntryKind::Packed,
@@ -164,59 +164,59 @@ pub fn kind(slot: &[u8]) -> EntryKind {
 
 /// The key if the entry holds it. Empty if the object holds it, or if the key is empty.
 #[inline]
-pub fn key(slot: &[u8]) -> &[u8] {
-    let at = HEADER_BYTES + expiry_bytes(slot[0]);
-    &slot[at..at + slot[2] as usize]
+pub fn key(cell: &[u8]) -> &[u8] {
+    let at = HEADER_BYTES + expiry_bytes(cell[0]);
+    &cell[at..at + cell[2] as usize]
 }
 
 /// The bytes after the key.
 #[inline]
-pub fn payload(slot: &[u8]) -> &[u8] {
-    let at = HEADER_BYTES + expiry_bytes(slot[0]) + slot[2] as usize;
-    &slot[at..length(slot)]
+pub fn payload(cell: &[u8]) -> &[u8] {
+    let at = HEADER_BYTES + expiry_bytes(cell[0]) + cell[2] as usize;
+    &cell[at..length(cell)]
 }
 
-/// Used bytes of the slot.
+/// Used bytes of the cell.
 #[inline]
-pub fn length(slot: &[u8]) -> usize {
-    let slack = slot[1] & SLACK_MASK;
+pub fn length(cell: &[u8]) -> usize {
+    let slack = cell[1] & SLACK_MASK;
     if slack < SLACK_MASK {
-        return slot.len() - slack as usize;
+        return cell.len() - slack as usize;
     }
-    let at = slot.len() - size_of::<u16>();
-    slot.len() - u16::from_le_bytes([slot[at], slot[at + 1]]) as usize
+    let at = cell.len() - size_of::<u16>();
+    cell.len() - u16::from_le_bytes([cell[at], cell[at + 1]]) as usize
 }
 
-/// Records how many bytes of the slot are used.
-pub fn set_length(slot: &mut [u8], bytes: usize) {
-    let slack = slot.len() - bytes;
-    slot[1] = (slot[1] & !SLACK_MASK) | slack.min(SLACK_MASK as usize) as u8;
+/// Records how many bytes of the cell are used.
+pub fn set_length(cell: &mut [u8], bytes: usize) {
+    let slack = cell.len() - bytes;
+    cell[1] = (cell[1] & !SLACK_MASK) | slack.min(SLACK_MASK as usize) as u8;
     if slack >= SLACK_MASK as usize {
-        let at = slot.len() - size_of::<u16>();
-        slot[at..].copy_from_slice(&(slack as u16).to_le_bytes());
+        let at = cell.len() - size_of::<u16>();
+        cell[at..].copy_from_slice(&(slack as u16).to_le_bytes());
     }
 }
 
 /// The bytes after the key, for changes that keep their length.
 #[inline]
-pub fn payload_mut(slot: &mut [u8]) -> &mut [u8] {
-    let at = HEADER_BYTES + expiry_bytes(slot[0]) + slot[2] as usize;
-    let end = length(slot);
-    &mut slot[at..end]
+pub fn payload_mut(cell: &mut [u8]) -> &mut [u8] {
+    let at = HEADER_BYTES + expiry_bytes(cell[0]) + cell[2] as usize;
+    let end = length(cell);
+    &mut cell[at..end]
 }
 
 /// The object number of an [`EntryKind::Object`] entry.
 #[inline]
-pub fn object_number(slot: &[u8]) -> u32 {
-    let at = HEADER_BYTES + expiry_bytes(slot[0]) + slot[2] as usize;
-    let payload = &slot[at..at + size_of::<u32>()];
+pub fn object_number(cell: &[u8]) -> u32 {
+    let at = HEADER_BYTES + expiry_bytes(cell[0]) + cell[2] as usize;
+    let payload = &cell[at..at + size_of::<u32>()];
     u32::from_le_bytes([payload[0], payload[1], payload[2], payload[3]])
 }
 
 /// Encoding and bytes of an [`EntryKind::Packed`] entry. The encoding's number is the last byte.
 #[inline]
-pub fn packed(slot: &[u8]) -> (PackedEncoding, &[u8]) {
-    match payload(slot).split_last() {
+pub fn packed(cell: &[u8]) -> (PackedEncoding, &[u8]) {
+    match payload(cell).split_last() {
         Some((&encoding, bytes)) => (PackedEncoding::from_number(encoding), bytes),
         // Unreachable: a packed payload is never empty.
         None => (PackedEncoding::List, &[]),
@@ -225,14 +225,14 @@ pub fn packed(slot: &[u8]) -> (PackedEncoding, &[u8]) {
 
 /// The entry's expiration in Unix ms. `origin_ms` must be the value passed to [`write()`].
 #[inline]
-pub fn expires_at_ms(slot: &[u8], origin_ms: u64) -> Option<u64> {
-    let form = slot[0] & EXPIRY_MASK;
+pub fn expires_at_ms(cell: &[u8], origin_ms: u64) -> Option<u64> {
+    let form = cell[0] & EXPIRY_MASK;
     if form == 0 {
         return None;
     }
     let mut stored = [0; 8];
     let bytes = expiry_bytes(form);
-    stored[..bytes].copy_from_slice(&slot[HEADER_BYTES..HEADER_BYTES + bytes]);
+    stored[..bytes].copy_from_slice(&cell[HEADER_BYTES..HEADER_BYTES + bytes]);
     let stored = u64::from_le_bytes(stored);
     Some(match form {
         EXPIRY_NEAR => stored + origin_ms,
@@ -242,19 +242,19 @@ pub fn expires_at_ms(slot: &[u8], origin_ms: u64) -> Option<u64> {
 }
 
 /// Marks the string as edited in place.
-pub fn set_raw(slot: &mut [u8]) {
-    slot[0] |= RAW;
+pub fn set_raw(cell: &mut [u8]) {
+    cell[0] |= RAW;
 }
 
 /// Whether the string was edited in place.
-pub fn is_raw(slot: &[u8]) -> bool {
-    slot[0] & RAW != 0
+pub fn is_raw(cell: &[u8]) -> bool {
+    cell[0] & RAW != 0
 }
 
 /// The queue that holds the entry.
 #[inline]
-pub fn queue(slot: &[u8]) -> Queue {
-    match slot[0] >> QUEUE_SHIFT {
+pub fn queue(cell: &[u8]) -> Queue {
+    match cell[0] >> QUEUE_SHIFT {
         1 => Queue::Small,
         2 => Queue::Main,
         _ => Queue::None,
@@ -263,49 +263,49 @@ pub fn queue(slot: &[u8]) -> Queue {
 
 /// Records the queue that holds the entry.
 #[inline]
-pub fn set_queue(slot: &mut [u8], queue: Queue) {
-    slot[0] = (slot[0] & !(0b11 << QUEUE_SHIFT)) | ((queue as u8) << QUEUE_SHIFT);
+pub fn set_queue(cell: &mut [u8], queue: Queue) {
+    cell[0] = (cell[0] & !(0b11 << QUEUE_SHIFT)) | ((queue as u8) << QUEUE_SHIFT);
 }
 
 /// Accesses since eviction last examined the entry, up to [`FREQUENCY_MAX`].
 #[inline]
-pub fn frequency(slot: &[u8]) -> u8 {
-    slot[1] >> FREQUENCY_SHIFT
+pub fn frequency(cell: &[u8]) -> u8 {
+    cell[1] >> FREQUENCY_SHIFT
 }
 
 #[inline]
-pub fn set_frequency(slot: &mut [u8], frequency: u8) {
-    slot[1] = (slot[1] & SLACK_MASK) | (frequency << FREQUENCY_SHIFT);
+pub fn set_frequency(cell: &mut [u8], frequency: u8) {
+    cell[1] = (cell[1] & SLACK_MASK) | (frequency << FREQUENCY_SHIFT);
 }
 
 /// Records an access: raises the frequency and sets the access clock.
 #[inline]
-pub fn touch(slot: &mut [u8], clock: u16) {
-    if frequency(slot) < FREQUENCY_MAX {
-        slot[1] += 1 << FREQUENCY_SHIFT;
+pub fn touch(cell: &mut [u8], clock: u16) {
+    if frequency(cell) < FREQUENCY_MAX {
+        cell[1] += 1 << FREQUENCY_SHIFT;
     }
-    slot[3..5].copy_from_slice(&clock.to_le_bytes());
+    cell[3..5].copy_from_slice(&clock.to_le_bytes());
 }
 
-pub fn set_access_clock(slot: &mut [u8], clock: u16) {
-    slot[3..5].copy_from_slice(&clock.to_le_bytes());
+pub fn set_access_clock(cell: &mut [u8], clock: u16) {
+    cell[3..5].copy_from_slice(&clock.to_le_bytes());
 }
 
 /// The access clock: seconds modulo 2^16.
-pub fn access_clock(slot: &[u8]) -> u16 {
-    u16::from_le_bytes([slot[3], slot[4]])
+pub fn access_clock(cell: &[u8]) -> u16 {
+    u16::from_le_bytes([cell[3], cell[4]])
 }
 
 /// The queue segment that holds the entry. Undefined outside a queue.
 #[inline]
-pub fn segment_id(slot: &[u8]) -> u8 {
-    slot[5]
+pub fn segment_id(cell: &[u8]) -> u8 {
+    cell[5]
 }
 
 /// Records the queue segment that holds the entry.
 #[inline]
-pub fn set_segment_id(slot: &mut [u8], segment_id: u8) {
-    slot[5] = segment_id;
+pub fn set_segment_id(cell: &mut [u8], segment_id: u8) {
+    cell[5] = segment_id;
 }
 
 #[cfg(test)]
@@ -328,13 +328,13 @@ mod tests {
             Some(1_800_000_000_123),
         ] {
             for slack in [0, 1, 62, 63, 64, 1000] {
-                let mut slot = vec![0xAA; entry_bytes(3, expiry, 5, ORIGIN_MS) + slack];
-                reset(&mut slot, 77);
-                set_queue(&mut slot, Queue::Main);
-                set_frequency(&mut slot, 2);
-                set_segment_id(&mut slot, 200);
+                let mut cell = vec![0xAA; entry_bytes(3, expiry, 5, ORIGIN_MS) + slack];
+                reset(&mut cell, 77);
+                set_queue(&mut cell, Queue::Main);
+                set_frequency(&mut cell, 2);
+                set_segment_id(&mut cell, 200);
                 write(
-                    &mut slot,
+                    &mut cell,
                     EntryContent {
                         kind: EntryKind::Inline,
                         key: b"abc",
@@ -344,17 +344,17 @@ mod tests {
                     },
                     ORIGIN_MS,
                 );
-                let read = (key(&slot), payload(&slot), expires_at_ms(&slot, ORIGIN_MS));
+                let read = (key(&cell), payload(&cell), expires_at_ms(&cell, ORIGIN_MS));
                 assert_eq!(read, (&b"abc"[..], &b"12345"[..], expiry));
                 assert_eq!(
-                    (kind(&slot), queue(&slot), frequency(&slot), is_raw(&slot)),
+                    (kind(&cell), queue(&cell), frequency(&cell), is_raw(&cell)),
                     (EntryKind::Inline, Queue::Main, 2, true)
                 );
-                assert_eq!((segment_id(&slot), access_clock(&slot)), (200, 77));
-                touch(&mut slot, 78);
-                touch(&mut slot, 79);
-                assert_eq!((frequency(&slot), access_clock(&slot), payload(&slot)), (3, 79, &b"12345"[..]));
-                assert_eq!(length(&slot), slot.len() - slack);
+                assert_eq!((segment_id(&cell), access_clock(&cell)), (200, 77));
+                touch(&mut cell, 78);
+                touch(&mut cell, 79);
+                assert_eq!((frequency(&cell), access_clock(&cell), payload(&cell)), (3, 79, &b"12345"[..]));
+                assert_eq!(length(&cell), cell.len() - slack);
             }
         }
     }
@@ -373,7 +373,7 @@ mod tests {
         for (db, origin_ms) in &written {
             let found = db.peek(&key).expect("it was stored");
             assert_eq!(db.expires_at_ms(found), Some(origin_ms + 5));
-            assert_eq!(db.arena.slot(found.handle)[0] & EXPIRY_MASK, EXPIRY_NEAR);
+            assert_eq!(db.arena.cell(found.handle)[0] & EXPIRY_MASK, EXPIRY_NEAR);
         }
     }
 }

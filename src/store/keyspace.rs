@@ -5,7 +5,7 @@
 //!
 //! Memory: a shard publishes its usage when its lock is released. It corrects the total over all shards only once
 //! it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom share a cache line. A write compares
-//! the total with the limit by two atomic loads. Free arena slots count as available up to a 64th of the limit, or
+//! the total with the limit by two atomic loads. Free arena cells count as available up to a 64th of the limit, or
 //! up to a minimum for each shard. Beyond that they count as used until their blocks are emptied. Database 0 has
 //! its tables from the start, and an emptied database keeps them. A limit set relative to an empty keyspace is
 //! therefore entirely available to entries.
@@ -40,7 +40,7 @@ const SLICE_BYTES: usize = 256;
 const FIELDS_PER_SLICE: usize = 128;
 /// Queued databases and objects that await their background drop.
 const DROP_QUEUE_MAX: usize = 1024;
-/// Free slots count as available up to the limit divided by this, which also bounds resident memory beyond the
+/// Free cells count as available up to the limit divided by this, which also bounds resident memory beyond the
 /// limit.
 const REUSABLE_SHARE: i64 = 64;
 /// The last part of the limit, in which writers soon need the memory of sparse blocks.
@@ -244,12 +244,12 @@ impl Keyspace {
         u64::MAX >> (64 - self.shards.len())
     }
 
-    /// Resident bytes of all entries and their structures, including free slots. Exact while no command writes.
+    /// Resident bytes of all entries and their structures, including free cells. Exact while no command writes.
     pub fn used_bytes(&self) -> u64 {
         self.shards.iter().map(|shared| shared.used.load(Ordering::Relaxed)).sum::<i64>().max(0) as u64
     }
 
-    /// Bytes of free slots, which new entries fill first. Exact while no command writes.
+    /// Bytes of free cells, which new entries fill first. Exact while no command writes.
     pub fn reusable_bytes(&self) -> u64 {
         self.shards.iter().map(|shared| shared.reusable.load(Ordering::Relaxed)).sum::<i64>().max(0) as u64
     }
@@ -313,14 +313,14 @@ impl Keyspace {
             && self.excess_bytes() > self.tolerated_bytes()
     }
 
-    /// Memory usage that counts towards the limit: resident bytes without the free slots that count as available.
+    /// Memory usage that counts towards the limit: resident bytes without the free cells that count as available.
     pub fn counted_bytes(&self) -> u64 {
         let used = self.used.load(Ordering::Relaxed);
         let limit = self.limit.load(Ordering::Relaxed) as i64;
         (used - self.room_in_blocks(if limit == 0 { used } else { limit })).max(0) as u64
     }
 
-    /// Bytes of free slots that count as available under a limit of `base` bytes.
+    /// Bytes of free cells that count as available under a limit of `base` bytes.
     #[inline]
     fn room_in_blocks(&self, base: i64) -> i64 {
         let most = (base / REUSABLE_SHARE).max((REUSABLE_MIN_BYTES * self.shards.len()) as i64);
@@ -394,7 +394,7 @@ impl Keyspace {
                 continue;
             };
             guard.exact = true;
-            // Excess free slots are recovered by emptying blocks, not by evicting more.
+            // Excess free cells are recovered by emptying blocks, not by evicting more.
             let fragmented = self.reusable.load(Ordering::Relaxed) > self.room_in_blocks(limit);
             let compacted = fragmented && guard.defrag_if_sparse();
             if !compacted && !guard.evict_bytes(excess_bytes()) {

@@ -15,10 +15,10 @@ use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 
 /// Evictions in one slice, that is under one hold of a shard's lock.
 const EVICTIONS_PER_SLICE: usize = 64;
-/// A shard's sparse blocks are emptied once its free slots exceed its used bytes divided by this: a little before
+/// A shard's sparse blocks are emptied once its free cells exceed its used bytes divided by this: a little before
 /// they cease to count as available.
 const SPARSE_SHARE: usize = 72;
-/// Free slots of a shard that always count as available: fewer are not worth defragmenting.
+/// Free cells of a shard that always count as available: fewer are not worth defragmenting.
 pub(super) const REUSABLE_MIN_BYTES: usize = 64 * 1024;
 
 /// One shard: the same hash slots of every logical database.
@@ -239,7 +239,7 @@ impl Shard {
         fullest.evict(rng, slice).or_else(|| dbs.iter_mut().flatten().find_map(|db| db.evict(rng, slice)))
     }
 
-    /// Defragments databases whose free slots exceed their share. Returns true if work remains.
+    /// Defragments databases whose free cells exceed their share. Returns true if work remains.
     pub(super) fn defrag_if_sparse(&mut self) -> bool {
         let mut more = false;
         for db in self.dbs_mut() {

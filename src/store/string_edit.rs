@@ -10,7 +10,7 @@ use super::db::{Db, ExpiryUpdate, Found, NewString, access_clock};
 use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX};
 use super::key::Key;
 use super::value::Value;
-use crate::store::memory::arena::{ArenaFull, SLOT_BYTES_MAX};
+use crate::store::memory::arena::{ArenaFull, CELL_BYTES_MAX};
 use crate::store::memory::object::Object;
 use crate::store::observe::change::Edit;
 
@@ -108,7 +108,7 @@ impl Db {
         edit: impl FnOnce(&mut dyn StringBuffer),
     ) -> Result<usize, ArenaFull> {
         if let Some(found) = found
-            && let EntryKind::Object = entry::kind(self.arena.slot(self.handle(found)))
+            && let EntryKind::Object = entry::kind(self.arena.cell(self.handle(found)))
         {
             return self.edit_object(key, found, now_ms, edit);
         }
@@ -119,7 +119,7 @@ impl Db {
         }
         edit(&mut buffer);
         let length = buffer.len();
-        if length > SLOT_BYTES_MAX {
+        if length > CELL_BYTES_MAX {
             // Too long for any entry: the buffer itself becomes the value.
             let expires_at_ms = self.resolve_expiry(found, ExpiryUpdate::Keep);
             let value = Value::Str(Bytes::from(buffer.into_boxed_slice()));
@@ -131,7 +131,7 @@ impl Db {
         let result =
             self.set_string(key, found, NewString { bytes: &buffer, raw: true }, ExpiryUpdate::Keep, now_ms);
         self.end_patch();
-        if buffer.capacity() <= SLOT_BYTES_MAX * 2 {
+        if buffer.capacity() <= CELL_BYTES_MAX * 2 {
             self.scratch = buffer;
         }
         result.map(|()| length)
@@ -146,7 +146,7 @@ impl Db {
     ) -> Result<usize, ArenaFull> {
         self.before_change(key.hashed, Some(found.handle));
         self.has_changed = true;
-        let number = entry::object_number(self.arena.slot(self.handle(found)));
+        let number = entry::object_number(self.arena.cell(self.handle(found)));
         let before = self.footprint(self.handle(found));
         let Some(object) = self.objects.remove(number) else { return Err(ArenaFull) };
         let Value::Str(bytes) = object.value else {
@@ -169,8 +169,8 @@ impl Db {
             payload: &new_number.to_le_bytes(),
             raw: true,
         };
-        entry::write(self.arena.slot_mut(self.handle(found)), raw, self.expiry_origin_ms);
-        entry::touch(self.arena.slot_mut(self.handle(found)), access_clock(now_ms));
+        entry::write(self.arena.cell_mut(self.handle(found)), raw, self.expiry_origin_ms);
+        entry::touch(self.arena.cell_mut(self.handle(found)), access_clock(now_ms));
         let after = self.footprint(self.handle(found));
         self.queues.resized(&self.arena, self.handle(found), before, after);
         let changed = changed.unwrap_or_default();
@@ -182,12 +182,12 @@ impl Db {
     /// is an object.
     pub fn overwrite(&mut self, key: &Key<'_>, found: Found, value: &[u8], now_ms: u64) -> bool {
         self.before_change(key.hashed, Some(found.handle));
-        let slot = self.arena.slot_mut(self.handle(found));
-        if entry::kind(slot) != EntryKind::Inline || entry::payload(slot).len() != value.len() {
+        let cell = self.arena.cell_mut(self.handle(found));
+        if entry::kind(cell) != EntryKind::Inline || entry::payload(cell).len() != value.len() {
             return false;
         }
-        entry::payload_mut(slot).copy_from_slice(value);
-        entry::touch(slot, access_clock(now_ms));
+        entry::payload_mut(cell).copy_from_slice(value);
+        entry::touch(cell, access_clock(now_ms));
         self.notify_edit(key, found, Edit::Whole);
         true
     }
@@ -235,19 +235,19 @@ impl Db {
         edit: impl FnOnce(&mut [u8]) -> u64,
     ) -> Option<u64> {
         self.before_change(key.hashed, Some(found.handle));
-        let slot = self.arena.slot_mut(self.handle(found));
-        let changes = match entry::kind(slot) {
-            EntryKind::Inline => edit(entry::payload_mut(slot)),
+        let cell = self.arena.cell_mut(self.handle(found));
+        let changes = match entry::kind(cell) {
+            EntryKind::Inline => edit(entry::payload_mut(cell)),
             EntryKind::Object => {
-                let number = entry::object_number(slot);
+                let number = entry::object_number(cell);
                 self.objects.edit(number, |object| edit_unshared(&mut object.value, edit))?.0?
             }
             EntryKind::Packed => return None,
         };
-        let slot = self.arena.slot_mut(self.handle(found));
-        entry::touch(slot, access_clock(now_ms));
+        let cell = self.arena.cell_mut(self.handle(found));
+        entry::touch(cell, access_clock(now_ms));
         if changes > 0 {
-            entry::set_raw(slot);
+            entry::set_raw(cell);
             self.notify_edit(key, found, part);
         }
         Some(changes)
@@ -255,7 +255,7 @@ impl Db {
 
     /// Marks a string as `raw` for OBJECT ENCODING, even if an edit left it unchanged.
     pub fn mark_raw(&mut self, found: Found) {
-        entry::set_raw(self.arena.slot_mut(self.handle(found)));
+        entry::set_raw(self.arena.cell_mut(self.handle(found)));
     }
 
     /// Sets the idle time and the access frequency, the latter on Redis's scale from 0 to 255.
@@ -267,16 +267,16 @@ impl Db {
         now_ms: u64,
     ) {
         let Some(found) = self.peek(key) else { return };
-        let slot = self.arena.slot_mut(self.handle(found));
+        let cell = self.arena.cell_mut(self.handle(found));
         if let Some(seconds) = idle_seconds {
             // The access clock wraps, so longer idle times are capped.
             let seconds = u16::try_from(seconds).unwrap_or(u16::MAX);
-            entry::set_access_clock(slot, access_clock(now_ms).wrapping_sub(seconds));
+            entry::set_access_clock(cell, access_clock(now_ms).wrapping_sub(seconds));
         }
         if let Some(freq) = freq {
             // In Redis a new entry starts at 5, and each further step takes more accesses.
             entry::set_frequency(
-                slot,
+                cell,
                 match freq {
                     0..=5 => 0,
                     6..=10 => 1,

@@ -457,7 +457,7 @@ fn a_removed_value_is_dropped_after_the_lock_is_released() {
     db.set_string(&key, None, NewString { bytes: &big, raw: false }, ExpiryUpdate::Clear, START_MS)
         .expect("room");
     let found = db.find(&key, START_MS).expect("it was set");
-    assert_eq!(entry::kind(db.arena.slot(found.handle)), entry::EntryKind::Object);
+    assert_eq!(entry::kind(db.arena.cell(found.handle)), entry::EntryKind::Object);
     db.remove(key.hashed, found);
     assert_eq!(db.garbage.len(), 1);
     drop(guard);

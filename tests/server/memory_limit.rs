@@ -97,7 +97,7 @@ fn change_keys(keyspace: &Keyspace, seed: u64, operations: usize) {
 fn concurrent_writers_keep_counters_exact_and_memory_bounded() {
     const THREADS: u64 = 4;
     const LIMIT_BYTES: u64 = 16 << 20;
-    // Free slots of blocks may exceed the limit, and so may writes that each thread has reserved but not
+    // Free cells of blocks may exceed the limit, and so may writes that each thread has reserved but not
     // published.
     const BOUND_BYTES: u64 = LIMIT_BYTES + LIMIT_BYTES / 16 + THREADS * (LONGEST as u64 * 2) + (1 << 20);
     let (done, finished) = channel();

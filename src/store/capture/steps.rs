@@ -136,8 +136,8 @@ impl Db {
             handles.clear();
             let next = self.index.scan_whole_bucket(open.slot, from, &mut handles);
             for &handle in &handles {
-                let slot = self.arena.slot(handle);
-                cpu::prefetch(&slot[..slot.len().min(PREFETCH_BYTES)]);
+                let cell = self.arena.cell(handle);
+                cpu::prefetch(&cell[..cell.len().min(PREFETCH_BYTES)]);
             }
             let hash_of = |handle: &Handle| self.shard_map.hash(self.key_of(*handle));
             let last = handles.iter().position(|handle| {
@@ -167,16 +167,16 @@ impl Db {
     /// Appends the record of an entry, unless it has expired. Returns the start of the next step if the value is a
     /// large collection.
     fn begin_record(&self, handle: Handle, time: WalkTime, out: &mut RecordBuffer) -> Option<StepStart> {
-        let slot = self.arena.slot(handle);
+        let cell = self.arena.cell(handle);
         let expires_at_ms = self.handle_expires_at_ms(handle);
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= time.expired_ms) {
             return None;
         }
         let idle_seconds = self.idle_seconds_at(handle, time.now_ms);
-        let counter = KeyMeta::counter_of(entry::queue(slot), entry::frequency(slot));
+        let counter = KeyMeta::counter_of(entry::queue(cell), entry::frequency(cell));
         let meta = KeyMeta { expires_at_ms, idle_seconds, counter };
         let key = self.key_of(handle);
-        match self.object_of(slot).map(|object| &object.value) {
+        match self.object_of(cell).map(|object| &object.value) {
             Some(Value::Str(string)) if string.len() >= STEP_BYTES => {
                 out.push_shared(meta, key, string.clone())
             }
@@ -192,7 +192,7 @@ impl Db {
     fn continue_record(&self, open: &mut OpenSlot, out: &mut RecordBuffer) -> bool {
         let Some((name, from)) = open.current.take() else { return false };
         let found = self.peek(&self.shard_map.key(&name));
-        let object = found.and_then(|found| self.object_of(self.arena.slot(self.handle(found))));
+        let object = found.and_then(|found| self.object_of(self.arena.cell(self.handle(found))));
         open.is_broken |= object.is_none();
         let next = object.and_then(|object| rdb::encode_step(&object.value, Some(from), &mut out.tail));
         open.current = next.map(|next| (name, next));
@@ -200,7 +200,7 @@ impl Db {
     }
 
     fn large_value(&self, handle: Handle) -> Option<&Value> {
-        let value = self.object_of(self.arena.slot(handle)).map(|object| &object.value);
+        let value = self.object_of(self.arena.cell(handle)).map(|object| &object.value);
         value.filter(|value| rdb::needs_parts(value))
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! The queue is a list of *segments*, oldest first. A segment is an array of entry handles in insertion order. An
 //! entry's header names its queue and segment. Removing an entry only changes its header: its handle stays in the
-//! segment as a *stale* one, which readers recognize by the header and skip. An entry that moves to another slot
+//! segment as a *stale* one, which readers recognize by the header and skip. An entry that moves to another cell
 //! gets a new handle at the end of its segment. Its position thus changes by at most a thirty-second of the queue.
 //!
 //! Linked lists would take eight bytes an entry, and each removal would wait for the memory of both neighbours.
 //!
 //! Invariants: every queued entry has an unconsumed handle in the segment that its header names. `live` counts a
 //! segment's entries, and only the youngest segment may be empty. There are at most [`SEGMENTS_MAX`] segments. A
-//! slot that is reused within the same segment may have a *duplicate* handle, which ages its entry once. A
+//! cell that is reused within the same segment may have a *duplicate* handle, which ages its entry once. A
 //! segment's stale handles number at most half of its entries, plus [`STALE_MIN`] and its duplicates.
 
 use crate::store::cpu;
@@ -81,7 +81,7 @@ impl FifoSegment {
             let from = self.consumed;
             for at in from..self.handles.len() {
                 if let Some(&ahead) = self.handles.get(at + PREFETCH_DISTANCE) {
-                    arena.peek(ahead).inspect(|slot| cpu::prefetch(&slot[..entry::HEADER_BYTES]));
+                    arena.peek(ahead).inspect(|cell| cpu::prefetch(&cell[..entry::HEADER_BYTES]));
                 }
                 let handle = self.handles[at];
                 if arena.peek(handle).is_some_and(&holds) {
@@ -147,9 +147,9 @@ impl Fifo {
         {
             self.add_segment(arena);
         }
-        let slot = arena.slot_mut(handle);
-        entry::set_queue(slot, self.queue);
-        entry::set_segment_id(slot, self.youngest);
+        let cell = arena.cell_mut(handle);
+        entry::set_queue(cell, self.queue);
+        entry::set_segment_id(cell, self.youngest);
         self.entries += 1;
         self.edit_segment(self.youngest, |segment| {
             segment.live += 1;
@@ -157,22 +157,22 @@ impl Fifo {
         });
     }
 
-    /// Follows an entry of this queue that moved to another slot with its header.
+    /// Follows an entry of this queue that moved to another cell with its header.
     pub(in crate::store) fn relocated(&mut self, arena: &Arena, handle: Handle) {
         let queue = self.queue;
-        let segment_id = entry::segment_id(arena.slot(handle));
+        let segment_id = entry::segment_id(arena.cell(handle));
         self.edit_segment(segment_id, |segment| {
             segment.push(handle);
-            segment.prune_if_stale(arena, |slot| belongs_to(slot, queue, segment_id));
+            segment.prune_if_stale(arena, |cell| belongs_to(cell, queue, segment_id));
         });
     }
 
     /// Removes an entry from this queue.
     pub(in crate::store) fn remove(&mut self, arena: &mut Arena, handle: Handle) {
-        let slot = arena.slot_mut(handle);
+        let cell = arena.cell_mut(handle);
         let queue = self.queue;
-        let segment_id = entry::segment_id(slot);
-        entry::set_queue(slot, Queue::None);
+        let segment_id = entry::segment_id(cell);
+        entry::set_queue(cell, Queue::None);
         self.entries -= 1;
         self.edit_segment(segment_id, |segment| {
             segment.live -= 1;
@@ -181,7 +181,7 @@ impl Fifo {
                 segment.consumed = 0;
                 segment.duplicates = 0;
             } else {
-                segment.prune_if_stale(arena, |slot| belongs_to(slot, queue, segment_id));
+                segment.prune_if_stale(arena, |cell| belongs_to(cell, queue, segment_id));
             }
         });
         if segment_id != self.youngest && self.segments[segment_id as usize].live == 0 {
@@ -196,7 +196,7 @@ impl Fifo {
         let segment = self.segments.get_mut(segment_id as usize)?;
         while let Some(&handle) = segment.handles.get(segment.consumed) {
             segment.consumed += 1;
-            if arena.peek(handle).is_some_and(|slot| belongs_to(slot, queue, segment_id)) {
+            if arena.peek(handle).is_some_and(|cell| belongs_to(cell, queue, segment_id)) {
                 return Some(handle);
             }
         }
@@ -259,9 +259,9 @@ impl Fifo {
         self.handle_bytes -= handles.capacity() * size_of::<Handle>();
         handles.drain(..std::mem::take(&mut self.segments[segment_id as usize].consumed));
         handles.retain(|&handle| {
-            let stays = arena.peek(handle).is_some_and(|slot| belongs_to(slot, self.queue, segment_id));
+            let stays = arena.peek(handle).is_some_and(|cell| belongs_to(cell, self.queue, segment_id));
             if stays {
-                entry::set_segment_id(arena.slot_mut(handle), into);
+                entry::set_segment_id(arena.cell_mut(handle), into);
             }
             stays
         });
@@ -297,7 +297,7 @@ impl Fifo {
             assert_eq!(segment.older, older);
             assert!(segment.live > 0 || segment_id == self.youngest);
             let valid = |&&handle: &&Handle| {
-                arena.peek(handle).is_some_and(|slot| belongs_to(slot, self.queue, segment_id))
+                arena.peek(handle).is_some_and(|cell| belongs_to(cell, self.queue, segment_id))
             };
             let mut handles: Vec<Handle> =
                 segment.handles[segment.consumed..].iter().filter(valid).copied().collect();
@@ -315,8 +315,8 @@ impl Fifo {
     }
 }
 
-fn belongs_to(slot: &[u8], queue: Queue, segment_id: u8) -> bool {
-    entry::queue(slot) == queue && entry::segment_id(slot) == segment_id
+fn belongs_to(cell: &[u8], queue: Queue, segment_id: u8) -> bool {
+    entry::queue(cell) == queue && entry::segment_id(cell) == segment_id
 }
 
 #[cfg(test)]
@@ -329,15 +329,15 @@ mod tests {
     /// Allocates an entry that is in no queue, with the number at its end.
     fn entry_of(arena: &mut Arena, number: u32) -> Handle {
         let handle = arena.allocate(20).expect("room");
-        let slot = arena.slot_mut(handle);
-        entry::reset(slot, 0);
-        slot[0] |= 1;
-        slot[16..20].copy_from_slice(&number.to_le_bytes());
+        let cell = arena.cell_mut(handle);
+        entry::reset(cell, 0);
+        cell[0] |= 1;
+        cell[16..20].copy_from_slice(&number.to_le_bytes());
         handle
     }
 
     fn number_of(arena: &Arena, handle: Handle) -> u32 {
-        u32::from_le_bytes(arena.slot(handle)[16..20].try_into().expect("four bytes"))
+        u32::from_le_bytes(arena.cell(handle)[16..20].try_into().expect("four bytes"))
     }
 
     fn drain(fifo: &mut Fifo, arena: &mut Arena) -> Vec<u32> {
@@ -365,7 +365,7 @@ mod tests {
             }
         }
         fifo.validate(&arena);
-        // The slots are not freed, so there are no duplicates.
+        // The cells are not freed, so there are no duplicates.
         expected.retain(|&number| {
             let stays = rng.below(4) > 0;
             if !stays {
@@ -433,12 +433,12 @@ mod tests {
             let at = rng.below(handles.len() as u64) as usize;
             let old = handles[at];
             let new = arena.allocate(20).expect("room");
-            let header = entry::header(arena.slot(old));
+            let header = entry::header(arena.cell(old));
             let number = number_of(&arena, old);
-            entry::copy_access_stats(arena.slot_mut(new), &header);
-            let slot = arena.slot_mut(new);
-            slot[0] |= 1;
-            slot[16..20].copy_from_slice(&number.to_le_bytes());
+            entry::copy_access_stats(arena.cell_mut(new), &header);
+            let cell = arena.cell_mut(new);
+            cell[0] |= 1;
+            cell[16..20].copy_from_slice(&number.to_le_bytes());
             arena.free(old);
             fifo.relocated(&arena, new);
             handles[at] = new;

@@ -28,11 +28,11 @@ const REQUEUED_PER_SLICE: usize = 1024;
 const DRAWN_MAX: usize = 16;
 
 impl Db {
-    /// Evicts one entry by the policy and returns the bytes of its slot and object. `None` if no entry may be
-    /// evicted or the slice is exhausted. An entry of a paused slot gets another turn instead, and frees nothing.
+    /// Evicts one entry by the policy and returns the bytes of its cell and object. `None` if no entry may be
+    /// evicted or the slice is exhausted. An entry of a paused cell gets another turn instead, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let handle = if self.follows_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
-        let queue = entry::queue(self.arena.slot(handle));
+        let queue = entry::queue(self.arena.cell(handle));
         let bytes = self.footprint(handle);
         let (hashed, found) = self.find_by_handle(handle)?;
         if self.is_paused(hashed.slot) {
@@ -113,7 +113,7 @@ impl Db {
 
     /// As [`Db::update_queue_membership`], with the queue for an entry that is in none.
     fn update_queue(&mut self, handle: Handle, bytes: usize, new_queue: Queue) {
-        let queue = entry::queue(self.arena.slot(handle));
+        let queue = entry::queue(self.arena.cell(handle));
         match (self.is_handle_evictable(handle), queue) {
             (true, Queue::None) => self.queues.push(&mut self.arena, new_queue, handle, bytes),
             (false, Queue::Small | Queue::Main) => self.dequeue(handle, bytes),
@@ -125,8 +125,8 @@ impl Db {
     /// Removes an entry that is no longer evictable from its queue. An entry of the main queue gets a frequency of at
     /// least 1, which puts it back there if it becomes evictable again.
     fn dequeue(&mut self, handle: Handle, bytes: usize) {
-        let slot = self.arena.slot_mut(handle);
-        entry::set_frequency(slot, entry::frequency(slot).max(u8::from(entry::queue(slot) == Queue::Main)));
+        let cell = self.arena.cell_mut(handle);
+        entry::set_frequency(cell, entry::frequency(cell).max(u8::from(entry::queue(cell) == Queue::Main)));
         self.queues.remove(&mut self.arena, handle, bytes);
     }
 
@@ -187,10 +187,10 @@ impl Db {
             }
             let mut handles = std::mem::take(&mut self.handle_buffer);
             handles.clear();
-            handles.extend(self.arena.used_slots(block, 0));
+            handles.extend(self.arena.used_cells(block, 0));
             for &handle in &handles {
                 let bytes = self.footprint(handle);
-                let was_accessed = entry::frequency(self.arena.slot(handle)) > 0;
+                let was_accessed = entry::frequency(self.arena.cell(handle)) > 0;
                 self.update_queue(handle, bytes, if was_accessed { Queue::Main } else { Queue::Small });
             }
             visited += handles.len().max(1);
@@ -242,8 +242,8 @@ mod tests {
         let db = shard.db(0);
         assert_eq!(db.entries(), ENTRIES - 1);
         let blocks = 0..db.arena.block_count();
-        let handles = blocks.flat_map(|block| db.arena.used_slots(block, 0));
-        let examined = handles.filter(|&handle| entry::frequency(db.arena.slot(handle)) < FREQUENCY_MAX);
+        let handles = blocks.flat_map(|block| db.arena.used_cells(block, 0));
+        let examined = handles.filter(|&handle| entry::frequency(db.arena.cell(handle)) < FREQUENCY_MAX);
         assert_eq!(examined.count(), CANDIDATES_MAX);
         db.validate();
     }
@@ -282,7 +282,7 @@ mod tests {
         let db = shard.db(0);
         while db.rebuild_queues_slice() {}
         db.validate();
-        let mut handles = (0..db.arena.block_count()).flat_map(|block| db.arena.used_slots(block, 0));
+        let mut handles = (0..db.arena.block_count()).flat_map(|block| db.arena.used_cells(block, 0));
         assert!(!handles.any(|handle| db.is_handle_evictable(handle)));
         db.hidden_counts().0
     }

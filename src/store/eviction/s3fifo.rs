@@ -125,21 +125,21 @@ impl S3Fifo {
 
     /// Removes an entry from its queue, if it is in one.
     pub fn remove(&mut self, arena: &mut Arena, handle: Handle, bytes: usize) {
-        let Some(queue) = self.queue_mut(entry::queue(arena.slot(handle))) else { return };
+        let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) else { return };
         queue.bytes -= bytes;
         queue.fifo.remove(arena, handle);
     }
 
-    /// Follows an entry that moved to another slot with its header, and whose size may have changed.
+    /// Follows an entry that moved to another cell with its header, and whose size may have changed.
     pub fn relocated(&mut self, arena: &Arena, to: Handle, bytes_before: usize, bytes: usize) {
-        let Some(queue) = self.queue_mut(entry::queue(arena.slot(to))) else { return };
+        let Some(queue) = self.queue_mut(entry::queue(arena.cell(to))) else { return };
         queue.bytes = queue.bytes + bytes - bytes_before;
         queue.fifo.relocated(arena, to);
     }
 
     /// Updates the size of an entry that changed in place.
     pub fn resized(&mut self, arena: &Arena, handle: Handle, bytes_before: usize, bytes: usize) {
-        if let Some(queue) = self.queue_mut(entry::queue(arena.slot(handle))) {
+        if let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) {
             queue.bytes = queue.bytes + bytes - bytes_before;
         }
     }
@@ -168,13 +168,13 @@ impl S3Fifo {
             let handle = queue.fifo.oldest(arena)?;
             let bytes = footprint(arena, handle);
             let needed = self.hits_required(bytes, mean, from_small);
-            let frequency = entry::frequency(arena.slot(handle));
+            let frequency = entry::frequency(arena.cell(handle));
             if frequency < needed || !slice.count_examined() {
                 return Some(handle);
             }
             self.remove(arena, handle, bytes);
             let kept = if from_small { 0 } else { frequency - needed };
-            entry::set_frequency(arena.slot_mut(handle), kept);
+            entry::set_frequency(arena.cell_mut(handle), kept);
             self.push(arena, Queue::Main, handle, bytes);
         }
     }

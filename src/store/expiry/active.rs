@@ -35,7 +35,7 @@ impl Db {
         expired.clear();
         let arena = &self.arena;
         let origin_ms = self.expiry_origin_ms;
-        let expiry_of = |handle| entry::expires_at_ms(arena.slot(handle), origin_ms).unwrap_or(0);
+        let expiry_of = |handle| entry::expires_at_ms(arena.cell(handle), origin_ms).unwrap_or(0);
         self.expiry.take_expired(now_ms, max, &mut expired, expiry_of);
         let count = expired.len();
         self.remove_expired(expired, count == max);

@@ -20,16 +20,16 @@ const HASHES_PER_SLICE: usize = 16;
 /// When the first field of an entry's hash expires, in Unix ms; `None` if no field does.
 #[inline]
 fn next_field_expiry_ms(arena: &Arena, objects: &ObjectTable, handle: Handle) -> Option<u64> {
-    let slot = arena.slot(handle);
-    match entry::kind(slot) {
+    let cell = arena.cell(handle);
+    match entry::kind(cell) {
         EntryKind::Inline => None,
         EntryKind::Packed => {
-            let (encoding, bytes) = entry::packed(slot);
+            let (encoding, bytes) = entry::packed(cell);
             (encoding == PackedEncoding::HashWithTtl)
                 .then(|| Hash::packed_reference(encoding, bytes))
                 .and_then(HashRef::next_expiry_ms)
         }
-        EntryKind::Object => match &objects.get(entry::object_number(slot))?.value {
+        EntryKind::Object => match &objects.get(entry::object_number(cell))?.value {
             Value::Hash(hash) => hash.as_ref().next_expiry_ms(),
             _ => None,
         },
@@ -107,8 +107,8 @@ impl Db {
         let key = self.shard_map.key(&key);
         let Some(found) = self.peek(&key) else { return 0 };
         let (clock, frequency) = {
-            let slot = self.arena.slot(handle);
-            (entry::access_clock(slot), entry::frequency(slot))
+            let cell = self.arena.cell(handle);
+            (entry::access_clock(cell), entry::frequency(cell))
         };
         let edited = self.edit_value::<Hash, _>(&key, Some(found), now_ms, |hash| {
             let removed = hash.expire_fields(now_ms, max);
@@ -117,9 +117,9 @@ impl Db {
         let Ok((removed, outcome)) = edited else { return 0 };
         // Expiry is no access, so the previous access statistics are restored.
         if let Some(found) = self.peek(&key) {
-            let slot = self.arena.slot_mut(self.handle(found));
-            entry::touch(slot, clock);
-            entry::set_frequency(slot, frequency);
+            let cell = self.arena.cell_mut(self.handle(found));
+            entry::touch(cell, clock);
+            entry::set_frequency(cell, frequency);
         }
         // In a hidden slot, the slot's owner counts and publishes them.
         if !self.is_hidden(key.hashed.slot) {

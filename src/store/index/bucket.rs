@@ -1,4 +1,4 @@
-//! A bucket of the hash index: a packed, unordered array of (16-bit tag, handle) in one arena slot.
+//! A bucket of the hash index: a packed, unordered array of (16-bit tag, handle) in one arena cell.
 //!
 //! ```text
 //! 0  mark: 1 for the only bucket of a hash slot, 2 for one of several     1–2  number of the hash slot
@@ -12,7 +12,7 @@
 use smallvec::SmallVec;
 
 use crate::store::cpu::{self, TAGS_PER_MATCH};
-use crate::store::memory::arena::{Arena, ArenaFull, Handle, SLOT_BYTES_MAX};
+use crate::store::memory::arena::{Arena, ArenaFull, CELL_BYTES_MAX, Handle};
 
 /// Bytes of an entry in a bucket: tag and handle.
 const BUCKET_ENTRY_BYTES: usize = 6;
@@ -38,7 +38,7 @@ const _: () = assert!(crate::base::slot::SLOT_COUNT <= 1 << u16::BITS);
 /// A packed array of (tag, handle) in the arena: head, `capacity` tags, `capacity` handles.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Bucket {
-    /// The bucket's slot in the arena.
+    /// The bucket's cell in the arena.
     pub(in crate::store) handle: Handle,
     pub(in crate::store) len: u16,
 }
@@ -57,9 +57,9 @@ impl BucketOwner {
     /// Marks the only bucket of a hash slot.
     pub(in crate::store) const NO_BRANCH: u32 = u32::MAX;
 
-    /// Reads the owner of the bucket at `cells`.
-    pub(in crate::store) fn read(arena: &Arena, cells: Handle) -> Self {
-        let bytes = arena.slot(cells);
+    /// Reads the owner of the bucket at `cell`.
+    pub(in crate::store) fn read(arena: &Arena, cell: Handle) -> Self {
+        let bytes = arena.cell(cell);
         let slot = u32::from(u16::from_le_bytes([bytes[1], bytes[2]]));
         let branch = match bytes[0] {
             MARK_ONE => Self::NO_BRANCH,
@@ -72,13 +72,13 @@ impl BucketOwner {
         if self.branch == Self::NO_BRANCH { HEAD_ONE_BYTES } else { HEAD_BRANCH_BYTES }
     }
 
-    fn write(self, cells: &mut [u8]) {
-        cells[1..3].copy_from_slice(&(self.slot as u16).to_le_bytes());
+    fn write(self, cell: &mut [u8]) {
+        cell[1..3].copy_from_slice(&(self.slot as u16).to_le_bytes());
         if self.branch == Self::NO_BRANCH {
-            cells[0] = MARK_ONE;
+            cell[0] = MARK_ONE;
         } else {
-            cells[0] = MARK_BRANCH;
-            cells[3..HEAD_BRANCH_BYTES].copy_from_slice(&self.branch.to_le_bytes());
+            cell[0] = MARK_BRANCH;
+            cell[3..HEAD_BRANCH_BYTES].copy_from_slice(&self.branch.to_le_bytes());
         }
     }
 }
@@ -93,7 +93,7 @@ impl Bucket {
 
     /// Entries that fit without reallocation.
     pub(in crate::store) fn capacity(self, arena: &Arena) -> usize {
-        capacity_of(arena.slot(self.handle))
+        capacity_of(arena.cell(self.handle))
     }
 
     /// Allocates an empty bucket for `entries`.
@@ -103,12 +103,12 @@ impl Bucket {
         entries: usize,
     ) -> Result<Self, ArenaFull> {
         let bytes = owner.head_bytes() + BUCKET_ENTRY_BYTES * entries;
-        if bytes > SLOT_BYTES_MAX {
+        if bytes > CELL_BYTES_MAX {
             return Err(ArenaFull);
         }
-        let cells = arena.allocate(bytes)?;
-        owner.write(arena.slot_mut(cells));
-        Ok(Self { handle: cells, len: 0 })
+        let cell = arena.allocate(bytes)?;
+        owner.write(arena.cell_mut(cell));
+        Ok(Self { handle: cell, len: 0 })
     }
 
     /// The first entry with this tag for which `is_it` returns true: its position and handle.
@@ -122,16 +122,16 @@ impl Bucket {
         if self.len == 0 {
             return None;
         }
-        let cells = arena.slot(self.handle);
+        let cell = arena.cell(self.handle);
         let len = self.len();
-        let head = head_of(cells);
-        let handles = cells.get(head + 2 * capacity_of(cells)..)?;
+        let head = head_of(cell);
+        let handles = cell.get(head + 2 * capacity_of(cell)..)?;
         let mut base = 0;
         while base < len {
             let from = head + 2 * base;
             // The handles follow the tags. Matches among them are masked out.
-            let Some(tags) = cells.get(from..).and_then(|rest| rest.first_chunk()) else {
-                let rest = (base..len).filter(|&at| tag_in(cells, at) == tag);
+            let Some(tags) = cell.get(from..).and_then(|rest| rest.first_chunk()) else {
+                let rest = (base..len).filter(|&at| tag_in(cell, at) == tag);
                 return rest
                     .filter_map(|at| Some((at, nth_handle(handles, at)?)))
                     .find(|found| is_it(found.1));
@@ -156,7 +156,7 @@ impl Bucket {
     #[inline]
     pub(in crate::store) fn prefetch(self, arena: &Arena) {
         if self.len != 0 {
-            cpu::prefetch(arena.slot(self.handle));
+            cpu::prefetch(arena.cell(self.handle));
         }
     }
 
@@ -167,42 +167,42 @@ impl Bucket {
         if self.len == 0 {
             return;
         }
-        let cells = arena.slot(self.handle);
+        let cell = arena.cell(self.handle);
         // `branch` tells the length of the head, which is not in the cache yet.
         let head = if branch == BucketOwner::NO_BRANCH { HEAD_ONE_BYTES } else { HEAD_BRANCH_BYTES };
-        cpu::prefetch_all(&cells[..head + 2 * self.len()]);
-        let room = (cells.len() - head) / BUCKET_ENTRY_BYTES;
-        cpu::prefetch_start(&cells[head + 2 * room + 4 * (self.len() - 1)]);
+        cpu::prefetch_all(&cell[..head + 2 * self.len()]);
+        let room = (cell.len() - head) / BUCKET_ENTRY_BYTES;
+        cpu::prefetch_start(&cell[head + 2 * room + 4 * (self.len() - 1)]);
     }
 
     /// Prefetches the handle at a position.
     #[inline]
     pub(in crate::store) fn prefetch_handle(self, arena: &Arena, at: usize) {
-        let cells = arena.slot(self.handle);
-        cpu::prefetch_start(&cells[head_of(cells) + 2 * capacity_of(cells) + 4 * at]);
+        let cell = arena.cell(self.handle);
+        cpu::prefetch_start(&cell[head_of(cell) + 2 * capacity_of(cell) + 4 * at]);
     }
 
     /// The entry at a position.
     pub(in crate::store) fn entry(self, arena: &Arena, at: usize) -> (u16, Handle) {
-        let cells = arena.slot(self.handle);
-        (tag_in(cells, at), handle_in(cells, at))
+        let cell = arena.cell(self.handle);
+        (tag_in(cell, at), handle_in(cell, at))
     }
 
     pub(in crate::store) fn handle(self, arena: &Arena, at: usize) -> Handle {
-        handle_in(arena.slot(self.handle), at)
+        handle_in(arena.cell(self.handle), at)
     }
 
     pub(in crate::store) fn set(self, arena: &mut Arena, at: usize, tag: u16, handle: Handle) {
-        let cells = arena.slot_mut(self.handle);
-        let head = head_of(cells);
-        let handle_at = head + 2 * capacity_of(cells) + 4 * at;
-        cells[head + 2 * at..][..2].copy_from_slice(&tag.to_le_bytes());
-        cells[handle_at..][..4].copy_from_slice(&handle.bits().to_le_bytes());
+        let cell = arena.cell_mut(self.handle);
+        let head = head_of(cell);
+        let handle_at = head + 2 * capacity_of(cell) + 4 * at;
+        cell[head + 2 * at..][..2].copy_from_slice(&tag.to_le_bytes());
+        cell[handle_at..][..4].copy_from_slice(&handle.bits().to_le_bytes());
     }
 
     pub(in crate::store) fn entries(self, arena: &Arena) -> impl Iterator<Item = (u16, Handle)> + '_ {
-        let cells = if self.len == 0 { &[] } else { arena.slot(self.handle) };
-        (0..self.len()).map(|at| (tag_in(cells, at), handle_in(cells, at)))
+        let cell = if self.len == 0 { &[] } else { arena.cell(self.handle) };
+        (0..self.len()).map(|at| (tag_in(cell, at), handle_in(cell, at)))
     }
 
     /// Moves the bucket to a new allocation for `entries`.
@@ -216,12 +216,12 @@ impl Bucket {
         if self.handle != Handle::NONE {
             let tags = 2 * self.len();
             let handles = 4 * self.len();
-            let old = arena.slot(self.handle);
+            let old = arena.cell(self.handle);
             let from = head_of(old);
             let mut copied: SmallVec<[u8; 1024]> = SmallVec::from_slice(&old[from..from + tags]);
             let from = from + 2 * capacity_of(old);
             copied.extend_from_slice(&old[from..from + handles]);
-            let new = arena.slot_mut(resized.handle);
+            let new = arena.cell_mut(resized.handle);
             let to = head_of(new);
             new[to..to + tags].copy_from_slice(&copied[..tags]);
             let to = to + 2 * capacity_of(new);
@@ -240,7 +240,7 @@ impl Bucket {
         tag: u16,
         handle: Handle,
     ) -> Result<(), ArenaFull> {
-        if self.handle == Handle::NONE || self.len() == capacity_of(arena.slot(self.handle)) {
+        if self.handle == Handle::NONE || self.len() == capacity_of(arena.cell(self.handle)) {
             self.resize(arena, owner, self.len() + 1 + spare_capacity(self.len()))?;
         }
         self.len += 1;
@@ -255,13 +255,13 @@ impl Bucket {
         at: usize,
         mode: ShrinkMode,
     ) {
-        let cells = arena.slot_mut(self.handle);
+        let cell = arena.cell_mut(self.handle);
         let last = self.len() - 1;
-        let head = head_of(cells);
-        let capacity = capacity_of(cells);
+        let head = head_of(cell);
+        let capacity = capacity_of(cell);
         let handles = head + 2 * capacity;
-        cells.copy_within(head + 2 * last..head + 2 * last + 2, head + 2 * at);
-        cells.copy_within(handles + 4 * last..handles + 4 * last + 4, handles + 4 * at);
+        cell.copy_within(head + 2 * last..head + 2 * last + 2, head + 2 * at);
+        cell.copy_within(handles + 4 * last..handles + 4 * last + 4, handles + 4 * at);
         self.len -= 1;
         let kept = match mode {
             ShrinkMode::Eager => 3 * spare_capacity(last) + 1,
@@ -283,18 +283,18 @@ pub(in crate::store) fn spare_capacity(entries: usize) -> usize {
 }
 
 #[inline]
-fn head_of(cells: &[u8]) -> usize {
-    if cells[0] == MARK_ONE { HEAD_ONE_BYTES } else { HEAD_BRANCH_BYTES }
+fn head_of(cell: &[u8]) -> usize {
+    if cell[0] == MARK_ONE { HEAD_ONE_BYTES } else { HEAD_BRANCH_BYTES }
 }
 
 #[inline]
-fn capacity_of(cells: &[u8]) -> usize {
-    (cells.len() - head_of(cells)) / BUCKET_ENTRY_BYTES
+fn capacity_of(cell: &[u8]) -> usize {
+    (cell.len() - head_of(cell)) / BUCKET_ENTRY_BYTES
 }
 
 #[inline]
-fn tag_in(cells: &[u8], at: usize) -> u16 {
-    u16::from_le_bytes(bytes_at(cells, head_of(cells) + 2 * at))
+fn tag_in(cell: &[u8], at: usize) -> u16 {
+    u16::from_le_bytes(bytes_at(cell, head_of(cell) + 2 * at))
 }
 
 /// The handle at a position of the bucket's handle array.
@@ -305,15 +305,15 @@ fn nth_handle(handles: &[u8], at: usize) -> Option<Handle> {
 }
 
 #[inline]
-fn handle_in(cells: &[u8], at: usize) -> Handle {
-    let at = head_of(cells) + 2 * capacity_of(cells) + 4 * at;
-    Handle::from_bits(u32::from_le_bytes(bytes_at(cells, at)))
+fn handle_in(cell: &[u8], at: usize) -> Handle {
+    let at = head_of(cell) + 2 * capacity_of(cell) + 4 * at;
+    Handle::from_bits(u32::from_le_bytes(bytes_at(cell, at)))
 }
 
 /// Reads `N` bytes with a single bounds check.
 #[inline]
-fn bytes_at<const N: usize>(cells: &[u8], at: usize) -> [u8; N] {
+fn bytes_at<const N: usize>(cell: &[u8], at: usize) -> [u8; N] {
     let mut bytes = [0; N];
-    bytes.copy_from_slice(&cells[at..at + N]);
+    bytes.copy_from_slice(&cell[at..at + N]);
     bytes
 }

@@ -39,7 +39,7 @@ const MERGE_MAX: usize = 64;
 /// Defragmentation starts once the free bytes exceed this share of the memory and this minimum.
 const SPARSE_SHARE: usize = 24;
 const SPARSE_MIN_BYTES: usize = 16 * 1024;
-/// Deepest directory, of a slot with a billion entries. A bucket at this depth grows up to the largest arena slot.
+/// Deepest directory, of a slot with a billion entries. A bucket at this depth grows up to the largest arena cell.
 const DEPTH_MAX: u8 = 24;
 
 /// The bucket length that marks a [`SlotEntries`] as a directory.
@@ -548,7 +548,7 @@ impl Index {
         Some(bucket.handle(&self.arena, at as usize))
     }
 
-    /// Bytes of free arena slots.
+    /// Bytes of free arena cells.
     pub fn reusable_bytes(&self) -> usize {
         self.arena.touched_bytes().saturating_sub(self.arena.live_bytes())
     }
@@ -563,7 +563,7 @@ impl Index {
     pub fn defrag_slice(&mut self) -> bool {
         let mut moves = std::mem::take(&mut self.moves);
         let worthwhile = self.defrag.next_moves(&mut self.arena, &mut moves);
-        let moved_all = moves.iter().all(|&cells| self.relocate(cells));
+        let moved_all = moves.iter().all(|&cell| self.relocate(cell));
         self.defrag.finish_slice(&mut self.arena, moved_all);
         self.moves = moves;
         worthwhile

@@ -143,17 +143,17 @@ impl Keyspace {
 }
 
 impl Db {
-    /// Prefetches the table cell of an entry's object; false if the entry has no object.
+    /// Prefetches the place of an entry's object in its table; false if the entry has no object.
     #[inline]
     fn prefetch_object(&self, handle: Handle) -> bool {
-        let slot = self.arena.peek(handle).filter(|slot| entry::kind(slot) == EntryKind::Object);
-        slot.inspect(|slot| self.objects.prefetch(entry::object_number(slot))).is_some()
+        let cell = self.arena.peek(handle).filter(|cell| entry::kind(cell) == EntryKind::Object);
+        cell.inspect(|cell| self.objects.prefetch(entry::object_number(cell))).is_some()
     }
 
     /// The value of an entry's object; `None` if the entry has no object.
     #[inline]
     fn object_at(&self, handle: Handle) -> Option<&Value> {
-        let slot = self.arena.peek(handle).filter(|slot| entry::kind(slot) == EntryKind::Object)?;
-        self.objects.get(entry::object_number(slot)).map(|object| &object.value)
+        let cell = self.arena.peek(handle).filter(|cell| entry::kind(cell) == EntryKind::Object)?;
+        self.objects.get(entry::object_number(cell)).map(|object| &object.value)
     }
 }

@@ -1,61 +1,61 @@
-//! Slab allocator for entries: blocks of 4 to 128 KiB, each divided into slots of one size class.
+//! Slab allocator for entries: blocks of 4 to 128 KiB, each divided into cells of one size class.
 //!
 //! The general allocator's size classes lie up to 25 % apart, which would waste more on entries of 50–400 bytes
 //! than all other overhead. Classes here are one byte apart up to 512 bytes, at most 1.6 % up to 4 KiB, and 6.3 %
-//! above. A slot is named by a [`Handle`] of four bytes (block and slot number). Index, queues and expiry index
+//! above. A cell is named by a [`Handle`] of four bytes (block and cell number). Index, queues and expiry index
 //! therefore pay four bytes for a reference, and all code is bounds-checked and safe.
 //!
-//! Free slots in many classes add up in a small cache with mixed sizes. Three rules limit them: a new block is
-//! about an eighth of its class's total size. An entry may use a slot that is up to a sixteenth too large
-//! ([`is_good_fit`]). It then fills a free slot of a neighbouring class before new memory is touched, and small
+//! Free cells in many classes add up in a small cache with mixed sizes. Three rules limit them: a new block is
+//! about an eighth of its class's total size. An entry may use a cell that is up to a sixteenth too large
+//! ([`is_good_fit`]). It then fills a free cell of a neighbouring class before new memory is touched, and small
 //! changes of size need no move. Blocks of the finest classes are allocated only for sizes that are common here.
 //! Otherwise sizes up to 3 % apart share a class, because hundreds of half-empty blocks would cost more.
 //!
-//! Invariants: a block holds slots of one class, and `live` counts its used slots. Every block with a free slot is
+//! Invariants: a block holds cells of one class, and `live` counts its used cells. Every block with a free cell is
 //! in its class's `partial` list exactly once, except a retired block, which is being emptied. A class's `free`
-//! counts the free slots of the blocks in that list. The first byte of a slot is 0 if and only if the slot is free
+//! counts the free cells of the blocks in that list. The first byte of a cell is 0 if and only if the cell is free
 //! (it contains the entry's kind bits).
 
 /// Size of the largest block. Smaller blocks cost 0.7 bytes an entry of 350, in the allocator's tables and in
 /// their unusable ends.
 pub const BLOCK_BYTES: usize = 128 * 1024;
-/// Size of the smallest block, and the least number of slots in a block.
+/// Size of the smallest block, and the least number of cells in a block.
 const BLOCK_BYTES_MIN: usize = 4096;
-const SLOTS_MIN: usize = 4;
+const CELLS_MIN: usize = 4;
 /// A new block has the total size of the class's blocks divided by this.
 const CLASS_SHARE: usize = 8;
 /// Largest entry in a block; larger values become objects.
-pub const SLOT_BYTES_MAX: usize = 16 * 1024;
-/// Largest share of its slot that an entry may leave unused.
+pub const CELL_BYTES_MAX: usize = 16 * 1024;
+/// Largest share of its cell that an entry may leave unused.
 const SLACK_SHARE: usize = 16;
-/// Smallest slot; slot numbers therefore fit into 12 bits.
-const SLOT_BYTES_MIN: usize = 16;
-const SLOT_BITS: u32 = 12;
+/// Smallest cell; cell numbers therefore fit into 12 bits.
+const CELL_BYTES_MIN: usize = 16;
+const CELL_BITS: u32 = 12;
 /// Blocks that handles can address: 2^20 − 1, or 64 GiB for each database and shard.
 const BLOCKS_MAX: usize = (1 << 20) - 1;
 /// Granularity in which the operating system backs memory.
 const PAGE_BYTES: usize = 4096;
-/// Neighbouring classes that are searched for a free slot.
+/// Neighbouring classes that are searched for a free cell.
 const NEIGHBOUR_CLASSES_MAX: usize = 32;
 /// A size is common if its class holds at least this share of all memory.
 const COMMON_SHARE: usize = 64;
 /// Classes for uncommon sizes in each doubling of the size.
 const COARSE_STEPS: usize = 32;
-const NO_SLOT: u16 = u16::MAX;
+const NO_CELL: u16 = u16::MAX;
 const NO_CLASS: u16 = u16::MAX;
 const NOT_PARTIAL: u32 = u32::MAX;
 
-const _: () = assert!(SLOTS_MIN * SLOT_BYTES_MAX <= BLOCK_BYTES);
-const _: () = assert!(CLASS_COUNT == class_of(SLOT_BYTES_MAX) + 1);
+const _: () = assert!(CELLS_MIN * CELL_BYTES_MAX <= BLOCK_BYTES);
+const _: () = assert!(CLASS_COUNT == class_of(CELL_BYTES_MAX) + 1);
 
 pub const CLASS_COUNT: usize = 721;
 
-/// The address of an arena slot: block number and slot number.
+/// The address of an arena cell: block number and cell number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Handle(u32);
 
 impl Handle {
-    /// Refers to no slot.
+    /// Refers to no cell.
     pub const NONE: Self = Self(u32::MAX);
 
     /// Restores a handle from [`Handle::bits`].
@@ -68,26 +68,26 @@ impl Handle {
         self.0
     }
 
-    const fn new(block: u32, slot: u16) -> Self {
-        Self((block << SLOT_BITS) | slot as u32)
+    const fn new(block: u32, cell: u16) -> Self {
+        Self((block << CELL_BITS) | cell as u32)
     }
 
     const fn block(self) -> usize {
-        (self.0 >> SLOT_BITS) as usize
+        (self.0 >> CELL_BITS) as usize
     }
 
-    /// Number of the slot within its block.
-    pub const fn slot(self) -> usize {
-        (self.0 & ((1 << SLOT_BITS) - 1)) as usize
+    /// Number of the cell within its block.
+    pub const fn cell(self) -> usize {
+        (self.0 & ((1 << CELL_BITS) - 1)) as usize
     }
 }
 
-/// The size class of an entry of `bytes` (at most [`SLOT_BYTES_MAX`]).
+/// The size class of an entry of `bytes` (at most [`CELL_BYTES_MAX`]).
 pub const fn class_of(bytes: usize) -> usize {
-    if bytes <= SLOT_BYTES_MIN {
+    if bytes <= CELL_BYTES_MIN {
         0
     } else if bytes <= 512 {
-        bytes - SLOT_BYTES_MIN
+        bytes - CELL_BYTES_MIN
     } else if bytes <= 1024 {
         496 + (bytes - 512).div_ceil(8)
     } else if bytes <= 2048 {
@@ -101,10 +101,10 @@ pub const fn class_of(bytes: usize) -> usize {
     }
 }
 
-/// The slot size of a class in bytes.
+/// The cell size of a class in bytes.
 pub const fn class_bytes(class: usize) -> usize {
     if class <= 496 {
-        SLOT_BYTES_MIN + class
+        CELL_BYTES_MIN + class
     } else if class <= 560 {
         512 + (class - 496) * 8
     } else if class <= 624 {
@@ -118,39 +118,39 @@ pub const fn class_bytes(class: usize) -> usize {
     }
 }
 
-/// Whether an entry of `bytes` may use a slot of `slot_bytes` without too much waste.
+/// Whether an entry of `bytes` may use a cell of `cell_bytes` without too much waste.
 #[inline]
-pub const fn is_good_fit(slot_bytes: usize, bytes: usize) -> bool {
-    bytes <= slot_bytes && (slot_bytes - bytes <= slot_bytes / SLACK_SHARE || slot_bytes == SLOT_BYTES_MIN)
+pub const fn is_good_fit(cell_bytes: usize, bytes: usize) -> bool {
+    bytes <= cell_bytes && (cell_bytes - bytes <= cell_bytes / SLACK_SHARE || cell_bytes == CELL_BYTES_MIN)
 }
 
-/// The larger classes whose slots fit an entry of `bytes`.
+/// The larger classes whose cells fit an entry of `bytes`.
 fn larger_classes(class: usize, bytes: usize) -> impl Iterator<Item = usize> {
     (class + 1..(class + 1 + NEIGHBOUR_CLASSES_MAX).min(CLASS_COUNT))
         .take_while(move |&class| is_good_fit(class_bytes(class), bytes))
 }
 
 /// A block size between half of `bytes` and `bytes`: the allocator class that leaves the smallest unusable end.
-fn block_bytes_for(slot_bytes: usize, bytes: usize) -> usize {
+fn block_bytes_for(cell_bytes: usize, bytes: usize) -> usize {
     let step = bytes / 8;
-    if !step.is_multiple_of(PAGE_BYTES) || bytes / 2 < SLOTS_MIN * slot_bytes {
+    if !step.is_multiple_of(PAGE_BYTES) || bytes / 2 < CELLS_MIN * cell_bytes {
         return bytes;
     }
-    let waste = |bytes: &usize| (bytes % slot_bytes) * BLOCK_BYTES / bytes;
+    let waste = |bytes: &usize| (bytes % cell_bytes) * BLOCK_BYTES / bytes;
     (5..=8).rev().map(|steps| steps * step).min_by_key(waste).unwrap_or(bytes)
 }
 
 #[derive(Debug, Default)]
 struct Block {
-    /// The slots that were ever used. Memory beyond them is reserved but untouched.
+    /// The cells that were ever used. Memory beyond them is reserved but untouched.
     data: Vec<u8>,
-    slot_bytes: u16,
+    cell_bytes: u16,
     class: u16,
-    /// Number of all slots, of used slots, and of slots that were ever used.
-    slots: u16,
+    /// Number of all cells, of used cells, and of cells that were ever used.
+    cells: u16,
     live: u16,
     bump: u16,
-    /// Head of the free list, which is linked through bytes 1–2 of the free slots.
+    /// Head of the free list, which is linked through bytes 1–2 of the free cells.
     free: u16,
     /// Position in the class's `partial` list.
     partial_index: u32,
@@ -158,31 +158,31 @@ struct Block {
 
 impl Block {
     fn is_full(&self) -> bool {
-        self.free == NO_SLOT && self.bump == self.slots
+        self.free == NO_CELL && self.bump == self.cells
     }
 
-    fn has_freed_slot(&self) -> bool {
-        self.free != NO_SLOT
+    fn has_freed_cell(&self) -> bool {
+        self.free != NO_CELL
     }
 
     fn is_allocated(&self) -> bool {
         self.data.capacity() > 0
     }
 
-    fn free_slots(&self) -> usize {
-        (self.slots - self.live) as usize
+    fn free_cells(&self) -> usize {
+        (self.cells - self.live) as usize
     }
 
     fn touched_bytes(&self) -> usize {
-        (self.bump as usize * self.slot_bytes as usize).next_multiple_of(PAGE_BYTES)
+        (self.bump as usize * self.cell_bytes as usize).next_multiple_of(PAGE_BYTES)
     }
 }
 
-/// The blocks of one size class that have free slots.
+/// The blocks of one size class that have free cells.
 #[derive(Debug, Default)]
 struct Class {
     partial: Vec<u32>,
-    /// Free slots of the blocks in `partial`.
+    /// Free cells of the blocks in `partial`.
     free: usize,
     /// Total size of the class's blocks.
     bytes: usize,
@@ -239,12 +239,12 @@ impl Arena {
         self.touched_bytes
     }
 
-    /// Total size of the used slots.
+    /// Total size of the used cells.
     pub fn live_bytes(&self) -> usize {
         self.live_bytes
     }
 
-    /// Number of used slots.
+    /// Number of used cells.
     pub fn live_count(&self) -> usize {
         self.live_count
     }
@@ -254,14 +254,14 @@ impl Arena {
         BLOCKS_MAX - self.blocks.len() + self.vacant.len()
     }
 
-    /// Uses up all block numbers, so that only free slots remain.
+    /// Uses up all block numbers, so that only free cells remain.
     #[cfg(test)]
     pub fn exhaust(&mut self) {
         self.vacant.clear();
         self.blocks.resize_with(BLOCKS_MAX, Block::default);
     }
 
-    /// Allocates a slot for `bytes`, with undefined contents. The caller must set the first byte to a non-zero
+    /// Allocates a cell for `bytes`, with undefined contents. The caller must set the first byte to a non-zero
     /// value.
     pub fn allocate(&mut self, bytes: usize) -> Result<Handle, ArenaFull> {
         let number = match self.block_for(bytes) {
@@ -269,30 +269,30 @@ impl Arena {
             None => self.add_block(self.class_to_fill(bytes))?,
         };
         let block = &mut self.blocks[number as usize];
-        let slot_bytes = block.slot_bytes as usize;
-        let slot = if block.has_freed_slot() {
-            let slot = block.free;
-            let at = slot as usize * slot_bytes;
+        let cell_bytes = block.cell_bytes as usize;
+        let cell = if block.has_freed_cell() {
+            let cell = block.free;
+            let at = cell as usize * cell_bytes;
             block.free = u16::from_le_bytes([block.data[at + 1], block.data[at + 2]]);
-            slot
+            cell
         } else {
-            let slot = block.bump;
+            let cell = block.bump;
             let before = block.touched_bytes();
             block.bump += 1;
-            block.data.resize(block.bump as usize * slot_bytes, 0);
+            block.data.resize(block.bump as usize * cell_bytes, 0);
             self.touched_bytes += block.touched_bytes() - before;
-            slot
+            cell
         };
         block.live += 1;
         let full = block.is_full();
         let class = block.class as usize;
-        self.live_bytes += slot_bytes;
+        self.live_bytes += cell_bytes;
         self.live_count += 1;
         self.classes.get_mut(class).free -= 1;
         if full {
             self.leave_partial(number);
         }
-        Ok(Handle::new(number, slot))
+        Ok(Handle::new(number, cell))
     }
 
     /// The class whose untouched memory an entry of `bytes` may use: its own if the size is common, else a coarser
@@ -306,36 +306,36 @@ impl Arena {
         if common { own } else { coarse }
     }
 
-    /// A block with a free slot for `bytes`. Freed slots of the own class and its neighbours come before untouched
+    /// A block with a free cell for `bytes`. Freed cells of the own class and its neighbours come before untouched
     /// memory.
     #[inline]
     fn block_for(&self, bytes: usize) -> Option<u32> {
         let own_class = class_of(bytes);
         let newest = |class: usize| self.classes.get(class).and_then(|class| class.partial.last()).copied();
         let own = newest(own_class);
-        if own.is_some_and(|number| self.blocks[number as usize].has_freed_slot()) {
+        if own.is_some_and(|number| self.blocks[number as usize].has_freed_cell()) {
             return own;
         }
         let larger = larger_classes(own_class, bytes)
             .filter_map(newest)
-            .find(|&number| self.blocks[number as usize].has_freed_slot());
+            .find(|&number| self.blocks[number as usize].has_freed_cell());
         larger.or_else(|| newest(self.class_to_fill(bytes)))
     }
 
-    /// Frees a slot, and the block's memory if this was its last used slot.
+    /// Frees a cell, and the block's memory if this was its last used cell.
     pub fn free(&mut self, handle: Handle) {
         let number = handle.block() as u32;
         let block = &mut self.blocks[handle.block()];
-        let slot_bytes = block.slot_bytes as usize;
+        let cell_bytes = block.cell_bytes as usize;
         let was_full = block.is_full();
-        let at = handle.slot() * slot_bytes;
+        let at = handle.cell() * cell_bytes;
         let [low, high] = block.free.to_le_bytes();
         block.data[at] = 0;
         block.data[at + 1] = low;
         block.data[at + 2] = high;
-        block.free = handle.slot() as u16;
+        block.free = handle.cell() as u16;
         block.live -= 1;
-        self.live_bytes -= slot_bytes;
+        self.live_bytes -= cell_bytes;
         self.live_count -= 1;
         let empty = block.live == 0;
         let listed = block.partial_index != NOT_PARTIAL;
@@ -350,38 +350,38 @@ impl Arena {
         }
     }
 
-    /// The bytes of a used slot.
+    /// The bytes of a used cell.
     #[inline]
-    pub fn slot(&self, handle: Handle) -> &[u8] {
+    pub fn cell(&self, handle: Handle) -> &[u8] {
         let block = &self.blocks[handle.block()];
-        let slot_bytes = block.slot_bytes as usize;
-        let at = handle.slot() * slot_bytes;
-        &block.data[at..at + slot_bytes]
+        let cell_bytes = block.cell_bytes as usize;
+        let at = handle.cell() * cell_bytes;
+        &block.data[at..at + cell_bytes]
     }
 
-    /// The bytes of a slot whose handle may be stale. The slot may hold another entry by now; `None` if it is
+    /// The bytes of a cell whose handle may be stale. The cell may hold another entry by now; `None` if it is
     /// free.
     #[inline]
     pub fn peek(&self, handle: Handle) -> Option<&[u8]> {
         let block = self.blocks.get(handle.block())?;
-        let slot_bytes = block.slot_bytes as usize;
-        let at = handle.slot() * slot_bytes;
-        block.data.get(at..at + slot_bytes).filter(|slot| slot[0] != 0)
+        let cell_bytes = block.cell_bytes as usize;
+        let at = handle.cell() * cell_bytes;
+        block.data.get(at..at + cell_bytes).filter(|cell| cell[0] != 0)
     }
 
-    /// The bytes of a used slot, for writing.
+    /// The bytes of a used cell, for writing.
     #[inline]
-    pub fn slot_mut(&mut self, handle: Handle) -> &mut [u8] {
+    pub fn cell_mut(&mut self, handle: Handle) -> &mut [u8] {
         let block = &mut self.blocks[handle.block()];
-        let slot_bytes = block.slot_bytes as usize;
-        let at = handle.slot() * slot_bytes;
-        &mut block.data[at..at + slot_bytes]
+        let cell_bytes = block.cell_bytes as usize;
+        let at = handle.cell() * cell_bytes;
+        &mut block.data[at..at + cell_bytes]
     }
 
-    /// The size of a slot in bytes.
+    /// The size of a cell in bytes.
     #[inline]
-    pub fn slot_bytes(&self, handle: Handle) -> usize {
-        self.blocks[handle.block()].slot_bytes as usize
+    pub fn cell_bytes(&self, handle: Handle) -> usize {
+        self.blocks[handle.block()].cell_bytes as usize
     }
 
     /// Upper bound of the block numbers.
@@ -390,7 +390,7 @@ impl Arena {
     }
 
     /// Finds the sparsest of up to `looked_at` blocks of a class, starting at a position given by `turn`. Returns
-    /// its number, its used slots and its ever used slots. Considers only blocks whose entries fit into free slots
+    /// its number, its used cells and its ever used cells. Considers only blocks whose entries fit into free cells
     /// elsewhere, and blocks so sparse that smaller new ones would save memory.
     pub fn sparsest(&self, class: usize, turn: usize, looked_at: usize) -> Option<(usize, usize, usize)> {
         let class = self.classes.get(class).filter(|class| class.free > 0)?;
@@ -398,7 +398,7 @@ impl Arena {
             .map(|step| class.partial[(turn + step) % class.partial.len()] as usize)
             .filter(|&number| self.can_be_emptied(&self.blocks[number]))
             .map(|number| (number, self.blocks[number].live as usize, self.blocks[number].bump as usize))
-            .min_by_key(|&(_, live, slots)| live * 1024 / slots)
+            .min_by_key(|&(_, live, cells)| live * 1024 / cells)
     }
 
     fn can_be_emptied(&self, block: &Block) -> bool {
@@ -406,19 +406,19 @@ impl Arena {
         let live = block.live as usize;
         // Half of the touched memory is free, so new blocks, which are small, would suffice.
         let sparse = live * 2 < block.bump as usize;
-        if !sparse && block.bump < block.slots {
+        if !sparse && block.bump < block.cells {
             return false;
         }
         let free = self.classes.get(class).map_or(0, |class| class.free);
-        if free >= block.slots as usize || (sparse && block.touched_bytes() > 2 * BLOCK_BYTES_MIN) {
+        if free >= block.cells as usize || (sparse && block.touched_bytes() > 2 * BLOCK_BYTES_MIN) {
             return true;
         }
-        let holes = larger_classes(class, block.slot_bytes as usize)
+        let holes = larger_classes(class, block.cell_bytes as usize)
             .filter_map(|class| self.classes.get(class))
             .filter(|class| {
-                class.partial.last().is_some_and(|&number| self.blocks[number as usize].has_freed_slot())
+                class.partial.last().is_some_and(|&number| self.blocks[number as usize].has_freed_cell())
             });
-        free + holes.map(|class| class.free).sum::<usize>() >= block.slots as usize
+        free + holes.map(|class| class.free).sum::<usize>() >= block.cells as usize
     }
 
     /// Retires a block: it leaves its class's list, so that no new entry is stored there while it is being
@@ -437,30 +437,30 @@ impl Arena {
         }
     }
 
-    /// The used slots of `block` from slot number `from` on, ascending.
-    pub fn used_slots(&self, block: usize, from: usize) -> impl Iterator<Item = Handle> + '_ {
+    /// The used cells of `block` from cell number `from` on, ascending.
+    pub fn used_cells(&self, block: usize, from: usize) -> impl Iterator<Item = Handle> + '_ {
         let own = &self.blocks[block];
-        let slot_bytes = own.slot_bytes as usize;
+        let cell_bytes = own.cell_bytes as usize;
         (from..own.bump as usize)
-            .filter(move |slot| own.data.get(slot * slot_bytes).is_some_and(|&kind| kind != 0))
-            .map(move |slot| Handle::new(block as u32, slot as u16))
+            .filter(move |cell| own.data.get(cell * cell_bytes).is_some_and(|&kind| kind != 0))
+            .map(move |cell| Handle::new(block as u32, cell as u16))
     }
 
     fn add_block(&mut self, class: usize) -> Result<u32, ArenaFull> {
-        let slot_bytes = class_bytes(class);
-        let least = (SLOTS_MIN * slot_bytes).next_multiple_of(BLOCK_BYTES_MIN);
+        let cell_bytes = class_bytes(class);
+        let least = (CELLS_MIN * cell_bytes).next_multiple_of(BLOCK_BYTES_MIN);
         let share = self.classes.get(class).map_or(0, |class| class.bytes) / CLASS_SHARE;
-        let most = BLOCK_BYTES.min(slot_bytes << SLOT_BITS);
+        let most = BLOCK_BYTES.min(cell_bytes << CELL_BITS);
         let block_bytes =
-            block_bytes_for(slot_bytes, (1 << share.max(1).ilog2()).clamp(least, most.max(least)));
+            block_bytes_for(cell_bytes, (1 << share.max(1).ilog2()).clamp(least, most.max(least)));
         let block = Block {
             data: Vec::with_capacity(block_bytes),
-            slot_bytes: slot_bytes as u16,
+            cell_bytes: cell_bytes as u16,
             class: class as u16,
-            slots: (block_bytes / slot_bytes) as u16,
+            cells: (block_bytes / cell_bytes) as u16,
             live: 0,
             bump: 0,
-            free: NO_SLOT,
+            free: NO_CELL,
             partial_index: NOT_PARTIAL,
         };
         let number = match self.vacant.pop() {
@@ -488,7 +488,7 @@ impl Arena {
         self.classes.get_mut(block.class as usize).bytes -= block.data.capacity();
         block.data = Vec::new();
         block.bump = 0;
-        block.free = NO_SLOT;
+        block.free = NO_CELL;
         self.vacant.push(number);
     }
 
@@ -497,14 +497,14 @@ impl Arena {
         let class = self.classes.get_mut(block.class as usize);
         block.partial_index = class.partial.len() as u32;
         class.partial.push(number);
-        class.free += block.free_slots();
+        class.free += block.free_cells();
     }
 
     fn leave_partial(&mut self, number: u32) {
         let block = &mut self.blocks[number as usize];
         let at = std::mem::replace(&mut block.partial_index, NOT_PARTIAL) as usize;
         let class = self.classes.get_mut(block.class as usize);
-        class.free -= block.free_slots();
+        class.free -= block.free_cells();
         class.partial.swap_remove(at);
         if let Some(&moved) = class.partial.get(at) {
             self.blocks[moved as usize].partial_index = at as u32;
@@ -518,13 +518,13 @@ impl Arena {
         let mut live_bytes = 0;
         let mut touched = 0;
         for (number, block) in self.blocks.iter().enumerate().filter(|(_, block)| block.is_allocated()) {
-            let used = self.used_slots(number, 0).count();
+            let used = self.used_cells(number, 0).count();
             assert_eq!(used, block.live as usize);
             assert!(used > 0, "an empty block keeps its memory");
             assert!(retired == Some(number) || block.is_full() == (block.partial_index == NOT_PARTIAL));
-            assert!(block.data.capacity() <= BLOCK_BYTES && block.bump <= block.slots);
+            assert!(block.data.capacity() <= BLOCK_BYTES && block.bump <= block.cells);
             live += used;
-            live_bytes += used * block.slot_bytes as usize;
+            live_bytes += used * block.cell_bytes as usize;
             touched += block.touched_bytes();
         }
         assert_eq!((live, live_bytes, touched), (self.live_count, self.live_bytes, self.touched_bytes));
@@ -534,7 +534,7 @@ impl Arena {
             for (at, &block) in class.partial.iter().enumerate() {
                 let block = &self.blocks[block as usize];
                 assert_eq!((block.class as usize, block.partial_index as usize), (number, at));
-                free += block.free_slots();
+                free += block.free_cells();
             }
             assert_eq!(free, class.free);
             let own = |block: &&Block| block.class as usize == number && block.is_allocated();
@@ -546,12 +546,12 @@ impl Arena {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arena, BLOCK_BYTES, CLASS_COUNT, SLOT_BYTES_MAX, class_bytes, class_of, is_good_fit};
+    use super::{Arena, BLOCK_BYTES, CELL_BYTES_MAX, CLASS_COUNT, class_bytes, class_of, is_good_fit};
     use crate::base::rng::Rng;
 
     #[test]
     fn size_classes_cover_every_size_with_little_waste() {
-        for bytes in 1..=SLOT_BYTES_MAX {
+        for bytes in 1..=CELL_BYTES_MAX {
             let class = class_of(bytes);
             assert!(class < CLASS_COUNT);
             let slack = class_bytes(class) - bytes;
@@ -568,18 +568,18 @@ mod tests {
         let mut held = Vec::new();
         for step in 0..20_000 {
             if rng.below(if step < 10_000 { 3 } else { 1 } + 1) > 0 || held.is_empty() {
-                let bytes = 1 + rng.below(if step % 2 == 0 { SLOT_BYTES_MAX as u64 } else { 60 }) as usize;
+                let bytes = 1 + rng.below(if step % 2 == 0 { CELL_BYTES_MAX as u64 } else { 60 }) as usize;
                 let handle = arena.allocate(bytes).unwrap();
                 assert!(
-                    is_good_fit(arena.slot(handle).len(), bytes),
+                    is_good_fit(arena.cell(handle).len(), bytes),
                     "{bytes} in {}",
-                    arena.slot(handle).len()
+                    arena.cell(handle).len()
                 );
-                arena.slot_mut(handle).fill(1 + (step % 250) as u8);
+                arena.cell_mut(handle).fill(1 + (step % 250) as u8);
                 held.push((handle, 1 + (step % 250) as u8));
             } else {
                 let (handle, byte) = held.swap_remove(rng.below(held.len() as u64) as usize);
-                assert!(arena.slot(handle).iter().all(|&found| found == byte));
+                assert!(arena.cell(handle).iter().all(|&found| found == byte));
                 arena.free(handle);
             }
         }

@@ -27,7 +27,7 @@ impl Db {
         worthwhile
     }
 
-    /// Moves an entry to another slot; false if no slot is free.
+    /// Moves an entry to another cell; false if no cell is free.
     fn relocate(&mut self, old: Handle) -> bool {
         let Some((hashed, found)) = self.find_by_handle(old) else { return false };
         let bytes = self.entry_length(old);
@@ -37,10 +37,10 @@ impl Db {
         let fields_ms = self.next_field_expiry_ms(old);
         let mut copied = std::mem::take(&mut self.scratch);
         copied.clear();
-        copied.extend_from_slice(&self.arena.slot(old)[..bytes]);
-        let slot = self.arena.slot_mut(new);
-        slot[..bytes].copy_from_slice(&copied);
-        entry::set_length(slot, bytes);
+        copied.extend_from_slice(&self.arena.cell(old)[..bytes]);
+        let cell = self.arena.cell_mut(new);
+        cell[..bytes].copy_from_slice(&copied);
+        entry::set_length(cell, bytes);
         self.scratch = copied;
         if let Some(expires_at_ms) = self.handle_expires_at_ms(new) {
             self.reschedule_expiry(old, Some(expires_at_ms), new, Some(expires_at_ms));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! arena          slab allocator for entries and index buckets
-//! object         values outside their entry's slot
+//! object         values outside their entry's cell
 //! size_class     the general allocator's size classes
 //! defrag         moves entries out of sparse blocks
 //! sparse_blocks  selects these blocks

@@ -1,4 +1,4 @@
-//! Objects: values outside their entry's slot. These are long strings, larger collections, and all values under
+//! Objects: values outside their entry's cell. These are long strings, larger collections, and all values under
 //! keys above 255 bytes.
 
 use crate::store::cpu;
@@ -35,7 +35,7 @@ const PAGE_OBJECTS: usize = 64;
 
 #[derive(Debug, Default)]
 struct Page {
-    /// [`PAGE_OBJECTS`] cells, or none if the page is empty.
+    /// [`PAGE_OBJECTS`] places, or none if the page is empty.
     objects: Vec<Option<Object>>,
     len: usize,
 }
@@ -112,12 +112,12 @@ impl ObjectTable {
         page.objects.get(number as usize % PAGE_OBJECTS)?.as_ref()
     }
 
-    /// Prefetches the table cell of an object, but not the memory that it owns.
+    /// Prefetches an object's place in the table, but not the memory that it owns.
     #[inline]
     pub fn prefetch(&self, number: u32) {
         let page = self.pages.get(number as usize / PAGE_OBJECTS);
-        if let Some(cell) = page.and_then(|page| page.objects.get(number as usize % PAGE_OBJECTS)) {
-            cpu::prefetch_value(cell);
+        if let Some(place) = page.and_then(|page| page.objects.get(number as usize % PAGE_OBJECTS)) {
+            cpu::prefetch_value(place);
         }
     }
 

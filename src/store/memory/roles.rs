@@ -174,7 +174,7 @@ impl Keyspace {
     }
 }
 
-/// Memory of a shard without free slots, in bytes.
+/// Memory of a shard without free cells, in bytes.
 fn live_bytes(shard: &Shard) -> usize {
     shard.dbs().map(|(_, db)| db.used_bytes() - db.reusable_bytes()).sum()
 }

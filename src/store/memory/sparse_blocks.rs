@@ -1,4 +1,4 @@
-//! Defragmentation: selects the slots to move out of sparse blocks, so that their memory is released or serves
+//! Defragmentation: selects the cells to move out of sparse blocks, so that their memory is released or serves
 //! another size class. The arena's owner moves them, because it knows all references.
 
 use super::arena::{Arena, CLASS_COUNT, Handle};
@@ -6,7 +6,7 @@ use super::arena::{Arena, CLASS_COUNT, Handle};
 /// Size classes of which one search considers a block, and the blocks that it examines in each.
 const CLASSES_SAMPLED: usize = 8;
 const BLOCKS_SAMPLED: usize = 16;
-/// Slots that one slice moves at most.
+/// Cells that one slice moves at most.
 const MOVES_MAX: usize = 64;
 /// A burst is the loss of this share of the entries within this time.
 const BURST_SHARE: usize = 32;
@@ -41,26 +41,26 @@ pub struct DefragState {
     class: usize,
     /// Block at which the search within a class begins.
     first_block: usize,
-    /// The block that is being emptied, and the next slot to move.
+    /// The block that is being emptied, and the next cell to move.
     source: Option<(usize, usize)>,
     /// This slice reaches the block's end.
     is_last_slice: bool,
 }
 
 impl DefragState {
-    /// Fills `moves` with the next slots to move. The owner moves them and then calls
+    /// Fills `moves` with the next cells to move. The owner moves them and then calls
     /// [`DefragState::finish_slice`]. Returns false if no block is worth emptying.
     pub fn next_moves(&mut self, arena: &mut Arena, moves: &mut Vec<Handle>) -> bool {
         moves.clear();
         self.is_last_slice = false;
         let Some((block, from)) = self.source else { return self.choose_block(arena) };
-        moves.extend(arena.used_slots(block, from).take(MOVES_MAX));
+        moves.extend(arena.used_cells(block, from).take(MOVES_MAX));
         self.is_last_slice = moves.len() < MOVES_MAX;
-        self.source = Some((block, moves.last().map_or(from, |handle| handle.slot() + 1)));
+        self.source = Some((block, moves.last().map_or(from, |handle| handle.cell() + 1)));
         true
     }
 
-    /// Ends a slice. If not all slots could be moved, or at the block's end, the next slice chooses another block.
+    /// Ends a slice. If not all cells could be moved, or at the block's end, the next slice chooses another block.
     pub fn finish_slice(&mut self, arena: &mut Arena, moved_all: bool) {
         if let Some((block, _)) = self.source
             && (self.is_last_slice || !moved_all)
@@ -76,16 +76,16 @@ impl DefragState {
         self.source.map(|(block, _)| block)
     }
 
-    /// Chooses the sparsest block from a sample of classes with enough free slots elsewhere.
+    /// Chooses the sparsest block from a sample of classes with enough free cells elsewhere.
     fn choose_block(&mut self, arena: &mut Arena) -> bool {
         let mut best: Option<(usize, usize, usize)> = None;
         let mut examined = 0;
         for _ in 0..CLASS_COUNT {
             self.class = (self.class + 1) % CLASS_COUNT;
             let sparsest = arena.sparsest(self.class, self.first_block, BLOCKS_SAMPLED);
-            let Some((block, live, slots)) = sparsest else { continue };
-            if best.is_none_or(|(_, least, of)| live * of < least * slots) {
-                best = Some((block, live, slots));
+            let Some((block, live, cells)) = sparsest else { continue };
+            if best.is_none_or(|(_, least, of)| live * of < least * cells) {
+                best = Some((block, live, cells));
             }
             examined += 1;
             if examined == CLASSES_SAMPLED {

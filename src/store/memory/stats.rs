@@ -12,9 +12,9 @@ pub struct RemovalStats {
 /// Memory usage of a database in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
-    /// Resident memory, including free slots.
+    /// Resident memory, including free cells.
     pub bytes: i64,
-    /// Free slots, which new entries use before memory grows.
+    /// Free cells, which new entries use before memory grows.
     pub reusable: i64,
 }
 

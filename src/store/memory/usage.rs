@@ -3,7 +3,7 @@
 use crate::store::db::Db;
 
 impl Db {
-    /// Resident memory of this database in bytes, including free slots.
+    /// Resident memory of this database in bytes, including free cells.
     pub fn used_bytes(&self) -> usize {
         self.arena.touched_bytes() + self.overhead_bytes() + self.objects.bytes()
     }
@@ -23,7 +23,7 @@ impl Db {
         self.queues.bytes()
     }
 
-    /// Bytes of free slots: resident memory that new entries fill first.
+    /// Bytes of free cells: resident memory that new entries fill first.
     pub fn reusable_bytes(&self) -> usize {
         self.index.reusable_bytes() + self.arena.touched_bytes().saturating_sub(self.arena.live_bytes())
     }

@@ -98,7 +98,7 @@ impl Db {
 
     /// Raises the cost of the next seal if a listed entry is a large collection.
     fn raise_seal_cost(&mut self, handle: Handle, cost: SealCost) {
-        let value = self.object_of(self.arena.slot(handle)).map(|object| &object.value);
+        let value = self.object_of(self.arena.cell(handle)).map(|object| &object.value);
         if value
             .is_some_and(|value| !matches!(value, Value::Str(_)) && value.heap_bytes() >= LONG_VALUE_BYTES)
             && let Some(log) = self.log_mut()
@@ -157,7 +157,7 @@ impl Db {
     /// Whether an entry is encoded whenever it changes.
     fn is_short(&self, slot: u32, handle: Handle) -> bool {
         let is_hot = || self.log().is_some_and(|log| log.last_change(slot) == Some(log.open_block));
-        let bytes = self.arena.slot(handle);
+        let bytes = self.arena.cell(handle);
         let length = entry::length(bytes);
         entry::kind(bytes) != EntryKind::Object
             && (length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot())
@@ -171,7 +171,7 @@ impl Db {
 
     /// Whether the log tracks the changed elements of an entry.
     fn has_log_tracker(&mut self, handle: Handle) -> bool {
-        let bytes = self.arena.slot(handle);
+        let bytes = self.arena.cell(handle);
         if entry::kind(bytes) != EntryKind::Object {
             return false;
         }
@@ -220,7 +220,7 @@ impl Db {
         let Self { observers, objects, arena, queues, .. } = self;
         let log = observers.as_mut().and_then(|observers| observers.log.as_mut());
         let Some(log) = log.filter(|log| log.has_slot(key.hashed.slot)) else { return };
-        let edited = objects.edit(entry::object_number(arena.slot(handle)), |object| {
+        let edited = objects.edit(entry::object_number(arena.cell(handle)), |object| {
             let value = &mut object.value;
             value.packed().is_none()
                 && value.tracker(Tracker::Log).is_none()

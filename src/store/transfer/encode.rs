@@ -42,8 +42,8 @@ impl Db {
             handles.clear();
             let next = self.index.scan(number, from, ENTRIES_PER_SCAN, &mut handles);
             for &handle in &handles {
-                let slot = self.arena.slot(handle);
-                cpu::prefetch(&slot[..slot.len().min(PREFETCH_BYTES)]);
+                let cell = self.arena.cell(handle);
+                cpu::prefetch(&cell[..cell.len().min(PREFETCH_BYTES)]);
             }
             let changed = handles.iter().filter(|&&handle| !is_unchanged(self.key_of(handle)));
             bytes += changed.map(|&handle| self.export_entry(slot, handle, now_ms, out)).sum::<usize>();
@@ -66,7 +66,7 @@ impl Db {
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> usize {
-        let object = self.object_of(self.arena.slot(handle));
+        let object = self.object_of(self.arena.cell(handle));
         if object.is_none_or(|object| !rdb::needs_parts(&object.value)) {
             return self.export_whole(slot, handle, now_ms, out);
         }
@@ -96,7 +96,7 @@ impl Db {
             Record::Entry { meta, key, value }.encode_into(out.records_mut());
             return value.len();
         }
-        let Some(Object { value, .. }) = self.object_of(self.arena.slot(handle)) else { return 0 };
+        let Some(Object { value, .. }) = self.object_of(self.arena.cell(handle)) else { return 0 };
         let (body, value) = match (value, value.packed()) {
             (Value::Str(value), _) => (BodyKind::String, value.clone()),
             (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),
@@ -115,7 +115,7 @@ impl Db {
         handle: Handle,
         meta: EntryMeta,
     ) -> Option<(EntryMeta, &[u8])> {
-        let bytes = self.arena.slot(handle);
+        let bytes = self.arena.cell(handle);
         match entry::kind(bytes) {
             EntryKind::Inline => Some((meta, entry::payload(bytes))),
             EntryKind::Packed => {
@@ -129,7 +129,7 @@ impl Db {
     /// The metadata that is sent with an entry; `None` if it has expired by `now_ms`.
     #[inline]
     pub(in crate::store) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
-        let bytes = self.arena.slot(handle);
+        let bytes = self.arena.cell(handle);
         let expires_at_ms = self.handle_expires_at_ms(handle);
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
             return None;
@@ -179,7 +179,7 @@ impl Db {
         with: impl FnOnce(&mut Value) -> R,
     ) -> Option<R> {
         let found = self.peek_live(key, now_ms)?;
-        let bytes = self.arena.slot(self.handle(found));
+        let bytes = self.arena.cell(self.handle(found));
         let number = (entry::kind(bytes) == EntryKind::Object).then(|| entry::object_number(bytes))?;
         let (result, before, after) = self.objects.edit(number, |object| with(&mut object.value))?;
         if before != after {
@@ -242,7 +242,7 @@ impl Db {
     /// Memory of a value that is an object in bytes; 0 for any other.
     pub(super) fn object_bytes(&self, key: &Key<'_>, now_ms: u64) -> usize {
         let found = self.peek_live(key, now_ms);
-        let object = found.and_then(|found| self.object_of(self.arena.slot(self.handle(found))));
+        let object = found.and_then(|found| self.object_of(self.arena.cell(self.handle(found))));
         object.map_or(0, |object| object.value.heap_bytes())
     }
 

@@ -575,12 +575,12 @@ impl Db {
     ) {
         let Some(found) = self.peek(key) else { return };
         let handle = self.handle(found);
-        let slot = self.arena.slot_mut(handle);
-        entry::set_access_clock(slot, access_clock);
+        let cell = self.arena.cell_mut(handle);
+        entry::set_access_clock(cell, access_clock);
         // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
-        let was_accessed = queue == Queue::Main && entry::queue(slot) == Queue::None;
-        entry::set_frequency(slot, frequency.max(u8::from(was_accessed)));
-        if queue == Queue::Main && entry::queue(slot) == Queue::Small {
+        let was_accessed = queue == Queue::Main && entry::queue(cell) == Queue::None;
+        entry::set_frequency(cell, frequency.max(u8::from(was_accessed)));
+        if queue == Queue::Main && entry::queue(cell) == Queue::Small {
             self.has_changed = true;
             let bytes = self.footprint(handle);
             self.queues.remove(&mut self.arena, handle, bytes);

@@ -14,7 +14,7 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 use crate::store::db::{ExpiryUpdate, NewString};
-use crate::store::memory::arena::SLOT_BYTES_MAX;
+use crate::store::memory::arena::CELL_BYTES_MAX;
 use crate::store::value::Value;
 
 /// Rows of the command table.
@@ -110,7 +110,7 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let key = cx.data.key(&args[2]);
     result.resize(length, 0);
-    if length > SLOT_BYTES_MAX || length == 0 {
+    if length > CELL_BYTES_MAX || length == 0 {
         let result = (length > 0).then(|| Value::Str(result.into()));
         cx.data.store_result(&key, result, (EventClass::String, "set"))?;
     } else {

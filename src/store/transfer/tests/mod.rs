@@ -368,7 +368,7 @@ fn what_was_hot_stays_hot() {
         let mut shard = keyspace.lock(0);
         let db = shard.db(0);
         let found = db.peek(&keyspace.shard_map().key(key)).expect("it is there");
-        (entry::queue(db.arena.slot(found.handle)), db.frequency(found), db.idle_seconds(found, START_MS))
+        (entry::queue(db.arena.cell(found.handle)), db.frequency(found), db.idle_seconds(found, START_MS))
     };
     assert_eq!(meta(&source, hot).0, entry::Queue::Main);
     assert_eq!(meta(&source, hot).2, 60);

@@ -42,7 +42,7 @@ enum ScoreChange {
 
 #[derive(Clone, Debug, Default)]
 enum ScoreTreeNode {
-    /// An empty tree, or an unused slot of an inner node.
+    /// An empty tree, or an unused cell of an inner node.
     #[default]
     Empty,
     Leaf(Box<Leaf>),
