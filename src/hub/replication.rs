@@ -60,7 +60,7 @@ struct ShardProgress {
     /// For each node the last block that it has applied.
     applied: HashMap<NodeId, u64, RandomState>,
     /// The replicas that count, for each slot that has any, as an index into `sets`. Each write is looked up here, so
-    /// it is a list by the slot's number within the shard. The list is empty until a slot has a replica.
+    /// it is a list indexed by `LocalSlot`. The list is empty until a slot has a replica.
     set_of_slot: Vec<Option<u16>>,
     shard_map: ShardMap,
     sets: Vec<ReplicaSet>,
@@ -229,7 +229,7 @@ impl Replication {
 
 impl ShardProgress {
     fn replicas(&self, slot: Slot) -> Option<&ReplicaSet> {
-        let index = (*self.set_of_slot.get(self.shard_map.slot_in_shard(slot) as usize)?)?;
+        let index = (*self.set_of_slot.get(self.shard_map.slot_in_shard(slot).index())?)?;
         self.sets.get(usize::from(index))
     }
 
@@ -238,7 +238,7 @@ impl ShardProgress {
     }
 
     fn set_replicas(&mut self, slot: Slot, nodes: &[NodeId]) {
-        let number = self.shard_map.slot_in_shard(slot) as usize;
+        let number = self.shard_map.slot_in_shard(slot).index();
         if let Some(index) = self.set_of_slot.get_mut(number).and_then(Option::take) {
             self.sets[usize::from(index)].slots -= 1;
         }

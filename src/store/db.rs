@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Queue};
 use super::expiry::ExpiryIndex;
 use super::index::{EntryLocation, Index, KeyHash};
-use super::key::{Key, ShardMap};
+use super::key::{Key, LocalSlot, ShardMap};
 use super::value::Value;
 use crate::base::slot::slot_of;
 use crate::store::cpu;
@@ -125,8 +125,8 @@ impl Db {
         self.expiry.entries().saturating_sub(self.hidden_counts().1)
     }
 
-    /// Number of entries of a slot (numbered within the shard); 0 if the slot is hidden.
-    pub fn slot_entries(&self, slot: u32) -> usize {
+    /// Number of entries of a slot; 0 if the slot is hidden.
+    pub fn slot_entries(&self, slot: LocalSlot) -> usize {
         if self.is_hidden(slot) { 0 } else { self.index.slot_len(slot) }
     }
 

@@ -5,6 +5,46 @@ use ahash::RandomState;
 use super::index::KeyHash;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 
+/// A hash slot's number within its shard. A shard's tables are indexed by it, and only [`ShardMap`] converts it from
+/// and to a [`Slot`]. As the end of a range or the position of a scan, it may lie behind the shard's last slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LocalSlot(u32);
+
+impl LocalSlot {
+    /// The first slot of every shard.
+    pub const FIRST: Self = Self(0);
+
+    /// The slot at an index of a table that has an element for each slot of a shard.
+    #[inline]
+    pub const fn from_index(index: usize) -> Self {
+        Self(index as u32)
+    }
+
+    /// The slot's index in such a table.
+    #[inline]
+    pub const fn index(self) -> usize {
+        self.0 as usize
+    }
+
+    /// The following slot of the same shard.
+    #[inline]
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+
+    /// Reads the result of [`LocalSlot::to_le_bytes`].
+    #[inline]
+    pub(super) const fn from_le_bytes(bytes: [u8; 2]) -> Self {
+        Self(u16::from_le_bytes(bytes) as u32)
+    }
+
+    /// The slot as buckets and the blocks of the replication log store it.
+    #[inline]
+    pub(super) const fn to_le_bytes(self) -> [u8; 2] {
+        (self.0 as u16).to_le_bytes()
+    }
+}
+
 /// The distribution of keys over shards; equal for all shards of a keyspace.
 #[derive(Clone, Debug)]
 pub struct ShardMap {
@@ -34,6 +74,11 @@ impl ShardMap {
         SLOT_COUNT >> self.shard_bits
     }
 
+    /// All slots of a shard, ascending.
+    pub fn local_slots(&self) -> impl Iterator<Item = LocalSlot> + Clone + use<> {
+        (0..self.slots_per_shard()).map(LocalSlot::from_index)
+    }
+
     /// Computes slot, shard and hash of a key.
     #[inline]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
@@ -56,14 +101,14 @@ impl ShardMap {
 
     /// The slot's number within its shard.
     #[inline]
-    pub fn slot_in_shard(&self, slot: Slot) -> u32 {
-        u32::from(slot.number()) >> self.shard_bits
+    pub fn slot_in_shard(&self, slot: Slot) -> LocalSlot {
+        LocalSlot(u32::from(slot.number()) >> self.shard_bits)
     }
 
     /// The slot with a number within a shard: the reverse of [`ShardMap::slot_in_shard`] and
-    /// [`ShardMap::shard_of`].
-    pub fn slot_at(&self, shard: usize, slot_in_shard: u32) -> Option<Slot> {
-        let number = usize::try_from(slot_in_shard).ok()?.checked_shl(self.shard_bits)? | shard;
+    /// [`ShardMap::shard_of`]. `None` behind the last slot.
+    pub fn slot_at(&self, shard: usize, slot: LocalSlot) -> Option<Slot> {
+        let number = slot.index().checked_shl(self.shard_bits)? | shard;
         Slot::new(u16::try_from(number).ok()?)
     }
 

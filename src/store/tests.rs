@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::db::{Db, ExpiryUpdate, NewString};
 use super::entry;
 use super::index::ScanPosition;
-use super::key::ShardMap;
+use super::key::{LocalSlot, ShardMap};
 use super::keyspace::{Keyspace, ShardGuard};
 use crate::base::rng::Rng;
 use crate::store::eviction::policy::Policy;
@@ -349,7 +349,7 @@ impl World {
 /// All keys of a complete scan without changes, each exactly once.
 fn scan_all(db: &Db) -> HashSet<Vec<u8>> {
     let mut keys = HashSet::new();
-    let mut slot = db.index.next_occupied(0);
+    let mut slot = db.index.next_occupied(LocalSlot::FIRST);
     while let Some(number) = slot {
         let mut position = Some(ScanPosition::default());
         while let Some(from) = position {
@@ -359,7 +359,7 @@ fn scan_all(db: &Db) -> HashSet<Vec<u8>> {
                 assert!(keys.insert(db.key_of(handle).to_vec()), "returned twice without a change");
             }
         }
-        slot = db.index.next_occupied(number + 1);
+        slot = db.index.next_occupied(number.next());
     }
     keys
 }

@@ -91,7 +91,7 @@ fn replicated_server(mode: WriteAcks) -> EmbeddedServer {
     let replication = &server.hub.replication;
     replication.set_active(true);
     for shard in 0..keyspace.shards() {
-        let slots: Vec<u32> = (0..keyspace.shard_map().slots_per_shard() as u32).collect();
+        let slots: Vec<_> = keyspace.shard_map().local_slots().collect();
         let first_block = keyspace.lock(shard).log_slots(&slots);
         for slot in slots.iter().filter_map(|&slot| keyspace.shard_map().slot_at(shard, slot)) {
             replication.set_replicas(slot, &[REPLICA]);

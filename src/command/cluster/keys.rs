@@ -46,11 +46,11 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let Cx { hub, data, reply, now_ms, .. } = cx;
     let shard_map = hub.keyspace.shard_map();
     let shard = shard_map.shard_of(slot);
-    let within = shard_map.slot_in_shard(slot);
+    let local = shard_map.slot_in_shard(slot);
     let mark = reply.deferred_array();
     let mut found = 0;
-    let mut next = Some(ScanCursor { slot: within, position: ScanPosition::default() });
-    while let Some(step) = next.filter(|step| step.slot == within && found < wanted) {
+    let mut next = Some(ScanCursor { slot: local, position: ScanPosition::default() });
+    while let Some(step) = next.filter(|step| step.slot == local && found < wanted) {
         next = data.with_shard(shard, |shard| {
             let db = shard.existing_db_mut(0)?;
             let count = (wanted - found).min(ENTRIES_PER_LOCK_MAX);

@@ -34,6 +34,7 @@ use crate::resp::reply::Reply;
 use crate::resp::shape::Shape;
 use crate::store::index::ScanPosition;
 use crate::store::index::scan::ScanCursor;
+use crate::store::key::LocalSlot;
 use crate::store::value::ValueType;
 
 /// Rows of the command table.
@@ -186,7 +187,7 @@ fn walk(
         let (step, seen, is_hiding) = cx.data.with_shard(shard, |locked| {
             let Some(db) = locked.existing_db_mut(number) else { return (None, 0, false) };
             let (step, seen) = db.scan_slot(from, wanted, (now_ms, wanted_type), &mut visit);
-            let owned = (end as usize).saturating_sub(shard).div_ceil(shards) as u32;
+            let owned = LocalSlot::from_index((end as usize).saturating_sub(shard).div_ceil(shards));
             let passed = from.slot..step.map_or(owned, |step| step.slot.min(owned));
             (step, seen, owned_end.is_some() && db.hides_any(passed))
         });

@@ -76,7 +76,7 @@ impl IncomingCopy {
             let Some(&slot) = self.unlisted.last() else { break };
             let now_ms = self.hub.clock.wall_ms();
             let next = self.hub.keyspace.with_slot(slot, |db, number| {
-                db.list_outdated_step((number, self.position), seed, now_ms, &mut keys)
+                db.list_outdated_step(number, self.position, seed, now_ms, &mut keys)
             });
             self.position = next.unwrap_or_default();
             self.unlisted.pop_if(|_| next.is_none());

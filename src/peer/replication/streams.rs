@@ -15,6 +15,7 @@ use crate::hub::Hub;
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
+use crate::store::key::LocalSlot;
 use crate::store::transfer::log::SealCost;
 
 /// A stream without a response for this long is opened again, because messages were lost.
@@ -406,7 +407,7 @@ impl ReplicaStreams {
     }
 
     /// The shards of some slots, each with the numbers that the slots have there.
-    fn by_shard(&self, slots: &SlotSet) -> impl Iterator<Item = (usize, Vec<u32>)> + use<> {
+    fn by_shard(&self, slots: &SlotSet) -> impl Iterator<Item = (usize, Vec<LocalSlot>)> + use<> {
         let shard_map = self.hub.keyspace.shard_map();
         let mut shards = vec![Vec::new(); shard_map.shards()];
         for slot in slots.iter() {

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use ahash::RandomState;
 
 use crate::store::capture::records::RecordBuffer;
+use crate::store::key::LocalSlot;
 use crate::store::value::rdb::StepStart;
 
 /// Old states of keys, in bytes, from which writers wait for the walk.
@@ -24,8 +25,7 @@ pub struct WalkTime {
 /// One slot of one database; see the module.
 #[derive(Debug, Default)]
 pub(in crate::store) struct OpenSlot {
-    /// Numbered within the shard.
-    pub(super) slot: u32,
+    pub(super) slot: LocalSlot,
     pub(super) time: WalkTime,
     /// The walk has passed all keys with a lower hash; `None` if it has passed all.
     pub(super) next_hash: Option<u64>,
@@ -44,7 +44,7 @@ pub(in crate::store) struct OpenSlot {
 }
 
 impl OpenSlot {
-    pub(super) fn new(slot: u32, time: WalkTime) -> Self {
+    pub(super) fn new(slot: LocalSlot, time: WalkTime) -> Self {
         Self { slot, time, next_hash: Some(0), ..Self::default() }
     }
 

@@ -5,6 +5,7 @@ use crate::store::capture::open_slot::OpenSlot;
 pub use crate::store::capture::open_slot::WalkTime;
 use crate::store::capture::records::RecordBuffer;
 use crate::store::capture::steps::SlotProgress;
+use crate::store::key::LocalSlot;
 use crate::store::keyspace::Keyspace;
 use crate::store::shard::Shard;
 
@@ -83,7 +84,7 @@ impl<'a> SnapshotWalk<'a> {
     fn begin_slot(
         &mut self,
         shard: &mut Shard,
-        slot: u32,
+        slot: LocalSlot,
         time: WalkTime,
         out: &mut RecordBuffer,
     ) -> SlotProgress {

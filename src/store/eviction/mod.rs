@@ -19,6 +19,7 @@ use crate::base::rng::Rng;
 use crate::base::slot::slot_of;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
+use crate::store::key::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::observe::events::KeyEvent;
 
@@ -88,10 +89,10 @@ impl Db {
         victim.or_else(|| self.queued_victim(slice))
     }
 
-    /// Whether this node may evict an entry with this expiration. The slot is numbered within the shard. If this
+    /// Whether this node may evict an entry with this expiration. If this
     /// node is a replica of it, only the primary evicts.
     #[inline]
-    pub(in crate::store) fn is_evictable(&self, slot: u32, expires_at_ms: Option<u64>) -> bool {
+    pub(in crate::store) fn is_evictable(&self, slot: LocalSlot, expires_at_ms: Option<u64>) -> bool {
         (!self.policy.is_volatile() || expires_at_ms.is_some()) && !self.is_followed(slot)
     }
 
@@ -299,7 +300,7 @@ mod tests {
             Policy::VolatileTtl,
         ] {
             let keyspace = half_volatile(policy);
-            let followed = (0..keyspace.shard_map().slots_per_shard() as u32).step_by(2);
+            let followed = keyspace.shard_map().local_slots().step_by(2);
             let mut shard = keyspace.lock(0);
             for slot in followed.clone() {
                 shard.db(0).hide_slot(slot);

@@ -12,6 +12,7 @@
 use smallvec::SmallVec;
 
 use crate::store::cpu::{self, TAGS_PER_MATCH};
+use crate::store::key::LocalSlot;
 use crate::store::memory::arena::{Arena, ArenaFull, CELL_BYTES_MAX, Handle};
 
 /// Bytes of an entry in a bucket: tag and handle.
@@ -27,8 +28,7 @@ const SPARE_ROOM_MIN: usize = 16;
 /// The place in the index that refers to a bucket.
 #[derive(Clone, Copy)]
 pub(in crate::store) struct BucketOwner {
-    /// Number of the hash slot within its shard.
-    pub(in crate::store) slot: u32,
+    pub(in crate::store) slot: LocalSlot,
     /// Number of the branch in the slot's directory, or [`BucketOwner::NO_BRANCH`].
     pub(in crate::store) branch: u32,
 }
@@ -60,7 +60,7 @@ impl BucketOwner {
     /// Reads the owner of the bucket at `cell`.
     pub(in crate::store) fn read(arena: &Arena, cell: Handle) -> Self {
         let bytes = arena.cell(cell);
-        let slot = u32::from(u16::from_le_bytes([bytes[1], bytes[2]]));
+        let slot = LocalSlot::from_le_bytes([bytes[1], bytes[2]]);
         let branch = match bytes[0] {
             MARK_ONE => Self::NO_BRANCH,
             _ => u32::from_le_bytes([bytes[3], bytes[4], bytes[5], bytes[6]]),
@@ -73,7 +73,7 @@ impl BucketOwner {
     }
 
     fn write(self, cell: &mut [u8]) {
-        cell[1..3].copy_from_slice(&(self.slot as u16).to_le_bytes());
+        cell[1..3].copy_from_slice(&self.slot.to_le_bytes());
         if self.branch == Self::NO_BRANCH {
             cell[0] = MARK_ONE;
         } else {

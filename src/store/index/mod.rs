@@ -29,6 +29,7 @@ pub mod scan;
 use crate::store::cpu;
 use crate::store::index::bucket::{Bucket, BucketOwner, ShrinkMode, spare_capacity};
 pub use crate::store::index::position::ScanPosition;
+use crate::store::key::LocalSlot;
 use crate::store::memory::arena::{Arena, ArenaFull, Handle};
 use crate::store::memory::sparse_blocks::DefragState;
 
@@ -48,8 +49,7 @@ const DIRECTORY: u16 = u16::MAX;
 /// A key's hash slot and hash, computed once for each command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyHash {
-    /// Number of the hash slot within its shard.
-    pub slot: u32,
+    pub slot: LocalSlot,
     /// The key's 64-bit hash: the high bits choose the bucket, the low 16 are the tag.
     pub hash: u64,
 }
@@ -292,7 +292,7 @@ impl Index {
     }
 
     /// Number of entries in a slot.
-    pub fn slot_len(&self, slot: u32) -> usize {
+    pub fn slot_len(&self, slot: LocalSlot) -> usize {
         match self.table(slot).directory() {
             Some(number) => self.directories[number].entries,
             None => self.table(slot).bucket.len(),
@@ -305,19 +305,19 @@ impl Index {
     }
 
     /// The first slot from `slot` on with entries.
-    pub fn next_occupied(&self, slot: u32) -> Option<u32> {
-        let mut word = slot as usize / 64;
-        let mut bits = self.occupied.get(word)? & (u64::MAX << (slot % 64));
+    pub fn next_occupied(&self, slot: LocalSlot) -> Option<LocalSlot> {
+        let mut word = slot.index() / 64;
+        let mut bits = self.occupied.get(word)? & (u64::MAX << (slot.index() % 64));
         while bits == 0 {
             word += 1;
             bits = *self.occupied.get(word)?;
         }
-        Some(word as u32 * 64 + bits.trailing_zeros())
+        Some(LocalSlot::from_index(word * 64 + bits.trailing_zeros() as usize))
     }
 
     #[inline]
-    fn table(&self, slot: u32) -> SlotEntries {
-        self.tables.get(slot as usize).copied().unwrap_or(SlotEntries::EMPTY)
+    fn table(&self, slot: LocalSlot) -> SlotEntries {
+        self.tables.get(slot.index()).copied().unwrap_or(SlotEntries::EMPTY)
     }
 
     /// Branch number and bucket that cover a key.
@@ -345,7 +345,7 @@ impl Index {
     /// Prefetches the table entry that [`Index::prefetch`] reads.
     #[inline]
     pub(super) fn prefetch_table(&self, key: KeyHash) {
-        if let Some(table) = self.tables.get(key.slot as usize) {
+        if let Some(table) = self.tables.get(key.slot.index()) {
             cpu::prefetch_start(table);
         }
     }
@@ -423,7 +423,7 @@ impl Index {
         self.allocate_tables();
         self.version.advance();
         let Self { arena, tables, directories, .. } = self;
-        let table = &mut tables[key.slot as usize];
+        let table = &mut tables[key.slot.index()];
         match table.directory() {
             None if table.bucket.len() < BUCKET_MAX => {
                 let owner = BucketOwner { slot: key.slot, branch: BucketOwner::NO_BRANCH };
@@ -441,13 +441,13 @@ impl Index {
             }
         }
         self.entries += 1;
-        self.occupied[key.slot as usize / 64] |= 1 << (key.slot % 64);
+        self.occupied[key.slot.index() / 64] |= 1 << (key.slot.index() % 64);
         Ok(())
     }
 
     /// Puts a directory above a slot's only bucket.
     fn make_directory(&mut self, key: KeyHash) -> Result<(), ArenaFull> {
-        let mut bucket = self.tables[key.slot as usize].bucket;
+        let mut bucket = self.tables[key.slot.index()].bucket;
         let owner = BucketOwner { slot: key.slot, branch: 0 };
         bucket.resize(&mut self.arena, owner, bucket.len())?;
         let directory = SlotDirectory {
@@ -468,7 +468,7 @@ impl Index {
                 self.directories.len() - 1
             }
         };
-        self.tables[key.slot as usize] = SlotEntries::of_directory(number);
+        self.tables[key.slot.index()] = SlotEntries::of_directory(number);
         Ok(())
     }
 
@@ -476,7 +476,7 @@ impl Index {
     pub fn replace(&mut self, key: KeyHash, place: EntryLocation, handle: Handle) {
         debug_assert!(self.is_current(place));
         self.version.advance();
-        let table = self.tables[key.slot as usize];
+        let table = self.tables[key.slot.index()];
         let bucket = match table.directory() {
             None => table.bucket,
             Some(number) => self.directories[number].branches[place.branch as usize].bucket,
@@ -490,7 +490,7 @@ impl Index {
         self.version.advance();
         self.entries -= 1;
         let Self { arena, tables, directories, .. } = self;
-        let table = &mut tables[key.slot as usize];
+        let table = &mut tables[key.slot.index()];
         let owner = BucketOwner { slot: key.slot, branch: place.branch };
         let emptied = match table.directory() {
             None => {
@@ -516,12 +516,12 @@ impl Index {
             }
         };
         if emptied {
-            self.occupied[key.slot as usize / 64] &= !(1 << (key.slot % 64));
+            self.occupied[key.slot.index() / 64] &= !(1 << (key.slot.index() % 64));
         }
     }
 
     /// All handles of a slot, unordered.
-    pub fn handles(&self, slot: u32) -> impl Iterator<Item = Handle> + '_ {
+    pub fn handles(&self, slot: LocalSlot) -> impl Iterator<Item = Handle> + '_ {
         let table = self.table(slot);
         let directory = table.directory().map(|number| &self.directories[number]);
         let one = directory.is_none().then_some(table.bucket);
@@ -531,7 +531,7 @@ impl Index {
     }
 
     /// A random handle of the slot, roughly uniform; `None` if the slot is empty.
-    pub fn sample(&self, slot: u32, random: u64) -> Option<Handle> {
+    pub fn sample(&self, slot: LocalSlot, random: u64) -> Option<Handle> {
         let table = self.table(slot);
         let bucket = match table.directory() {
             None => table.bucket,
@@ -573,7 +573,7 @@ impl Index {
     fn relocate(&mut self, old: Handle) -> bool {
         let owner = BucketOwner::read(&self.arena, old);
         let Self { arena, tables, directories, .. } = self;
-        let table = &mut tables[owner.slot as usize];
+        let table = &mut tables[owner.slot.index()];
         let bucket = match table.directory() {
             None => &mut table.bucket,
             Some(number) => &mut directories[number].branches[owner.branch as usize].bucket,
@@ -589,11 +589,12 @@ impl Index {
     pub fn validate(&self, mut hash_of: impl FnMut(Handle) -> u64) {
         let mut entries = 0;
         let mut buckets = 0;
-        for (slot, table) in self.tables.iter().enumerate() {
-            let occupied = self.occupied[slot / 64] >> (slot % 64) & 1 == 1;
-            assert_eq!(occupied, self.slot_len(slot as u32) > 0);
-            assert_eq!(self.handles(slot as u32).count(), self.slot_len(slot as u32));
-            entries += self.slot_len(slot as u32);
+        for (index, table) in self.tables.iter().enumerate() {
+            let slot = LocalSlot::from_index(index);
+            let occupied = self.occupied[index / 64] >> (index % 64) & 1 == 1;
+            assert_eq!(occupied, self.slot_len(slot) > 0);
+            assert_eq!(self.handles(slot).count(), self.slot_len(slot));
+            entries += self.slot_len(slot);
             let Some(number) = table.directory() else {
                 buckets += usize::from(table.bucket.handle != Handle::NONE);
                 continue;

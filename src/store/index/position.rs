@@ -14,6 +14,7 @@
 
 use crate::store::index::bucket::Bucket;
 use crate::store::index::{DEPTH_MAX, Index, SlotDirectory};
+use crate::store::key::LocalSlot;
 use crate::store::memory::arena::{Arena, Handle};
 
 const TAG_BITS: u32 = u16::BITS;
@@ -68,7 +69,7 @@ impl Index {
     /// Returns the next position, or `None` at the slot's end.
     pub fn scan(
         &self,
-        slot: u32,
+        slot: LocalSlot,
         from: ScanPosition,
         count: usize,
         found: &mut Vec<Handle>,
@@ -85,7 +86,7 @@ impl Index {
 
     /// Appends all entries of the slot's bucket that covers `hash`. Returns the lowest hash behind this bucket, or
     /// `None` at the slot's end. Unlike a [`ScanPosition`], a hash tells for each key whether a walk has passed it.
-    pub fn scan_whole_bucket(&self, slot: u32, hash: u64, found: &mut Vec<Handle>) -> Option<u64> {
+    pub fn scan_whole_bucket(&self, slot: LocalSlot, hash: u64, found: &mut Vec<Handle>) -> Option<u64> {
         let table = self.table(slot);
         let (bucket, depth) = table.directory().map_or((table.bucket, 0), |number| {
             let directory = &self.directories[number];

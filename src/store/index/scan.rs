@@ -9,7 +9,7 @@ use std::iter::successors;
 use crate::base::rng::Rng;
 use crate::store::db::{Db, Found};
 use crate::store::index::ScanPosition;
-use crate::store::key::Key;
+use crate::store::key::{Key, LocalSlot};
 use crate::store::memory::arena::Handle;
 use crate::store::value::ValueType;
 
@@ -19,8 +19,7 @@ const RANDOM_TRIES: usize = 100;
 /// The position at which a scan continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ScanCursor {
-    /// Number of the hash slot within its shard.
-    pub slot: u32,
+    pub slot: LocalSlot,
     pub position: ScanPosition,
 }
 
@@ -70,7 +69,7 @@ impl Db {
         handles.clear();
         let next = match self.index.scan(slot, from.position, count, &mut handles) {
             Some(position) => ScanCursor { slot, position },
-            None => ScanCursor { slot: slot + 1, position: ScanPosition::default() },
+            None => ScanCursor { slot: slot.next(), position: ScanPosition::default() },
         };
         for &handle in &handles {
             let expires_at_ms = self.handle_expires_at_ms(handle);
@@ -96,7 +95,7 @@ impl Db {
     pub(in crate::store) fn random_handle(
         &self,
         rng: &mut Rng,
-        is_eligible: impl Fn(u32) -> bool,
+        is_eligible: impl Fn(LocalSlot) -> bool,
     ) -> Option<Handle> {
         const SLOTS_TRIED: usize = 8;
         let mut chosen = None;
@@ -114,19 +113,19 @@ impl Db {
 
     /// A random slot with entries, uniform if not only few slots are eligible. In a cluster, a node owns ranges of
     /// slots, so the next slot after a random number would often be the first of a range.
-    fn random_slot(&self, rng: &mut Rng, is_eligible: &impl Fn(u32) -> bool) -> Option<u32> {
+    fn random_slot(&self, rng: &mut Rng, is_eligible: &impl Fn(LocalSlot) -> bool) -> Option<LocalSlot> {
         const DRAWS: usize = 64;
         let slots = self.shard_map.slots_per_shard() as u64;
-        let mut drawn = 0;
+        let mut drawn = LocalSlot::FIRST;
         for _ in 0..DRAWS {
-            drawn = rng.below(slots) as u32;
+            drawn = LocalSlot::from_index(rng.below(slots) as usize);
             if self.index.slot_len(drawn) > 0 && is_eligible(drawn) {
                 return Some(drawn);
             }
         }
         let next = |slot| self.index.next_occupied(slot);
-        let from = |slot| successors(next(slot), |&slot| next(slot + 1)).find(|&slot| is_eligible(slot));
-        from(drawn).or_else(|| from(0))
+        let from = |slot| successors(next(slot), |&slot| next(slot.next())).find(|&slot| is_eligible(slot));
+        from(drawn).or_else(|| from(LocalSlot::FIRST))
     }
 
     /// The expiration of a random entry, roughly uniform over all entries; `None` if it has none.
@@ -160,11 +159,11 @@ mod tests {
         const DRAWS: usize = 10_000;
         let shard_map = ShardMap::seeded(0, 1);
         let mut db = Db::new(shard_map.clone(), Policy::AllkeysLru, 0);
-        let slots = shard_map.slots_per_shard() as u32;
+        let slots = shard_map.slots_per_shard();
         for number in 0..50_000 {
             let name = number.to_string();
             let key = shard_map.key(name.as_bytes());
-            if (slots / 2..slots / 2 + slots / 10).contains(&key.hashed.slot) {
+            if (slots / 2..slots / 2 + slots / 10).contains(&key.hashed.slot.index()) {
                 let new = NewString { bytes: b"value", raw: false };
                 db.set_string(&key, None, new, ExpiryUpdate::Clear, 0).expect("room");
             }

@@ -196,7 +196,7 @@ mod tests {
     fn replica(policy: Policy) -> Keyspace {
         let keyspace = Keyspace::new(ShardMap::seeded(0, 1), policy, LIMIT_BYTES, 1, NOW_MS);
         keyspace.set_expiry_delay_ms(DELAY_MS);
-        for slot in (0..keyspace.shard_map().slots_per_shard() as u32).step_by(2) {
+        for slot in keyspace.shard_map().local_slots().step_by(2) {
             keyspace.lock(0).db(0).hide_slot(slot);
             keyspace.lock(0).db(0).set_followed(slot, true);
         }
@@ -215,7 +215,7 @@ mod tests {
         for number in numbers.take_while(|_| !is_full()) {
             let name = number.to_string();
             let key = keyspace.shard_map().key(name.as_bytes());
-            if is_stored(number, key.hashed.slot % 2 == 1) {
+            if is_stored(number, key.hashed.slot.index() % 2 == 1) {
                 let new = NewString { bytes: &[b'v'; 100], raw: false };
                 let expiry = ExpiryUpdate::At(NOW_MS + 10);
                 keyspace.lock(0).db(0).set_string(&key, None, new, expiry, NOW_MS).expect("room");
@@ -249,8 +249,8 @@ mod tests {
         assert_eq!(keyspace.lock(0).db(0).take_events().len(), own);
         // The node becomes the primary of one slot.
         let name = (0..5000).map(|number: u64| number.to_string());
-        let mut names =
-            name.filter(|name| keyspace.shard_map().key(name.as_bytes()).hashed.slot.is_multiple_of(2));
+        let mut names = name
+            .filter(|name| keyspace.shard_map().key(name.as_bytes()).hashed.slot.index().is_multiple_of(2));
         let name = names.next().expect("a followed key");
         let key = keyspace.shard_map().key(name.as_bytes());
         keyspace.lock(0).db(0).show_slot(key.hashed.slot);
@@ -329,7 +329,7 @@ mod tests {
         let keyspace = replica(Policy::AllkeysLru);
         fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > LIMIT_BYTES * 3 / 4);
         keyspace.set_limit_bytes(keyspace.used_bytes());
-        for slot in (0..1_000).step_by(2) {
+        for slot in keyspace.shard_map().local_slots().take(1_000).step_by(2) {
             while !keyspace.lock(0).db(0).purge_slot(slot, 100) {}
         }
         let free_bytes = keyspace.limit_bytes() - keyspace.counted_bytes();

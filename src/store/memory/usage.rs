@@ -1,6 +1,7 @@
 //! Memory usage of a database: sums of its parts' counters, without iteration over entries.
 
 use crate::store::db::Db;
+use crate::store::key::LocalSlot;
 
 impl Db {
     /// Resident memory of this database in bytes, including free cells.
@@ -28,8 +29,8 @@ impl Db {
         self.index.reusable_bytes() + self.arena.touched_bytes().saturating_sub(self.arena.live_bytes())
     }
 
-    /// Memory of a slot (numbered within the shard) in bytes, estimated from the mean entry.
-    pub fn slot_bytes(&self, slot: u32) -> usize {
+    /// Memory of a slot in bytes, estimated from the mean entry.
+    pub fn slot_bytes(&self, slot: LocalSlot) -> usize {
         (self.used_bytes() - self.reusable_bytes()) / self.index.entries().max(1) * self.index.slot_len(slot)
     }
 

@@ -1,5 +1,6 @@
 //! A change of a key, as all observers see it.
 
+use crate::store::key::LocalSlot;
 use crate::store::memory::arena::Handle;
 
 /// The state of a key before or after a change.
@@ -35,8 +36,7 @@ pub enum Edit {
 /// A change of one key, for `Db::notify_change`.
 #[derive(Clone, Copy, Debug)]
 pub struct Change<'a> {
-    /// The key's slot, numbered within the shard.
-    pub slot: u32,
+    pub slot: LocalSlot,
     pub key: &'a [u8],
     pub before: KeyState,
     pub after: KeyState,

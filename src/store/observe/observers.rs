@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ahash::RandomState;
 
 use crate::store::capture::open_slot::OpenSlot;
+use crate::store::key::LocalSlot;
 use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::store::observe::invalidation::ModifiedKeys;
@@ -72,7 +73,7 @@ pub(in crate::store) struct Observers {
     /// `None` if no slot records its removals.
     pub(super) removals: Option<Box<Removals>>,
     /// Hidden slots, each with its number of entries that have an expiration.
-    pub(super) hidden: HashMap<u32, usize, RandomState>,
+    pub(super) hidden: HashMap<LocalSlot, usize, RandomState>,
     pub(super) hidden_entries: usize,
     pub(super) hidden_with_ttl: usize,
     /// Number of slots of which this node is a replica.
@@ -99,15 +100,15 @@ impl Observers {
             && self.dirty_keys.iter().all(Option::is_none)
     }
 
-    pub(super) fn flags_of(&self, slot: u32) -> u8 {
-        self.slot_flags.get(slot as usize).copied().unwrap_or(0)
+    pub(super) fn flags_of(&self, slot: LocalSlot) -> u8 {
+        self.slot_flags.get(slot.index()).copied().unwrap_or(0)
     }
 
-    pub(super) fn flags_mut(&mut self, slot: u32, slots: usize) -> &mut u8 {
+    pub(super) fn flags_mut(&mut self, slot: LocalSlot, slots: usize) -> &mut u8 {
         if self.slot_flags.is_empty() {
             self.slot_flags.resize(slots, 0);
         }
-        &mut self.slot_flags[slot as usize]
+        &mut self.slot_flags[slot.index()]
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -125,7 +126,7 @@ impl Observers {
 
     /// Records an absent key, if its slot records removals. Without room for the key, the record ends for all
     /// slots. Returns whether memory usage may have changed.
-    pub(super) fn record_removal(&mut self, slot: u32, key: &[u8]) -> bool {
+    pub(super) fn record_removal(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
         if self.flags_of(slot) & RECORDS_REMOVALS == 0 {
             return false;
         }
@@ -137,11 +138,11 @@ impl Observers {
 
     /// Ends the record of removals for all slots for which `is_needed` returns false. A migration that completes
     /// an old copy of them must replace the copy instead.
-    pub(super) fn retain_removals(&mut self, is_needed: impl Fn(u32) -> bool) {
+    pub(super) fn retain_removals(&mut self, is_needed: impl Fn(LocalSlot) -> bool) {
         let Self { slot_flags, removals, dirty_keys, .. } = self;
         let mut is_recording = false;
-        for (slot, flags) in slot_flags.iter_mut().enumerate() {
-            if *flags & RECORDS_REMOVALS != 0 && !is_needed(slot as u32) {
+        for (index, flags) in slot_flags.iter_mut().enumerate() {
+            if *flags & RECORDS_REMOVALS != 0 && !is_needed(LocalSlot::from_index(index)) {
                 *flags &= !RECORDS_REMOVALS;
                 if let Some(set) = dirty_keys_of(dirty_keys, *flags) {
                     set.mark_replaced();
@@ -151,7 +152,7 @@ impl Observers {
         }
         match removals {
             Some(removals) if is_recording => {
-                removals.retain_slots(|slot| slot_flags[slot as usize] & RECORDS_REMOVALS != 0);
+                removals.retain_slots(|slot| slot_flags[slot.index()] & RECORDS_REMOVALS != 0);
             }
             _ => *removals = None,
         }
@@ -205,7 +206,7 @@ impl Observers {
     }
 
     /// Records a key for the migration of its slot, if there is one. Returns whether it did.
-    pub(super) fn record_dirty_key(&mut self, slot: u32, key: &[u8]) -> bool {
+    pub(super) fn record_dirty_key(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
         let flags = self.flags_of(slot);
         let set = dirty_keys_of(&mut self.dirty_keys, flags);
         set.map(|set| set.record(key)).is_some()

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::slot::{Slot, slot_of};
 use crate::store::db::Db;
-use crate::store::key::Key;
+use crate::store::key::{Key, LocalSlot};
 use crate::store::keyspace::Keyspace;
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::store::observe::invalidation::ModifiedKeys;
@@ -246,9 +246,9 @@ impl Db {
         self.release_idle_observers();
     }
 
-    /// Begins to record the dirty keys of slots (numbered within the shard). `None` if a slot is already recorded,
+    /// Begins to record the dirty keys of slots. `None` if a slot is already recorded,
     /// or if [`crate::store::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
-    pub fn open_dirty_keys(&mut self, slots: impl Iterator<Item = u32> + Clone) -> Option<DirtyKeysId> {
+    pub fn open_dirty_keys(&mut self, slots: impl Iterator<Item = LocalSlot> + Clone) -> Option<DirtyKeysId> {
         let slot_count = self.shard_map.slots_per_shard();
         let observers = self.observers_mut();
         let taken = slots.clone().any(|slot| observers.flags_of(slot) & DIRTY_KEY_SET != 0);
@@ -263,11 +263,11 @@ impl Db {
         number.map(|number| DirtyKeysId(number as u8))
     }
 
-    /// The slots (numbered within the shard) of a dirty-key set, ascending.
-    pub fn dirty_keys_slots(&self, set: DirtyKeysId) -> impl Iterator<Item = u32> + '_ {
+    /// The slots of a dirty-key set, ascending.
+    pub fn dirty_keys_slots(&self, set: DirtyKeysId) -> impl Iterator<Item = LocalSlot> + '_ {
         let slot_flags = self.observers.as_ref().map_or(&[][..], |observers| &observers.slot_flags);
         let is_member = move |&(_, &flags): &(usize, &u8)| flags & DIRTY_KEY_SET == set.0 + 1;
-        slot_flags.iter().enumerate().filter(is_member).map(|(slot, _)| slot as u32)
+        slot_flags.iter().enumerate().filter(is_member).map(|(index, _)| LocalSlot::from_index(index))
     }
 
     /// Takes up to `max` dirty keys.
@@ -291,10 +291,10 @@ impl Db {
 
     /// Closes a dirty-key set and drops its keys.
     pub fn close_dirty_keys(&mut self, set: DirtyKeysId) {
-        let slots: Vec<u32> = self.dirty_keys_slots(set).collect();
+        let slots: Vec<LocalSlot> = self.dirty_keys_slots(set).collect();
         let observers = self.observers_mut();
         for slot in slots {
-            observers.slot_flags[slot as usize] &= !DIRTY_KEY_SET;
+            observers.slot_flags[slot.index()] &= !DIRTY_KEY_SET;
         }
         observers.dirty_keys[usize::from(set.0)] = None;
         self.release_idle_observers();
@@ -315,7 +315,7 @@ impl Db {
         if !(is_complete) {
             return false;
         }
-        let own = removals.iter().filter(|&(_, slot)| is_member(slot_flags[slot as usize]));
+        let own = removals.iter().filter(|&(_, slot)| is_member(slot_flags[slot.index()]));
         for (key, _) in own {
             set.record(key);
         }
@@ -323,7 +323,7 @@ impl Db {
     }
 
     /// Records the removals of an empty slot from now on.
-    fn record_removals(&mut self, slot: u32) {
+    fn record_removals(&mut self, slot: LocalSlot) {
         let slot_count = self.shard_map.slots_per_shard();
         let observers = self.observers_mut();
         observers.removals.get_or_insert_default();
@@ -354,7 +354,7 @@ impl Db {
     }
 
     /// Hides a slot in O(1). If the slot is not empty, its number of entries with an expiration is estimated.
-    pub fn hide_slot(&mut self, slot: u32) {
+    pub fn hide_slot(&mut self, slot: LocalSlot) {
         let slot_count = self.shard_map.slots_per_shard();
         let entries = self.index.slot_len(slot);
         let with_ttl = (entries as u128 * self.expiry.entries() as u128)
@@ -375,14 +375,14 @@ impl Db {
     }
 
     /// Shows a hidden slot, in O(1). It is no longer followed.
-    pub fn show_slot(&mut self, slot: u32) {
+    pub fn show_slot(&mut self, slot: LocalSlot) {
         if self.is_followed(slot) {
             self.set_followed(slot, false);
         }
         let entries = self.index.slot_len(slot);
         let Some(observers) = &mut self.observers else { return };
         if let Some(with_ttl) = observers.hidden.remove(&slot) {
-            observers.slot_flags[slot as usize] &= !HIDDEN;
+            observers.slot_flags[slot.index()] &= !HIDDEN;
             observers.hidden_entries -= entries;
             observers.hidden_with_ttl -= with_ttl;
             self.release_idle_observers();
@@ -391,13 +391,13 @@ impl Db {
 
     /// Whether a slot is hidden.
     #[inline]
-    pub fn is_hidden(&self, slot: u32) -> bool {
+    pub fn is_hidden(&self, slot: LocalSlot) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & HIDDEN != 0)
     }
 
     /// Sets whether this node is a replica of a hidden slot, whose keys only the primary then evicts.
     /// [`Db::rebuild_queues_slice`] updates the queues.
-    pub fn set_followed(&mut self, slot: u32, is_followed: bool) {
+    pub fn set_followed(&mut self, slot: LocalSlot, is_followed: bool) {
         debug_assert!(self.is_hidden(slot), "a replica does not show its slots");
         if self.is_followed(slot) == is_followed {
             return;
@@ -417,7 +417,7 @@ impl Db {
 
     /// Whether this node is a replica of a slot.
     #[inline]
-    pub fn is_followed(&self, slot: u32) -> bool {
+    pub fn is_followed(&self, slot: LocalSlot) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & FOLLOWED != 0)
     }
 
@@ -434,26 +434,26 @@ impl Db {
     }
 
     /// Whether a slot in this range is hidden.
-    pub fn hides_any(&self, slots: Range<u32>) -> bool {
+    pub fn hides_any(&self, slots: Range<LocalSlot>) -> bool {
         self.observers
             .as_ref()
             .is_some_and(|observers| observers.hidden.keys().any(|slot| slots.contains(slot)))
     }
 
     /// Sets whether a logged slot is being handed over, so that none of its keys may be evicted.
-    pub fn set_paused(&mut self, slot: u32, is_paused: bool) {
+    pub fn set_paused(&mut self, slot: LocalSlot, is_paused: bool) {
         if let Some(observers) = &mut self.observers {
             let flags = observers.flags_mut(slot, self.shard_map.slots_per_shard());
             *flags = if is_paused { *flags | PAUSED } else { *flags & !PAUSED };
         }
     }
 
-    pub(in crate::store) fn is_paused(&self, slot: u32) -> bool {
+    pub(in crate::store) fn is_paused(&self, slot: LocalSlot) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
     }
 
     /// Whether a slot has recorded all its removals since this node became its interim owner.
-    pub fn has_all_removals(&self, slot: u32) -> bool {
+    pub fn has_all_removals(&self, slot: LocalSlot) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & RECORDS_REMOVALS != 0)
     }
 
@@ -466,7 +466,7 @@ impl Db {
         let mut log = observers.log.take();
         let was_enabled = std::mem::take(&mut observers.modified_keys_enabled);
         observers.retain_removals(|_| false);
-        let mut next = 0;
+        let mut next = LocalSlot::FIRST;
         while let Some(slot) = self.next_visible_slot(next) {
             self.purge_slot(slot, entries);
             next = slot;
@@ -491,13 +491,13 @@ impl Db {
     }
 
     /// The first visible slot from `slot` on with entries.
-    pub(in crate::store) fn next_visible_slot(&self, mut slot: u32) -> Option<u32> {
+    pub(in crate::store) fn next_visible_slot(&self, mut slot: LocalSlot) -> Option<LocalSlot> {
         loop {
             slot = self.index.next_occupied(slot)?;
             if !self.is_hidden(slot) {
                 return Some(slot);
             }
-            slot += 1;
+            slot = slot.next();
         }
     }
 
@@ -510,10 +510,10 @@ impl Db {
         let flags = observers.watched.values().map(|flags| size_of_val(&flags[..])).sum::<usize>();
         let names = names.map(|key| OBSERVED_KEY_BYTES + key.len()).sum::<usize>();
         assert_eq!(observers.observed_bytes, names + flags);
-        let hidden = |slot: usize| observers.hidden.contains_key(&(slot as u32));
+        let hidden = |slot| observers.hidden.contains_key(&slot);
         let followed = observers.slot_flags.iter().filter(|&flags| flags & FOLLOWED != 0).count();
         assert_eq!(observers.followed_slots, followed);
-        for (slot, flags) in observers.slot_flags.iter().enumerate() {
+        for (slot, flags) in self.shard_map.local_slots().zip(&observers.slot_flags) {
             assert_eq!(flags & HIDDEN != 0, hidden(slot));
             assert!(flags & FOLLOWED == 0 || hidden(slot));
             let set = usize::from(flags & DIRTY_KEY_SET).checked_sub(1);
@@ -560,8 +560,7 @@ impl Keyspace {
         for number in 0..self.shards() {
             let mut shard = self.lock(number);
             let db = shard.db(MIGRATION_DB);
-            let recording =
-                (0..self.shard_map().slots_per_shard() as u32).filter(|slot| db.has_all_removals(*slot));
+            let recording = self.shard_map().local_slots().filter(|slot| db.has_all_removals(*slot));
             slots.extend(recording.filter_map(|slot| self.shard_map().slot_at(number, slot)));
             let removals = db.observers.as_ref().and_then(|observers| observers.removals.as_ref());
             keys.extend(removals.iter().flat_map(|removals| removals.iter()).map(|(key, _)| key.to_vec()));

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::store::key::LocalSlot;
 use crate::store::transfer::send_buffer::SharedEntry;
 
 /// Slot and length before each frame.
@@ -33,8 +34,8 @@ pub struct Block {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Segment {
     Frames(Bytes),
-    /// An entry that needs several records, and its slot within the shard.
-    LongEntry(u32, Box<SharedEntry>),
+    /// An entry that needs several records, and its slot.
+    LongEntry(LocalSlot, Box<SharedEntry>),
 }
 
 impl Segment {
@@ -63,7 +64,7 @@ impl Block {
     }
 
     /// A block with only the changes of the slots that `is_kept` accepts.
-    pub(super) fn filtered(&self, is_kept: impl Fn(u32) -> bool) -> Self {
+    pub(super) fn filtered(&self, is_kept: impl Fn(LocalSlot) -> bool) -> Self {
         let filter = |segment: &Segment| match segment {
             Segment::Frames(frames) => {
                 Some(Segment::Frames(filtered(frames, &is_kept).map_or_else(|| frames.clone(), Bytes::from)))
@@ -98,11 +99,11 @@ impl BlockReader {
 
     /// Passes the next records to `put`, until it returns false. Returns whether the block has ended.
     ///
-    /// `select` gets each record's slot, numbered within the shard. It returns `None` to skip the record, or a value that
+    /// `select` gets each record's slot. It returns `None` to skip the record, or a value that
     /// `put` receives with the record.
     pub fn read<S>(
         &mut self,
-        select: impl Fn(u32) -> Option<S>,
+        select: impl Fn(LocalSlot) -> Option<S>,
         mut put: impl FnMut(S, &[u8]) -> bool,
     ) -> bool {
         let mut has_room = true;
@@ -130,18 +131,18 @@ impl BlockReader {
     }
 }
 
-fn frames(mut rest: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+fn frames(mut rest: &[u8]) -> impl Iterator<Item = (LocalSlot, &[u8])> {
     std::iter::from_fn(move || {
         let (head, behind) = rest.split_first_chunk::<HEAD_BYTES>()?;
         let [slot_low, slot_high, length @ ..] = *head;
         let (records, behind) = behind.split_at_checked(u32::from_le_bytes(length) as usize)?;
         rest = behind;
-        Some((u32::from(u16::from_le_bytes([slot_low, slot_high])), records))
+        Some((LocalSlot::from_le_bytes([slot_low, slot_high]), records))
     })
 }
 
 /// The frames of the slots that `is_kept` accepts; `None` if these are all.
-pub(super) fn filtered(records: &[u8], is_kept: impl Fn(u32) -> bool) -> Option<Vec<u8>> {
+pub(super) fn filtered(records: &[u8], is_kept: impl Fn(LocalSlot) -> bool) -> Option<Vec<u8>> {
     frames(records).find(|(slot, _)| !is_kept(*slot))?;
     let mut kept = Vec::new();
     for (slot, records) in frames(records).filter(|(slot, _)| is_kept(*slot)) {
@@ -152,9 +153,9 @@ pub(super) fn filtered(records: &[u8], is_kept: impl Fn(u32) -> bool) -> Option<
 
 /// Appends a frame with the record that `encode` appends, if it appends one.
 #[inline]
-pub(super) fn put_frame(slot: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn put_frame(slot: LocalSlot, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
-    let [slot_low, slot_high] = (slot as u16).to_le_bytes();
+    let [slot_low, slot_high] = slot.to_le_bytes();
     out.extend_from_slice(&[slot_low, slot_high, 0, 0, 0, 0]);
     let records = out.len();
     encode(out);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::base::slot::slot_of;
 use crate::store::db::{Db, Found};
 use crate::store::entry::{self, EntryKind, INLINE_KEY_MAX};
-use crate::store::key::Key;
+use crate::store::key::{Key, LocalSlot};
 use crate::store::memory::arena::Handle;
 use crate::store::observe::change::{Change, Edit};
 use crate::store::transfer::block::{Block, put_frame};
@@ -49,7 +49,7 @@ impl Db {
 
     /// Prefetches the log's state of a slot, which each write reads.
     #[inline]
-    pub(in crate::store) fn prefetch_log(&self, slot: u32) {
+    pub(in crate::store) fn prefetch_log(&self, slot: LocalSlot) {
         if let Some(log) = self.log() {
             log.prefetch(slot);
         }
@@ -155,7 +155,7 @@ impl Db {
     }
 
     /// Whether an entry is encoded whenever it changes.
-    fn is_short(&self, slot: u32, handle: Handle) -> bool {
+    fn is_short(&self, slot: LocalSlot, handle: Handle) -> bool {
         let is_hot = || self.log().is_some_and(|log| log.last_change(slot) == Some(log.open_block));
         let bytes = self.arena.cell(handle);
         let length = entry::length(bytes);
@@ -181,7 +181,7 @@ impl Db {
     }
 
     /// Appends the record that `encode` appends.
-    fn put_record(&mut self, slot: u32, encode: impl FnOnce(&Self, &mut Vec<u8>)) {
+    fn put_record(&mut self, slot: LocalSlot, encode: impl FnOnce(&Self, &mut Vec<u8>)) {
         let Some(log) = self.log_mut() else { return };
         let mut records = std::mem::take(&mut log.records);
         put_frame(slot, &mut records, |out| encode(self, out));
@@ -203,7 +203,7 @@ impl Db {
         Record::Expiry { key, expires_at_ms: self.handle_expires_at_ms(handle) }.encode_into(out);
     }
 
-    fn put_patches(&mut self, slot: u32, key: &[u8], handle: Handle, changed: Range<usize>) {
+    fn put_patches(&mut self, slot: LocalSlot, key: &[u8], handle: Handle, changed: Range<usize>) {
         let end = changed.end.min(self.string_at(handle).len());
         for offset in (changed.start..end).step_by(PART_BYTES) {
             self.put_record(slot, |db, out| {

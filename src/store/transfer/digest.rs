@@ -7,6 +7,7 @@
 use crate::store::db::{Db, Found};
 use crate::store::entry::INLINE_KEY_MAX;
 use crate::store::index::ScanPosition;
+use crate::store::key::LocalSlot;
 use crate::store::value::ValueRef;
 use crate::store::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
 
@@ -33,8 +34,7 @@ pub(in crate::store) enum EntryDigest {
 /// The checksum of a slot, while it is computed.
 #[derive(Debug)]
 pub struct SlotChecksum {
-    /// Numbered within the shard.
-    slot: u32,
+    slot: LocalSlot,
     seed: u64,
     /// `None` after the last entry.
     next: Option<ScanPosition>,
@@ -44,8 +44,8 @@ pub struct SlotChecksum {
 }
 
 impl SlotChecksum {
-    /// Begins with the first entry of a slot, which is numbered within its shard.
-    pub fn new(slot: u32, seed: u64) -> Self {
+    /// Begins with the first entry of a slot.
+    pub fn new(slot: LocalSlot, seed: u64) -> Self {
         Self { slot, seed, next: Some(ScanPosition::default()), large: Vec::new(), sum: 0 }
     }
 
@@ -122,7 +122,8 @@ impl Db {
     /// Returns the next position, or `None` at the slot's end.
     pub fn list_outdated_step(
         &mut self,
-        (slot, from): (u32, ScanPosition),
+        slot: LocalSlot,
+        from: ScanPosition,
         seed: u64,
         now_ms: u64,
         out: &mut Vec<KeyDigest>,

@@ -34,13 +34,13 @@ impl Db {
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<ScanPosition> {
-        let number = self.shard_map.slot_in_shard(slot);
+        let local = self.shard_map.slot_in_shard(slot);
         let mut handles = std::mem::take(&mut self.handle_buffer);
         let mut entries = 0;
         let mut bytes = 0;
         let next = loop {
             handles.clear();
-            let next = self.index.scan(number, from, ENTRIES_PER_SCAN, &mut handles);
+            let next = self.index.scan(local, from, ENTRIES_PER_SCAN, &mut handles);
             for &handle in &handles {
                 let cell = self.arena.cell(handle);
                 cpu::prefetch(&cell[..cell.len().min(PREFETCH_BYTES)]);

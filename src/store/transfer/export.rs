@@ -22,7 +22,7 @@ use std::ops::Bound;
 use crate::base::slot::Slot;
 use crate::store::db::Db;
 use crate::store::index::ScanPosition;
-use crate::store::key::Key;
+use crate::store::key::{Key, LocalSlot};
 use crate::store::keyspace::Keyspace;
 use crate::store::transfer::digest::{EntryDigest, KeyDigest};
 use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX, DirtyKeysId, MIGRATION_DB};
@@ -96,13 +96,13 @@ impl SlotExport {
         let mut export = Self { completes_copy: true, unscanned, ..Self::default() };
         for shard in 0..keyspace.shards() {
             let own = slots.iter().filter(|&&slot| shard_map.shard_of(slot) == shard);
-            let numbers = own.map(|&slot| shard_map.slot_in_shard(slot));
-            if numbers.clone().next().is_none() {
+            let local_slots = own.map(|&slot| shard_map.slot_in_shard(slot));
+            if local_slots.clone().next().is_none() {
                 continue;
             }
             let mut guard = keyspace.lock(shard);
             let db = guard.db(MIGRATION_DB);
-            match db.open_dirty_keys(numbers) {
+            match db.open_dirty_keys(local_slots) {
                 Some(set) => {
                     export.completes_copy &= db.add_removals(set);
                     export.dirty_keys.push((shard, set));
@@ -356,7 +356,7 @@ impl SlotExport {
         if self.is_scanning() || db.dirty_keys_len(set) > 0 {
             return None;
         }
-        let slots: Vec<u32> = db.dirty_keys_slots(set).collect();
+        let slots: Vec<LocalSlot> = db.dirty_keys_slots(set).collect();
         self.stop_tracking(db, |key| key.shard == number);
         db.close_dirty_keys(set);
         self.dirty_keys.remove(at);

@@ -263,9 +263,9 @@ impl SlotImport {
     }
 
     fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ImportError> {
-        let number = keyspace.shard_map().slot_in_shard(slot);
+        let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
-        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.is_hidden(number));
+        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.is_hidden(local));
         if hidden { self.check_importing(slot) } else { Err(ImportError::UnexpectedSlot(slot)) }
     }
 

@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use crate::base::slot::Slot;
 use crate::store::cpu;
+use crate::store::key::LocalSlot;
 use crate::store::transfer::block::{Block, Segment, filtered, put_frame};
 use crate::store::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
 use crate::store::transfer::record::{PART_BYTES, Record};
@@ -96,19 +97,19 @@ impl ReplicationLog {
 
     /// Whether the changes of a slot are logged.
     #[inline]
-    pub(in crate::store) fn has_slot(&self, slot: u32) -> bool {
+    pub(in crate::store) fn has_slot(&self, slot: LocalSlot) -> bool {
         self.last_change(slot).is_some()
     }
 
     /// Number of the block with the last change of a slot; `None` if the slot is not logged.
-    pub(super) fn last_change(&self, slot: u32) -> Option<u64> {
-        self.slots.get(slot as usize).copied().filter(|&block| block != NOT_LOGGED)
+    pub(super) fn last_change(&self, slot: LocalSlot) -> Option<u64> {
+        self.slots.get(slot.index()).copied().filter(|&block| block != NOT_LOGGED)
     }
 
     /// Prefetches the [last change](Self::last_change) of a slot, and the end of the open block.
     #[inline]
-    pub(super) fn prefetch(&self, slot: u32) {
-        if let Some(slot) = self.slots.get(slot as usize) {
+    pub(super) fn prefetch(&self, slot: LocalSlot) {
+        if let Some(slot) = self.slots.get(slot.index()) {
             cpu::prefetch_start(slot);
         }
         if let Some(record) = self.records.last() {
@@ -117,20 +118,20 @@ impl ReplicationLog {
     }
 
     /// Records that a logged slot changes.
-    pub(super) fn mark_changed(&mut self, slot: u32) {
-        self.slots[slot as usize] = self.open_block;
+    pub(super) fn mark_changed(&mut self, slot: LocalSlot) {
+        self.slots[slot.index()] = self.open_block;
     }
 
     /// Logs the changes of a slot from now on.
-    pub(super) fn add_slot(&mut self, slot: u32) {
+    pub(super) fn add_slot(&mut self, slot: LocalSlot) {
         if !self.has_slot(slot) {
-            self.slots[slot as usize] = self.open_block - 1;
+            self.slots[slot.index()] = self.open_block - 1;
         }
     }
 
     /// Ends the log of a slot.
-    pub(in crate::store) fn remove_slot(&mut self, slot: u32) {
-        self.slots[slot as usize] = NOT_LOGGED;
+    pub(in crate::store) fn remove_slot(&mut self, slot: LocalSlot) {
+        self.slots[slot.index()] = NOT_LOGGED;
     }
 
     /// Whether no slot is logged.
@@ -175,7 +176,7 @@ impl ReplicationLog {
     /// lags must not receive its old changes.
     pub(super) fn drop_unlogged_changes(&mut self) {
         let Self { slots, records, sealed, .. } = self;
-        let is_logged = |slot: u32| slots[slot as usize] != NOT_LOGGED;
+        let is_logged = |slot: LocalSlot| slots[slot.index()] != NOT_LOGGED;
         if let Some(kept) = filtered(records, is_logged) {
             *records = kept;
         }
@@ -207,7 +208,7 @@ impl ReplicationLog {
 
     /// Appends the records of a key whose encoding was deferred ([`Self::list`]). The caller must seal or drop the block
     /// before it releases the shard's lock.
-    pub(super) fn put_listed(&mut self, slot: u32, records: SendBuffer) {
+    pub(super) fn put_listed(&mut self, slot: LocalSlot, records: SendBuffer) {
         for piece in records.into_pieces() {
             match piece {
                 Piece::Records(record) => put_frame(slot, &mut self.records, |out| out.extend(record)),
@@ -300,17 +301,18 @@ impl ReplicationLog {
         self.seal_cost = SealCost::Low;
     }
 
-    /// Records that all logged slots were emptied at once. `slot_at` returns the slot with a number within a
-    /// shard.
-    pub(in crate::store) fn record_flush(&mut self, slot_at: impl Fn(usize, u32) -> Option<Slot>) {
+    /// Records that all logged slots were emptied at once. `slot_at` is
+    /// [`ShardMap::slot_at`](crate::store::key::ShardMap::slot_at).
+    pub(in crate::store) fn record_flush(&mut self, slot_at: impl Fn(usize, LocalSlot) -> Option<Slot>) {
         self.clear_listed();
         self.records.clear();
-        for (number, last_change) in self.slots.iter_mut().enumerate() {
+        for (index, last_change) in self.slots.iter_mut().enumerate() {
+            let local = LocalSlot::from_index(index);
             if *last_change != NOT_LOGGED
-                && let Some(slot) = slot_at(self.shard, number as u32)
+                && let Some(slot) = slot_at(self.shard, local)
             {
                 *last_change = self.open_block;
-                put_frame(number as u32, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
+                put_frame(local, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
             }
         }
     }

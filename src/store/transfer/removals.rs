@@ -11,20 +11,21 @@ use std::collections::HashMap;
 
 use ahash::RandomState;
 
+use crate::store::key::LocalSlot;
 use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX, DIRTY_KEYS_MAX_BYTES, KEY_OVERHEAD_BYTES};
 
 /// The removals of one database in one shard.
 #[derive(Debug, Default)]
 pub(in crate::store) struct Removals {
-    /// Keys with their slots, numbered within the shard.
-    keys: HashMap<Box<[u8]>, u32, RandomState>,
+    /// Keys with their slots.
+    keys: HashMap<Box<[u8]>, LocalSlot, RandomState>,
     bytes: usize,
 }
 
 impl Removals {
     /// Adds a key. Returns false if there is no room for it.
     #[must_use]
-    pub(in crate::store) fn record(&mut self, slot: u32, key: &[u8]) -> bool {
+    pub(in crate::store) fn record(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
         if self.keys.contains_key(key) {
             return true;
         }
@@ -38,7 +39,7 @@ impl Removals {
     }
 
     /// Drops the keys of all slots for which `is_kept` returns false.
-    pub(in crate::store) fn retain_slots(&mut self, is_kept: impl Fn(u32) -> bool) {
+    pub(in crate::store) fn retain_slots(&mut self, is_kept: impl Fn(LocalSlot) -> bool) {
         let Self { keys, bytes } = self;
         keys.retain(|key, slot| {
             let is_kept = is_kept(*slot);
@@ -48,7 +49,7 @@ impl Removals {
     }
 
     /// The keys with their slots, unordered.
-    pub(in crate::store) fn iter(&self) -> impl Iterator<Item = (&[u8], u32)> {
+    pub(in crate::store) fn iter(&self) -> impl Iterator<Item = (&[u8], LocalSlot)> {
         self.keys.iter().map(|(key, slot)| (&**key, *slot))
     }
 

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use crate::store::db::Db;
-use crate::store::key::Key;
+use crate::store::key::{Key, LocalSlot};
 use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::shard::Shard;
 use crate::store::transfer::block::Block;
@@ -32,9 +32,9 @@ impl Keyspace {
 }
 
 impl ShardGuard<'_> {
-    /// Logs the changes of slots (numbered within the shard) from now on. Returns the first block with them: a new
+    /// Logs the changes of slots from now on. Returns the first block with them: a new
     /// replica has all earlier ones. Call it again for each further replica of a slot.
-    pub fn log_slots(&mut self, slots: &[u32]) -> u64 {
+    pub fn log_slots(&mut self, slots: &[LocalSlot]) -> u64 {
         let number = self.number();
         let first_block = self.next_block;
         let slot_count = self.keyspace.shard_map().slots_per_shard();
@@ -55,8 +55,8 @@ impl Shard {
         self.existing_db(MIGRATION_DB)?.log()
     }
 
-    /// Ends the log of slots (numbered within the shard) without replicas.
-    pub fn unlog_slots(&mut self, slots: &[u32]) {
+    /// Ends the log of slots without replicas.
+    pub fn unlog_slots(&mut self, slots: &[LocalSlot]) {
         let Some(db) = self.existing_db_mut(MIGRATION_DB) else { return };
         if let Some(next_block) = db.unlog_slots(slots) {
             self.next_block = next_block;
@@ -80,9 +80,9 @@ impl Shard {
         self.log().filter(|log| !log.is_open_block_empty()).map_or(SealCost::Low, |log| log.seal_cost)
     }
 
-    /// Number of the block that has the last change of a slot (numbered within the shard). `None` if no node
+    /// Number of the block that has the last change of a slot. `None` if no node
     /// replicates the slot.
-    pub fn last_change(&self, slot: u32) -> Option<u64> {
+    pub fn last_change(&self, slot: LocalSlot) -> Option<u64> {
         self.log()?.last_change(slot)
     }
 
@@ -118,7 +118,7 @@ impl Shard {
 
 impl Db {
     /// Adds slots to the log, which `create` creates if there is none. Returns the number of the open block.
-    fn log_slots(&mut self, slots: &[u32], create: impl FnOnce() -> ReplicationLog) -> u64 {
+    fn log_slots(&mut self, slots: &[LocalSlot], create: impl FnOnce() -> ReplicationLog) -> u64 {
         self.has_changed = true;
         let observers = self.observers.get_or_insert_default();
         let log = observers.log.get_or_insert_with(|| Box::new(create()));
@@ -135,7 +135,7 @@ impl Db {
     }
 
     /// Removes slots from the log. Returns the number of the next log's first block if no slot is left.
-    fn unlog_slots(&mut self, slots: &[u32]) -> Option<u64> {
+    fn unlog_slots(&mut self, slots: &[LocalSlot]) -> Option<u64> {
         let log = self.log_mut()?;
         for &slot in slots {
             log.remove_slot(slot);

@@ -3,6 +3,7 @@
 use crate::base::slot::Slot;
 use crate::store::db::Db;
 use crate::store::index::ScanPosition;
+use crate::store::key::LocalSlot;
 use crate::store::keyspace::Keyspace;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
@@ -10,9 +11,9 @@ use crate::store::transfer::dirty_keys::MIGRATION_DB;
 pub const PURGED_PER_STEP: usize = 512;
 
 impl Db {
-    /// Removes about `max` entries of a slot (numbered within the shard). Returns whether it is empty. This
+    /// Removes about `max` entries of a slot. Returns whether it is empty. This
     /// invalidates WATCH, but counts neither as expiry nor as eviction.
-    pub fn purge_slot(&mut self, slot: u32, max: usize) -> bool {
+    pub fn purge_slot(&mut self, slot: LocalSlot, max: usize) -> bool {
         let mut handles = std::mem::take(&mut self.handle_buffer);
         handles.clear();
         self.index.scan(slot, ScanPosition::default(), max.max(1), &mut handles);
@@ -27,26 +28,26 @@ impl Db {
 }
 
 impl Keyspace {
-    /// Runs `with` under the lock of a slot's shard. It gets the slot's number within the shard.
-    pub fn with_slot<R>(&self, slot: Slot, with: impl FnOnce(&mut Db, u32) -> R) -> R {
+    /// Runs `with` under the lock of a slot's shard.
+    pub fn with_slot<R>(&self, slot: Slot, with: impl FnOnce(&mut Db, LocalSlot) -> R) -> R {
         let shard_map = self.shard_map();
         with(self.lock(shard_map.shard_of(slot)).db(MIGRATION_DB), shard_map.slot_in_shard(slot))
     }
 
     /// Number of entries of a slot, hidden or not.
     pub fn slot_len(&self, slot: Slot) -> usize {
-        self.with_slot(slot, |db, number| db.index.slot_len(number))
+        self.with_slot(slot, |db, local| db.index.slot_len(local))
     }
 
     /// Memory of a slot in bytes, estimated from the mean entry of its shard.
     pub fn slot_bytes(&self, slot: Slot) -> u64 {
-        self.with_slot(slot, |db, number| db.slot_bytes(number) as u64)
+        self.with_slot(slot, |db, local| db.slot_bytes(local) as u64)
     }
 
     /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its shard's lock.
     /// Returns whether the slot is empty.
     pub fn purge_slot(&self, slot: Slot, max: usize) -> bool {
-        self.with_slot(slot, |db, number| db.purge_slot(number, max.min(PURGED_PER_STEP)))
+        self.with_slot(slot, |db, local| db.purge_slot(local, max.min(PURGED_PER_STEP)))
     }
 
     /// Hides a slot in O(1): its entries are neither counted nor listed.
@@ -56,9 +57,9 @@ impl Keyspace {
 
     /// Hides a slot, and sets whether only its primary evicts its keys.
     pub fn follow_slot(&self, slot: Slot, is_followed: bool) {
-        self.with_slot(slot, |db, number| {
-            db.hide_slot(number);
-            db.set_followed(number, is_followed);
+        self.with_slot(slot, |db, local| {
+            db.hide_slot(local);
+            db.set_followed(local, is_followed);
         });
     }
 

@@ -13,6 +13,7 @@ use crate::store::db::ExpiryUpdate;
 use crate::store::entry::INLINE_KEY_MAX;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
+use crate::store::key::LocalSlot;
 use crate::store::keyspace::Keyspace;
 use crate::store::tests::each_seed;
 use crate::store::transfer::block::{Block, BlockReader};
@@ -44,7 +45,7 @@ impl Replica {
         let log = |shard: usize| {
             let shard_map = primary.shard_map();
             let slots = migrating_slots().into_iter().filter(|&slot| shard_map.shard_of(slot) == shard);
-            let slots: Vec<u32> = slots.map(|slot| shard_map.slot_in_shard(slot)).collect();
+            let slots: Vec<LocalSlot> = slots.map(|slot| shard_map.slot_in_shard(slot)).collect();
             (!slots.is_empty()).then(|| primary.lock(shard).log_slots(&slots))
         };
         let next_blocks = (0..primary.shards()).map(log).collect();
@@ -108,7 +109,7 @@ impl Replica {
 }
 
 /// The records of a block with their slots, read one at a time.
-fn changes(block: &Arc<Block>) -> Vec<(u32, Vec<u8>)> {
+fn changes(block: &Arc<Block>) -> Vec<(LocalSlot, Vec<u8>)> {
     let mut reader = BlockReader::new(Arc::clone(block));
     let mut changes = Vec::new();
     let mut put = |slot, record: &[u8]| {
@@ -257,7 +258,7 @@ impl World {
             copy.export.end(&self.primary);
         }
         for shard in 0..self.primary.shards() {
-            let slots: Vec<u32> = (0..self.primary.shard_map().slots_per_shard() as u32).collect();
+            let slots: Vec<LocalSlot> = self.primary.shard_map().local_slots().collect();
             self.primary.lock(shard).unlog_slots(&slots);
             assert_eq!(self.primary.lock(shard).log_position(), None);
         }
@@ -330,7 +331,7 @@ fn a_collection_is_never_shown_without_its_value() {
     let Replica { keyspace, mut import, .. } = Replica::new(&primary, Copying::begin(&primary, 1), START_MS);
     for slot in migrating_slots() {
         let shard = keyspace.shard_map().shard_of(slot);
-        keyspace.lock(shard).db(0).set_followed(number_of(&keyspace, slot), true);
+        keyspace.lock(shard).db(0).set_followed(local_slot(&keyspace, slot), true);
     }
     let name = format!("{}set", MIGRATING[0]);
     let is_over = AtomicBool::new(false);
@@ -384,7 +385,7 @@ fn a_new_expiration_of_a_long_key_is_replicated() {
     replica.compare(&primary, START_MS);
 }
 
-fn number_of(keyspace: &Keyspace, slot: Slot) -> u32 {
+fn local_slot(keyspace: &Keyspace, slot: Slot) -> LocalSlot {
     keyspace.shard_map().slot_in_shard(slot)
 }
 
@@ -392,7 +393,7 @@ fn number_of(keyspace: &Keyspace, slot: Slot) -> u32 {
 fn a_long_unit_is_sealed_in_steps() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let slot = migrating_slots()[0];
-    let first = primary.lock(0).log_slots(&[number_of(&primary, slot)]);
+    let first = primary.lock(0).log_slots(&[local_slot(&primary, slot)]);
     assert_eq!(primary.lock(0).log_position(), Some(first - 1), "nothing to wait for");
     let write = |number: u32| {
         let name = format!("{}{number}", MIGRATING[0]);
@@ -495,16 +496,16 @@ fn slow_encoding_and_decoding_are_detected_in_advance() {
 fn changes_of_other_slots_are_not_logged() {
     let primary = keyspace(0, Policy::NoEviction, 1);
     let slots = migrating_slots();
-    let first = primary.lock(0).log_slots(&[number_of(&primary, slots[0])]);
+    let first = primary.lock(0).log_slots(&[local_slot(&primary, slots[0])]);
     set(&primary, MIGRATING[1].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
     assert_eq!(primary.lock(0).seal(), None);
     set(&primary, MIGRATING[0].as_bytes(), b"value", ExpiryUpdate::Clear, START_MS);
-    let changed = [slots[0], slots[1]].map(|slot| primary.lock(0).last_change(number_of(&primary, slot)));
+    let changed = [slots[0], slots[1]].map(|slot| primary.lock(0).last_change(local_slot(&primary, slot)));
     assert_eq!(changed, [Some(first), None]);
     let block = primary.lock(0).seal().expect("a change");
     assert_eq!(
         changes(&block).into_iter().map(|(slot, _)| slot).collect::<Vec<_>>(),
-        [number_of(&primary, slots[0])]
+        [local_slot(&primary, slots[0])]
     );
     assert_eq!(primary.take_logged_shards(), 1);
 }
@@ -515,7 +516,7 @@ fn a_small_node_keeps_blocks_for_a_short_pause() {
     let slot = migrating_slots()[0];
     primary.set_limit_bytes(64 << 20);
     let shard = primary.shard_map().shard_of(slot);
-    let number = number_of(&primary, slot);
+    let number = local_slot(&primary, slot);
     let first = primary.lock(shard).log_slots(&[number]);
     for _ in 0..50 {
         set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 4_000], ExpiryUpdate::Clear, START_MS);
@@ -528,7 +529,7 @@ fn a_small_node_keeps_blocks_for_a_short_pause() {
 fn only_a_long_backlog_counts_towards_maxmemory() {
     let primary = keyspace(0, Policy::AllkeysLru, 1);
     let slot = migrating_slots()[0];
-    primary.lock(0).log_slots(&[number_of(&primary, slot)]);
+    primary.lock(0).log_slots(&[local_slot(&primary, slot)]);
     let overwrite = |times: usize| {
         for _ in 0..times {
             set(&primary, MIGRATING[0].as_bytes(), &[b'v'; 1_000], ExpiryUpdate::Clear, START_MS);
@@ -556,7 +557,7 @@ fn a_log_beyond_its_bounds_is_dropped() {
     const VALUE_BYTES: usize = 200;
     let primary = keyspace(0, Policy::NoEviction, 1);
     let slot = migrating_slots()[0];
-    let number = number_of(&primary, slot);
+    let number = local_slot(&primary, slot);
     set(&primary, MIGRATING[0].as_bytes(), &[b'v'; VALUE_BYTES], ExpiryUpdate::Clear, START_MS);
     let before = primary.used_bytes();
     let first = primary.lock(0).log_slots(&[number]);
