@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::Session;
+use crate::command::core::session::{Origin, Session};
 use crate::command::dispatch::execute::{CommandOutcome, close_session, execute};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
@@ -27,17 +27,13 @@ pub struct ImportClient {
 impl ImportClient {
     pub fn new(hub: Arc<Hub>) -> Self {
         let mut session = Session::new(Client::detached(hub.clock.wall_ms()), true);
-        // A long script stays on this thread.
-        session.is_import = true;
-        session.is_offloaded = true;
+        session.origin = Origin::Internal;
         Self { worker: WorkerLocal::for_import_thread(hub), session, reply: Reply::new(Proto::Resp2) }
     }
 
     /// Runs a command in a database that exists. Returns its reply in RESP2.
     pub fn run(&mut self, db: usize, args: Args<'_>) -> Vec<u8> {
         self.session.db = db;
-        // A primary sends no command that blocks. If one does all the same, it joins no queue.
-        self.session.is_rerun = true;
         loop {
             self.worker.refresh_now();
             match execute(&mut self.worker, &mut self.session, &mut self.reply, args) {

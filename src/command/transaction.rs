@@ -119,7 +119,9 @@ fn unwatch_all(hub: &Hub, session: &mut Session) {
             db.unwatch(&watched.key, &session.watch_flag);
         }
     }
-    session.remote_watched_slot = None;
+    if let Some(gateway) = session.gateway_mut() {
+        gateway.remote_watched_slot = None;
+    }
     session.watch_flag.store(false, Ordering::Relaxed);
     session.client.watched_keys.store(0, Ordering::Relaxed);
     session.client.watched_bytes.store(0, Ordering::Relaxed);

@@ -16,6 +16,7 @@ use tracing::error;
 use crate::base::limits::MIGRATION_PAUSE_RETRY_MS;
 use crate::cluster::routing::SlotLocation;
 use crate::command::core::context::WorkerLocal;
+use crate::command::core::session::RunMode;
 use crate::command::dispatch::blocking::{self, ParkedCommand};
 use crate::command::dispatch::execute::{self, CommandOutcome};
 use crate::hub::Hub;
@@ -67,7 +68,7 @@ fn return_request(hub: &Hub, waiter: &Waiter, parked: Box<ParkedCommand>, done: 
 
 fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     let Some(mut parked) = take_request(waiter) else { return };
-    parked.session.is_offloaded = true;
+    parked.session.run_mode = RunMode::Offloaded;
     worker.refresh_now();
     let mut is_done = true;
     // Another script may hold a shard that this one needs, or the slot may be about to migrate.
@@ -82,12 +83,12 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
     if !worker.state.ready_keys.is_empty() {
         blocking::serve_blocked_clients(worker);
     }
-    parked.session.is_offloaded = false;
+    parked.session.run_mode = RunMode::Direct;
     return_request(&worker.hub, waiter, parked, is_done);
 }
 
 /// Whether a gateway client's slot has migrated before the request ran. The gateway then forwards the request.
 fn slot_has_moved(hub: &Hub, parked: &ParkedCommand) -> bool {
     let location = parked.slot.map(|slot| hub.cluster.router.locate(slot, parked.session.network));
-    parked.session.via_gateway && matches!(location, Some(SlotLocation::Remote(..)))
+    parked.session.via_gateway() && matches!(location, Some(SlotLocation::Remote(..)))
 }

@@ -73,7 +73,7 @@ fn check_restricted(
         return Ok(());
     };
     let is_denied = |(command, args): &(&Command, OwnedArgs)| denial(user, command, args.as_args()).is_some();
-    let is_gateway = session.via_gateway && worker.is_cluster_member;
+    let is_gateway = session.via_gateway() && worker.is_cluster_member;
     // Another node may run the transaction, and would not check it again.
     if is_gateway
         && command.spec.multi == MultiRule::Exec
@@ -98,7 +98,7 @@ pub fn check_script_user(
     (command, args): (&Command, Args<'_>),
     context: DenialContext<'_>,
 ) -> Result<(), Error> {
-    let Some(name) = &session.login.script_user else { return Ok(()) };
+    let Some(name) = &session.link.script_user else { return Ok(()) };
     let Some(denied) = denial(&hub.security.users.get(name).unwrap_or_default(), command, args) else {
         return Ok(());
     };
@@ -155,7 +155,7 @@ pub(super) fn record_denial(
 /// Whether the session's scripts may run a command. A denial does not appear in ACL LOG.
 pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let named =
-        session.login.script_user.as_ref().map(|name| hub.security.users.get(name).unwrap_or_default());
+        session.link.script_user.as_ref().map(|name| hub.security.users.get(name).unwrap_or_default());
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
 }
 

@@ -535,9 +535,9 @@ fn names_script_user(args: Args<'_>) -> bool {
 fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let has = |capability: &str| args.from_index(2).iter().any(|word| word == capability.as_bytes());
     if names_script_user(args) {
-        cx.session.login.script_user = args.get(3).map(|name| String::from_utf8_lossy(name).into());
+        cx.session.link.script_user = args.get(3).map(|name| String::from_utf8_lossy(name).into());
     } else if has(GATEWAY_ORDER) {
-        let ordered = cx.session.link_refusals.get_or_insert_default();
+        let ordered = cx.session.link.refusals.get_or_insert_default();
         ordered.reset();
         ordered.is_shared = has(GATEWAY_SHARES);
     }

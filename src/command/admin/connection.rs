@@ -265,7 +265,7 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     // Load balancers in front of gateways must avoid a node that cannot serve, as they avoid a replica with outdated
     // data in Redis. The client port still answers, because clients of the cluster and liveness probes rely on it.
-    if cx.session.via_gateway && cx.worker.is_cluster_member && !cx.worker.has_lease {
+    if cx.session.via_gateway() && cx.worker.is_cluster_member && !cx.worker.has_lease {
         return Err(Error::ClusterDown);
     }
     if cx.session.client.has(flag::PUBSUB) && cx.reply.proto() == Proto::Resp2 {
@@ -316,7 +316,7 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let number = keyspace::parse_database_number(&args[1])?;
     if number != 0 && cx.hub.cluster.is_enabled() {
-        return Err(if cx.session.via_gateway { Error::GatewaySelect } else { Error::SelectInCluster });
+        return Err(if cx.session.via_gateway() { Error::GatewaySelect } else { Error::SelectInCluster });
     }
     let index = keyspace::existing_database(cx, number)?;
     select_database(cx, index);

@@ -108,7 +108,7 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let session = &mut *cx.session;
-    let copies = match session.link_refusals.as_mut().filter(|_| !cx.data.keeps_locks) {
+    let copies = match session.link.refusals.as_mut().filter(|_| !cx.data.keeps_locks) {
         // A gateway's client may have written over any link. The in-sync count caps the replicas wanted, so that
         // WAIT cannot block a pooled link forever.
         Some(link) => {

@@ -204,7 +204,7 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
         for prefix in prefixes {
             tracking.add_prefix(client, prefix);
         }
-        if cx.session.via_gateway {
+        if cx.session.via_gateway() {
             tracking.feeds.open_missing();
         }
     }

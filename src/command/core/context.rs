@@ -223,7 +223,7 @@ pub struct Cx<'a> {
 impl Cx<'_> {
     /// Returns whether this connection sees a cluster. Clients of the gateway see a single server.
     pub fn shows_cluster(&self) -> bool {
-        self.hub.cluster.is_enabled() && !self.session.via_gateway
+        self.hub.cluster.is_enabled() && !self.session.via_gateway()
     }
 }
 

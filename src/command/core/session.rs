@@ -177,8 +177,51 @@ pub struct Login {
     /// Unix time before which AUTH waits.
     pub next_attempt_ms: u64,
     pub proposal: Option<Box<UserProposal>>,
-    /// On a gateway's link, the user whose permissions also restrict the next scripts.
+}
+
+/// Where the requests of a session come from.
+// An explicit tag makes the test for a variant one comparison, which every request needs.
+#[derive(Debug)]
+#[repr(u8)]
+pub enum Origin {
+    /// A connection on a port that serves the keys of this node.
+    Client,
+    /// A connection on the gateway port, which serves the keys of all nodes.
+    Gateway(GatewaySession),
+    /// The server itself, which applies a snapshot or the commands of a primary on a thread of its own. No restriction
+    /// holds for it.
+    Internal,
+}
+
+/// What the gateway has forwarded to other nodes for its client.
+#[derive(Debug, Default)]
+pub struct GatewaySession {
+    /// Version of the slot table by which the gateway forwarded requests that have no reply yet; 0 without
+    /// any. Under a later version, local commands could overtake them.
+    pub pending_remote_view: u64,
+    /// Slot whose keys the gateway watches on another node.
+    pub remote_watched_slot: Option<Slot>,
+    pub forwarded_writes: Option<ForwardedWrites>,
+}
+
+/// What another node's gateway has announced for its link with CLIENT CAPA; empty for other connections. A link is no
+/// [`Origin`], because a connection of any origin may announce either part at any time.
+#[derive(Debug, Default)]
+pub struct LinkSession {
+    pub refusals: Option<Box<LinkRefusals>>,
+    /// The user whose permissions also restrict the next scripts.
     pub script_user: Option<Box<str>>,
+}
+
+/// Who runs the current request of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunMode {
+    /// The session's owner.
+    Direct,
+    /// Another client, whose write runs this client's blocking command again.
+    Rerun,
+    /// The thread for long scripts.
+    Offloaded,
 }
 
 /// State of one connection, owned by its task.
@@ -199,22 +242,12 @@ pub struct Session {
     pub watched: Vec<WatchedKey>,
     /// Unix ms since when the next command retries, because its slot is paused; 0 if it does not.
     pub retrying_since_ms: u64,
-    /// The client uses the gateway, which serves the keys of all nodes.
-    pub via_gateway: bool,
-    /// Version of the slot table by which the gateway forwarded requests that have no reply yet; 0 without
-    /// any. Under a later version, local commands could overtake them.
-    pub pending_remote_view: u64,
-    /// Present on links from another node's gateway.
-    pub link_refusals: Option<Box<LinkRefusals>>,
+    pub origin: Origin,
+    pub link: LinkSession,
     pub network: ClientNetwork,
-    /// Slot whose keys the gateway watches on another node.
-    pub remote_watched_slot: Option<Slot>,
-    /// Another client's write runs this client's blocking command again.
-    pub is_rerun: bool,
+    pub run_mode: RunMode,
     /// A script runs the current command.
     pub in_script: bool,
-    /// The thread for long scripts runs the request.
-    pub is_offloaded: bool,
     /// Position in the queues of a blocking command that must retry, and its deadline in Unix ms.
     pub queue_ticket: Option<(u64, Option<u64>)>,
     pub subscriptions: Subscriptions,
@@ -225,11 +258,8 @@ pub struct Session {
     pub caching: CachingState,
     /// Present after the first command on a replicated slot.
     pub replicated_writes: Option<Box<ReplicatedWrites>>,
-    pub forwarded_writes: Option<ForwardedWrites>,
     /// Present after SAVE or REPLCONF.
     pub snapshots: Option<Box<SnapshotSession>>,
-    /// The session applies a snapshot or the commands of a primary, so no restriction holds for it.
-    pub is_import: bool,
 }
 
 impl Session {
@@ -246,24 +276,49 @@ impl Session {
             transaction: None,
             watched: Vec::new(),
             retrying_since_ms: 0,
-            via_gateway: false,
-            pending_remote_view: 0,
-            link_refusals: None,
+            origin: Origin::Client,
+            link: LinkSession::default(),
             network: ClientNetwork::Internal,
-            remote_watched_slot: None,
-            is_rerun: false,
+            run_mode: RunMode::Direct,
             in_script: false,
-            is_offloaded: false,
             queue_ticket: None,
             subscriptions: Subscriptions::default(),
             pending_pushes: None,
             watch_flag: Arc::new(AtomicBool::new(false)),
             caching: CachingState::default(),
             replicated_writes: None,
-            forwarded_writes: None,
             snapshots: None,
-            is_import: false,
         }
+    }
+
+    /// Returns whether the client uses the gateway.
+    #[inline]
+    pub fn via_gateway(&self) -> bool {
+        matches!(self.origin, Origin::Gateway(_))
+    }
+
+    /// Returns whether the server itself sends the requests.
+    #[inline]
+    pub fn is_internal(&self) -> bool {
+        matches!(self.origin, Origin::Internal)
+    }
+
+    /// The state of a gateway's client. The placeholder that a connection has while its session is parked has none.
+    #[inline]
+    pub fn gateway_mut(&mut self) -> Option<&mut GatewaySession> {
+        if let Origin::Gateway(gateway) = &mut self.origin { Some(gateway) } else { None }
+    }
+
+    /// See [`GatewaySession::pending_remote_view`]; 0 for other origins.
+    #[inline]
+    pub fn pending_remote_view(&self) -> u64 {
+        if let Origin::Gateway(gateway) = &self.origin { gateway.pending_remote_view } else { 0 }
+    }
+
+    /// See [`GatewaySession::remote_watched_slot`]; `None` for other origins.
+    #[inline]
+    pub fn remote_watched_slot(&self) -> Option<Slot> {
+        if let Origin::Gateway(gateway) = &self.origin { gateway.remote_watched_slot } else { None }
     }
 
     /// Returns whether only commands for subscribers are allowed. RESP2 clients cannot tell other replies

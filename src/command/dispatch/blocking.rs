@@ -9,7 +9,7 @@ use crate::command::acl;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
+use crate::command::core::session::{RunMode, Session};
 use crate::command::dispatch::run::{AdmittedRequest, CommandOutcome, run};
 use crate::hub::Hub;
 use crate::hub::clients::blocked::{WaitKind, WaitState, Waiter};
@@ -75,9 +75,9 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
         _ => return true,
     };
     let Some(parked) = occupant.downcast_mut::<ParkedCommand>() else { return true };
-    parked.session.is_rerun = true;
+    parked.session.run_mode = RunMode::Rerun;
     let served = rerun(worker, parked) == CommandOutcome::Done;
-    parked.session.is_rerun = false;
+    parked.session.run_mode = RunMode::Direct;
     if !served {
         return false;
     }

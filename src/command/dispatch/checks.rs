@@ -34,7 +34,7 @@ pub fn check(
     if worker.state.is_restricted {
         restrictions::check(worker, session, command, args)?;
     }
-    let slot = if worker.state.is_cluster_member && session.via_gateway {
+    let slot = if worker.state.is_cluster_member && session.via_gateway() {
         gateway::admit(worker, session, command, args)?
     } else {
         route::admit(worker, session, command, args)?
@@ -92,7 +92,7 @@ fn evict(
 #[cold]
 fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command) -> Result<(), Error> {
     // Another node's gateway sends these commands when it connects.
-    let is_link = session.link_refusals.is_some() && command.spec.group == CommandGroup::Connection;
+    let is_link = session.link.refusals.is_some() && command.spec.group == CommandGroup::Connection;
     if command.spec.has(ALLOW_BUSY) || is_link {
         return Ok(());
     }

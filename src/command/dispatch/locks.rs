@@ -8,6 +8,7 @@ use crate::base::slot::Slot;
 use crate::command::core::context::{Cx, Data};
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
+use crate::command::core::session::RunMode;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
 use crate::command::dispatch::acks;
@@ -233,11 +234,15 @@ fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
     }
     cx.data.unlock();
     // Clients that waited before the script started keep waiting.
-    let has_waited = cx.session.is_rerun || cx.session.queue_ticket.is_some();
-    if !has_waited && let Some(busy) = cx.hub.scripting.running.busy_error(mask) {
+    let has_waited = cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some();
+    // The server waits, too, because BUSY would lose a command of its primary.
+    if !has_waited
+        && !cx.session.is_internal()
+        && let Some(busy) = cx.hub.scripting.running.busy_error(mask)
+    {
         return Err(busy);
     }
-    if let Some(refusals) = cx.session.link_refusals.as_mut().filter(|refusals| refusals.is_shared) {
+    if let Some(refusals) = cx.session.link.refusals.as_mut().filter(|refusals| refusals.is_shared) {
         // The gateway repeats the request over a link that may block.
         return Err(refusals.record_busy(cx.slot));
     }

@@ -37,7 +37,7 @@ pub fn check(
     let queued = queue.iter().map(|(command, args)| (command.spec, args.as_args()));
     let mut must_wait = false;
     for (spec, args) in queued.chain([(command.spec, args)]) {
-        if !session.is_import {
+        if !session.is_internal() {
             check_loaded(hub, db, spec, args)?;
             check_writable(hub, spec)?;
         }

@@ -56,7 +56,7 @@ pub fn admit(
             return Err(error.into());
         }
     };
-    if let (Some(refusals), Some(slot)) = (&session.link_refusals, slot)
+    if let (Some(refusals), Some(slot)) = (&session.link.refusals, slot)
         && let Some(error) = refusals.ordering_error(slot)
     {
         return Err(error.into());
@@ -112,7 +112,7 @@ pub fn reads_replica(hub: &Hub, session: &Session, command: &Command, slot: Slot
 /// On a link from another node's gateway, later requests to the slot are rejected until the gateway has read
 /// this error.
 fn record_refusal(session: &mut Session, slot: Option<Slot>) {
-    if let (Some(refusals), Some(slot)) = (&mut session.link_refusals, slot) {
+    if let (Some(refusals), Some(slot)) = (&mut session.link.refusals, slot) {
         refusals.record(slot);
     }
 }
@@ -130,7 +130,7 @@ pub fn not_served_here(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64
 fn not_served_reason(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64) -> AdmitError {
     let counters = &hub.cluster.counters;
     match hub.cluster.router.locate(slot, session.network) {
-        SlotLocation::Remote(..) if session.via_gateway => AdmitError::Remote(Some(slot)),
+        SlotLocation::Remote(..) if session.via_gateway() => AdmitError::Remote(Some(slot)),
         SlotLocation::Remote(host, port) => {
             increment(&counters.redirects);
             AdmitError::Rejected(Error::Custom(format!("MOVED {} {host}:{port}", slot.number())))

@@ -7,7 +7,7 @@ use crate::base::slot::Slot;
 use crate::command::admin::{latency, monitor, slowlog};
 use crate::command::core::context::{Cx, Data, WorkerLocal};
 use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
+use crate::command::core::session::{RunMode, Session};
 use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::command::core::spec::rules::MultiRule;
 use crate::command::dispatch::{audit, invalidation, locks, wait};
@@ -82,7 +82,8 @@ pub fn run(
     };
     let result = admitted.and_then(|()| call(&mut cx, command, args));
     // Another key has a wrong type, but none has data, so the client stays blocked.
-    let is_wrong_type = cx.session.is_rerun && result == Err(Error::WrongType);
+    let is_wrong_type = matches!(result, Err(Error::WrongType))
+        && (cx.session.run_mode == RunMode::Rerun || cx.session.is_internal());
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, args);
     locks::unlock(&mut cx);
     if cx.worker.released_shards != 0 {
@@ -95,9 +96,7 @@ pub fn run(
         return CommandOutcome::Offload;
     }
     if stays_blocked || cx.pending_wait.is_some() {
-        if !cx.session.is_rerun {
-            feed_monitors(&mut cx, command, args);
-        }
+        feed_monitors(&mut cx, command, args);
         cx.worker.pending_wait = cx.pending_wait.take();
         cx.session.client.last_command.store(command.id as u32, Ordering::Relaxed);
         if cx.hub.tracking.any() {
@@ -176,10 +175,16 @@ pub fn feed_monitors_always(cx: &mut Cx<'_>, args: Args<'_>) {
     }
 }
 
-/// Sends a command to MONITOR clients.
+/// Sends a command to MONITOR clients. A blocked command is not sent again, because they saw it when it arrived. They
+/// do not see the commands of an internal session.
 #[inline]
 fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
-    if cx.hub.clients.has_monitors() && !command.spec.has(SKIP_MONITOR) && !command.spec.has(ADMIN) {
+    if cx.hub.clients.has_monitors()
+        && !command.spec.has(SKIP_MONITOR)
+        && !command.spec.has(ADMIN)
+        && cx.session.run_mode != RunMode::Rerun
+        && !cx.session.is_internal()
+    {
         let limit = monitor_limit(cx.worker.config());
         monitor::feed(cx.hub, cx.session, cx.command.spec, args, limit, cx.worker.clock.wall_us());
     }
@@ -194,10 +199,7 @@ fn finish(
     started_ns: u64,
     result: Result<(), Error>,
 ) {
-    // MONITOR clients saw a blocked command when it arrived.
-    if !cx.session.is_rerun {
-        feed_monitors(cx, command, args);
-    }
+    feed_monitors(cx, command, args);
     let has_failed = result.is_err();
     audit::record(cx, command, args, has_failed);
     if let Err(error) = result {

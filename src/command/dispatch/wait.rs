@@ -14,6 +14,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::pending_wait::{PendingWait, TimeoutReply};
 use crate::command::core::registry::Command;
+use crate::command::core::session::RunMode;
 use crate::command::core::spec::rules::TimeoutArg;
 use crate::hub::clients::blocked::{WaitKind, Waiter};
 use crate::resp::args::{Args, OwnedArgs};
@@ -65,7 +66,7 @@ pub fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(), Error>
         wait.on_timeout.write(cx.reply);
         return Ok(());
     }
-    if cx.session.pending_remote_view != 0 {
+    if cx.session.pending_remote_view() != 0 {
         cx.must_retry = true;
         return Err(Error::SlotNotServed);
     }
@@ -74,7 +75,10 @@ pub fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(), Error>
         Some((ticket, deadline_ms)) => (Some(ticket), deadline_ms),
         None => (None, wait.timeout_ms.map(|timeout_ms| cx.now_ms.saturating_add(timeout_ms))),
     };
-    let waiter = if cx.session.is_rerun { None } else { Some(join_queues(cx, wait.keys, ticket)) };
+    // A client whose command runs again is still in its queues. A primary sends no command that blocks, and if one does
+    // all the same, nothing could resume it.
+    let skips_queues = cx.session.run_mode == RunMode::Rerun || cx.session.is_internal();
+    let waiter = if skips_queues { None } else { Some(join_queues(cx, wait.keys, ticket)) };
     cx.pending_wait = Some(PendingWait { waiter, deadline_ms, on_timeout: wait.on_timeout, args: wait.args });
     Ok(())
 }

@@ -188,7 +188,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if (spec.has(WRITE) || spec.has(MAY_REPLICATE)) && self.permissions.read_only {
             return Err(READ_ONLY);
         }
-        if self.cx.worker.is_restricted && !self.cx.session.is_import {
+        if self.cx.worker.is_restricted && !self.cx.session.is_internal() {
             restrictions::check_writable(self.cx.hub, spec)?;
         }
         let is_full = self.permissions.out_of_memory && !self.permissions.allow_oom && !self.has_written;

@@ -27,6 +27,7 @@ use std::time::Duration;
 use crate::base::slot::Slot;
 use crate::cluster::routing::SlotRouter;
 use crate::command::core::context::Cx;
+use crate::command::core::session::RunMode;
 use crate::command::dispatch::locks;
 use crate::hub::scripting::running::{RunningScript, ScriptKind};
 use crate::hub::shutdown_signal::ShutdownMode;
@@ -73,16 +74,17 @@ pub struct ScriptRun<'a> {
     released_at: Option<(u64, u64)>,
     /// Elapsed time at which other threads next get the clients that wait for this one.
     next_release_ns: u64,
-    /// A restart would run nothing but this script again: it is not part of a transaction.
+    /// The script may stop and start again on the thread for long scripts.
     is_restartable: bool,
 }
 
 impl<'a> ScriptRun<'a> {
     /// Starts a run under the locks of the declared keys. `name` is the function's name or the script's SHA1.
     pub fn new(cx: &Cx<'_>, kind: ScriptKind, name: &'a str, args: Args<'a>) -> Self {
-        // EXEC holds its locks before the script starts, and cannot restart.
-        let is_alone = !cx.data.keeps_locks && !cx.session.is_rerun;
-        let is_restartable = is_alone && cx.session.client.id != 0;
+        // EXEC holds its locks before the script starts, and cannot restart. Only a connection can hand its request to
+        // the thread for long scripts, and it does so once.
+        let is_restartable =
+            !cx.data.keeps_locks && cx.session.run_mode == RunMode::Direct && !cx.session.is_internal();
         // The previous command read the clock when it ended.
         Self {
             kind,
@@ -115,13 +117,9 @@ impl<'a> ScriptRun<'a> {
         if elapsed_ns < LOCK_HOLD_MAX_NS {
             return Ok(());
         }
-        if elapsed_ns >= WORKER_TIME_MAX_NS
-            && self.is_restartable
-            && !self.has_written
-            && !cx.session.is_offloaded
-        {
+        if elapsed_ns >= WORKER_TIME_MAX_NS && self.is_restartable && !self.has_written {
             // The client still waits for proxied replies to earlier requests, which must come first.
-            cx.must_retry = cx.session.pending_remote_view != 0;
+            cx.must_retry = cx.session.pending_remote_view() != 0;
             cx.must_offload = !cx.must_retry;
             return Err(ScriptStopReason::Restart);
         }

@@ -44,7 +44,7 @@ use crate::base::limits::{
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl::login;
 use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::{Closing, Session};
+use crate::command::core::session::{Closing, GatewaySession, Origin, Session};
 use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
 use crate::hub::clients::{flag, signal};
 use crate::hub::security::audit::AuditEvent;
@@ -134,8 +134,10 @@ impl Connection {
     pub fn new(guard: ClientGuard, stream: ClientStream, listener_kind: ListenerKind) -> Self {
         let mut session = Session::new(Arc::clone(&guard.client), false);
         login::connect(&guard.context.hub, &mut session);
-        session.via_gateway = listener_kind == ListenerKind::Gateway;
-        session.client.set(flag::GATEWAY, session.via_gateway);
+        if listener_kind == ListenerKind::Gateway {
+            session.origin = Origin::Gateway(GatewaySession::default());
+        }
+        session.client.set(flag::GATEWAY, session.via_gateway());
         session.client.set(flag::NO_EVICT, listener_kind == ListenerKind::Admin);
         session.network = if listener_kind == ListenerKind::External {
             ClientNetwork::External
@@ -519,7 +521,7 @@ impl Connection {
         if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
             return false;
         }
-        let link_mark = self.session.link_refusals.is_some().then(|| reply.mark());
+        let link_mark = self.session.link.refusals.is_some().then(|| reply.mark());
         match (execute(worker, &mut self.session, reply, args), &mut self.pipeline) {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {

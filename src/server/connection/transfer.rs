@@ -154,7 +154,9 @@ impl Connection {
         {
             let mut replies = self.unsent.take().unwrap_or_else(|| Box::new(Reply::new(self.protocol)));
             pipeline.abandon(&context.hub, &mut Rng::from_entropy(), &mut replies);
-            self.session.pending_remote_view = 0;
+            if let Some(gateway) = self.session.gateway_mut() {
+                gateway.pending_remote_view = 0;
+            }
             self.unsent = Some(replies).filter(|replies| !replies.is_empty());
         }
         let Self { stream, session, mut guard, blocked, .. } = self;

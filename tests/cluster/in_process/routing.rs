@@ -9,7 +9,7 @@ use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTable, TableChange};
 use larder::command::core::context::WorkerLocal;
-use larder::command::core::session::Session;
+use larder::command::core::session::{GatewaySession, Origin, Session};
 use larder::command::dispatch::execute::{CommandOutcome, execute};
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -173,7 +173,7 @@ fn data_commands_fail_without_a_lease() {
     node.assert_reply(&["PING"], "+PONG\r\n");
     node.assert_reply(&["PUBLISH", &mine, "m"], ":0\r\n");
     // A load balancer in front of the gateways chooses another node.
-    node.session.via_gateway = true;
+    node.session.origin = Origin::Gateway(GatewaySession::default());
     node.assert_reply(&["PING"], refused);
     node.hub.cluster.router.extend_lease(u64::MAX);
     node.assert_reply(&["PING"], "+PONG\r\n");

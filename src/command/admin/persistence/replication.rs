@@ -220,7 +220,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
     }
-    if cx.session.via_gateway {
+    if cx.session.via_gateway() {
         return Err(Error::err(
             "the gateway sends no snapshot: use `larder export`, or the client port of each node",
         ));

@@ -53,7 +53,7 @@ fn may_have_effects(command: &Command) -> bool {
 
 /// Returns the slot of the session's watched keys.
 fn watched_slot(session: &Session) -> Option<Slot> {
-    session.remote_watched_slot.or_else(|| session.watched.first().map(|watched| slot_of(&watched.key)))
+    session.remote_watched_slot().or_else(|| session.watched.first().map(|watched| slot_of(&watched.key)))
 }
 
 /// Decides for a gateway client whether a command runs here, retries or is forwarded.
@@ -87,7 +87,7 @@ pub(in crate::command) fn admit(
             return Err(AdmitError::Remote(None));
         }
         Ok(DataScope::Nothing | DataScope::Node)
-            if rule == MultiRule::Exec && session.remote_watched_slot.is_some() =>
+            if rule == MultiRule::Exec && session.remote_watched_slot().is_some() =>
         {
             return Err(AdmitError::Remote(None));
         }
@@ -105,7 +105,7 @@ pub(in crate::command) fn admit(
             increment(&worker.hub.cluster.counters.crossslot_errors);
             return Err(Error::GatewayCrossSlot.into());
         }
-        if session.remote_watched_slot.is_some() {
+        if session.remote_watched_slot().is_some() {
             return Err(AdmitError::Remote(Some(slot)));
         }
     }
@@ -134,7 +134,9 @@ fn admit_here(
 ) -> Result<Option<Slot>, AdmitError> {
     let cluster = &worker.hub.cluster;
     let (patience_ms, error) = if cluster.router.serves(slot) {
-        if session.pending_remote_view != 0 && session.pending_remote_view != cluster.router.view_version() {
+        if session.pending_remote_view() != 0
+            && session.pending_remote_view() != cluster.router.view_version()
+        {
             // Requests forwarded earlier may still be running on the slot's previous owner. They must finish
             // first.
             return Err(AdmitError::Retry);

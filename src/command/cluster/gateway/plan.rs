@@ -213,7 +213,7 @@ fn exec(session: &Session) -> GatewayPlan {
     let Some(transaction) = &session.transaction else {
         return GatewayPlan::Refused(Error::ExecWithoutMulti);
     };
-    let mut slot = session.remote_watched_slot;
+    let mut slot = session.remote_watched_slot();
     let mut writes = false;
     let mut has_script = false;
     let mut bytes = Vec::new();

@@ -66,14 +66,16 @@ impl Pipeline {
             // Keys that were watched on this node have migrated with their slot. The watch of others was lost when
             // the client moved to another thread.
             let is_first =
-                context.session.watched.is_empty() && context.session.remote_watched_slot.is_none();
+                context.session.watched.is_empty() && context.session.remote_watched_slot().is_none();
             let owner = owner.filter(|_| is_first);
             let upstream = owner.map(|owner| {
                 context.upstreams.dedicated_upstream(client_address(owner), reply.proto(), Purpose::Watch)
             });
             self.watch = Some(WatchUpstream { broken: upstream.is_none(), upstream });
         }
-        context.session.remote_watched_slot = Some(slot);
+        if let Some(gateway) = context.session.gateway_mut() {
+            gateway.remote_watched_slot = Some(slot);
+        }
         let upstream =
             self.watch.as_ref().filter(|watch| !watch.broken).and_then(|watch| watch.upstream.clone());
         let Some(upstream) = upstream else {
@@ -95,7 +97,7 @@ impl Pipeline {
     ) {
         let has_local_watch = !context.session.watched.is_empty();
         let watch = self.watch.take();
-        let has_lost_watch = watch.is_none() && context.session.remote_watched_slot.is_some();
+        let has_lost_watch = watch.is_none() && context.session.remote_watched_slot().is_some();
         transaction::discard(&context.worker.hub, context.session);
         let Some(watch) = watch else {
             if has_local_watch || has_lost_watch {

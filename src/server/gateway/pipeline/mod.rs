@@ -8,7 +8,7 @@
 //! Requests for one key take effect in the order sent, also while its slot migrates:
 //! - After a failure (MOVED, a lost upstream, a new slot table or another protocol version) no request starts
 //!   before all pending ones are done. Local requests wait, too, if the table has changed since
-//!   (`Session::pending_remote_view`).
+//!   (`GatewaySession::pending_remote_view`).
 //! - A refused request is sent again when all earlier ones of its slot are done. The other node also refuses
 //!   the later ones that it received (see `Upstream`), and they follow.
 //! - Requests to all nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing starts before they are
@@ -210,7 +210,7 @@ impl Pipeline {
     #[inline]
     pub fn record_local(&mut self, session: &Session) {
         self.local_requests += 1;
-        if session.remote_watched_slot.is_none() && self.watch.is_some() {
+        if session.remote_watched_slot().is_none() && self.watch.is_some() {
             self.close_watch();
         }
     }
@@ -408,7 +408,9 @@ impl Pipeline {
             self.view_version = self.view.as_ref().map_or(0, |(version, _)| *version);
             self.refusal_acks = refusal_acks(&context.worker.hub);
             self.proto = reply.proto();
-            context.session.pending_remote_view = self.view_version;
+            if let Some(gateway) = context.session.gateway_mut() {
+                gateway.pending_remote_view = self.view_version;
+            }
         }
         self.pending.push_back(request);
         self.mark = Some(reply.mark());
@@ -538,7 +540,9 @@ impl Pipeline {
             self.barrier = false;
             self.has_deferred = false;
             self.script_upstreams.clear();
-            context.session.pending_remote_view = 0;
+            if let Some(gateway) = context.session.gateway_mut() {
+                gateway.pending_remote_view = 0;
+            }
             self.end_block();
             self.close_retired();
             if self.timer.is_none() {

@@ -13,11 +13,12 @@ impl Pipeline {
     /// Records the slots of a write, so that WAIT can detect their failover.
     pub(super) fn record_write(&self, session: &mut Session, request: &PendingRequest) {
         let table_version = self.view.as_ref().map_or(0, |(_, view)| view.table.version);
-        session.forwarded_writes.take_if(|known| known.is_awaited);
+        let Some(gateway) = session.gateway_mut() else { return };
+        gateway.forwarded_writes.take_if(|known| known.is_awaited);
         for part in &request.parts {
             let slots = part.slot().map_or((0, SLOT_COUNT as u16 - 1), |slot| (slot.number(), slot.number()));
             let first = ForwardedWrites { table_version, slots, is_awaited: false };
-            let known = session.forwarded_writes.get_or_insert(first);
+            let known = gateway.forwarded_writes.get_or_insert(first);
             known.slots = (known.slots.0.min(slots.0), known.slots.1.max(slots.1));
         }
     }
@@ -36,6 +37,8 @@ impl Pipeline {
         let local = session.replicated_writes.as_mut();
         let is_lost_here =
             local.is_some_and(|writes| writes.copies(&hub.replication, &session.client).is_none());
-        session.forwarded_writes.take_if(has_new_owner).is_some() || is_lost_here
+        let lost_elsewhere =
+            session.gateway_mut().and_then(|gateway| gateway.forwarded_writes.take_if(has_new_owner));
+        lost_elsewhere.is_some() || is_lost_here
     }
 }
