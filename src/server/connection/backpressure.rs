@@ -86,17 +86,17 @@ impl Connection {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.discard_batch();
         }
-        self.held = None;
-        self.state = ConnectionState::Aborted;
+        self.movable.held = None;
+        self.movable.state = ConnectionState::Aborted;
     }
 
     /// Whether the connection keeps a buffer or a transaction while it waits, or did so the last time.
     #[inline]
     pub(super) fn has_report(&self) -> bool {
         self.must_report
-            || self.input.capacity() != 0
-            || self.unsent.is_some()
-            || self.session.transaction.is_some()
+            || self.movable.input.capacity() != 0
+            || self.movable.unsent.is_some()
+            || self.movable.session.transaction.is_some()
     }
 
     /// Reports the connection's memory for `maxmemory-clients`, and its handshake for `auth-timeout`. The former may
@@ -115,7 +115,7 @@ impl Connection {
     /// Whether the client lacks the password. A blocked one has it, and its session is parked.
     #[inline]
     fn is_unauthenticated(&self) -> bool {
-        !self.session.authenticated && self.blocked.is_none()
+        !self.movable.session.authenticated && self.movable.blocked.is_none()
     }
 
     /// Reads on while a request waits for its retry, to notice when the client leaves.
@@ -126,7 +126,7 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        if self.is_draining() || self.input_ended {
+        if self.is_draining() || self.movable.input_ended {
             NextStep::Close
         } else if self.is_unauthenticated() {
             NextStep::Wait
@@ -146,10 +146,11 @@ impl Connection {
         if self.is_unauthenticated() {
             return NextStep::Wait;
         }
-        if self.input_ended || self.input.len() - self.consumed < INPUT_BACKLOG_BYTES {
+        if self.movable.input_ended || self.movable.input.len() - self.movable.consumed < INPUT_BACKLOG_BYTES
+        {
             return self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES);
         }
-        if self.held.is_some() {
+        if self.movable.held.is_some() {
             // The client cannot read replies that wait for replicas.
             return NextStep::Wait;
         }

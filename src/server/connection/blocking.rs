@@ -44,7 +44,7 @@ impl Connection {
         let Some(waiter) = wait.waiter else { return };
         let placeholder = Session::new(Arc::clone(&self.guard.client), false);
         let parked = Box::new(ParkedCommand {
-            session: mem::replace(&mut self.session, placeholder),
+            session: mem::replace(&mut self.movable.session, placeholder),
             reply: Reply::new(reply.proto()),
             args: wait.args.unwrap_or(args),
             command: entry,
@@ -57,7 +57,7 @@ impl Connection {
         if retry.is_some() {
             blocking::leave_queues(&worker.hub, &waiter);
         }
-        self.blocked =
+        self.movable.blocked =
             Some(BlockedRequest { waiter, deadline_ms: wait.deadline_ms, timer, retry, is_offloaded: false });
     }
 
@@ -68,7 +68,7 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        let Some(blocked) = &mut self.blocked else { return NextStep::Continue };
+        let Some(blocked) = &mut self.movable.blocked else { return NextStep::Continue };
         if let Some(parked) = blocked.retry.take() {
             self.retry_request(cx, scratch, *parked);
             return NextStep::Continue;
@@ -89,7 +89,7 @@ impl Connection {
             }
             _ => {
                 // Reading also notices when the client disconnects.
-                let is_leaving = !blocked.is_offloaded && (self.is_draining() || self.input_ended);
+                let is_leaving = !blocked.is_offloaded && (self.is_draining() || self.movable.input_ended);
                 return if is_leaving {
                     NextStep::Close
                 } else {
@@ -127,15 +127,15 @@ impl Connection {
     fn unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, parked: Option<Box<ParkedCommand>>) {
         self.clear_blocked(scratch);
         let Some(parked) = parked else {
-            self.state = ConnectionState::Aborted;
+            self.movable.state = ConnectionState::Aborted;
             return;
         };
         let ParkedCommand { session, reply, .. } = *parked;
-        self.session = session;
+        self.movable.session = session;
         self.guard.client.commands.add(1);
-        match self.session.reply_mode {
+        match self.movable.session.reply_mode {
             ReplyMode::On => self.output(scratch).append(reply),
-            ReplyMode::Skip => self.session.reply_mode = ReplyMode::On,
+            ReplyMode::Skip => self.movable.session.reply_mode = ReplyMode::On,
             ReplyMode::Off | ReplyMode::SkipNext => {}
         }
         self.after_unblock(cx, scratch);
@@ -143,18 +143,18 @@ impl Connection {
 
     /// Runs the request again, with its original place in the queues.
     fn retry_request(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch, parked: ParkedCommand) {
-        let Some(blocked) = self.blocked.take() else { return };
+        let Some(blocked) = self.movable.blocked.take() else { return };
         scratch.worker.hub.clients.set_blocked(&self.guard.client, false);
         scratch.worker.refresh_now();
-        self.session = parked.session;
-        self.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
+        self.movable.session = parked.session;
+        self.movable.session.queue_ticket = Some((blocked.waiter.ticket, blocked.deadline_ms));
         let mut reply = Reply::new(parked.reply.proto());
-        match execute(&mut scratch.worker, &mut self.session, &mut reply, parked.args.as_args()) {
+        match execute(&mut scratch.worker, &mut self.movable.session, &mut reply, parked.args.as_args()) {
             CommandOutcome::Blocked => self.block(&mut scratch.worker, &reply, parked.args),
             CommandOutcome::Retry => {
                 let placeholder = Session::new(Arc::clone(&self.guard.client), false);
-                let session = mem::replace(&mut self.session, placeholder);
-                self.blocked = Some(BlockedRequest {
+                let session = mem::replace(&mut self.movable.session, placeholder);
+                self.movable.blocked = Some(BlockedRequest {
                     retry: Some(Box::new(ParkedCommand { session, ..parked })),
                     ..blocked
                 });
@@ -163,21 +163,21 @@ impl Connection {
                 scratch.worker.hub.cluster.wake_when_resumed(&self.guard.client);
             }
             CommandOutcome::Remote(_) => {
-                self.session.queue_ticket = None;
+                self.movable.session.queue_ticket = None;
                 let command =
                     RemoteBlockingCommand::after_migration(parked.command, parked.args, blocked.deadline_ms);
                 self.block_remotely(scratch, parked.slot, command);
             }
             CommandOutcome::Offload => {
-                self.session.queue_ticket = None;
+                self.movable.session.queue_ticket = None;
                 self.offload(&mut scratch.worker, &mut reply, parked.args);
-                if self.blocked.is_none() {
+                if self.movable.blocked.is_none() {
                     self.output(scratch).append(reply);
                     self.after_unblock(cx, scratch);
                 }
             }
             CommandOutcome::Done => {
-                self.session.queue_ticket = None;
+                self.movable.session.queue_ticket = None;
                 self.output(scratch).append(reply);
                 self.after_unblock(cx, scratch);
             }
@@ -185,28 +185,31 @@ impl Connection {
     }
 
     fn clear_blocked(&mut self, scratch: &mut Scratch) {
-        self.blocked = None;
+        self.movable.blocked = None;
         scratch.worker.hub.clients.set_blocked(&self.guard.client, false);
     }
 
     fn output<'a>(&'a mut self, scratch: &'a mut Scratch) -> &'a mut Reply {
-        reply_buffer(&mut self.unsent, &mut scratch.output, self.protocol)
+        reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol)
     }
 
     fn after_unblock(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         scratch.worker.refresh_now();
         scratch.worker.state.touched_data = true;
-        let reply = self.unsent.as_deref().unwrap_or(&scratch.output);
-        hold(&mut self.held, &mut self.session, None, reply);
-        let reply_bytes =
-            self.unsent.as_ref().map_or(scratch.output.pending_bytes(), |unsent| unsent.pending_bytes());
+        let reply = self.movable.unsent.as_deref().unwrap_or(&scratch.output);
+        hold(&mut self.movable.held, &mut self.movable.session, None, reply);
+        let reply_bytes = self
+            .movable
+            .unsent
+            .as_ref()
+            .map_or(scratch.output.pending_bytes(), |unsent| unsent.pending_bytes());
         let limits = &scratch.worker.state.config().client_output_buffer_limit;
         let hard_bytes = self.guard.client.output_limit(limits).hard_bytes;
         self.check_output(&mut scratch.worker, reply_bytes, hard_bytes);
-        match self.session.closing {
+        match self.movable.session.closing {
             None => {}
-            Some(Closing::AfterReply) => self.state = ConnectionState::Closing,
-            Some(Closing::Now) => self.state = ConnectionState::Aborted,
+            Some(Closing::AfterReply) => self.movable.state = ConnectionState::Closing,
+            Some(Closing::Now) => self.movable.state = ConnectionState::Aborted,
         }
         self.finish_batch(cx, scratch);
     }

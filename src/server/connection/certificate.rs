@@ -21,7 +21,7 @@ impl Connection {
         if worker.hub.config.load().tls_auth_clients_user == CertificateUser::CommonName
             && let Some(name) = self.stream.peer_certificate().and_then(tls::common_name)
         {
-            login::authenticate_certificate(&worker.hub, &mut self.session, &name);
+            login::authenticate_certificate(&worker.hub, &mut self.movable.session, &name);
         }
     }
 }

@@ -18,17 +18,23 @@ impl Connection {
     pub(super) fn collect_remote_replies(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         let Some(pipeline) = &mut self.pipeline else { return };
         let Scratch { worker, output, .. } = scratch;
-        let reply = reply_buffer(&mut self.unsent, output, self.protocol);
+        let reply = reply_buffer(&mut self.movable.unsent, output, self.movable.protocol);
         let start = reply.mark();
-        let mut context =
-            GatewayContext { upstreams: &self.guard.context.upstreams, worker, session: &mut self.session };
+        let mut context = GatewayContext {
+            upstreams: &self.guard.context.upstreams,
+            worker,
+            session: &mut self.movable.session,
+        };
         pipeline.collect_replies(cx, &mut context, reply);
-        hold(&mut self.held, &mut self.session, Some(start), reply);
+        hold(&mut self.movable.held, &mut self.movable.session, Some(start), reply);
         if pipeline.has_lease_expired() {
-            self.state = ConnectionState::Aborted;
+            self.movable.state = ConnectionState::Aborted;
             scratch.output = Reply::default();
         }
-        if self.unsent.is_none() && self.state != ConnectionState::Aborted && !scratch.output.is_empty() {
+        if self.movable.unsent.is_none()
+            && self.movable.state != ConnectionState::Aborted
+            && !scratch.output.is_empty()
+        {
             self.send(cx, scratch);
         }
         if self.guard.client.outbox_bytes() != 0 {
@@ -62,7 +68,7 @@ impl Connection {
         if !is_blocked && !pipeline.is_stalled() {
             return None;
         }
-        if is_blocked && (self.input_ended || self.is_draining()) {
+        if is_blocked && (self.movable.input_ended || self.is_draining()) {
             // The client needs no reply any more.
             return Some(NextStep::Close);
         }
@@ -80,9 +86,12 @@ impl Connection {
         let Some(pipeline) = &mut self.pipeline else { return };
         let Some(slot) = slot else { return };
         let Scratch { worker, output, .. } = scratch;
-        let reply = reply_buffer(&mut self.unsent, output, self.protocol);
-        let mut context =
-            GatewayContext { upstreams: &self.guard.context.upstreams, worker, session: &mut self.session };
+        let reply = reply_buffer(&mut self.movable.unsent, output, self.movable.protocol);
+        let mut context = GatewayContext {
+            upstreams: &self.guard.context.upstreams,
+            worker,
+            session: &mut self.movable.session,
+        };
         pipeline.block_remotely(&mut context, reply, slot, command);
         self.guard.client.commands.add(1);
     }

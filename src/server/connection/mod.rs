@@ -66,20 +66,35 @@ use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 /// One client with its socket, polled by a `ConnectionTask`.
 pub struct Connection {
     stream: ClientStream,
+    movable: MovableState,
+    /// Input in the worker's `ReadBatch`, to be executed in the next poll.
+    batched: Option<BatchedInput>,
+    backpressure: Backpressure,
+    /// The client may have a share of `maxmemory-clients`, or be in its TLS handshake.
+    must_report: bool,
+    /// The TLS handshake has yet to show whether the client's certificate names a user.
+    awaits_certificate: bool,
+    /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
+    pause: Option<Pin<Box<Sleep>>>,
+    waker: Option<Waker>,
+    /// Requests that the gateway has forwarded; `None` on other ports.
+    pipeline: Option<Box<Pipeline>>,
+    guard: ClientGuard,
+}
+
+/// The state of a connection that moves with it to another thread ([`transfer`]).
+struct MovableState {
     session: Session,
     scanner: Scanner,
     /// Input that was read but not executed. Requests have used up its first `consumed` bytes.
     input: Vec<u8>,
     consumed: usize,
-    /// Input in the worker's `ReadBatch`, to be executed in the next poll.
-    batched: Option<BatchedInput>,
     /// If not 0, the input is an incomplete request that lacks at least this many bytes.
     missing_bytes: usize,
     /// Replies that the socket has not accepted yet.
     unsent: Option<Box<Reply>>,
     /// Unsent replies that wait for replicas.
     held: Option<Box<HeldReplies>>,
-    backpressure: Backpressure,
     protocol: Proto,
     state: ConnectionState,
     /// The server has asked to close the connection as soon as no request is pending. The shutdown may have
@@ -87,18 +102,8 @@ pub struct Connection {
     draining: bool,
     /// The client has closed its sending side.
     input_ended: bool,
-    /// The client may have a share of `maxmemory-clients`, or be in its TLS handshake.
-    must_report: bool,
-    /// The TLS handshake has yet to show whether the client's certificate names a user.
-    awaits_certificate: bool,
-    /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
-    pause: Option<Pin<Box<Sleep>>>,
     /// Set during a blocking command or an offloaded script.
     blocked: Option<BlockedRequest>,
-    waker: Option<Waker>,
-    /// Requests that the gateway has forwarded; `None` on other ports.
-    pipeline: Option<Box<Pipeline>>,
-    guard: ClientGuard,
 }
 
 /// Whether the connection accepts requests.
@@ -144,29 +149,32 @@ impl Connection {
         } else {
             ClientNetwork::Internal
         };
-        Self::with_session(guard, stream, session)
-    }
-
-    fn with_session(guard: ClientGuard, stream: ClientStream, session: Session) -> Self {
-        Self {
-            awaits_certificate: stream.is_in_handshake(),
-            stream,
+        let movable = MovableState {
             session,
             scanner: Scanner::new(),
             input: Vec::new(),
             consumed: 0,
-            batched: None,
             missing_bytes: 0,
             unsent: None,
             held: None,
-            backpressure: Backpressure::Normal,
             protocol: Proto::Resp2,
             state: ConnectionState::Open,
             draining: false,
             input_ended: false,
+            blocked: None,
+        };
+        Self::with_state(guard, stream, movable)
+    }
+
+    fn with_state(guard: ClientGuard, stream: ClientStream, movable: MovableState) -> Self {
+        Self {
+            awaits_certificate: stream.is_in_handshake(),
+            stream,
+            movable,
+            batched: None,
+            backpressure: Backpressure::Normal,
             must_report: true,
             pause: None,
-            blocked: None,
             waker: None,
             pipeline: None,
             guard,
@@ -214,13 +222,13 @@ impl Connection {
         if self.pipeline.is_some() {
             self.collect_remote_replies(cx, scratch);
         }
-        if self.unsent.is_some() {
+        if self.movable.unsent.is_some() {
             self.send(cx, scratch);
         }
         if self.batched.is_some() {
             return self.execute_batched(cx, scratch, budget);
         }
-        match (self.state, &self.unsent) {
+        match (self.movable.state, &self.movable.unsent) {
             (ConnectionState::Aborted, _) => return NextStep::Close,
             (ConnectionState::Closing, Some(_)) => {
                 self.guard.client.set(flag::CLOSING, true);
@@ -238,20 +246,20 @@ impl Connection {
         if self.is_paused(cx) {
             return self.read_while_paused(cx, scratch, budget);
         }
-        if self.blocked.is_some() {
+        if self.movable.blocked.is_some() {
             return self.poll_blocked(cx, scratch, budget);
         }
         if let Some(next) = self.wait_for_remote(cx, scratch, budget) {
             return next;
         }
-        if self.consumed < self.input.len() && self.missing_bytes == 0 {
+        if self.movable.consumed < self.movable.input.len() && self.movable.missing_bytes == 0 {
             return self.execute_buffered(cx, scratch, budget);
         }
-        if self.input_ended {
-            self.state = ConnectionState::Closing;
+        if self.movable.input_ended {
+            self.movable.state = ConnectionState::Closing;
             return NextStep::Continue;
         }
-        if self.input.is_empty() {
+        if self.movable.input.is_empty() {
             return self.read(cx, scratch, budget);
         }
         self.read_more(cx, scratch, budget, usize::MAX)
@@ -272,13 +280,15 @@ impl Connection {
     /// Writes messages that other threads have queued. In RESP2 they look like replies, so they wait until all
     /// replies of other nodes have arrived.
     fn write_outbox(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
-        if self.state != ConnectionState::Open {
+        if self.movable.state != ConnectionState::Open {
             return self.guard.client.clear_outbox();
         }
-        if self.awaits_remote_replies() && (self.protocol == Proto::Resp2 || self.defer_invalidations()) {
+        if self.awaits_remote_replies()
+            && (self.movable.protocol == Proto::Resp2 || self.defer_invalidations())
+        {
             return;
         }
-        let out = reply_buffer(&mut self.unsent, &mut scratch.output, self.protocol);
+        let out = reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol);
         self.guard.client.drain_outbox(|frame| out.raw_shared(frame));
         self.send(cx, scratch);
     }
@@ -288,14 +298,14 @@ impl Connection {
             self.close_over_output_limit(worker);
         }
         if signals & signal::KILL != 0 {
-            self.state = ConnectionState::Aborted;
+            self.movable.state = ConnectionState::Aborted;
         }
         if signals & signal::IDLE != 0 && !self.awaits_remote_replies() {
             debug!("closing {}: it was idle for longer than `timeout`", self.guard.client.peer);
-            self.state = ConnectionState::Aborted;
+            self.movable.state = ConnectionState::Aborted;
         }
         if signals & signal::DRAIN != 0 {
-            self.draining = true;
+            self.movable.draining = true;
         }
         if signals & signal::RESUME != 0 {
             self.end_pause();
@@ -322,15 +332,15 @@ impl Connection {
     /// Decides whether to close or to wait when the socket has no input.
     fn on_no_input(&mut self) -> NextStep {
         // Unsent replies and offloaded scripts must finish before a shutdown closes the connection.
-        let is_offloaded = self.blocked.as_ref().is_some_and(|blocked| blocked.is_offloaded);
-        let has_work = self.unsent.is_some() || self.awaits_remote_replies() || is_offloaded;
+        let is_offloaded = self.movable.blocked.as_ref().is_some_and(|blocked| blocked.is_offloaded);
+        let has_work = self.movable.unsent.is_some() || self.awaits_remote_replies() || is_offloaded;
         if self.is_draining() && !has_work { self.close_gracefully() } else { NextStep::Wait }
     }
 
     /// Whether the server is shutting down. The shutdown may have been aborted after it signalled this
     /// connection.
     fn is_draining(&self) -> bool {
-        self.draining && self.guard.context.hub.shutdown_signal.requested().is_some()
+        self.movable.draining && self.guard.context.hub.shutdown_signal.requested().is_some()
     }
 
     /// Closes the connection after all replies were sent.
@@ -344,7 +354,7 @@ impl Connection {
     fn on_read_end(&mut self, end: io::Result<usize>) -> NextStep {
         match end {
             Ok(_) => {
-                self.input_ended = true;
+                self.movable.input_ended = true;
                 NextStep::Continue
             }
             Err(error) => {
@@ -368,13 +378,13 @@ impl Connection {
         if budget.requests == 0 {
             return NextStep::Yield;
         }
-        let input = mem::take(&mut self.input);
-        self.consumed +=
-            self.execute(&input[self.consumed..], &mut scratch.worker, &mut scratch.output, budget);
-        if self.consumed < input.len() {
-            self.input = input;
+        let input = mem::take(&mut self.movable.input);
+        self.movable.consumed +=
+            self.execute(&input[self.movable.consumed..], &mut scratch.worker, &mut scratch.output, budget);
+        if self.movable.consumed < input.len() {
+            self.movable.input = input;
         } else {
-            self.consumed = 0;
+            self.movable.consumed = 0;
         }
         self.finish_batch(cx, scratch);
         NextStep::Continue
@@ -397,11 +407,11 @@ impl Connection {
         let pause_bytes = self.high_watermark(config);
         let hard_bytes = self.guard.client.output_limit(&config.client_output_buffer_limit).hard_bytes;
         let limit_bytes = self.reply_limit_bytes(config);
-        self.missing_bytes = 0;
+        self.movable.missing_bytes = 0;
         self.use_certificate(worker);
-        let mut unsent = self.unsent.take();
+        let mut unsent = self.movable.unsent.take();
         let start = unsent.as_deref().map(Reply::mark);
-        let reply = reply_buffer(&mut unsent, output, self.protocol);
+        let reply = reply_buffer(&mut unsent, output, self.movable.protocol);
         reply.set_limit(limit_bytes);
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.begin_batch(&worker.hub, reply, pause_bytes);
@@ -412,8 +422,8 @@ impl Connection {
         worker.state.lookahead.clear();
         while at < input.len()
             && budget.requests > 0
-            && self.state == ConnectionState::Open
-            && self.blocked.is_none()
+            && self.movable.state == ConnectionState::Open
+            && self.movable.blocked.is_none()
             && !reply.is_truncated()
         {
             if at >= prefetched_until {
@@ -423,10 +433,11 @@ impl Connection {
                 }
                 let lookahead = &mut worker.state.lookahead;
                 let keyspace = &worker.hub.keyspace;
-                prefetched_until = at + lookahead.prefetch_batch(keyspace, self.session.db, &input[at..]);
+                prefetched_until =
+                    at + lookahead.prefetch_batch(keyspace, self.movable.session.db, &input[at..]);
             }
-            let limits = RequestLimits::new(bulk_max, self.session.authenticated);
-            match self.scanner.scan(&input[at..], &limits) {
+            let limits = RequestLimits::new(bulk_max, self.movable.session.authenticated);
+            match self.movable.scanner.scan(&input[at..], &limits) {
                 Scan::Request { consumed_bytes } => {
                     if !self.execute_one(&input[at..], consumed_bytes, worker, reply) {
                         break;
@@ -435,12 +446,12 @@ impl Connection {
                 }
                 Scan::Nothing { consumed_bytes } => at += consumed_bytes,
                 Scan::Incomplete { wanted_bytes } => {
-                    self.missing_bytes = wanted_bytes;
+                    self.movable.missing_bytes = wanted_bytes;
                     break;
                 }
                 Scan::Error(error) => {
                     reply.error(&error.into());
-                    self.state = ConnectionState::Closing;
+                    self.movable.state = ConnectionState::Closing;
                 }
             }
             budget.requests -= 1;
@@ -449,7 +460,7 @@ impl Connection {
             }
         }
         self.end_execution(worker, reply, start, hard_bytes);
-        self.unsent = unsent;
+        self.movable.unsent = unsent;
         worker.state.stats.busy_ns.add(worker.state.last_end_ns - started_ns);
         at
     }
@@ -462,8 +473,8 @@ impl Connection {
         start: Option<OutputMark>,
         hard_bytes: u64,
     ) {
-        self.scanner.release_excess();
-        self.protocol = reply.proto();
+        self.movable.scanner.release_excess();
+        self.movable.protocol = reply.proto();
         reply.set_limit(0);
         if reply.is_truncated() {
             return self.evict_for_reply(worker, reply);
@@ -471,7 +482,7 @@ impl Connection {
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.finish_batch(&worker.hub, reply);
         }
-        hold(&mut self.held, &mut self.session, start, reply);
+        hold(&mut self.movable.held, &mut self.movable.session, start, reply);
         self.check_output(worker, reply.pending_bytes(), hard_bytes);
     }
 
@@ -486,7 +497,7 @@ impl Connection {
                 "closing {}: the node's lease expired before the replies were sent",
                 self.guard.client.peer
             );
-            self.state = ConnectionState::Aborted;
+            self.movable.state = ConnectionState::Aborted;
         }
     }
 
@@ -499,19 +510,19 @@ impl Connection {
         worker: &mut WorkerLocal,
         reply: &mut Reply,
     ) -> bool {
-        let args = self.scanner.args(input);
+        let args = self.movable.scanner.args(input);
         if input[0] != b'*' && is_http(args) {
             info!(
                 "closing {}: it sent an HTTP request (possible cross-protocol attack)",
                 self.guard.client.peer
             );
-            self.state = ConnectionState::Aborted;
+            self.movable.state = ConnectionState::Aborted;
             return false;
         }
         // A client without the password gets its errors at once, so that it cannot fill the input buffer.
         if let Some((_, deadline_ms)) = worker.hub.clients.paused(worker.state.now_ms)
-            && self.session.authenticated
-            && paused_by(worker, &self.session, args).is_some()
+            && self.movable.session.authenticated
+            && paused_by(worker, &self.movable.session, args).is_some()
         {
             let wait_ms = deadline_ms.saturating_sub(worker.state.now_ms);
             self.pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
@@ -521,26 +532,27 @@ impl Connection {
         if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
             return false;
         }
-        let link_mark = self.session.link.refusals.is_some().then(|| reply.mark());
-        match (execute(worker, &mut self.session, reply, args), &mut self.pipeline) {
+        let link_mark = self.movable.session.link.refusals.is_some().then(|| reply.mark());
+        match (execute(worker, &mut self.movable.session, reply, args), &mut self.pipeline) {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {
                 let args = args.to_owned();
-                hold(&mut self.held, &mut self.session, None, reply);
+                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
                 self.block(worker, reply, args);
                 return true;
             }
             (CommandOutcome::Offload, _) => {
                 let args = args.to_owned();
-                hold(&mut self.held, &mut self.session, None, reply);
+                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
                 self.offload(worker, reply, args);
                 return true;
             }
-            (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.session),
+            (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
             (CommandOutcome::Remote(slot), Some(pipeline)) => {
                 let raw = (input[0] == b'*').then(|| &input[..length]);
                 let pool = &self.guard.context.upstreams;
-                let mut context = GatewayContext { upstreams: pool, worker, session: &mut self.session };
+                let mut context =
+                    GatewayContext { upstreams: pool, worker, session: &mut self.movable.session };
                 if !pipeline.submit(&mut context, reply, (args, raw), slot) {
                     return false;
                 }
@@ -563,10 +575,10 @@ impl Connection {
     #[inline]
     fn end_request(&mut self) {
         self.guard.client.commands.add(1);
-        match self.session.closing {
+        match self.movable.session.closing {
             None => {}
-            Some(Closing::AfterReply) => self.state = ConnectionState::Closing,
-            Some(Closing::Now) => self.state = ConnectionState::Aborted,
+            Some(Closing::AfterReply) => self.movable.state = ConnectionState::Closing,
+            Some(Closing::Now) => self.movable.state = ConnectionState::Aborted,
         }
     }
 
@@ -574,10 +586,10 @@ impl Connection {
     #[inline]
     fn finish_batch(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         self.publish_input_size();
-        if self.unsent.is_some() {
+        if self.movable.unsent.is_some() {
             return;
         }
-        if self.state == ConnectionState::Aborted {
+        if self.movable.state == ConnectionState::Aborted {
             scratch.output = Reply::default();
         } else if !scratch.output.is_empty() {
             self.send(cx, scratch);
@@ -589,10 +601,10 @@ impl Connection {
     fn send(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
         let Scratch { worker, output, .. } = scratch;
         let stats = &worker.state.stats;
-        let reply = self.unsent.as_deref_mut().unwrap_or(output);
-        let Ok(held_bytes) = held_bytes(&mut self.held, worker, &self.guard.client, reply) else {
+        let reply = self.movable.unsent.as_deref_mut().unwrap_or(output);
+        let Ok(held_bytes) = held_bytes(&mut self.movable.held, worker, &self.guard.client, reply) else {
             *output = Reply::default();
-            self.state = ConnectionState::Aborted;
+            self.movable.state = ConnectionState::Aborted;
             return;
         };
         let previous_bytes = reply.pending_bytes();
@@ -605,7 +617,7 @@ impl Connection {
         }
         match outcome {
             Poll::Ready(Ok(())) => {
-                if self.unsent.take().is_some() {
+                if self.movable.unsent.take().is_some() {
                     self.backpressure = Backpressure::Normal;
                     self.guard.client.output_bytes.store(0, Ordering::Relaxed);
                 }
@@ -613,7 +625,7 @@ impl Connection {
             Poll::Ready(Err(error)) => {
                 debug!("cannot write to {}: {error}", self.guard.client.peer);
                 *output = Reply::default();
-                self.state = ConnectionState::Aborted;
+                self.movable.state = ConnectionState::Aborted;
             }
             Poll::Pending => self.keep_unsent(scratch, remaining_bytes, remaining_bytes < previous_bytes),
         }
@@ -623,7 +635,7 @@ impl Connection {
     #[cold]
     fn keep_unsent(&mut self, scratch: &mut Scratch, remaining_bytes: usize, has_progress: bool) {
         let Scratch { worker, output, .. } = scratch;
-        self.unsent.get_or_insert_with(|| Box::new(mem::take(output)));
+        self.movable.unsent.get_or_insert_with(|| Box::new(mem::take(output)));
         let client = &self.guard.client;
         client.output_bytes.store(remaining_bytes, Ordering::Relaxed);
         if has_progress {
@@ -644,7 +656,7 @@ impl Connection {
         }
         // Removed from the client list now, because the task may end later.
         self.guard.client.kill();
-        self.state = ConnectionState::Aborted;
+        self.movable.state = ConnectionState::Aborted;
     }
 }
 

@@ -26,7 +26,7 @@ impl Connection {
         let mut own_reply = Reply::new(reply.proto());
         own_reply.set_limit(self.reply_limit_bytes(worker.state.config()));
         let parked = Box::new(ParkedCommand {
-            session: mem::replace(&mut self.session, placeholder),
+            session: mem::replace(&mut self.movable.session, placeholder),
             reply: own_reply,
             args,
             command: entry,
@@ -36,13 +36,13 @@ impl Connection {
         // No other thread knows the waiter yet, so it cannot have missed a wake-up.
         if waiter.park(parked).is_ok() && worker.hub.scripting.running.offload(Arc::clone(&waiter)) {
             worker.hub.clients.set_blocked(&self.guard.client, true);
-            self.blocked = Some(BlockedRequest::offloaded(waiter));
+            self.movable.blocked = Some(BlockedRequest::offloaded(waiter));
             return;
         }
         if let WaitState::Waiting(parked) = waiter.take_state()
             && let Ok(parked) = parked.downcast::<ParkedCommand>()
         {
-            self.session = parked.session;
+            self.movable.session = parked.session;
         }
         reply.error(&Error::TooManyScripts);
     }

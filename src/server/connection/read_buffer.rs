@@ -50,14 +50,14 @@ impl Connection {
     /// once.
     #[inline]
     fn add_to_batch(&mut self, input: &[u8], batch: &ReadBatch, worker: &mut WorkerLocal) -> bool {
-        if self.unsent.is_some() || self.pipeline.is_some() {
+        if self.movable.unsent.is_some() || self.pipeline.is_some() {
             return false;
         }
         self.batched = batch.add(input);
         if self.batched.is_none() {
             return false;
         }
-        worker.state.lookahead.prefetch_one(&worker.hub.keyspace, self.session.db, input);
+        worker.state.lookahead.prefetch_one(&worker.hub.keyspace, self.movable.session.db, input);
         true
     }
 
@@ -73,7 +73,7 @@ impl Connection {
         worker.state.lookahead.continue_prefetch(&worker.hub.keyspace);
         let input = batch.take(batched);
         // Messages from other threads may have filled or closed the socket in between.
-        let is_ready = self.state == ConnectionState::Open && self.unsent.is_none();
+        let is_ready = self.movable.state == ConnectionState::Open && self.movable.unsent.is_none();
         let used = if is_ready { self.execute(&input, worker, output, budget) } else { 0 };
         if used < input.len() {
             self.buffer_input(&input[used..]);
@@ -85,8 +85,10 @@ impl Connection {
 
     /// Keeps input that was not executed. The connection's buffer must be empty.
     pub(super) fn buffer_input(&mut self, rest: &[u8]) {
-        self.input.reserve_exact(rest.len() + self.missing_bytes.clamp(READ_GROWTH_BYTES, READ_BYTES));
-        self.input.extend_from_slice(rest);
+        self.movable
+            .input
+            .reserve_exact(rest.len() + self.movable.missing_bytes.clamp(READ_GROWTH_BYTES, READ_BYTES));
+        self.movable.input.extend_from_slice(rest);
     }
 
     /// Reads into the connection's own buffer, unless it holds `most` bytes or more.
@@ -97,7 +99,7 @@ impl Connection {
         budget: &mut TurnBudget,
         limit: usize,
     ) -> NextStep {
-        if self.input_ended || self.input.len() - self.consumed >= limit {
+        if self.movable.input_ended || self.movable.input.len() - self.movable.consumed >= limit {
             return NextStep::Wait;
         }
         if budget.reads == 0 {
@@ -105,11 +107,11 @@ impl Connection {
         }
         budget.reads -= 1;
         self.reserve_input();
-        match self.stream.poll_read_append(cx, &mut self.input) {
+        match self.stream.poll_read_append(cx, &mut self.movable.input) {
             Poll::Pending => self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => {
                 count_read(&scratch.worker, &self.guard.client, length);
-                self.missing_bytes = self.missing_bytes.saturating_sub(length);
+                self.movable.missing_bytes = self.movable.missing_bytes.saturating_sub(length);
                 self.publish_input_size();
                 self.check_query_limit(cx, scratch)
             }
@@ -120,20 +122,22 @@ impl Connection {
     /// Closes the connection if its input exceeds `client-query-buffer-limit`, with an error if no earlier reply
     /// is missing.
     fn check_query_limit(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) -> NextStep {
-        if !exceeds(self.input.len() - self.consumed, scratch.worker.state.config().client_query_buffer_limit)
-        {
+        if !exceeds(
+            self.movable.input.len() - self.movable.consumed,
+            scratch.worker.state.config().client_query_buffer_limit,
+        ) {
             return NextStep::Continue;
         }
         info!("closing {}: its requests exceed client-query-buffer-limit", self.guard.client.peer);
         scratch.worker.state.stats.query_limit_closed.add(1);
-        if self.blocked.is_some() || self.awaits_remote_replies() {
+        if self.movable.blocked.is_some() || self.awaits_remote_replies() {
             return NextStep::Close;
         }
-        self.input = Vec::new();
-        self.consumed = 0;
-        let reply = reply_buffer(&mut self.unsent, &mut scratch.output, self.protocol);
+        self.movable.input = Vec::new();
+        self.movable.consumed = 0;
+        let reply = reply_buffer(&mut self.movable.unsent, &mut scratch.output, self.movable.protocol);
         reply.error(&ProtocolError::TooMuchInput.into());
-        self.state = ConnectionState::Closing;
+        self.movable.state = ConnectionState::Closing;
         self.finish_batch(cx, scratch);
         NextStep::Continue
     }
@@ -141,30 +145,32 @@ impl Connection {
     /// Makes room for the next read. It drops used input once that is the larger part, so each byte is moved
     /// once on average. The buffer grows by the missing bytes, but to about twice the received ones at most.
     fn reserve_input(&mut self) {
-        if self.consumed > self.input.len() / 2 {
-            self.input.drain(..self.consumed);
-            self.consumed = 0;
-            if self.input.capacity() / 8 > self.input.len() + READ_BYTES {
-                self.input.shrink_to(self.input.len() + READ_BYTES);
+        if self.movable.consumed > self.movable.input.len() / 2 {
+            self.movable.input.drain(..self.movable.consumed);
+            self.movable.consumed = 0;
+            if self.movable.input.capacity() / 8 > self.movable.input.len() + READ_BYTES {
+                self.movable.input.shrink_to(self.movable.input.len() + READ_BYTES);
             }
         }
-        let length = self.input.len();
-        let spare = self.input.capacity() - length;
-        if spare < READ_MIN_BYTES && spare < self.missing_bytes.max(1) {
-            let step = if self.missing_bytes > READ_GROWTH_BYTES {
-                self.missing_bytes.min(length.max(READ_BYTES))
+        let length = self.movable.input.len();
+        let spare = self.movable.input.capacity() - length;
+        if spare < READ_MIN_BYTES && spare < self.movable.missing_bytes.max(1) {
+            let step = if self.movable.missing_bytes > READ_GROWTH_BYTES {
+                self.movable.missing_bytes.min(length.max(READ_BYTES))
             } else {
                 READ_GROWTH_BYTES.max(length / 2)
             };
-            self.input.reserve_exact(step);
+            self.movable.input.reserve_exact(step);
         }
     }
 
     /// Updates the buffer sizes in CLIENT LIST.
     pub(super) fn publish_input_size(&self) {
         let client = &self.guard.client;
-        client.query_bytes.store(self.input.len() - self.consumed, Ordering::Relaxed);
-        client.query_free_bytes.store(self.input.capacity() - self.input.len(), Ordering::Relaxed);
+        client.query_bytes.store(self.movable.input.len() - self.movable.consumed, Ordering::Relaxed);
+        client
+            .query_free_bytes
+            .store(self.movable.input.capacity() - self.movable.input.len(), Ordering::Relaxed);
     }
 }
 

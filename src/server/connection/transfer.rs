@@ -17,15 +17,11 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::blocking::wait_timer;
-use super::{Connection, ConnectionState};
+use super::{Connection, MovableState};
 use crate::base::rng::Rng;
-use crate::command::core::session::Session;
 use crate::command::dispatch::execute::close_session;
 use crate::hub::clients::Client;
-use crate::resp::reply::{Proto, Reply};
-use crate::resp::request::Scanner;
-use crate::server::connection::blocked_request::BlockedRequest;
-use crate::server::connection::held::HeldReplies;
+use crate::resp::reply::Reply;
 use crate::server::connection::scratch::{ClientGuard, WorkerContext};
 use crate::server::net::listener::{Handoff, HandoffOrigin};
 use crate::server::net::stream::ClientStream;
@@ -80,11 +76,11 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let Some(connection) = self.connection.get_mut().take() else { return };
-        let Connection { stream, session, blocked, batched, pipeline, guard, .. } = connection;
+        let Connection { stream, movable, batched, pipeline, guard, .. } = connection;
         if batched.is_some() {
             self.context.batch.release();
         }
-        end_session(&guard, session, blocked);
+        end_session(&guard, movable);
         drop((stream, pipeline));
         drop(guard);
         self.context.thread.on_connection_closed();
@@ -117,28 +113,17 @@ impl Future for ConnectionTask {
     }
 }
 
-/// The parts of a connection that can move to another thread.
+/// A connection on its way to another thread.
 pub struct MovedConnection {
-    session: Session,
-    scanner: Scanner,
-    input: Vec<u8>,
-    consumed: usize,
-    missing_bytes: usize,
-    unsent: Option<Box<Reply>>,
-    held: Option<Box<HeldReplies>>,
-    protocol: Proto,
-    state: ConnectionState,
-    draining: bool,
-    input_ended: bool,
+    /// A blocked request lacks its timer, which belongs to the old thread.
+    movable: MovableState,
     is_paused: bool,
-    /// Without its timer.
-    blocked: Option<BlockedRequest>,
 }
 
 impl MovedConnection {
     /// Closes the connection, because its new thread cannot use the socket.
     pub fn close(self, guard: &ClientGuard) {
-        end_session(guard, self.session, self.blocked);
+        end_session(guard, self.movable);
     }
 }
 
@@ -152,39 +137,29 @@ impl Connection {
         if let Some(mut pipeline) = self.pipeline.take()
             && pipeline.has_pending()
         {
-            let mut replies = self.unsent.take().unwrap_or_else(|| Box::new(Reply::new(self.protocol)));
+            let mut replies =
+                self.movable.unsent.take().unwrap_or_else(|| Box::new(Reply::new(self.movable.protocol)));
             pipeline.abandon(&context.hub, &mut Rng::from_entropy(), &mut replies);
-            if let Some(gateway) = self.session.gateway_mut() {
+            if let Some(gateway) = self.movable.session.gateway_mut() {
                 gateway.pending_remote_view = 0;
             }
-            self.unsent = Some(replies).filter(|replies| !replies.is_empty());
+            self.movable.unsent = Some(replies).filter(|replies| !replies.is_empty());
         }
-        let Self { stream, session, mut guard, blocked, .. } = self;
+        let Self { stream, mut movable, mut guard, .. } = self;
         let socket = match stream.into_accepted() {
             Ok(socket) => socket,
             Err(error) => {
                 warn!("closing {}: cannot move its socket to another thread: {error}", guard.client.peer);
-                end_session(&guard, session, blocked);
+                end_session(&guard, movable);
                 context.thread.on_connection_closed();
                 return None;
             }
         };
         guard.has_moved = true;
-        let moved = MovedConnection {
-            session,
-            scanner: self.scanner,
-            input: self.input,
-            consumed: self.consumed,
-            missing_bytes: self.missing_bytes,
-            unsent: self.unsent,
-            held: self.held,
-            protocol: self.protocol,
-            state: self.state,
-            draining: self.draining,
-            input_ended: self.input_ended,
-            is_paused: self.pause.is_some(),
-            blocked: blocked.map(|blocked| BlockedRequest { timer: None, ..blocked }),
-        };
+        if let Some(blocked) = &mut movable.blocked {
+            blocked.timer = None;
+        }
+        let moved = MovedConnection { movable, is_paused: self.pause.is_some() };
         let client = Arc::clone(&guard.client);
         Some(Handoff { socket, client, origin: HandoffOrigin::Moved(Box::new(moved)) })
     }
@@ -192,29 +167,19 @@ impl Connection {
     /// Continues a connection on this thread.
     pub fn resume(guard: ClientGuard, stream: ClientStream, moved: MovedConnection) -> Self {
         let now_ms = guard.context.hub.clock.wall_ms();
-        let mut connection = Self::with_session(guard, stream, moved.session);
-        connection.scanner = moved.scanner;
-        connection.input = moved.input;
-        connection.consumed = moved.consumed;
-        connection.missing_bytes = moved.missing_bytes;
-        connection.unsent = moved.unsent;
-        connection.held = moved.held;
-        connection.protocol = moved.protocol;
-        connection.state = moved.state;
-        connection.draining = moved.draining;
-        connection.input_ended = moved.input_ended;
+        let mut connection = Self::with_state(guard, stream, moved.movable);
         // A pause that still lasts starts again before the next request.
         connection.pause = moved.is_paused.then(|| Box::pin(sleep(Duration::ZERO)));
-        connection.blocked = moved.blocked.map(|blocked| {
-            let timer = wait_timer(blocked.deadline_ms, now_ms);
-            BlockedRequest { timer, ..blocked }
-        });
+        if let Some(blocked) = &mut connection.movable.blocked {
+            blocked.timer = wait_timer(blocked.deadline_ms, now_ms);
+        }
         connection
     }
 }
 
 /// Releases all that refers to the session of a closed connection.
-fn end_session(guard: &ClientGuard, session: Session, blocked: Option<BlockedRequest>) {
+fn end_session(guard: &ClientGuard, movable: MovableState) {
+    let MovableState { session, blocked, .. } = movable;
     let hub = &guard.context.hub;
     // In a wait the session is parked, and the connection has a placeholder.
     let mut session = blocked.and_then(|blocked| blocked.abandon(hub)).unwrap_or(session);
