@@ -87,9 +87,7 @@ impl Db {
         match entry::kind(cell) {
             EntryKind::Inline => ValueType::String,
             EntryKind::Packed => entry::packed(cell).0.value_type(),
-            EntryKind::Object => {
-                self.object_of(cell).map_or(ValueType::String, |object| object.value.value_type())
-            }
+            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.value_type(),
         }
     }
 
@@ -108,10 +106,7 @@ impl Db {
                 let (encoding, bytes) = entry::packed(cell);
                 ValueRef::from_packed(encoding, bytes)
             }
-            EntryKind::Object => self
-                .objects
-                .get(entry::object_number(cell))
-                .map_or(ValueRef::Str(&[]), |object| object.value.as_ref()),
+            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.as_ref(),
         }
     }
 
@@ -124,10 +119,7 @@ impl Db {
                 let (encoding, bytes) = entry::packed(cell);
                 Value::from_packed(encoding, bytes.to_vec())
             }
-            EntryKind::Object => self
-                .objects
-                .get(entry::object_number(cell))
-                .map_or(Value::Str(bytes::Bytes::new()), |object| object.value.clone()),
+            EntryKind::Object => self.objects.existing(entry::object_number(cell)).value.clone(),
         }
     }
 
@@ -242,7 +234,7 @@ impl Db {
             let edited = edit(value);
             Some((edited, value.is_empty()))
         });
-        let (edited, before, after) = edited.ok_or(EditError::WrongType)?;
+        let (edited, before, after) = edited.expect("the object of an entry exists");
         let (edited, is_empty) = edited.ok_or(EditError::WrongType)?;
         if has_fields {
             self.reindex_fields(self.handle(found), fields_ms, self.handle(found));
@@ -299,7 +291,7 @@ impl Db {
         let Some(encoding) = encoding.filter(|_| fits) else {
             return self.set_object(key, found, value.without_slack(), expires_at_ms, false, now_ms);
         };
-        let mut payload = value.into_packed().unwrap_or_default();
+        let mut payload = value.into_packed().expect("the value has a packed encoding");
         payload.push(encoding as u8);
         let content = EntryContent {
             kind: EntryKind::Packed,

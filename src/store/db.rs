@@ -229,7 +229,7 @@ impl Db {
         if entry::kind(cell) != EntryKind::Object {
             return None;
         }
-        match &self.objects.get(entry::object_number(cell))?.value {
+        match &self.objects.existing(entry::object_number(cell)).value {
             Value::Str(bytes) => Some(bytes),
             _ => None,
         }
@@ -237,9 +237,7 @@ impl Db {
 
     /// The entry's object; `None` if the value is stored in the entry.
     pub(super) fn object_of(&self, cell: &[u8]) -> Option<&Object> {
-        (entry::kind(cell) == EntryKind::Object)
-            .then(|| self.objects.get(entry::object_number(cell)))
-            .flatten()
+        (entry::kind(cell) == EntryKind::Object).then(|| self.objects.existing(entry::object_number(cell)))
     }
 
     /// Whether the string was edited in place, so that OBJECT ENCODING reports `raw`.
@@ -379,12 +377,7 @@ impl Db {
 
     #[inline]
     pub(super) fn key_of(&self, handle: Handle) -> &[u8] {
-        let cell = self.arena.cell(handle);
-        let key = entry::key(cell);
-        if !key.is_empty() || entry::kind(cell) != EntryKind::Object {
-            return key;
-        }
-        self.objects.get(entry::object_number(cell)).and_then(|object| object.key.as_deref()).unwrap_or(&[])
+        key_in(&self.arena, &self.objects, handle)
     }
 
     pub(super) fn key_hash(&self, handle: Handle) -> KeyHash {
@@ -645,11 +638,13 @@ pub(super) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) ->
     }
 }
 
+#[inline]
 fn key_in<'a>(arena: &'a Arena, objects: &'a ObjectTable, handle: Handle) -> &'a [u8] {
     let cell = arena.cell(handle);
     let key = entry::key(cell);
     if !key.is_empty() || entry::kind(cell) != EntryKind::Object {
         return key;
     }
-    objects.get(entry::object_number(cell)).and_then(|object| object.key.as_deref()).unwrap_or(&[])
+    // An object has the key only if that is too long for the entry. Otherwise the key is really empty.
+    objects.existing(entry::object_number(cell)).key.as_deref().unwrap_or(&[])
 }

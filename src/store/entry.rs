@@ -216,11 +216,8 @@ pub fn object_number(cell: &[u8]) -> u32 {
 /// Encoding and bytes of an [`EntryKind::Packed`] entry. The encoding's number is the last byte.
 #[inline]
 pub fn packed(cell: &[u8]) -> (PackedEncoding, &[u8]) {
-    match payload(cell).split_last() {
-        Some((&encoding, bytes)) => (PackedEncoding::from_number(encoding), bytes),
-        // Unreachable: a packed payload is never empty.
-        None => (PackedEncoding::List, &[]),
-    }
+    let (&encoding, bytes) = payload(cell).split_last().expect("a packed payload is not empty");
+    (PackedEncoding::from_number(encoding), bytes)
 }
 
 /// The entry's expiration in Unix ms. `origin_ms` must be the value passed to [`write()`].

@@ -148,7 +148,7 @@ impl Db {
         self.has_changed = true;
         let number = entry::object_number(self.arena.cell(self.handle(found)));
         let before = self.footprint(self.handle(found));
-        let Some(object) = self.objects.remove(number) else { return Err(ArenaFull) };
+        let object = self.objects.remove(number).expect("the object of an entry exists");
         let Value::Str(bytes) = object.value else {
             self.objects.insert(object);
             return Err(ArenaFull);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::db::{Db, ExpiryUpdate, NewString};
+use super::db::{Db, ExpiryUpdate, Found, NewString};
 use super::entry;
 use super::index::ScanPosition;
 use super::key::{LocalSlot, ShardMap};
@@ -445,6 +445,44 @@ fn a_scan_returns_every_key_that_exists_throughout() {
         let missed = always.difference(&seen).count();
         assert_eq!(missed, 0, "of {} keys that existed throughout", always.len());
     });
+}
+
+/// A database with a string that is too long for a cell, and its entry.
+fn db_with_object(name: &[u8]) -> (Db, Found) {
+    let shard_map = ShardMap::seeded(0, 1);
+    let key = shard_map.key(name);
+    let mut db = Db::new(shard_map, Policy::AllkeysLru, START_MS);
+    let new = NewString { bytes: &vec![7; 100_000], raw: false };
+    db.set_string(&key, None, new, ExpiryUpdate::Clear, START_MS).expect("room");
+    let found = db.find(&key, START_MS).expect("it was set");
+    (db, found)
+}
+
+fn lose_object(db: &mut Db, found: Found) {
+    let number = entry::object_number(db.arena.cell(found.handle));
+    assert!(db.objects.remove(number).is_some());
+}
+
+#[test]
+#[should_panic(expected = "the object of an entry exists")]
+fn a_missing_object_does_not_read_as_an_empty_string() {
+    let (mut db, found) = db_with_object(b"k");
+    lose_object(&mut db, found);
+    db.value(found);
+}
+
+#[test]
+#[should_panic(expected = "the object of an entry exists")]
+fn a_long_key_without_its_object_does_not_read_as_empty() {
+    let (mut db, found) = db_with_object(&[b'k'; entry::INLINE_KEY_MAX + 1]);
+    lose_object(&mut db, found);
+    db.key_of(found.handle);
+}
+
+#[test]
+fn the_empty_key_may_have_an_object() {
+    let (db, found) = db_with_object(b"");
+    assert_eq!(db.key_of(found.handle), b"");
 }
 
 #[test]

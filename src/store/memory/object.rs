@@ -105,7 +105,16 @@ impl ObjectTable {
         Some((result, before, after))
     }
 
-    /// The object with this number.
+    /// The object that an entry refers to.
+    ///
+    /// # Panics
+    /// The object is missing. A substitute would reach clients, replicas and snapshots as data.
+    #[inline]
+    pub fn existing(&self, number: u32) -> &Object {
+        self.get(number).expect("the object of an entry exists")
+    }
+
+    /// The object with this number, if there is one.
     #[inline]
     pub fn get(&self, number: u32) -> Option<&Object> {
         let page = self.pages.get(number as usize / PAGE_OBJECTS)?;

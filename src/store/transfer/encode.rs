@@ -96,7 +96,7 @@ impl Db {
             Record::Entry { meta, key, value }.encode_into(out.records_mut());
             return value.len();
         }
-        let Some(Object { value, .. }) = self.object_of(self.arena.cell(handle)) else { return 0 };
+        let Object { value, .. } = self.objects.existing(entry::object_number(self.arena.cell(handle)));
         let (body, value) = match (value, value.packed()) {
             (Value::Str(value), _) => (BodyKind::String, value.clone()),
             (_, Some((encoding, bytes))) => (BodyKind::Packed(encoding), bytes.to_vec().into()),

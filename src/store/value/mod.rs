@@ -99,10 +99,13 @@ pub enum PackedEncoding {
 }
 
 impl PackedEncoding {
-    /// The encoding with this number. An invalid number maps to [`SortedSet`](Self::SortedSet).
+    /// The encoding with this number.
+    ///
+    /// # Panics
+    /// No encoding has the number. Use [`Self::try_from_number`] for input.
     #[inline]
     pub fn from_number(number: u8) -> Self {
-        Self::try_from_number(number).unwrap_or(Self::SortedSet)
+        Self::try_from_number(number).expect("the number of an encoding")
     }
 
     /// The encoding with this number, or `None` if there is none.

@@ -83,7 +83,7 @@ impl FieldRecord {
     fn name(&self) -> &[u8] {
         let (len, has_ttl, start) = self.head();
         let start = start + if has_ttl { EXPIRY_WIDTH } else { 0 };
-        self.0.get(start..start + len).unwrap_or_default()
+        &self.0[start..start + len]
     }
 
     #[inline]
@@ -95,10 +95,8 @@ impl FieldRecord {
     #[inline]
     fn field(&self) -> Field<'_> {
         let (len, has_ttl, start) = self.head();
-        let rest = self.0.get(start..).unwrap_or_default();
-        let (expiry, rest) =
-            rest.split_at_checked(if has_ttl { EXPIRY_WIDTH } else { 0 }).unwrap_or_default();
-        let (name, value) = rest.split_at_checked(len).unwrap_or_default();
+        let (expiry, rest) = self.0[start..].split_at(if has_ttl { EXPIRY_WIDTH } else { 0 });
+        let (name, value) = rest.split_at(len);
         Field { name, value, expires_at_ms: expiry.try_into().ok().map(u64::from_le_bytes) }
     }
 

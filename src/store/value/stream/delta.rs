@@ -31,7 +31,7 @@ pub enum DirtyItem {
 impl DirtyItem {
     fn from_name(name: &[u8]) -> Self {
         match name.split_first() {
-            Some((&ID, id)) => Self::Id(StreamId::from_bytes(id).unwrap_or_default()),
+            Some((&ID, id)) => Self::Id(StreamId::from_bytes(id).expect("a whole ID follows its tag")),
             Some((_, name)) => Self::Name(name.into()),
             None => Self::GroupMeta,
         }

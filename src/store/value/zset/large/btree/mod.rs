@@ -331,7 +331,9 @@ impl ScoreTree {
         loop {
             match node {
                 ScoreTreeNode::Empty => return rank,
-                ScoreTreeNode::Leaf(leaf) => return rank + leaf.find(key.score, id).unwrap_or_default(),
+                ScoreTreeNode::Leaf(leaf) => {
+                    return rank + leaf.find(key.score, id).expect("each member is in the tree");
+                }
                 ScoreTreeNode::Inner(inner) => {
                     let (at, _) = inner.child_of(members, key);
                     inner.children[at].prefetch();
