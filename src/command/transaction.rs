@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::command::acl;
+use crate::command::acl::check::{AclRequest, DenialContext};
 use crate::command::core::context::Cx;
 use crate::command::core::registry::Command;
 use crate::command::core::session::{ReplyMode, Session, Transaction, WatchedKey};
@@ -196,7 +197,9 @@ fn run_commands(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error>
     for (command, args) in &transaction.queue {
         let mark = cx.reply.mark();
         let is_silent = replies_on && cx.session.reply_mode == ReplyMode::Off;
-        match acl::check::check((cx.hub, cx.worker), cx.session, (command, args.as_args()), ("multi", cx.command)) {
+        let context = DenialContext { name: "multi", command: cx.command };
+        let request = AclRequest { command, args: args.as_args(), context };
+        match acl::check::check(cx.hub, cx.worker, cx.session, request) {
             Ok(()) => run::run_queued(cx, command, args.as_args()),
             Err(error) => cx.reply.error(&Error::Custom(format!(
                 "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \

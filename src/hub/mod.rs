@@ -116,10 +116,10 @@ impl Hub {
         has_share
     }
 
-    /// A worker's periodic share of the work for client tracking. `worker` is its index and the number of workers.
+    /// A worker's periodic share of the work for client tracking. `worker` is its index among all `workers`.
     ///
     /// Costs almost nothing while no client tracks. The caller holds no lock.
-    pub fn maintain_tracking(&self, worker: (usize, usize), now_ms: u64) {
+    pub fn maintain_tracking(&self, worker: usize, workers: usize, now_ms: u64) {
         if !self.tracking.needs_maintenance() {
             return;
         }
@@ -129,6 +129,7 @@ impl Hub {
         self.tracking.maintain(
             &self.keyspace,
             worker,
+            workers,
             usize::try_from(max_keys).unwrap_or(usize::MAX),
             &mut pending,
         );
@@ -168,7 +169,7 @@ impl Hub {
     /// Invalidates keys that have changed on another node, for clients of the gateway.
     pub fn relay_invalidations(&self, kind: tracking::other_nodes::FeedKind, keys: &[&[u8]]) {
         self.with_delivery(self.clock.wall_ms(), |delivery| {
-            self.tracking.relay(&self.keyspace, (kind, keys), delivery);
+            self.tracking.relay(&self.keyspace, kind, keys, delivery);
         });
     }
 

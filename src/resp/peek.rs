@@ -2,6 +2,13 @@
 //!
 //! It returns hints only. The scanner decides what is a valid request; unusual input ends the look-ahead.
 
+/// The positions of two arguments in a request. The command's name has position 0.
+#[derive(Clone, Copy, Debug)]
+pub struct ArgumentPositions {
+    pub first: usize,
+    pub second: usize,
+}
+
 /// Calls `visit` with two arguments of each request in `buf`, for up to `max` requests. `wanted` has their
 /// positions. The second one is empty if it does not exist; requests without the first one are skipped. Returns
 /// the number of bytes examined.
@@ -9,7 +16,7 @@
 pub fn peek_arguments<'a>(
     buf: &'a [u8],
     max: usize,
-    wanted: (usize, usize),
+    wanted: ArgumentPositions,
     mut visit: impl FnMut(&'a [u8], &'a [u8]),
 ) -> usize {
     let mut at = 0;
@@ -25,7 +32,7 @@ pub fn peek_arguments<'a>(
 fn peek_request<'a>(
     buf: &'a [u8],
     at: usize,
-    (one, other): (usize, usize),
+    wanted: ArgumentPositions,
     visit: &mut impl FnMut(&'a [u8], &'a [u8]),
 ) -> Option<usize> {
     let (count, mut at) = peek_number(buf, at, b'*')?;
@@ -34,9 +41,9 @@ fn peek_request<'a>(
     for position in 0..count {
         let (length, start) = peek_number(buf, at, b'$')?;
         let argument = buf.get(start..start + length)?;
-        if position == one {
+        if position == wanted.first {
             first = Some(argument);
-        } else if position == other {
+        } else if position == wanted.second {
             second = argument;
         }
         at = start + length + 2;
@@ -69,11 +76,13 @@ fn peek_number(buf: &[u8], at: usize, mark: u8) -> Option<(usize, usize)> {
 
 #[cfg(test)]
 mod tests {
-    use super::peek_arguments;
+    use super::{ArgumentPositions, peek_arguments};
 
     fn peek(buf: &[u8], max: usize) -> (Vec<&[u8]>, usize) {
         let mut found = Vec::new();
-        let end = peek_arguments(buf, max, (1, 2), |first, second| found.extend([first, second]));
+        let end = peek_arguments(buf, max, ArgumentPositions { first: 1, second: 2 }, |first, second| {
+            found.extend([first, second])
+        });
         (found, end)
     }
 
@@ -88,7 +97,10 @@ mod tests {
     fn the_key_of_a_script_follows_its_text() {
         let buf = b"*4\r\n$4\r\nEVAL\r\n$8\r\nreturn 1\r\n$1\r\n1\r\n$3\r\nkey\r\n*3\r\n$4\r\nEVAL\r\n$1\r\nx\r\n$1\r\n0\r\n";
         let mut found = Vec::new();
-        assert_eq!(peek_arguments(buf, 9, (3, 2), |key, _| found.push(key)), buf.len());
+        assert_eq!(
+            peek_arguments(buf, 9, ArgumentPositions { first: 3, second: 2 }, |key, _| found.push(key)),
+            buf.len()
+        );
         assert_eq!(found, [b"key"]);
     }
 

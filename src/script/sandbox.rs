@@ -133,7 +133,7 @@ pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     globals.raw_set("loadstring", loadstring)?;
     let own = [("string", &strings), ("table", &tables), ("coroutine", &coroutines), ("math", &math)];
     let others = libraries.iter().map(|(name, table)| (*name, table));
-    publish(lua, (&readonly, &globals), own.into_iter().chain([("redis", api)]).chain(others))?;
+    publish(lua, &readonly, &globals, own.into_iter().chain([("redis", api)]).chain(others))?;
     protect_strings(lua, &readonly, &globals, &strings)?;
     Ok(Sandbox { globals, readonly_globals: front, readonly_tables: readonly, missing, flatten, run })
 }
@@ -175,7 +175,8 @@ fn prelude_arguments(
 /// Adds the libraries to the globals as read-only tables, with an `os` that has only `clock`.
 fn publish<'t>(
     lua: &Lua,
-    (readonly, globals): (&ReadonlyTables, &Table),
+    readonly: &ReadonlyTables,
+    globals: &Table,
     libraries: impl Iterator<Item = (&'t str, &'t Table)>,
 ) -> Result<(), Error> {
     let clock = lua.create_table()?;

@@ -98,7 +98,7 @@ impl Server {
         })?;
         let hub = Arc::clone(&self.hub);
         let kept = Arc::clone(&self.kept_listeners);
-        self.threads.spawn("larder-accept".to_owned(), move || accept(&hub, (bound, &kept), workers, &stop))
+        self.threads.spawn("larder-accept".to_owned(), move || accept(&hub, bound, &kept, workers, &stop))
     }
 
     /// TCP addresses of the client port, in the order of `bind`. It is `tls-port` if only that serves, or
@@ -129,7 +129,8 @@ impl Drop for Server {
 /// the shutdown is aborted in time, it binds the listeners again and continues.
 fn accept(
     hub: &Arc<Hub>,
-    (mut bound, kept): (Vec<BoundListener>, &Mutex<Vec<TcpListener>>),
+    mut bound: Vec<BoundListener>,
+    kept: &Mutex<Vec<TcpListener>>,
     workers: Vec<WorkerHandle>,
     stop: &watch::Sender<bool>,
 ) -> io::Result<()> {

@@ -213,7 +213,7 @@ async fn run_maintenance(context: Rc<WorkerContext>) {
         if context.hub.keyspace.has_events() {
             context.hub.keyspace_events.publish_store_events(&context.hub.keyspace);
         }
-        context.hub.maintain_tracking((context.index, context.hub.stats.workers.len()), now_ms);
+        context.hub.maintain_tracking(context.index, context.hub.stats.workers.len(), now_ms);
         let elapsed_ns = context.hub.clock.mono_ns().saturating_sub(started_ns);
         let threshold_ms = context.hub.config.load().latency_monitor_threshold;
         context.hub.stats.latency.record("expire-cycle", threshold_ms, elapsed_ns, now_ms);

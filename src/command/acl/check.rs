@@ -19,11 +19,41 @@ use crate::resp::error::Error;
 /// Longest key, channel or user name in ACL LOG.
 const OBJECT_MAX_BYTES: usize = 256;
 
-/// The reason of a denial, and the position of the denied argument.
-pub type Denied = (DenialReason, usize);
+/// Why a request is denied. A greater value is more specific.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Denied {
+    pub reason: DenialReason,
+    /// Position of the denied key or channel among the arguments; 0 for the command.
+    pub at: usize,
+}
 
-/// For ACL LOG: the name of the context, and the client's own command, such as EXEC.
-pub type DenialContext<'a> = (&'static str, &'a Command);
+impl Denied {
+    const COMMAND: Self = Self { reason: DenialReason::Command, at: 0 };
+}
+
+/// Where a request comes from, for ACL LOG.
+#[derive(Clone, Copy)]
+pub struct DenialContext<'a> {
+    /// `toplevel`, `multi` or `lua`.
+    pub name: &'static str,
+    /// The client's own command, such as EXEC.
+    pub command: &'a Command,
+}
+
+/// A request whose permissions are checked.
+#[derive(Clone, Copy)]
+pub struct AclRequest<'a> {
+    pub command: &'a Command,
+    pub args: Args<'a>,
+    pub context: DenialContext<'a>,
+}
+
+impl<'a> AclRequest<'a> {
+    /// A request outside transactions and scripts.
+    pub fn top_level(command: &'a Command, args: Args<'a>) -> Self {
+        Self { command, args, context: DenialContext { name: "toplevel", command } }
+    }
+}
 
 /// Checks that the session has authenticated, and that its user may run the request.
 ///
@@ -31,24 +61,25 @@ pub type DenialContext<'a> = (&'static str, &'a Command);
 /// NOAUTH or NOPERM.
 #[inline]
 pub fn check(
-    (hub, worker): (&Hub, &WorkerState),
+    hub: &Hub,
+    worker: &WorkerState,
     session: &mut Session,
-    (command, args): (&Command, Args<'_>),
-    context: DenialContext<'_>,
+    request: AclRequest<'_>,
 ) -> Result<(), Error> {
     if session.login.unrestricted_version == worker.users_version {
         return Ok(());
     }
-    check_restricted((hub, worker), session, (command, args), context)
+    check_restricted(hub, worker, session, request)
 }
 
 #[cold]
 fn check_restricted(
-    (hub, worker): (&Hub, &WorkerState),
+    hub: &Hub,
+    worker: &WorkerState,
     session: &mut Session,
-    (command, args): (&Command, Args<'_>),
-    context: DenialContext<'_>,
+    request: AclRequest<'_>,
 ) -> Result<(), Error> {
+    let AclRequest { command, args, .. } = request;
     // A command that waits for its own change of the users was checked before that change.
     if command.spec.has(NO_AUTH) || session.login.proposal.is_some() {
         return Ok(());
@@ -83,7 +114,7 @@ fn check_restricted(
     }
     let Some(denied) = denial(user, command, args) else { return Ok(()) };
     let name = user.name.clone();
-    Err(deny((hub, worker), session, (command, args), (&name, denied), context))
+    Err(deny(hub, worker, session, request, &name, denied))
 }
 
 /// Checks a command of a script for the user on whose behalf a gateway has sent the script. A user that this node
@@ -93,27 +124,31 @@ fn check_restricted(
 /// NOPERM.
 #[inline]
 pub fn check_script_user(
-    (hub, worker): (&Hub, &WorkerState),
+    hub: &Hub,
+    worker: &WorkerState,
     session: &Session,
-    (command, args): (&Command, Args<'_>),
-    context: DenialContext<'_>,
+    request: AclRequest<'_>,
 ) -> Result<(), Error> {
     let Some(name) = &session.link.script_user else { return Ok(()) };
-    let Some(denied) = denial(&hub.security.users.get(name).unwrap_or_default(), command, args) else {
+    let user = hub.security.users.get(name).unwrap_or_default();
+    let Some(denied) = denial(&user, request.command, request.args) else {
         return Ok(());
     };
-    Err(deny((hub, worker), session, (command, args), (name, denied), context))
+    Err(deny(hub, worker, session, request, name, denied))
 }
 
 /// Records the denial of a request for a user, and returns its error.
 #[cold]
 fn deny(
-    (hub, worker): (&Hub, &WorkerState),
+    hub: &Hub,
+    worker: &WorkerState,
     session: &Session,
-    (command, args): (&Command, Args<'_>),
-    (name, (reason, at)): (&str, Denied),
-    context: DenialContext<'_>,
+    request: AclRequest<'_>,
+    name: &str,
+    denied: Denied,
 ) -> Error {
+    let AclRequest { command, args, context } = request;
+    let Denied { reason, at } = denied;
     let (object, error) = match reason {
         DenialReason::Key if command.spec.hidden_keys.is_some() && pattern_option(args) == Some(at) => {
             let option = args[at].to_ascii_uppercase().escape_ascii().to_string();
@@ -128,27 +163,29 @@ fn deny(
         DenialReason::Channel => (&args[at], Error::Fixed("NOPERM No permissions to access a channel")),
         _ => (command.full_name.as_bytes(), Error::no_permission_for_command(name, &command.full_name)),
     };
-    record_denial((hub, worker), session, context.1, (reason, context.0), (object, name.as_bytes()));
+    record_denial(hub, worker, session, context, reason, object, name.as_bytes());
     error
 }
 
 /// Adds a denial of an object for a user to ACL LOG and to the audit log.
 pub(super) fn record_denial(
-    (hub, worker): (&Hub, &WorkerState),
+    hub: &Hub,
+    worker: &WorkerState,
     session: &Session,
-    command: &Command,
-    (reason, context): (DenialReason, &'static str),
-    (object, user): (&[u8], &[u8]),
+    context: DenialContext<'_>,
+    reason: DenialReason,
+    object: &[u8],
+    user: &[u8],
 ) {
     let text =
         |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(OBJECT_MAX_BYTES)]).into_owned();
-    let denial = Denial { reason, context, object: text(object), user: text(user) };
+    let denial = Denial { reason, context: context.name, object: text(object), user: text(user) };
     let line = match reason {
         DenialReason::Auth => format!("wrong password for the user {}", denial.user.escape_debug()),
         _ => format!("denied the {} {}", reason.name(), denial.object.escape_debug()),
     };
     hub.audit(&session.client, AuditEvent::Denial, line);
-    let client = client_line(&session.client, Some(command), worker.now_ms);
+    let client = client_line(&session.client, Some(context.command), worker.now_ms);
     hub.security.denials.record(denial, client, worker.now_ms, hub.config.load().acllog_max_len as usize);
 }
 
@@ -162,7 +199,7 @@ pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_
 /// The most specific reason among those of all selectors; `None` if one of them allows the request.
 pub(super) fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<Denied> {
     let mut denials = user.all_selectors().map(|selector| selector_denial(selector, command, args));
-    denials.try_fold((DenialReason::Command, 0), |most, denied| Some(most.max(denied?)))
+    denials.try_fold(Denied::COMMAND, |most, denied| Some(most.max(denied?)))
 }
 
 fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Option<Denied> {
@@ -174,7 +211,7 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
         || spec.has(NO_AUTH)
         || selector.first_args.iter().any(is_first_arg))
     {
-        return Some((DenialReason::Command, 0));
+        return Some(Denied::COMMAND);
     }
     // A script may ask about an incomplete request.
     spec.accepts(args.len()).then_some(())?;
@@ -187,7 +224,7 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
         denied_key = denied_key.or_else(|| (!has_key(selector, &args[at], flags)).then_some(at));
     });
     if let Some(at) = denied_key {
-        return Some((DenialReason::Key, at));
+        return Some(Denied { reason: DenialReason::Key, at });
     }
     let kind = spec.channels.filter(|_| !selector.has_all_channels())?;
     let has_channel = |name: &[u8]| {
@@ -197,7 +234,7 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
         })
     };
     let end = if kind == ChannelArgs::First { 2 } else { args.len() };
-    (1..end).find(|at| !has_channel(&args[*at])).map(|at| (DenialReason::Channel, at))
+    (1..end).find(|at| !has_channel(&args[*at])).map(|at| Denied { reason: DenialReason::Channel, at })
 }
 
 /// The position of the first option of SORT that has a pattern.

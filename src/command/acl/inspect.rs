@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::num::parse_i64;
 use crate::base::rng::fill_secret;
-use crate::command::acl::check::denial;
+use crate::command::acl::check::{Denied, denial};
 use crate::command::core::context::Cx;
 use crate::command::core::registry;
 use crate::command::core::spec::category;
@@ -120,8 +120,10 @@ pub(super) fn dryrun(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             cx.reply.ok();
             return Ok(());
         }
-        Some((DenialReason::Command, _)) => format!("run the '{}' command", command.full_name),
-        Some((reason, at)) => {
+        Some(Denied { reason: DenialReason::Command, .. }) => {
+            format!("run the '{}' command", command.full_name)
+        }
+        Some(Denied { reason, at }) => {
             format!("access the '{}' {}", String::from_utf8_lossy(&request[at]), reason.name())
         }
     };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::command::acl::check::record_denial;
+use crate::command::acl::check::{DenialContext, record_denial};
 use crate::command::core::context::Cx;
 use crate::command::core::session::Session;
 use crate::hub::Hub;
@@ -66,14 +66,11 @@ pub fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(),
         let login = &mut cx.session.login;
         login.failures = login.failures.saturating_add(1);
         login.next_attempt_ms = if login.failures > FREE_ATTEMPTS { cx.now_ms + ATTEMPT_DELAY_MS } else { 0 };
-        let context = if cx.data.keeps_locks { "multi" } else { "toplevel" };
-        record_denial(
-            (cx.hub, cx.worker),
-            cx.session,
-            cx.command,
-            (DenialReason::Auth, context),
-            (b"AUTH", name),
-        );
+        let context = DenialContext {
+            name: if cx.data.keeps_locks { "multi" } else { "toplevel" },
+            command: cx.command,
+        };
+        record_denial(cx.hub, cx.worker, cx.session, context, DenialReason::Auth, b"AUTH", name);
         return Err(Error::WrongPass);
     };
     set_user(cx.session, user, true);

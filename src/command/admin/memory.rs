@@ -222,22 +222,22 @@ fn stats(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         ("fragmentation.bytes", difference(resident, accounted)),
     ];
     cx.reply.map(head.len() + sums.databases.len() + tail.len());
-    for pair in &head {
-        write(cx.reply, pair);
+    for (name, value) in &head {
+        write(cx.reply, name, value);
     }
     for (number, main, expiry) in &sums.databases {
         cx.reply.bulk_str(&format!("db.{number}"));
         cx.reply.map(2);
-        write(cx.reply, &("overhead.hashtable.main", StatValue::Bytes(*main)));
-        write(cx.reply, &("overhead.hashtable.expires", StatValue::Bytes(*expiry)));
+        write(cx.reply, "overhead.hashtable.main", &StatValue::Bytes(*main));
+        write(cx.reply, "overhead.hashtable.expires", &StatValue::Bytes(*expiry));
     }
-    for pair in &tail {
-        write(cx.reply, pair);
+    for (name, value) in &tail {
+        write(cx.reply, name, value);
     }
     Ok(())
 }
 
-fn write(reply: &mut Reply, (name, value): &(&str, StatValue)) {
+fn write(reply: &mut Reply, name: &str, value: &StatValue) {
     reply.bulk_str(name);
     match *value {
         StatValue::Bytes(bytes) => reply.integer(bytes as i64),

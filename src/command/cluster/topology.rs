@@ -270,7 +270,7 @@ pub(super) fn replica_lines(cx: &Cx<'_>, view: &RoutingView, primary: NodeId) ->
     let line = |replica: &Member| {
         let role =
             format!("slave{} {primary}", if unreachable.contains(&replica.id) { ",fail?" } else { "" });
-        node_line(table, (replica, cx.session.network), me, &role, &unreachable)
+        node_line(table, replica, cx.session.network, me, &role, &unreachable)
     };
     replicas_of(table, primary).into_iter().map(line).collect()
 }
@@ -278,7 +278,8 @@ pub(super) fn replica_lines(cx: &Cx<'_>, view: &RoutingView, primary: NodeId) ->
 /// Formats a member without its slots. `role` has the flags for its role and state, and its master.
 fn node_line(
     table: &SlotTable,
-    (member, network): (&Member, ClientNetwork),
+    member: &Member,
+    network: ClientNetwork,
     me: NodeId,
     role: &str,
     unreachable: &[NodeId],
@@ -297,7 +298,7 @@ fn node_lines(table: &SlotTable, network: ClientNetwork, me: NodeId, unreachable
     let mut text = String::new();
     for member in &table.members {
         let role = if unreachable.contains(&member.id) { "master,fail? -" } else { "master -" };
-        text.push_str(&node_line(table, (member, network), me, role, unreachable));
+        text.push_str(&node_line(table, member, network, me, role, unreachable));
         for (start, end) in table.merged_ranges(member.id) {
             // Writing to a string cannot fail.
             let _ = if start == end { write!(text, " {start}") } else { write!(text, " {start}-{end}") };

@@ -119,7 +119,8 @@ impl Data<'_> {
         &mut self,
         key: &Key<'_>,
         result: Option<Value>,
-        (class, event): (EventClass, &'static str),
+        class: EventClass,
+        event: &'static str,
     ) -> Result<(), Error> {
         let Some(value) = result else {
             self.delete_key(key);

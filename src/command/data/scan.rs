@@ -164,7 +164,8 @@ fn walk(
     cx: &mut Cx<'_>,
     mut next: KeyspaceCursor,
     owned_end: Option<u32>,
-    (mut count, wanted_type): (usize, Option<ValueType>),
+    mut count: usize,
+    wanted_type: Option<ValueType>,
     mut visit: impl FnMut(&[u8]),
 ) -> Result<KeyspaceCursor, Error> {
     let number = cx.session.db;
@@ -186,7 +187,7 @@ fn walk(
         let wanted = count.min(ENTRIES_PER_LOCK_MAX);
         let (step, seen, is_hiding) = cx.data.with_shard(shard, |locked| {
             let Some(db) = locked.existing_db_mut(number) else { return (None, 0, false) };
-            let (step, seen) = db.scan_slot(from, wanted, (now_ms, wanted_type), &mut visit);
+            let (step, seen) = db.scan_slot(from, wanted, now_ms, wanted_type, &mut visit);
             let owned = LocalSlot::from_index((end as usize).saturating_sub(shard).div_ceil(shards));
             let passed = from.slot..step.map_or(owned, |step| step.slot.min(owned));
             (step, seen, owned_end.is_some() && db.hides_any(passed))
@@ -262,7 +263,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let wanted_type = if let TypeFilter::One(wanted) = options.type_filter { Some(wanted) } else { None };
     let mut found = KeyList::default();
-    let next = walk(cx, from, owned_end, (options.count, wanted_type), |key| {
+    let next = walk(cx, from, owned_end, options.count, wanted_type, |key| {
         if options.matches(key) {
             found.push(key);
         }
@@ -317,7 +318,7 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                         found.push(key);
                     }
                 };
-                db.scan(from, ENTRIES_PER_LOCK_MAX, (now_ms, None), visit).0
+                db.scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit).0
             });
         }
     }

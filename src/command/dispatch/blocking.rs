@@ -6,6 +6,7 @@
 
 use crate::base::slot::Slot;
 use crate::command::acl;
+use crate::command::acl::check::AclRequest;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::registry::Command;
@@ -93,12 +94,9 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
 /// Runs a parked request again.
 pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOutcome {
     let ParkedCommand { session, reply, args, command, slot, .. } = parked;
-    if let Err(error) = acl::check::check(
-        (&worker.hub, &worker.state),
-        session,
-        (command, args.as_args()),
-        ("toplevel", command),
-    ) {
+    if let Err(error) =
+        acl::check::check(&worker.hub, &worker.state, session, AclRequest::top_level(command, args.as_args()))
+    {
         reply.error(&error);
         return CommandOutcome::Done;
     }

@@ -3,6 +3,7 @@
 
 use crate::base::slot::Slot;
 use crate::command::acl;
+use crate::command::acl::check::{AclRequest, DenialContext};
 use crate::command::cluster::gateway;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::registry::Command;
@@ -29,8 +30,9 @@ pub fn check(
     command: &Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
-    let context = if session.transaction.is_some() { "multi" } else { "toplevel" };
-    acl::check::check((&worker.hub, &worker.state), session, (command, args), (context, command))?;
+    let name = if session.transaction.is_some() { "multi" } else { "toplevel" };
+    let request = AclRequest { command, args, context: DenialContext { name, command } };
+    acl::check::check(&worker.hub, &worker.state, session, request)?;
     if worker.state.is_restricted {
         restrictions::check(worker, session, command, args)?;
     }

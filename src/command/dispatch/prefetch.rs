@@ -7,7 +7,7 @@
 //! using another one.
 
 use crate::base::slot::Slot;
-use crate::resp::peek;
+use crate::resp::peek::{self, ArgumentPositions};
 use crate::store::index::prefetch::{PrefetchDepth, PrefetchTarget};
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
@@ -77,8 +77,8 @@ impl Lookahead {
 
     /// Guesses the positions of key and element in the next requests.
     #[inline]
-    fn argument_positions(&self) -> (usize, usize) {
-        (if self.is_script { SCRIPT_KEY_AT } else { KEY_AT }, MEMBER_AT)
+    fn argument_positions(&self) -> ArgumentPositions {
+        ArgumentPositions { first: if self.is_script { SCRIPT_KEY_AT } else { KEY_AT }, second: MEMBER_AT }
     }
 
     /// Starts the prefetch for a request that runs later, and continues earlier ones. Drops the hash, because

@@ -167,7 +167,7 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Res
     if by_digest && args[1].len() != 40 {
         return Err(Error::NoScript);
     }
-    let parameters = parse_keys_and_argv(args, 2, Error::NotAnInteger)?;
+    let (keys, argv) = parse_keys_and_argv(args, 2, Error::NotAnInteger)?;
     let limit_bytes = cx.worker.config().lua_memory_limit as usize;
     let now_ns = cx.worker.last_end_ns;
     with_cache(cx, |cx, cache| {
@@ -176,7 +176,7 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Res
             false => cache.by_body(cx.hub, &args[1], limit_bytes, now_ns),
         }?;
         let permissions = permissions(cx, script.flags, read_only, false)?;
-        run_compiled(cx, args, cache, &script, (permissions, parameters))
+        run_compiled(cx, args, cache, &script, permissions, keys, argv)
     })
 }
 
@@ -196,13 +196,15 @@ fn run_compiled(
     args: Args<'_>,
     cache: &mut ScriptCache,
     script: &CompiledScript,
-    (permissions, (keys, argv)): (ScriptPermissions, (Args<'_>, Args<'_>)),
+    permissions: ScriptPermissions,
+    keys: Args<'_>,
+    argv: Args<'_>,
 ) -> Result<(), Error> {
     let reply = std::mem::take(&mut cache.reply);
     let (engine, code) = cache.code(script)?;
     let script_run = ScriptRun::new(cx, ScriptKind::Script, &script.name, args);
     let input = RunInput { name: &script.name, keys, argv };
-    let reply = run_on_engine(cx, engine, (script_run, permissions, reply), |engine, host| {
+    let reply = run_on_engine(cx, engine, script_run, permissions, reply, |engine, host| {
         engine.run(host, &code, input)
     });
     cache.reply = reply;
@@ -216,7 +218,9 @@ fn run_compiled(
 pub fn run_on_engine<'p>(
     cx: &mut Cx<'_>,
     engine: &mut Engine,
-    (script_run, permissions, reply): (ScriptRun<'p>, ScriptPermissions, Reply),
+    script_run: ScriptRun<'p>,
+    permissions: ScriptPermissions,
+    reply: Reply,
     run: impl FnOnce(&mut Engine, &mut ScriptHost<'_, '_, 'p>) -> Result<ReturnValue, Failure>,
 ) -> Reply {
     let db = cx.session.db;

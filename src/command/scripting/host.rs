@@ -13,6 +13,7 @@ use crate::base::slot::{Slot, slot_of};
 use crate::cluster::routing::SlotLocation;
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl;
+use crate::command::acl::check::{AclRequest, DenialContext};
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::{self, Command};
@@ -174,11 +175,11 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if spec.has(NOSCRIPT) && !self.cx.hub.scripting.cache.allow_all_commands.load(Ordering::Relaxed) {
             return Err(Error::NotFromScript);
         }
-        let server = (self.cx.hub, &*self.cx.worker);
-        let session = &mut *self.cx.session;
-        let context = ("lua", self.cx.command);
-        let allowed = acl::check::check(server, session, (command, args), context)
-            .and_then(|()| acl::check::check_script_user(server, session, (command, args), context));
+        let context = DenialContext { name: "lua", command: self.cx.command };
+        let request = AclRequest { command, args, context };
+        let Cx { hub, worker, session, .. } = &mut *self.cx;
+        let allowed = acl::check::check(hub, worker, session, request)
+            .and_then(|()| acl::check::check_script_user(hub, worker, session, request));
         allowed.map_err(|error| {
             Error::err(format_args!(
                 "ACL failure in script: {}",

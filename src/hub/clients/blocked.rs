@@ -216,7 +216,8 @@ impl BlockedClients {
         &self,
         client: &Arc<Client>,
         kind: WaitKind,
-        (keys, shards): (Vec<BlockedKey>, u64),
+        keys: Vec<BlockedKey>,
+        shards: u64,
         ticket: Option<u64>,
     ) -> Arc<Waiter> {
         let ticket = ticket.unwrap_or_else(|| self.last_ticket.fetch_add(1, Ordering::Relaxed) + 1);

@@ -17,7 +17,7 @@ use crate::base::limits::SHARDS_MAX;
 use crate::base::lock::{Condvar, Mutex, RwLock};
 use crate::config::choices::KeyspaceEvents;
 use crate::store::keyspace::Keyspace;
-use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
+use crate::store::observe::events::{KeyEvent, ShardEvent};
 
 /// Event classes of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,16 +48,16 @@ pub struct KeyspaceEvent {
     pub key: Box<[u8]>,
 }
 
-impl From<(usize, KeyEventWithKey)> for KeyspaceEvent {
-    fn from((db, (told, key)): (usize, KeyEventWithKey)) -> Self {
-        let (class, event) = match told {
+impl From<ShardEvent> for KeyspaceEvent {
+    fn from(event: ShardEvent) -> Self {
+        let (class, name) = match event.kind {
             KeyEvent::New => (EventClass::New, "new"),
             KeyEvent::Expired => (EventClass::Expired, "expired"),
             KeyEvent::Evicted => (EventClass::Evicted, "evicted"),
             KeyEvent::FieldsExpired => (EventClass::Hash, "hexpired"),
             KeyEvent::LastFieldExpired => (EventClass::Generic, "del"),
         };
-        Self { class, name: event, db, key }
+        Self { class, name, db: event.db, key: event.key }
     }
 }
 

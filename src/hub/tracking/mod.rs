@@ -553,12 +553,12 @@ impl Tracking {
     pub fn maintain(
         &self,
         keyspace: &Keyspace,
-        worker: (usize, usize),
+        worker: usize,
+        workers: usize,
         max_keys: usize,
         into: &mut PendingInvalidations,
     ) {
         self.evict_oldest(max_keys, EVICTED_PER_TICK, into);
-        let (worker, workers) = worker;
         for (number, part) in self.shards.iter().enumerate().skip(worker).step_by(workers.max(1)) {
             let unswept = part.unswept.load(Ordering::Relaxed);
             if unswept > 0 {

@@ -113,7 +113,8 @@ impl Tracking {
     pub fn relay(
         &self,
         keyspace: &Keyspace,
-        (kind, keys): (FeedKind, &[&[u8]]),
+        kind: FeedKind,
+        keys: &[&[u8]],
         delivery: &mut DeliveryContext<'_>,
     ) {
         if kind == FeedKind::ReadKeys {

@@ -295,7 +295,7 @@ impl Simulation {
 
     fn maintain(&mut self) {
         self.tracking.collect_pending(&self.keyspace, &mut self.invalid);
-        self.tracking.maintain(&self.keyspace, (0, 1), self.max_keys, &mut self.invalid);
+        self.tracking.maintain(&self.keyspace, 0, 1, self.max_keys, &mut self.invalid);
     }
 }
 
@@ -460,7 +460,7 @@ fn changes_on_other_nodes_concern_gateway_clients_only() {
         let limits = OutputLimits::default();
         let mut delivery =
             DeliveryContext { clients: &clients, limits, now_ms: NOW_MS, current_client: None };
-        tracking.relay(&keyspace, (kind, keys), &mut delivery);
+        tracking.relay(&keyspace, kind, keys, &mut delivery);
         [&reader, &broadcast, &direct].map(|client| {
             let mut heard = Vec::new();
             client.drain_outbox(|frame| heard.extend(names(&frame).unwrap_or_default()));

@@ -39,7 +39,9 @@ pub fn functions(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str
 fn matching<R>(
     lua: &Lua,
     bridge: &Rc<HostBridge>,
-    (subject, pattern, anchors): (&[u8], &[u8], bool),
+    subject: &[u8],
+    pattern: &[u8],
+    anchors: bool,
     with: impl FnOnce(&mut Matcher<'_>) -> Result<R, MatchError>,
 ) -> Result<R, Error> {
     let mut stopped = None;
@@ -93,7 +95,7 @@ fn search(lua: &Lua, bridge: &Rc<HostBridge>, args: &[Value], find: bool) -> Res
             None => Variadic::from_iter([Value::Nil]),
         });
     }
-    let found = matching(lua, bridge, (&subject, &pattern, true), |matcher| {
+    let found = matching(lua, bridge, &subject, &pattern, true, |matcher| {
         let Some(found) = matcher.find(from)? else { return Ok(None) };
         Ok(Some((found, captures_of(matcher, found, !find))))
     })?;
@@ -120,7 +122,7 @@ fn gmatch_iterator(lua: &Lua, bridge: &Rc<HostBridge>, args: &[Value]) -> Result
         if at.get() > subject.len() {
             return Ok(Variadic::new());
         }
-        let found = matching(lua, &bridge, (&subject, &pattern, false), |matcher| {
+        let found = matching(lua, &bridge, &subject, &pattern, false, |matcher| {
             let Some(found) = matcher.find(at.get())? else { return Ok(None) };
             Ok(Some((found, captures_of(matcher, found, true))))
         })?;
@@ -230,7 +232,7 @@ impl Substitution {
         }
         let at = &mut self.at;
         let result = &mut self.result;
-        let found = matching(lua, bridge, (&self.subject, &self.pattern, true), |matcher| {
+        let found = matching(lua, bridge, &self.subject, &self.pattern, true, |matcher| {
             loop {
                 if let Some(end) = matcher.match_at(*at)? {
                     let found = Match { start: *at, end };

@@ -553,7 +553,7 @@ impl Connection {
                 let pool = &self.guard.context.upstreams;
                 let mut context =
                     GatewayContext { upstreams: pool, worker, session: &mut self.movable.session };
-                if !pipeline.submit(&mut context, reply, (args, raw), slot) {
+                if !pipeline.submit(&mut context, reply, args, raw, slot) {
                     return false;
                 }
             }

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use crate::base::num::parse_u64;
 use crate::base::slot::Slot;
 use crate::command::acl;
+use crate::command::acl::check::AclRequest;
 use crate::command::cluster::gateway::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
@@ -162,10 +163,9 @@ impl RemoteBlock {
             return;
         }
         context.worker.refresh_now();
-        let worker = (&*context.worker.hub, &context.worker.state);
-        let command = self.command.command();
-        let request = (command, self.command.args());
-        self.denial = acl::check::check(worker, context.session, request, ("toplevel", command)).err();
+        let request = AclRequest::top_level(self.command.command(), self.command.args());
+        self.denial =
+            acl::check::check(&context.worker.hub, &context.worker.state, context.session, request).err();
         if self.denial.is_some() {
             self.unblock_reason = Some("ERROR");
         }

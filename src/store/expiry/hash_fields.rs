@@ -54,16 +54,12 @@ impl Db {
     pub(in crate::store) fn reindex_fields(&mut self, old: Handle, old_ms: Option<u64>, new: Handle) {
         let new_ms = self.next_field_expiry_ms(new);
         if (old_ms, new_ms) != (None, None) && (old, old_ms) != (new, new_ms) {
-            self.move_in_field_index((old, old_ms), (new, new_ms));
+            self.move_in_field_index(old, old_ms, new, new_ms);
         }
     }
 
     #[cold]
-    fn move_in_field_index(
-        &mut self,
-        (old, old_ms): (Handle, Option<u64>),
-        (new, new_ms): (Handle, Option<u64>),
-    ) {
+    fn move_in_field_index(&mut self, old: Handle, old_ms: Option<u64>, new: Handle, new_ms: Option<u64>) {
         self.has_changed = true;
         self.unindex_fields(old, old_ms);
         let Self { arena, objects, field_expiry, .. } = self;

@@ -78,7 +78,7 @@ impl Index {
         let Some(number) = table.directory() else {
             // The scan began in a directory that has since been merged away, so it starts over.
             let tag = if from.depth == 0 { from.tag } else { 0 };
-            let tag = scan_bucket(&self.arena, (table.bucket, 0), tag, count, found)?;
+            let tag = scan_bucket(&self.arena, table.bucket, 0, tag, count, found)?;
             return Some(ScanPosition { prefix: 0, depth: 0, tag });
         };
         scan_directory(&self.arena, &self.directories[number], from, count, found)
@@ -102,7 +102,8 @@ impl Index {
 /// that a position holds at the bucket's depth. Returns the first tag of the next group.
 fn scan_bucket(
     arena: &Arena,
-    (bucket, depth): (Bucket, u8),
+    bucket: Bucket,
+    depth: u8,
     from: u16,
     count: usize,
     found: &mut Vec<Handle>,
@@ -136,7 +137,7 @@ fn scan_directory(
         let tag = from.take().filter(|from| branch.depth >= from.depth).map_or(0, |from| from.tag);
         let prefix = if branch.depth == 0 { 0 } else { (hash >> (64 - branch.depth)) as u32 };
         let left = wanted - found.len();
-        if let Some(tag) = scan_bucket(arena, (branch.bucket, branch.depth), tag, left, found) {
+        if let Some(tag) = scan_bucket(arena, branch.bucket, branch.depth, tag, left, found) {
             return Some(ScanPosition { prefix, depth: branch.depth, tag });
         }
         let next = u64::from(prefix) + 1;

@@ -37,7 +37,8 @@ impl Db {
         &mut self,
         from: ScanCursor,
         count: usize,
-        (now_ms, wanted): (u64, Option<ValueType>),
+        now_ms: u64,
+        wanted: Option<ValueType>,
         mut visit: impl FnMut(&[u8]),
     ) -> (Option<ScanCursor>, usize) {
         let mut next = Some(from);
@@ -45,7 +46,7 @@ impl Db {
         while let Some(step) = next
             && seen < count
         {
-            let (following, more) = self.scan_slot(step, count - seen, (now_ms, wanted), &mut visit);
+            let (following, more) = self.scan_slot(step, count - seen, now_ms, wanted, &mut visit);
             next = following;
             seen += more;
         }
@@ -58,7 +59,8 @@ impl Db {
         &mut self,
         from: ScanCursor,
         count: usize,
-        (now_ms, wanted): (u64, Option<ValueType>),
+        now_ms: u64,
+        wanted: Option<ValueType>,
         mut visit: impl FnMut(&[u8]),
     ) -> (Option<ScanCursor>, usize) {
         let Some(slot) = self.next_visible_slot(from.slot) else { return (None, 0) };

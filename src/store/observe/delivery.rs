@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::store::db::Db;
 use crate::store::keyspace::Keyspace;
-use crate::store::observe::events::KeyEventWithKey;
+use crate::store::observe::events::ShardEvent;
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::shard::Shard;
 
@@ -19,10 +19,10 @@ impl Shard {
     }
 
     /// Takes the recorded events with their database numbers.
-    pub fn take_events(&mut self) -> Vec<(usize, KeyEventWithKey)> {
+    pub fn take_events(&mut self) -> Vec<ShardEvent> {
         let events_of = |(number, db): (usize, &mut Option<Box<Db>>)| {
             let events = db.as_mut().map_or_else(Vec::new, |db| db.take_events());
-            events.into_iter().map(move |event| (number, event))
+            events.into_iter().map(move |(kind, key)| ShardEvent { db: number, kind, key })
         };
         self.dbs.iter_mut().enumerate().flat_map(events_of).collect()
     }

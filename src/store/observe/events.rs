@@ -19,5 +19,13 @@ pub enum KeyEvent {
 /// An event and its key.
 pub type KeyEventWithKey = (KeyEvent, Box<[u8]>);
 
+/// An event in one of the databases of a shard.
+#[derive(Debug)]
+pub struct ShardEvent {
+    pub db: usize,
+    pub kind: KeyEvent,
+    pub key: Box<[u8]>,
+}
+
 /// Events of one database in one shard that wait for delivery. Beyond that, all but the latest half are dropped.
 pub(super) const PENDING_EVENTS_MAX: usize = 16 * 1024;

@@ -308,7 +308,7 @@ impl Db {
             // A long key has no records of its own for a new expiration, which a delta without changes contains.
             let least = usize::from(key.bytes.len() <= INLINE_KEY_MAX);
             // `None`: there were too many changes for the tracker.
-            while let Some((_, left)) = self.export_delta((key, tracker), least, 0, &mut out) {
+            while let Some((_, left)) = self.export_delta(key, tracker, least, 0, &mut out) {
                 is_complete = left == 0;
                 if is_complete {
                     break;

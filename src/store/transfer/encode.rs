@@ -218,7 +218,8 @@ impl Db {
     /// the number of changes left; `None` if the collection is no longer tracked.
     pub(in crate::store) fn export_delta(
         &mut self,
-        (key, tracker): (&Key<'_>, TrackerId),
+        key: &Key<'_>,
+        tracker: TrackerId,
         least: usize,
         now_ms: u64,
         out: &mut SendBuffer,

@@ -130,11 +130,12 @@ impl SlotExport {
     pub fn compare(
         &mut self,
         keyspace: &Keyspace,
-        (name, digest): &KeyDigest,
+        old_key: &KeyDigest,
         seed: u64,
         now_ms: u64,
         out: &mut SendBuffer,
     ) {
+        let (name, digest) = old_key;
         let key = keyspace.shard_map().key(name);
         let mut shard = keyspace.lock(key.shard);
         let db = shard.db(MIGRATION_DB);
@@ -174,7 +175,7 @@ impl SlotExport {
         self.queue_large_keys(out);
         let set = self.dirty_keys.iter().find(|(shard, _)| *shard == number).map(|(_, set)| *set);
         if let Some(set) = set {
-            self.export_dirty_keys(keyspace, (number, set), DEFERRED_CHANGES_MAX, now_ms, out);
+            self.export_dirty_keys(keyspace, number, set, DEFERRED_CHANGES_MAX, now_ms, out);
         }
         self.delta_step(keyspace, now_ms, out);
         self.is_scanning()
@@ -189,7 +190,7 @@ impl SlotExport {
         let mut shard = keyspace.lock(key.shard);
         let Some(db) = shard.existing_db_mut(MIGRATION_DB) else { return Some(key.shard) };
         let is_lost = match self.tracked.get(&name) {
-            Some(&tracker) => db.export_delta((&key, tracker), 1, now_ms, out).is_none(),
+            Some(&tracker) => db.export_delta(&key, tracker, 1, now_ms, out).is_none(),
             None if from.is_some() => true,
             None => {
                 self.tracked.extend(db.track_changes(&key, now_ms).map(|tracker| (name.clone(), tracker)));
@@ -224,7 +225,7 @@ impl SlotExport {
         self.last_checked = name.clone();
         let key = keyspace.shard_map().key(&self.last_checked);
         if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
-            db.export_delta((&key, tracker), DELTA_MIN_ELEMENTS, now_ms, out);
+            db.export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
         }
     }
 
@@ -233,9 +234,9 @@ impl SlotExport {
     /// slots. After an overflow they are also scanned again.
     pub fn dirty_keys_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> usize {
         for _ in 0..self.dirty_keys.len() {
-            let at = self.dirty_keys[self.next_shard];
+            let (number, set) = self.dirty_keys[self.next_shard];
             self.next_shard = (self.next_shard + 1) % self.dirty_keys.len();
-            let taken = self.export_dirty_keys(keyspace, at, 0, now_ms, out);
+            let taken = self.export_dirty_keys(keyspace, number, set, 0, now_ms, out);
             if taken > 0 {
                 return taken;
             }
@@ -247,14 +248,15 @@ impl SlotExport {
     fn export_dirty_keys(
         &mut self,
         keyspace: &Keyspace,
-        (number, set): (usize, DirtyKeysId),
+        number: usize,
+        set: DirtyKeysId,
         waiting: usize,
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> usize {
         let mut shard = keyspace.lock(number);
         match shard.existing_db_mut(MIGRATION_DB).filter(|db| db.dirty_keys_len(set) > waiting) {
-            Some(db) => self.export_changes(db, (number, set), now_ms, out),
+            Some(db) => self.export_changes(db, number, set, now_ms, out),
             None => 0,
         }
     }
@@ -263,7 +265,8 @@ impl SlotExport {
     fn export_changes(
         &mut self,
         db: &mut Db,
-        (number, set): (usize, DirtyKeysId),
+        number: usize,
+        set: DirtyKeysId,
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> usize {
@@ -288,7 +291,7 @@ impl SlotExport {
             let key = shard_map.key(name);
             let tracked = self.tracked.get(name).copied().filter(|_| !elements.is_full());
             // A dirty key with no changed elements may still have a new expiration.
-            match tracked.map(|tracker| db.export_delta((&key, tracker), 0, now_ms, out)) {
+            match tracked.map(|tracker| db.export_delta(&key, tracker, 0, now_ms, out)) {
                 None if self.tracked.contains_key(name) => db.put_back_dirty_key(set, name),
                 Some(Some((taken, left))) => {
                     elements = elements.plus(taken);
@@ -351,7 +354,7 @@ impl SlotExport {
             if self.is_scanning() || db.dirty_keys_len(set) == 0 {
                 break;
             }
-            self.export_changes(db, (number, set), now_ms, out);
+            self.export_changes(db, number, set, now_ms, out);
         }
         if self.is_scanning() || db.dirty_keys_len(set) > 0 {
             return None;

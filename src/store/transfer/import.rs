@@ -522,7 +522,7 @@ impl Db {
             }
             ImportedValue::Decoded(value) => self.store_value(key, found, value, expires_at_ms, now_ms)?,
         }
-        self.restore_access_stats(key, (meta.queue, meta.frequency), meta.access_clock);
+        self.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
         Ok(())
     }
 
@@ -570,7 +570,8 @@ impl Db {
     pub(in crate::store) fn restore_access_stats(
         &mut self,
         key: &Key<'_>,
-        (queue, frequency): (Queue, u8),
+        queue: Queue,
+        frequency: u8,
         access_clock: u16,
     ) {
         let Some(found) = self.peek(key) else { return };

@@ -87,7 +87,8 @@ pub fn plan(
     hub: &Hub,
     view: &RoutingView,
     session: &Session,
-    (args, slot): (Args<'_>, Option<Slot>),
+    args: Args<'_>,
+    slot: Option<Slot>,
 ) -> GatewayPlan {
     let command = match registry::table().resolve(args) {
         Ok(command) => command,

@@ -142,18 +142,19 @@ fn blmove(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let from = parse_end(&args[3])?;
     let to = parse_end(&args[4])?;
     let timeout_ms = wait::parse_timeout(&args[5])?;
-    move_or_block(cx, args, (from, to), timeout_ms)
+    move_or_block(cx, args, from, to, timeout_ms)
 }
 
 fn brpoplpush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let timeout_ms = wait::parse_timeout(&args[3])?;
-    move_or_block(cx, args, (ListEnd::Right, ListEnd::Left), timeout_ms)
+    move_or_block(cx, args, ListEnd::Right, ListEnd::Left, timeout_ms)
 }
 
 fn move_or_block(
     cx: &mut Cx<'_>,
     args: Args<'_>,
-    (from, to): (ListEnd, ListEnd),
+    from: ListEnd,
+    to: ListEnd,
     timeout_ms: Option<u64>,
 ) -> Result<(), Error> {
     if move_element(cx, args, from, to)? {

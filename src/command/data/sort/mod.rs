@@ -114,11 +114,18 @@ fn follows_patterns(args: Args<'_>) -> bool {
     })
 }
 
+/// The arguments of LIMIT. A negative count means all elements.
+#[derive(Clone, Copy, Debug)]
+struct Limit {
+    offset: i64,
+    count: i64,
+}
+
 struct SortOptions<'a> {
     descending: bool,
     alpha: bool,
     /// Offset and count of LIMIT. A negative count returns all elements.
-    limit: (i64, i64),
+    limit: Limit,
     /// The pattern that determines the order, instead of the elements.
     by: Option<SortPattern<'a>>,
     /// BY without `*`: the elements stay in the order of the value.
@@ -134,7 +141,7 @@ impl<'a> SortOptions<'a> {
         let mut options = Self {
             descending: false,
             alpha: false,
-            limit: (0, -1),
+            limit: Limit { offset: 0, count: -1 },
             by: None,
             as_stored: false,
             gets: SmallVec::new(),
@@ -152,7 +159,7 @@ impl<'a> SortOptions<'a> {
                 _ if is(b"alpha") => options.alpha = true,
                 (Some(offset), Some(count)) if is(b"limit") => {
                     let integer = |text| parse_i64(text).ok_or(Error::NotAnInteger);
-                    options.limit = (integer(offset)?, integer(count)?);
+                    options.limit = Limit { offset: integer(offset)?, count: integer(count)? };
                     at += 2;
                 }
                 (Some(key), _) if may_store && is(b"store") => {

@@ -80,7 +80,8 @@ pub fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Resu
 }
 
 /// Resolves LIMIT for a result of `len` elements.
-fn resolve_limit((offset, count): (i64, i64), len: usize) -> Range<usize> {
+fn resolve_limit(limit: Limit, len: usize) -> Range<usize> {
+    let Limit { offset, count } = limit;
     let bounded = |number: i64| usize::try_from(number).unwrap_or(0).min(len);
     let start = bounded(offset);
     let end = if count < 0 { len } else { start.saturating_add(bounded(count)).min(len) };
@@ -235,7 +236,7 @@ fn store(cx: &mut Cx<'_>, destination: &[u8], list: List) -> Result<(), Error> {
     let key = cx.data.key(destination);
     let length = list.as_ref().len();
     let result = (length > 0).then_some(Value::List(list));
-    cx.data.store_result(&key, result, (EventClass::List, "sortstore"))?;
+    cx.data.store_result(&key, result, EventClass::List, "sortstore")?;
     // Redis counts every element as a change.
     cx.data.dirty += length.saturating_sub(1) as u64;
     cx.reply.integer(length as i64);

@@ -182,12 +182,12 @@ impl ClaimOutcome {
 fn claim_entry(
     reply: &mut Reply,
     group: &mut Readers,
-    entry: (StreamId, &mut EntryCursor<'_>),
+    id: StreamId,
+    cursor: &mut EntryCursor<'_>,
     nack: Option<Nack>,
     consumer: ConsumerId,
     claim: &ClaimOptions,
 ) {
-    let (id, cursor) = entry;
     let counted = nack.map_or(1, |nack| nack.deliveries).wrapping_add(u64::from(!claim.just_id));
     let deliveries = claim.deliveries.unwrap_or(counted);
     group.assign(id, Nack { delivery_ms: claim.delivery_ms, deliveries, consumer });
@@ -278,7 +278,7 @@ fn claim_ids(
                 None => claim.force,
             };
             if is_claimable {
-                claim_entry(reply, group, (id, &mut cursor), nack, consumer, claim);
+                claim_entry(reply, group, id, &mut cursor, nack, consumer, claim);
                 outcome.changes += 1;
                 written += 1;
             }
@@ -313,7 +313,7 @@ fn parse_xautoclaim(args: Args<'_>, now_ms: u64) -> Result<(ClaimOptions, Stream
 fn xautoclaim(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let (claim, start, count) = parse_xautoclaim(args, cx.now_ms)?;
     edit_claims(cx, args, |reply, log, group| {
-        Ok(claim_from(reply, log, group, &args[3], (start, count), &claim))
+        Ok(claim_from(reply, log, group, &args[3], start, count, &claim))
     })
 }
 
@@ -323,7 +323,8 @@ fn claim_from(
     log: &StreamEntries,
     group: &mut Readers,
     consumer: &[u8],
-    (start, count): (StreamId, usize),
+    start: StreamId,
+    count: usize,
     claim: &ClaimOptions,
 ) -> ClaimOutcome {
     let mut outcome = ClaimOutcome::default();
@@ -346,7 +347,7 @@ fn claim_from(
                 group.acknowledge(id);
                 deleted.push(id);
             } else if claim.is_idle(&nack) {
-                claim_entry(reply, group, (id, &mut cursor), Some(nack), consumer, claim);
+                claim_entry(reply, group, id, &mut cursor, Some(nack), consumer, claim);
                 written += 1;
             }
         }

@@ -58,7 +58,7 @@ fn append(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         check_length(cx, present, value.len())?;
         edit(cx, &key, Some(found), "append", |string| string.append(value))?
     } else {
-        store(cx, &key, None, (value, "append"), ExpiryUpdate::Clear)?;
+        store(cx, &key, None, value, "append", ExpiryUpdate::Clear)?;
         value.len()
     };
     cx.reply.integer(length as i64);

@@ -117,7 +117,7 @@ fn add(cx: &mut Cx<'_>, key: &[u8], increment: i64) -> Result<(), Error> {
         cx.data.notify(EventClass::String, "incrby", key.bytes);
         cx.data.dirty += 1;
     } else {
-        store(cx, &key, found, (text, "incrby"), ExpiryUpdate::Keep)?;
+        store(cx, &key, found, text, "incrby", ExpiryUpdate::Keep)?;
     }
     cx.reply.integer(sum);
     Ok(())
@@ -132,7 +132,7 @@ fn incrbyfloat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         DecimalAddError::NotAFloat => Error::NotAFloat,
         DecimalAddError::Infinite => Error::IncrementNotFinite,
     })?;
-    store(cx, &key, found, (sum.as_bytes(), "incrbyfloat"), ExpiryUpdate::Keep)?;
+    store(cx, &key, found, sum.as_bytes(), "incrbyfloat", ExpiryUpdate::Keep)?;
     cx.reply.bulk_str(&sum);
     Ok(())
 }

@@ -92,8 +92,9 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = LcsRequest::parse(args.from_index(3))?;
     // Reading the second key may remove an expired entry, which invalidates the first result.
     let left_found = if left_found.is_some() { cx.data.find_for_update(&left) } else { None };
-    let lengths = (length(cx, &left, left_found), length(cx, &right, right_found));
-    check_size(cx, lengths)?;
+    let left_length = length(cx, &left, left_found);
+    let right_length = length(cx, &right, right_found);
+    check_size(cx, left_length, right_length)?;
     let left = value(cx, &left, left_found);
     let right = value(cx, &right, right_found);
     locks::release(cx, args);
@@ -124,7 +125,7 @@ fn value(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Bytes {
 }
 
 /// Rejects strings whose table would be too large in Redis.
-fn check_size(cx: &mut Cx<'_>, (left, right): (usize, usize)) -> Result<(), Error> {
+fn check_size(cx: &mut Cx<'_>, left: usize, right: usize) -> Result<(), Error> {
     let cells = (left as u64 + 1).saturating_mul(right as u64 + 1);
     if cells.saturating_mul(REDIS_CELL_BYTES) > cx.worker.config().proto_max_bulk_len {
         return Err(Error::Fixed(

@@ -73,7 +73,8 @@ fn store(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     found: Option<Found>,
-    (value, event): (&[u8], &'static str),
+    value: &[u8],
+    event: &'static str,
     expiry: ExpiryUpdate,
 ) -> Result<(), Error> {
     let now_ms = cx.now_ms;

@@ -289,7 +289,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
-    store(cx, &key, found, (&args[2], "set"), ExpiryUpdate::Clear)?;
+    store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)?;
     cx.reply.ok();
     Ok(())
 }
@@ -318,14 +318,14 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if !writes {
         return Ok(());
     }
-    store(cx, &key, found, (&args[2], "set"), expiry).inspect_err(|_| cx.reply.truncate_to(mark))
+    store(cx, &key, found, &args[2], "set", expiry).inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
 fn setnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
     if found.is_none() {
-        store(cx, &key, found, (&args[2], "set"), ExpiryUpdate::Clear)?;
+        store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)?;
     }
     cx.reply.integer(i64::from(found.is_none()));
     Ok(())
@@ -348,7 +348,7 @@ fn set_with_ttl(
     let expires_at_ms = parse_expires_at_ms(unit, &args[2], cx.now_ms, command)?;
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
-    store(cx, &key, found, (&args[3], "set"), ExpiryUpdate::At(expires_at_ms))?;
+    store(cx, &key, found, &args[3], "set", ExpiryUpdate::At(expires_at_ms))?;
     cx.reply.ok();
     Ok(())
 }
@@ -358,7 +358,7 @@ fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = get_string(cx, &key)?;
     let mark = cx.reply.mark();
     write_value(cx.reply, cx.data.db(&key), found);
-    store(cx, &key, found, (&args[2], "set"), ExpiryUpdate::Clear).inspect_err(|_| cx.reply.truncate_to(mark))
+    store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear).inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
 fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -398,7 +398,8 @@ fn combine(
     cx: &mut Cx<'_>,
     args: Args<'_>,
     at: usize,
-    (operation, kind): (ZsetOperation, ResultKind),
+    operation: ZsetOperation,
+    kind: ResultKind,
 ) -> Result<(Vec<(SmallBytes, f64)>, AlgebraOptions), Error> {
     let (keys, words) = parse_keys(args, at, &cx.command.full_name)?;
     look_up(cx, &keys)?;
@@ -435,11 +436,11 @@ fn zdiff(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn reply_members(cx: &mut Cx<'_>, args: Args<'_>, operation: ZsetOperation) -> Result<(), Error> {
-    let (mut members, options) = combine(cx, args, 1, (operation, ResultKind::Returns))?;
+    let (mut members, options) = combine(cx, args, 1, operation, ResultKind::Returns)?;
     sort(&mut members);
     write_header(cx.reply, members.len(), options.with_scores);
     for (member, score) in &members {
-        write_member(cx.reply, (Element::Bytes(member), *score), options.with_scores);
+        write_member(cx.reply, Element::Bytes(member), *score, options.with_scores);
     }
     Ok(())
 }
@@ -462,7 +463,7 @@ fn store(
     operation: ZsetOperation,
     event: &'static str,
 ) -> Result<(), Error> {
-    let (members, _) = combine(cx, args, 2, (operation, ResultKind::Stores))?;
+    let (members, _) = combine(cx, args, 2, operation, ResultKind::Stores)?;
     let to = cx.data.key(&args[1]);
     store_members(cx, &to, members, event)
 }

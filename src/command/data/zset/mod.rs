@@ -116,7 +116,7 @@ fn parse_rank_range(start: &[u8], stop: &[u8]) -> Result<(i64, i64), Error> {
 }
 
 /// Resolves a range of ranks in a set of `len` members.
-fn resolve_rank_range((start, stop): (i64, i64), len: usize) -> std::ops::Range<usize> {
+fn resolve_rank_range(start: i64, stop: i64, len: usize) -> std::ops::Range<usize> {
     let signed = i64::try_from(len).unwrap_or(i64::MAX);
     let from_end = |rank: i64| if rank < 0 { rank.saturating_add(signed) } else { rank };
     let start = from_end(start).max(0);
@@ -138,7 +138,7 @@ fn write_header(reply: &mut Reply, count: usize, with_scores: bool) {
 
 /// Writes a member of such an array. In RESP3, a member and its score are a pair.
 #[inline]
-fn write_member(reply: &mut Reply, (member, score): (Element<'_>, f64), with_scores: bool) {
+fn write_member(reply: &mut Reply, member: Element<'_>, score: f64, with_scores: bool) {
     if with_scores && reply.proto() == Proto::Resp3 {
         reply.array(2);
     }
@@ -151,8 +151,8 @@ fn write_member(reply: &mut Reply, (member, score): (Element<'_>, f64), with_sco
 /// Writes members, optionally with their scores.
 fn write_members(reply: &mut Reply, members: SortedSetIter<'_>, with_scores: bool) {
     write_header(reply, members.len(), with_scores);
-    for entry in members {
-        write_member(reply, entry, with_scores);
+    for (member, score) in members {
+        write_member(reply, member, score, with_scores);
     }
 }
 
@@ -176,7 +176,7 @@ pub(in crate::command) fn store_members(
     let count = members.len();
     let thresholds = cx.thresholds();
     let result = (count > 0).then(|| SortedSet::from_members(members, &thresholds).into_value());
-    cx.data.store_result(key, result, (EventClass::Zset, event))?;
+    cx.data.store_result(key, result, EventClass::Zset, event)?;
     cx.reply.integer(i64::try_from(count).unwrap_or(i64::MAX));
     Ok(())
 }
@@ -233,7 +233,7 @@ mod tests {
             (0, i64::MIN, 5, 0..0),
             (0, -1, 0, 0..0),
         ] {
-            assert_eq!(resolve_rank_range((start, stop), len), expected, "{start} {stop}");
+            assert_eq!(resolve_rank_range(start, stop, len), expected, "{start} {stop}");
         }
     }
 }

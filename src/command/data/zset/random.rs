@@ -85,16 +85,16 @@ fn zrandmember(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         RandomCount::Distinct(count) => {
             write_header(cx.reply, count, with_scores);
             for number in sample(rng, count, len) {
-                if let Some(entry) = set.nth_unordered(number) {
-                    write_member(cx.reply, entry, with_scores);
+                if let Some((member, score)) = set.nth_unordered(number) {
+                    write_member(cx.reply, member, score, with_scores);
                 }
             }
         }
         RandomCount::Repeated(count) => {
             write_header(cx.reply, count, with_scores);
             write_repeated(cx.reply, start, count, |reply| {
-                if let Some(entry) = set.nth_unordered(rng.below(len as u64) as usize) {
-                    write_member(reply, entry, with_scores);
+                if let Some((member, score)) = set.nth_unordered(rng.below(len as u64) as usize) {
+                    write_member(reply, member, score, with_scores);
                 }
             })?;
         }

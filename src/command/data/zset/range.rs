@@ -231,7 +231,7 @@ impl<'a> RangeRequest<'a> {
         let len = set.len();
         let span = match &self.selector {
             RangeSelector::Ranks(start, stop) => {
-                let span = resolve_rank_range((*start, *stop), len);
+                let span = resolve_rank_range(*start, *stop, len);
                 if self.is_reverse { len - span.end..len - span.start } else { span }
             }
             RangeSelector::Scores(range) => set.ranks_by_score(range),

@@ -80,8 +80,8 @@ fn zrem(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn zremrangebyrank(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let ranks = parse_rank_range(&args[2], &args[3])?;
-    remove_span(cx, &args[1], "zremrangebyrank", |set| resolve_rank_range(ranks, set.len()))
+    let (start, stop) = parse_rank_range(&args[2], &args[3])?;
+    remove_span(cx, &args[1], "zremrangebyrank", |set| resolve_rank_range(start, stop, set.len()))
 }
 
 fn zremrangebyscore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

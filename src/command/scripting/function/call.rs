@@ -69,9 +69,8 @@ fn run_loaded(
     let code = interpreter.function(loaded.number).ok_or(NOT_FOUND)?;
     let script_run = ScriptRun::new(cx, ScriptKind::Function, &function.name, args);
     let input = RunInput { name: &function.name, keys, argv };
-    cache.reply =
-        run_on_engine(cx, interpreter.engine(), (script_run, permissions, reply), |engine, host| {
-            engine.run(host, &code, input)
-        });
+    cache.reply = run_on_engine(cx, interpreter.engine(), script_run, permissions, reply, |engine, host| {
+        engine.run(host, &code, input)
+    });
     Ok(())
 }

@@ -130,7 +130,8 @@ impl Pipeline {
     pub(super) fn send_blocking(
         &mut self,
         context: &GatewayContext<'_>,
-        (address, proto): (SocketAddr, Proto),
+        address: SocketAddr,
+        proto: Proto,
         part: &mut RequestPart,
     ) {
         let Some(remote_block) = &mut self.remote_block else { return };

@@ -235,11 +235,12 @@ impl Pipeline {
         &mut self,
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
-        (args, raw): (Args<'_>, Option<&[u8]>),
+        args: Args<'_>,
+        raw: Option<&[u8]>,
         slot: Option<Slot>,
     ) -> bool {
         let view = self.current_view(&context.worker.hub);
-        let plan = plan(&context.worker.hub, &view, context.session, (args, slot));
+        let plan = plan(&context.worker.hub, &view, context.session, args, slot);
         let must_be_first = plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
         if must_be_first && self.wait_until_drained() {
             return false;
@@ -252,7 +253,7 @@ impl Pipeline {
         let mark = reply.mark();
         let before = self.pending.len();
         self.caches_keys = record_reads(&context.worker.hub, context.session, args);
-        let accepted = self.start(context, reply, plan, (args, raw));
+        let accepted = self.start(context, reply, plan, args, raw);
         if accepted && context.session.transaction.is_none() {
             context.session.caching.has_override = false;
         }
@@ -274,7 +275,8 @@ impl Pipeline {
         context: &mut GatewayContext<'_>,
         reply: &mut Reply,
         plan: GatewayPlan,
-        (args, raw): (Args<'_>, Option<&[u8]>),
+        args: Args<'_>,
+        raw: Option<&[u8]>,
     ) -> bool {
         let is_exclusive = plan.is_exclusive();
         match plan {
@@ -361,7 +363,7 @@ impl Pipeline {
         let mut takes_more = |target: PartTarget, kind: RequestKind| {
             let member = member_of(view, target).filter(|member| member.id != view.node_id);
             !member.is_some_and(|member| {
-                self.upstream_for(context.upstreams, (client_address(member), proto), kind).is_full()
+                self.upstream_for(context.upstreams, client_address(member), proto, kind).is_full()
             })
         };
         match plan {
@@ -387,7 +389,7 @@ impl Pipeline {
         for part in &mut request.parts {
             part.is_cached = self.caches_keys;
             part.script_user = script_user(context.session, request.kind);
-            sent &= self.send_part(context, (&view, reply.proto(), &mut request.kind), part);
+            sent &= self.send_part(context, &view, reply.proto(), &mut request.kind, part);
         }
         self.enqueue(context, reply, request);
         if !sent {
@@ -444,7 +446,9 @@ impl Pipeline {
     fn send_part(
         &mut self,
         context: &mut GatewayContext<'_>,
-        (view, proto, kind): (&RoutingView, Proto, &mut RequestKind),
+        view: &RoutingView,
+        proto: Proto,
+        kind: &mut RequestKind,
         part: &mut RequestPart,
     ) -> bool {
         let member = member_of(view, part.target);
@@ -468,9 +472,9 @@ impl Pipeline {
         let Some(address) = part.moved_to.take().or_else(|| member.map(client_address)) else { return false };
         increment(&context.worker.hub.cluster.gateway.remote);
         if kind == RequestKind::Blocking {
-            self.send_blocking(context, (address, proto), part);
+            self.send_blocking(context, address, proto, part);
         } else {
-            let upstream = self.upstream_for(context.upstreams, (address, proto), kind);
+            let upstream = self.upstream_for(context.upstreams, address, proto, kind);
             if kind == RequestKind::Script {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
                 upstream.set_script_user(part.script_user.as_ref());
@@ -485,7 +489,8 @@ impl Pipeline {
     fn upstream_for(
         &mut self,
         pool: &UpstreamPool,
-        (address, proto): (SocketAddr, Proto),
+        address: SocketAddr,
+        proto: Proto,
         kind: RequestKind,
     ) -> Rc<Upstream> {
         if kind != RequestKind::Script {

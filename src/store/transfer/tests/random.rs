@@ -229,7 +229,7 @@ impl World {
             let mut next = Some(ScanCursor::default());
             while let Some(step) = next {
                 next = db
-                    .scan(step, 10, (0, None), |key| {
+                    .scan(step, 10, 0, None, |key| {
                         assert!(key.starts_with(OWN.as_bytes()), "a hidden key is listed");
                         walked += 1;
                     })

@@ -66,7 +66,7 @@ fn compare(hash: &Hash, model: &Model, now_ms: u64) {
     assert_eq!(scanned, wanted);
 }
 
-fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, (names, long): (u64, bool)) {
+fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, names: u64, long: bool) {
     let name = text(rng, names, long);
     let present = model
         .get(&name)
@@ -132,13 +132,14 @@ fn step(hash: &mut Hash, model: &mut Model, rng: &mut Rng, now_ms: u64, (names, 
 fn random_operations_match_a_map() {
     for seed in 0..24 {
         let mut rng = Rng::seeded(seed);
-        let kind = ([20, 300, 2000][seed as usize % 3], seed % 2 == 1);
+        let names = [20, 300, 2000][seed as usize % 3];
+        let long = seed % 2 == 1;
         let mut hash = Hash::new();
         let mut model = Model::new();
         let mut now_ms = 1_000;
         for at in 0..1500 {
             now_ms += rng.below(4);
-            step(&mut hash, &mut model, &mut rng, now_ms, kind);
+            step(&mut hash, &mut model, &mut rng, now_ms, names, long);
             if at % 100 == 0 {
                 compare(&hash, &model, now_ms);
             }

@@ -332,7 +332,8 @@ fn for_pairs<'p>(
 /// Adds a field. Fails if it exists already or its expiration time is out of range.
 fn add_field(
     hash: &mut Hash,
-    (name, value): (&[u8], &[u8]),
+    name: &[u8],
+    value: &[u8],
     expires_at_ms: u64,
     thresholds: &Thresholds,
 ) -> Result<(), MalformedValue> {
@@ -361,7 +362,7 @@ fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
                 kind::VALKEY_HASH => Some(reader.ms()?).filter(|ms| *ms != u64::MAX).unwrap_or(0),
                 _ => expires_at_ms,
             };
-            add_field(&mut hash, (&name, &value), expires_at_ms, thresholds)?;
+            add_field(&mut hash, &name, &value, expires_at_ms, thresholds)?;
         }
         return non_empty(hash);
     }
@@ -371,7 +372,7 @@ fn hash(reader: &mut RdbReader<'_>, kind: u8, thresholds: &Thresholds) -> Result
     let bytes = reader.string()?;
     let mut add = |name: Element<'_>, value: Element<'_>, expires_at_ms: u64| {
         name.with_bytes(|name| {
-            value.with_bytes(|value| add_field(&mut hash, (name, value), expires_at_ms, thresholds))
+            value.with_bytes(|value| add_field(&mut hash, name, value, expires_at_ms, thresholds))
         })
     };
     match kind {

@@ -85,7 +85,7 @@ impl StreamEntries {
         };
         let before_bytes = node.capacity_bytes();
         let before_len = node.bytes_len();
-        let Some((header, removed)) = delete_first(node, master, (strategy, surplus), deleted_prefix) else {
+        let Some((header, removed)) = delete_first(node, master, strategy, surplus, deleted_prefix) else {
             return 0;
         };
         if removed == header.live {
@@ -110,7 +110,8 @@ impl StreamEntries {
 fn delete_first(
     node: &mut PackBuf,
     master: StreamId,
-    (strategy, surplus): (TrimStrategy, u64),
+    strategy: TrimStrategy,
+    surplus: u64,
     deleted_prefix: Option<(StreamId, PackOffset)>,
 ) -> Option<(NodeHeader, u64)> {
     let header = NodeHeader::read(node.as_pack())?;

@@ -62,7 +62,7 @@ pub enum ZaddOutcome {
 
 /// Compares two members by score, then by bytes.
 #[inline]
-fn order((score, member): (f64, Element<'_>), (other_score, other): (f64, &[u8])) -> Ordering {
+fn order(score: f64, member: Element<'_>, other_score: f64, other: &[u8]) -> Ordering {
     match score.partial_cmp(&other_score) {
         Some(Ordering::Equal) | None => member.with_bytes(|bytes| bytes.cmp(other)),
         Some(ordering) => ordering,
@@ -72,7 +72,7 @@ fn order((score, member): (f64, Element<'_>), (other_score, other): (f64, &[u8])
 /// Sorts members by score, then by bytes.
 pub fn sort(members: &mut [(SmallBytes, f64)]) {
     members.sort_unstable_by(|(member, score), (other, other_score)| {
-        order((*score, Element::Bytes(member)), (*other_score, other))
+        order(*score, Element::Bytes(member), *other_score, other)
     });
 }
 

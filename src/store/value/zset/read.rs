@@ -106,7 +106,7 @@ impl<'a> SortedSetRef<'a> {
         match self {
             Self::Packed(_) => {
                 let is_before =
-                    |(other, text): &(Element<'_>, f64)| order((*text, *other), (score, member)).is_le();
+                    |(other, text): &(Element<'_>, f64)| order(*text, *other, score, member).is_le();
                 self.iter().take_while(is_before).count()
             }
             Self::Large(large) => large.count_until(score, member),
