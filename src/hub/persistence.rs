@@ -40,7 +40,7 @@ pub struct Persistence {
 pub struct PersistenceStatus {
     pub load: LoadStatus,
     pub save: SaveStatus,
-    /// The end of a requested shutdown.
+    /// Whether a requested shutdown saves the keys, does not save them, or upgrades the program.
     pub ending: Ending,
     pub is_upgrade_requested: bool,
     /// The plan for the last requested upgrade, or the reason why it was refused.

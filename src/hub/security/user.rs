@@ -157,6 +157,9 @@ impl fmt::Display for User {
             write!(f, " #{hash}")?;
         }
         write!(f, " {}", self.root)?;
-        self.selectors.iter().try_for_each(|selector| write!(f, " ({selector})"))
+        for selector in &self.selectors {
+            write!(f, " ({selector})")?;
+        }
+        Ok(())
     }
 }

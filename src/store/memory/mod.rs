@@ -10,7 +10,7 @@
 //! stats          counters for memory and removals
 //! maxmemory      the limit, and the reserve below it
 //! roles          the limit on a node that is a replica, too
-//! role_state     what its shards share for that
+//! role_state     the state of `roles` that all shards share
 //! ```
 
 pub mod arena;

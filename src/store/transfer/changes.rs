@@ -32,8 +32,8 @@ const PATCHED_BYTES_MIN: usize = 256;
 const PATCH_BYTES_MAX: usize = UNIT_BYTES_MAX / 2;
 /// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
 const STEP_BYTES: usize = 64 * 1024;
-/// Steps of a unit with this bound. Clients may change keys as fast as they are encoded, so the next step encodes
-/// all.
+/// Number of steps of one unit to which [`STEP_BYTES`] applies. Clients may change keys as fast as they are encoded,
+/// so the step after these encodes all remaining keys.
 const UNIT_STEPS_MAX: usize = 16;
 /// A longer block drops the log, and replicas copy their slots again. This leaves room for a string of 512 MB.
 const BLOCK_BYTES_MAX: usize = 640 << 20;
@@ -332,8 +332,8 @@ impl Db {
         }
     }
 
-    /// Sends listed lists as a whole. Their edits would apply only to replicas that have the last sealed block,
-    /// and not to one that has just received a copy.
+    /// Stops tracking the edits of the lists that wait for the next seal, so that it sends their whole values. The
+    /// edits would apply only to replicas that have the last sealed block, not to one that has just received a copy.
     pub(super) fn stop_list_trackers(&mut self) {
         let Some(log) = self.log_mut() else { return };
         let listed = log.take_listed();

@@ -263,10 +263,18 @@ impl InputMembers<'_> {
         match self {
             Self::None => {}
             Self::Sorted(set) => {
-                let _ = set.iter().try_for_each(|(member, score)| visit(member, score).then_some(()));
+                for (member, score) in set.iter() {
+                    if !visit(member, score) {
+                        break;
+                    }
+                }
             }
             Self::Plain(set) => {
-                let _ = set.iter().try_for_each(|member| visit(member, 1.0).then_some(()));
+                for member in set.iter() {
+                    if !visit(member, 1.0) {
+                        break;
+                    }
+                }
             }
         }
     }

@@ -162,7 +162,9 @@ impl RdbReader<'_> {
                 read_id(self)?;
             }
         }
-        (0..2).try_for_each(|_| self.number().map(drop))
+        self.number()?;
+        self.number()?;
+        Ok(())
     }
 }
 
