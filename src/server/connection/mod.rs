@@ -21,6 +21,7 @@ mod blocking;
 mod certificate;
 mod gateway;
 mod held;
+mod movable;
 mod offload;
 mod read_buffer;
 pub(in crate::server) mod scratch;
@@ -51,7 +52,7 @@ use crate::hub::security::audit::AuditEvent;
 use crate::resp::args::Args;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
-use crate::resp::request::{RequestLimits, Scan, Scanner};
+use crate::resp::request::{RequestLimits, Scan};
 use crate::server::gateway::{GatewayContext, Pipeline};
 use crate::server::net::listener::ListenerKind;
 use crate::server::net::stream::ClientStream;
@@ -59,8 +60,8 @@ use crate::server::yield_task::yield_task;
 
 use crate::server::connection::backpressure::Backpressure;
 use crate::server::connection::batching::BatchedInput;
-use crate::server::connection::blocked_request::BlockedRequest;
-use crate::server::connection::held::{HeldReplies, held_bytes, hold};
+use crate::server::connection::held::{held_bytes, hold};
+use crate::server::connection::movable::MovableState;
 use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 
 /// One client with its socket, polled by a `ConnectionTask`.
@@ -80,30 +81,6 @@ pub struct Connection {
     /// Requests that the gateway has forwarded; `None` on other ports.
     pipeline: Option<Box<Pipeline>>,
     guard: ClientGuard,
-}
-
-/// The state of a connection that moves with it to another thread ([`transfer`]).
-struct MovableState {
-    session: Session,
-    scanner: Scanner,
-    /// Input that was read but not executed. Requests have used up its first `consumed` bytes.
-    input: Vec<u8>,
-    consumed: usize,
-    /// If not 0, the input is an incomplete request that lacks at least this many bytes.
-    missing_bytes: usize,
-    /// Replies that the socket has not accepted yet.
-    unsent: Option<Box<Reply>>,
-    /// Unsent replies that wait for replicas.
-    held: Option<Box<HeldReplies>>,
-    protocol: Proto,
-    state: ConnectionState,
-    /// The server has asked to close the connection as soon as no request is pending. The shutdown may have
-    /// been aborted since.
-    draining: bool,
-    /// The client has closed its sending side.
-    input_ended: bool,
-    /// Set during a blocking command or an offloaded script.
-    blocked: Option<BlockedRequest>,
 }
 
 /// Whether the connection accepts requests.
@@ -149,21 +126,7 @@ impl Connection {
         } else {
             ClientNetwork::Internal
         };
-        let movable = MovableState {
-            session,
-            scanner: Scanner::new(),
-            input: Vec::new(),
-            consumed: 0,
-            missing_bytes: 0,
-            unsent: None,
-            held: None,
-            protocol: Proto::Resp2,
-            state: ConnectionState::Open,
-            draining: false,
-            input_ended: false,
-            blocked: None,
-        };
-        Self::with_state(guard, stream, movable)
+        Self::with_state(guard, stream, MovableState::new(session))
     }
 
     fn with_state(guard: ClientGuard, stream: ClientStream, movable: MovableState) -> Self {

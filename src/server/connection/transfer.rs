@@ -16,8 +16,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
+use super::Connection;
 use super::blocking::wait_timer;
-use super::{Connection, MovableState};
+use super::movable::MovableState;
 use crate::base::rng::Rng;
 use crate::command::dispatch::execute::close_session;
 use crate::hub::clients::Client;

@@ -1,0 +1,52 @@
+//! The state of a connection that moves with it to another thread ([`transfer`](super::transfer)).
+
+use super::ConnectionState;
+use crate::command::core::session::Session;
+use crate::resp::reply::{Proto, Reply};
+use crate::resp::request::Scanner;
+use crate::server::connection::blocked_request::BlockedRequest;
+use crate::server::connection::held::HeldReplies;
+
+/// Session, buffers and waits of a connection. Only the timer of `blocked` belongs to a thread.
+pub(super) struct MovableState {
+    pub session: Session,
+    pub scanner: Scanner,
+    /// Input that was read but not executed. Requests have used up its first `consumed` bytes.
+    pub input: Vec<u8>,
+    pub consumed: usize,
+    /// If not 0, the input is an incomplete request that lacks at least this many bytes.
+    pub missing_bytes: usize,
+    /// Replies that the socket has not accepted yet.
+    pub unsent: Option<Box<Reply>>,
+    /// Unsent replies that wait for replicas.
+    pub held: Option<Box<HeldReplies>>,
+    pub protocol: Proto,
+    pub state: ConnectionState,
+    /// The server has asked to close the connection as soon as no request is pending. The shutdown may have
+    /// been aborted since.
+    pub draining: bool,
+    /// The client has closed its sending side.
+    pub input_ended: bool,
+    /// Set during a blocking command or an offloaded script.
+    pub blocked: Option<BlockedRequest>,
+}
+
+impl MovableState {
+    /// The state of a new connection.
+    pub fn new(session: Session) -> Self {
+        Self {
+            session,
+            scanner: Scanner::new(),
+            input: Vec::new(),
+            consumed: 0,
+            missing_bytes: 0,
+            unsent: None,
+            held: None,
+            protocol: Proto::Resp2,
+            state: ConnectionState::Open,
+            draining: false,
+            input_ended: false,
+            blocked: None,
+        }
+    }
+}
