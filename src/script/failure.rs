@@ -63,8 +63,7 @@ impl RaisedError {
     }
 
     /// The raised error inside the interpreter's wrappers, if there is one.
-    pub fn find(error: &Error) -> Option<&Self> {
-        let mut error = error;
+    pub fn find(mut error: &Error) -> Option<&Self> {
         loop {
             match error {
                 Error::CallbackError { cause, .. } => error = cause,

@@ -214,8 +214,7 @@ pub fn first_line(error: &Error) -> String {
 }
 
 /// The full text of an error that the interpreter or mlua raised.
-pub fn full_message(error: &Error) -> String {
-    let mut error = error;
+pub fn full_message(mut error: &Error) -> String {
     while let Error::CallbackError { cause, .. } = error {
         error = cause;
     }

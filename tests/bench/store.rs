@@ -163,7 +163,7 @@ fn times(millions: f64) {
 /// The cost of a set in a slot with a replica, and of its share of sealing the log.
 fn logged_sets(keyspace: &Keyspace, keys: u64) -> f64 {
     const SETS_PER_BLOCK: usize = 256;
-    let slots: Vec<u32> = (0..keyspace.shard_map().slots_per_shard() as u32).collect();
+    let slots: Vec<_> = keyspace.shard_map().local_slots().collect();
     for shard in 0..keyspace.shards() {
         keyspace.lock(shard).log_slots(&slots);
     }

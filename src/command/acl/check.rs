@@ -90,6 +90,7 @@ fn check_restricted(
     if command.spec.needs_no_permission.is_some_and(|is_exempt| is_exempt(args)) {
         return Ok(());
     }
+    let is_gateway = session.via_gateway() && worker.is_cluster_member;
     let login = &mut session.login;
     if let Some(user) = login.user.as_mut().filter(|_| login.version != worker.users_version) {
         let Some(current) = hub.security.users.get(&user.name) else {
@@ -104,7 +105,6 @@ fn check_restricted(
         return Ok(());
     };
     let is_denied = |(command, args): &(&Command, OwnedArgs)| denial(user, command, args.as_args()).is_some();
-    let is_gateway = session.via_gateway() && worker.is_cluster_member;
     // Another node may run the transaction, and would not check it again.
     if is_gateway
         && command.spec.multi == MultiRule::Exec

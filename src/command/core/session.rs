@@ -193,7 +193,7 @@ pub enum Origin {
     Internal,
 }
 
-/// What the gateway has forwarded to other nodes for its client.
+/// State of the requests that the gateway has forwarded to other nodes for its client.
 #[derive(Debug, Default)]
 pub struct GatewaySession {
     /// Version of the slot table by which the gateway forwarded requests that have no reply yet; 0 without
@@ -204,7 +204,7 @@ pub struct GatewaySession {
     pub forwarded_writes: Option<ForwardedWrites>,
 }
 
-/// What another node's gateway has announced for its link with CLIENT CAPA; empty for other connections. A link is no
+/// State of a link from another node's gateway, announced with CLIENT CAPA; empty for other connections. A link is no
 /// [`Origin`], because a connection of any origin may announce either part at any time.
 #[derive(Debug, Default)]
 pub struct LinkSession {
@@ -213,14 +213,14 @@ pub struct LinkSession {
     pub script_user: Option<Box<str>>,
 }
 
-/// Who runs the current request of a session.
+/// How the current request of a session is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunMode {
-    /// The session's owner.
+    /// By the owner of the session.
     Direct,
-    /// Another client, whose write runs this client's blocking command again.
+    /// By another client, whose write runs this client's blocking command again.
     Rerun,
-    /// The thread for long scripts.
+    /// By the thread for long scripts.
     Offloaded,
 }
 

@@ -137,8 +137,8 @@ impl<'a> FirstCopy<'a> {
             };
             for keys in keys.chunks(COMPARED_PER_STEP) {
                 let now_ms = self.node.clock().wall_ms();
-                for key in keys {
-                    self.export.compare(keyspace, key, seed, now_ms, &mut self.send_buffer);
+                for (name, digest) in keys {
+                    self.export.compare(keyspace, name, *digest, seed, now_ms, &mut self.send_buffer);
                 }
                 yield_to_others().await;
             }

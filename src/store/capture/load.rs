@@ -71,7 +71,8 @@ impl Db {
             LoadedValue::Collection(value) => self.set_value(key, found, value, expiry, accessed_ms),
         };
         if meta.counter.is_some() {
-            self.restore_access_stats(key, meta.queue_and_frequency(), access_clock(accessed_ms));
+            let (queue, frequency) = meta.queue_and_frequency();
+            self.restore_access_stats(key, queue, frequency, access_clock(accessed_ms));
         }
         stored.is_ok()
     }

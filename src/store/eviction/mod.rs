@@ -30,7 +30,7 @@ const DRAWN_MAX: usize = 16;
 
 impl Db {
     /// Evicts one entry by the policy and returns the bytes of its cell and object. `None` if no entry may be
-    /// evicted or the slice is exhausted. An entry of a paused cell gets another turn instead, and frees nothing.
+    /// evicted or the slice is exhausted. An entry of a paused slot gets another turn instead, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let handle = if self.follows_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
         let queue = entry::queue(self.arena.cell(handle));

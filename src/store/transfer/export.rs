@@ -24,7 +24,7 @@ use crate::store::db::Db;
 use crate::store::index::ScanPosition;
 use crate::store::key::{Key, LocalSlot};
 use crate::store::keyspace::Keyspace;
-use crate::store::transfer::digest::{EntryDigest, KeyDigest};
+use crate::store::transfer::digest::EntryDigest;
 use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX, DirtyKeysId, MIGRATION_DB};
 use crate::store::transfer::log::SealCost;
 use crate::store::transfer::record::Record;
@@ -130,18 +130,18 @@ impl SlotExport {
     pub fn compare(
         &mut self,
         keyspace: &Keyspace,
-        old_key: &KeyDigest,
+        name: &[u8],
+        digest: u64,
         seed: u64,
         now_ms: u64,
         out: &mut SendBuffer,
     ) {
-        let (name, digest) = old_key;
         let key = keyspace.shard_map().key(name);
         let mut shard = keyspace.lock(key.shard);
         let db = shard.db(MIGRATION_DB);
         let Some(found) = db.peek_live(&key, now_ms) else { return out.push_absent(name, key.slot) };
         if self.unchanged.len() < UNCHANGED_KEYS_MAX
-            && db.entry_digest(found, seed, now_ms) == Some(EntryDigest::Exact(*digest))
+            && db.entry_digest(found, seed, now_ms) == Some(EntryDigest::Exact(digest))
         {
             self.seed = seed;
             self.unchanged.insert(of_bytes(seed, 0, name));

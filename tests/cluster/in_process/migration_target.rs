@@ -86,8 +86,8 @@ pub fn begin_copy(
     let mut records = Vec::new();
     while copy.has_old_keys() {
         let Ok(RpcResponse::OldKeys { keys, .. }) = finish(copy.list_old_keys(1)) else { panic!("no list") };
-        for key in &keys {
-            export.compare(keyspace, key, 1, now_ms, &mut buffer);
+        for (name, digest) in &keys {
+            export.compare(keyspace, name, *digest, 1, now_ms, &mut buffer);
         }
     }
     while export.scan_step(keyspace, now_ms, &mut buffer) {}

@@ -4,8 +4,8 @@
 
 use crate::base::num::parse_f64;
 use crate::command::core::context::{Cx, Data};
-use crate::command::data::sort::SortOptions;
 use crate::command::data::sort::pattern::{Lookups, TextRef, locked_value};
+use crate::command::data::sort::{Limit, SortOptions};
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;

@@ -133,7 +133,7 @@ impl Pipeline {
                     }
                     part.state = PartState::Unsent;
                     increment(&context.worker.hub.cluster.gateway.retries);
-                    if !self.send_part(context, (view, proto, &mut request.kind), part) {
+                    if !self.send_part(context, view, proto, &mut request.kind, part) {
                         self.schedule_retry();
                     }
                 }

@@ -152,9 +152,8 @@ pub(super) fn decode(reader: &mut RdbReader<'_>, kind: u8) -> Result<Stream, Mal
 impl RdbReader<'_> {
     /// Skips the idempotent producers at the end of a stream: two limits, their IDs, and two counters.
     pub fn skip_producers(&mut self) -> Result<(), MalformedValue> {
-        for _ in 0..2 {
-            self.number().map(drop)?;
-        }
+        self.number()?;
+        self.number()?;
         for _ in 0..self.number()? {
             self.skip_string()?;
             for _ in 0..self.number()? {

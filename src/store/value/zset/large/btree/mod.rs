@@ -42,7 +42,7 @@ enum ScoreChange {
 
 #[derive(Clone, Debug, Default)]
 enum ScoreTreeNode {
-    /// An empty tree, or an unused cell of an inner node.
+    /// An empty tree, or an unused slot of an inner node.
     #[default]
     Empty,
     Leaf(Box<Leaf>),
@@ -369,9 +369,8 @@ impl ScoreTree {
 
     /// The leaf that holds the entry of this rank, as scores and numbers, and the entry's index there.
     #[inline]
-    pub fn select(&self, rank: usize) -> Option<(&[f64], &[u32], usize)> {
+    pub fn select(&self, mut rank: usize) -> Option<(&[f64], &[u32], usize)> {
         let mut node = &self.root;
-        let mut rank = rank;
         loop {
             match node {
                 ScoreTreeNode::Empty => return None,
