@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::db::{Db, ExpiryUpdate, NewString};
+use super::db::{Db, ExpiryUpdate, Found, NewString};
 use super::entry;
 use super::index::ScanPosition;
-use super::key::ShardMap;
+use super::key::{LocalSlot, ShardMap};
 use super::keyspace::{Keyspace, ShardGuard};
 use crate::base::rng::Rng;
 use crate::store::eviction::policy::Policy;
@@ -349,7 +349,7 @@ impl World {
 /// All keys of a complete scan without changes, each exactly once.
 fn scan_all(db: &Db) -> HashSet<Vec<u8>> {
     let mut keys = HashSet::new();
-    let mut slot = db.index.next_occupied(0);
+    let mut slot = db.index.next_occupied(LocalSlot::FIRST);
     while let Some(number) = slot {
         let mut position = Some(ScanPosition::default());
         while let Some(from) = position {
@@ -359,7 +359,7 @@ fn scan_all(db: &Db) -> HashSet<Vec<u8>> {
                 assert!(keys.insert(db.key_of(handle).to_vec()), "returned twice without a change");
             }
         }
-        slot = db.index.next_occupied(number + 1);
+        slot = db.index.next_occupied(number.next());
     }
     keys
 }
@@ -447,6 +447,44 @@ fn a_scan_returns_every_key_that_exists_throughout() {
     });
 }
 
+/// A database with a string that is too long for a cell, and its entry.
+fn db_with_object(name: &[u8]) -> (Db, Found) {
+    let shard_map = ShardMap::seeded(0, 1);
+    let key = shard_map.key(name);
+    let mut db = Db::new(shard_map, Policy::AllkeysLru, START_MS);
+    let new = NewString { bytes: &vec![7; 100_000], raw: false };
+    db.set_string(&key, None, new, ExpiryUpdate::Clear, START_MS).expect("room");
+    let found = db.find(&key, START_MS).expect("it was set");
+    (db, found)
+}
+
+fn lose_object(db: &mut Db, found: Found) {
+    let number = entry::object_number(db.arena.cell(found.handle));
+    assert!(db.objects.remove(number).is_some());
+}
+
+#[test]
+#[should_panic(expected = "the object of an entry exists")]
+fn a_missing_object_does_not_read_as_an_empty_string() {
+    let (mut db, found) = db_with_object(b"k");
+    lose_object(&mut db, found);
+    db.value(found);
+}
+
+#[test]
+#[should_panic(expected = "the object of an entry exists")]
+fn a_long_key_without_its_object_does_not_read_as_empty() {
+    let (mut db, found) = db_with_object(&[b'k'; entry::INLINE_KEY_MAX + 1]);
+    lose_object(&mut db, found);
+    db.key_of(found.handle);
+}
+
+#[test]
+fn the_empty_key_may_have_an_object() {
+    let (db, found) = db_with_object(b"");
+    assert_eq!(db.key_of(found.handle), b"");
+}
+
 #[test]
 fn a_removed_value_is_dropped_after_the_lock_is_released() {
     let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, 0, 1, START_MS);
@@ -457,7 +495,7 @@ fn a_removed_value_is_dropped_after_the_lock_is_released() {
     db.set_string(&key, None, NewString { bytes: &big, raw: false }, ExpiryUpdate::Clear, START_MS)
         .expect("room");
     let found = db.find(&key, START_MS).expect("it was set");
-    assert_eq!(entry::kind(db.arena.slot(found.handle)), entry::EntryKind::Object);
+    assert_eq!(entry::kind(db.arena.cell(found.handle)), entry::EntryKind::Object);
     db.remove(key.hashed, found);
     assert_eq!(db.garbage.len(), 1);
     drop(guard);

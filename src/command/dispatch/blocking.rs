@@ -6,10 +6,11 @@
 
 use crate::base::slot::Slot;
 use crate::command::acl;
+use crate::command::acl::check::AclRequest;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
+use crate::command::core::session::{RunMode, Session};
 use crate::command::dispatch::run::{AdmittedRequest, CommandOutcome, run};
 use crate::hub::Hub;
 use crate::hub::clients::blocked::{WaitKind, WaitState, Waiter};
@@ -75,9 +76,9 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
         _ => return true,
     };
     let Some(parked) = occupant.downcast_mut::<ParkedCommand>() else { return true };
-    parked.session.is_rerun = true;
+    parked.session.run_mode = RunMode::Rerun;
     let served = rerun(worker, parked) == CommandOutcome::Done;
-    parked.session.is_rerun = false;
+    parked.session.run_mode = RunMode::Direct;
     if !served {
         return false;
     }
@@ -93,12 +94,9 @@ fn serve_blocked_client(worker: &mut WorkerLocal, waiter: &Waiter) -> bool {
 /// Runs a parked request again.
 pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOutcome {
     let ParkedCommand { session, reply, args, command, slot, .. } = parked;
-    if let Err(error) = acl::check::check(
-        (&worker.hub, &worker.state),
-        session,
-        (command, args.as_args()),
-        ("toplevel", command),
-    ) {
+    if let Err(error) =
+        acl::check::check(&worker.hub, &worker.state, session, AclRequest::top_level(command, args.as_args()))
+    {
         reply.error(&error);
         return CommandOutcome::Done;
     }

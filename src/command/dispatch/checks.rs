@@ -3,6 +3,7 @@
 
 use crate::base::slot::Slot;
 use crate::command::acl;
+use crate::command::acl::check::{AclRequest, DenialContext};
 use crate::command::cluster::gateway;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::registry::Command;
@@ -29,12 +30,13 @@ pub fn check(
     command: &Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
-    let context = if session.transaction.is_some() { "multi" } else { "toplevel" };
-    acl::check::check((&worker.hub, &worker.state), session, (command, args), (context, command))?;
+    let name = if session.transaction.is_some() { "multi" } else { "toplevel" };
+    let request = AclRequest { command, args, context: DenialContext { name, command } };
+    acl::check::check(&worker.hub, &worker.state, session, request)?;
     if worker.state.is_restricted {
         restrictions::check(worker, session, command, args)?;
     }
-    let slot = if worker.state.is_cluster_member && session.via_gateway {
+    let slot = if worker.state.is_cluster_member && session.via_gateway() {
         gateway::admit(worker, session, command, args)?
     } else {
         route::admit(worker, session, command, args)?
@@ -92,7 +94,7 @@ fn evict(
 #[cold]
 fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command) -> Result<(), Error> {
     // Another node's gateway sends these commands when it connects.
-    let is_link = session.link_refusals.is_some() && command.spec.group == CommandGroup::Connection;
+    let is_link = session.link.refusals.is_some() && command.spec.group == CommandGroup::Connection;
     if command.spec.has(ALLOW_BUSY) || is_link {
         return Ok(());
     }

@@ -19,6 +19,7 @@ use crate::base::rng::Rng;
 use crate::base::slot::slot_of;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
+use crate::store::key::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::observe::events::KeyEvent;
 
@@ -28,11 +29,11 @@ const REQUEUED_PER_SLICE: usize = 1024;
 const DRAWN_MAX: usize = 16;
 
 impl Db {
-    /// Evicts one entry by the policy and returns the bytes of its slot and object. `None` if no entry may be
+    /// Evicts one entry by the policy and returns the bytes of its cell and object. `None` if no entry may be
     /// evicted or the slice is exhausted. An entry of a paused slot gets another turn instead, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let handle = if self.follows_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
-        let queue = entry::queue(self.arena.slot(handle));
+        let queue = entry::queue(self.arena.cell(handle));
         let bytes = self.footprint(handle);
         let (hashed, found) = self.find_by_handle(handle)?;
         if self.is_paused(hashed.slot) {
@@ -88,10 +89,10 @@ impl Db {
         victim.or_else(|| self.queued_victim(slice))
     }
 
-    /// Whether this node may evict an entry with this expiration. The slot is numbered within the shard. If this
+    /// Whether this node may evict an entry with this expiration. If this
     /// node is a replica of it, only the primary evicts.
     #[inline]
-    pub(in crate::store) fn is_evictable(&self, slot: u32, expires_at_ms: Option<u64>) -> bool {
+    pub(in crate::store) fn is_evictable(&self, slot: LocalSlot, expires_at_ms: Option<u64>) -> bool {
         (!self.policy.is_volatile() || expires_at_ms.is_some()) && !self.is_followed(slot)
     }
 
@@ -113,7 +114,7 @@ impl Db {
 
     /// As [`Db::update_queue_membership`], with the queue for an entry that is in none.
     fn update_queue(&mut self, handle: Handle, bytes: usize, new_queue: Queue) {
-        let queue = entry::queue(self.arena.slot(handle));
+        let queue = entry::queue(self.arena.cell(handle));
         match (self.is_handle_evictable(handle), queue) {
             (true, Queue::None) => self.queues.push(&mut self.arena, new_queue, handle, bytes),
             (false, Queue::Small | Queue::Main) => self.dequeue(handle, bytes),
@@ -125,8 +126,8 @@ impl Db {
     /// Removes an entry that is no longer evictable from its queue. An entry of the main queue gets a frequency of at
     /// least 1, which puts it back there if it becomes evictable again.
     fn dequeue(&mut self, handle: Handle, bytes: usize) {
-        let slot = self.arena.slot_mut(handle);
-        entry::set_frequency(slot, entry::frequency(slot).max(u8::from(entry::queue(slot) == Queue::Main)));
+        let cell = self.arena.cell_mut(handle);
+        entry::set_frequency(cell, entry::frequency(cell).max(u8::from(entry::queue(cell) == Queue::Main)));
         self.queues.remove(&mut self.arena, handle, bytes);
     }
 
@@ -187,10 +188,10 @@ impl Db {
             }
             let mut handles = std::mem::take(&mut self.handle_buffer);
             handles.clear();
-            handles.extend(self.arena.used_slots(block, 0));
+            handles.extend(self.arena.used_cells(block, 0));
             for &handle in &handles {
                 let bytes = self.footprint(handle);
-                let was_accessed = entry::frequency(self.arena.slot(handle)) > 0;
+                let was_accessed = entry::frequency(self.arena.cell(handle)) > 0;
                 self.update_queue(handle, bytes, if was_accessed { Queue::Main } else { Queue::Small });
             }
             visited += handles.len().max(1);
@@ -242,8 +243,8 @@ mod tests {
         let db = shard.db(0);
         assert_eq!(db.entries(), ENTRIES - 1);
         let blocks = 0..db.arena.block_count();
-        let handles = blocks.flat_map(|block| db.arena.used_slots(block, 0));
-        let examined = handles.filter(|&handle| entry::frequency(db.arena.slot(handle)) < FREQUENCY_MAX);
+        let handles = blocks.flat_map(|block| db.arena.used_cells(block, 0));
+        let examined = handles.filter(|&handle| entry::frequency(db.arena.cell(handle)) < FREQUENCY_MAX);
         assert_eq!(examined.count(), CANDIDATES_MAX);
         db.validate();
     }
@@ -282,7 +283,7 @@ mod tests {
         let db = shard.db(0);
         while db.rebuild_queues_slice() {}
         db.validate();
-        let mut handles = (0..db.arena.block_count()).flat_map(|block| db.arena.used_slots(block, 0));
+        let mut handles = (0..db.arena.block_count()).flat_map(|block| db.arena.used_cells(block, 0));
         assert!(!handles.any(|handle| db.is_handle_evictable(handle)));
         db.hidden_counts().0
     }
@@ -299,7 +300,7 @@ mod tests {
             Policy::VolatileTtl,
         ] {
             let keyspace = half_volatile(policy);
-            let followed = (0..keyspace.shard_map().slots_per_shard() as u32).step_by(2);
+            let followed = keyspace.shard_map().local_slots().step_by(2);
             let mut shard = keyspace.lock(0);
             for slot in followed.clone() {
                 shard.db(0).hide_slot(slot);

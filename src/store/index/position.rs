@@ -14,6 +14,7 @@
 
 use crate::store::index::bucket::Bucket;
 use crate::store::index::{DEPTH_MAX, Index, SlotDirectory};
+use crate::store::key::LocalSlot;
 use crate::store::memory::arena::{Arena, Handle};
 
 const TAG_BITS: u32 = u16::BITS;
@@ -68,7 +69,7 @@ impl Index {
     /// Returns the next position, or `None` at the slot's end.
     pub fn scan(
         &self,
-        slot: u32,
+        slot: LocalSlot,
         from: ScanPosition,
         count: usize,
         found: &mut Vec<Handle>,
@@ -77,7 +78,7 @@ impl Index {
         let Some(number) = table.directory() else {
             // The scan began in a directory that has since been merged away, so it starts over.
             let tag = if from.depth == 0 { from.tag } else { 0 };
-            let tag = scan_bucket(&self.arena, (table.bucket, 0), tag, count, found)?;
+            let tag = scan_bucket(&self.arena, table.bucket, 0, tag, count, found)?;
             return Some(ScanPosition { prefix: 0, depth: 0, tag });
         };
         scan_directory(&self.arena, &self.directories[number], from, count, found)
@@ -85,7 +86,7 @@ impl Index {
 
     /// Appends all entries of the slot's bucket that covers `hash`. Returns the lowest hash behind this bucket, or
     /// `None` at the slot's end. Unlike a [`ScanPosition`], a hash tells for each key whether a walk has passed it.
-    pub fn scan_whole_bucket(&self, slot: u32, hash: u64, found: &mut Vec<Handle>) -> Option<u64> {
+    pub fn scan_whole_bucket(&self, slot: LocalSlot, hash: u64, found: &mut Vec<Handle>) -> Option<u64> {
         let table = self.table(slot);
         let (bucket, depth) = table.directory().map_or((table.bucket, 0), |number| {
             let directory = &self.directories[number];
@@ -101,7 +102,8 @@ impl Index {
 /// that a position holds at the bucket's depth. Returns the first tag of the next group.
 fn scan_bucket(
     arena: &Arena,
-    (bucket, depth): (Bucket, u8),
+    bucket: Bucket,
+    depth: u8,
     from: u16,
     count: usize,
     found: &mut Vec<Handle>,
@@ -135,7 +137,7 @@ fn scan_directory(
         let tag = from.take().filter(|from| branch.depth >= from.depth).map_or(0, |from| from.tag);
         let prefix = if branch.depth == 0 { 0 } else { (hash >> (64 - branch.depth)) as u32 };
         let left = wanted - found.len();
-        if let Some(tag) = scan_bucket(arena, (branch.bucket, branch.depth), tag, left, found) {
+        if let Some(tag) = scan_bucket(arena, branch.bucket, branch.depth, tag, left, found) {
             return Some(ScanPosition { prefix, depth: branch.depth, tag });
         }
         let next = u64::from(prefix) + 1;

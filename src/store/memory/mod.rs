@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! arena          slab allocator for entries and index buckets
-//! object         values outside their entry's slot
+//! object         values outside their entry's cell
 //! size_class     the general allocator's size classes
 //! defrag         moves entries out of sparse blocks
 //! sparse_blocks  selects these blocks
@@ -10,7 +10,7 @@
 //! stats          counters for memory and removals
 //! maxmemory      the limit, and the reserve below it
 //! roles          the limit on a node that is a replica, too
-//! role_state     what its shards share for that
+//! role_state     the state of `roles` that all shards share
 //! ```
 
 pub mod arena;

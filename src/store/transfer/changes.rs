@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::base::slot::slot_of;
 use crate::store::db::{Db, Found};
 use crate::store::entry::{self, EntryKind, INLINE_KEY_MAX};
-use crate::store::key::Key;
+use crate::store::key::{Key, LocalSlot};
 use crate::store::memory::arena::Handle;
 use crate::store::observe::change::{Change, Edit};
 use crate::store::transfer::block::{Block, put_frame};
@@ -32,8 +32,8 @@ const PATCHED_BYTES_MIN: usize = 256;
 const PATCH_BYTES_MAX: usize = UNIT_BYTES_MAX / 2;
 /// Approximate bytes that one step of sealing encodes, under one hold of the shard's lock.
 const STEP_BYTES: usize = 64 * 1024;
-/// Steps of a unit with this bound. Clients may change keys as fast as they are encoded, so the next step encodes
-/// all.
+/// Number of steps of one unit to which [`STEP_BYTES`] applies. Clients may change keys as fast as they are encoded,
+/// so the step after these encodes all remaining keys.
 const UNIT_STEPS_MAX: usize = 16;
 /// A longer block drops the log, and replicas copy their slots again. This leaves room for a string of 512 MB.
 const BLOCK_BYTES_MAX: usize = 640 << 20;
@@ -49,7 +49,7 @@ impl Db {
 
     /// Prefetches the log's state of a slot, which each write reads.
     #[inline]
-    pub(in crate::store) fn prefetch_log(&self, slot: u32) {
+    pub(in crate::store) fn prefetch_log(&self, slot: LocalSlot) {
         if let Some(log) = self.log() {
             log.prefetch(slot);
         }
@@ -98,7 +98,7 @@ impl Db {
 
     /// Raises the cost of the next seal if a listed entry is a large collection.
     fn raise_seal_cost(&mut self, handle: Handle, cost: SealCost) {
-        let value = self.object_of(self.arena.slot(handle)).map(|object| &object.value);
+        let value = self.object_of(self.arena.cell(handle)).map(|object| &object.value);
         if value
             .is_some_and(|value| !matches!(value, Value::Str(_)) && value.heap_bytes() >= LONG_VALUE_BYTES)
             && let Some(log) = self.log_mut()
@@ -155,9 +155,9 @@ impl Db {
     }
 
     /// Whether an entry is encoded whenever it changes.
-    fn is_short(&self, slot: u32, handle: Handle) -> bool {
+    fn is_short(&self, slot: LocalSlot, handle: Handle) -> bool {
         let is_hot = || self.log().is_some_and(|log| log.last_change(slot) == Some(log.open_block));
-        let bytes = self.arena.slot(handle);
+        let bytes = self.arena.cell(handle);
         let length = entry::length(bytes);
         entry::kind(bytes) != EntryKind::Object
             && (length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot())
@@ -171,7 +171,7 @@ impl Db {
 
     /// Whether the log tracks the changed elements of an entry.
     fn has_log_tracker(&mut self, handle: Handle) -> bool {
-        let bytes = self.arena.slot(handle);
+        let bytes = self.arena.cell(handle);
         if entry::kind(bytes) != EntryKind::Object {
             return false;
         }
@@ -181,7 +181,7 @@ impl Db {
     }
 
     /// Appends the record that `encode` appends.
-    fn put_record(&mut self, slot: u32, encode: impl FnOnce(&Self, &mut Vec<u8>)) {
+    fn put_record(&mut self, slot: LocalSlot, encode: impl FnOnce(&Self, &mut Vec<u8>)) {
         let Some(log) = self.log_mut() else { return };
         let mut records = std::mem::take(&mut log.records);
         put_frame(slot, &mut records, |out| encode(self, out));
@@ -203,7 +203,7 @@ impl Db {
         Record::Expiry { key, expires_at_ms: self.handle_expires_at_ms(handle) }.encode_into(out);
     }
 
-    fn put_patches(&mut self, slot: u32, key: &[u8], handle: Handle, changed: Range<usize>) {
+    fn put_patches(&mut self, slot: LocalSlot, key: &[u8], handle: Handle, changed: Range<usize>) {
         let end = changed.end.min(self.string_at(handle).len());
         for offset in (changed.start..end).step_by(PART_BYTES) {
             self.put_record(slot, |db, out| {
@@ -220,7 +220,7 @@ impl Db {
         let Self { observers, objects, arena, queues, .. } = self;
         let log = observers.as_mut().and_then(|observers| observers.log.as_mut());
         let Some(log) = log.filter(|log| log.has_slot(key.hashed.slot)) else { return };
-        let edited = objects.edit(entry::object_number(arena.slot(handle)), |object| {
+        let edited = objects.edit(entry::object_number(arena.cell(handle)), |object| {
             let value = &mut object.value;
             value.packed().is_none()
                 && value.tracker(Tracker::Log).is_none()
@@ -308,7 +308,7 @@ impl Db {
             // A long key has no records of its own for a new expiration, which a delta without changes contains.
             let least = usize::from(key.bytes.len() <= INLINE_KEY_MAX);
             // `None`: there were too many changes for the tracker.
-            while let Some((_, left)) = self.export_delta((key, tracker), least, 0, &mut out) {
+            while let Some((_, left)) = self.export_delta(key, tracker, least, 0, &mut out) {
                 is_complete = left == 0;
                 if is_complete {
                     break;
@@ -332,8 +332,8 @@ impl Db {
         }
     }
 
-    /// Sends listed lists as a whole. Their edits would apply only to replicas that have the last sealed block,
-    /// and not to one that has just received a copy.
+    /// Stops tracking the edits of the lists that wait for the next seal, so that it sends their whole values. The
+    /// edits would apply only to replicas that have the last sealed block, not to one that has just received a copy.
     pub(super) fn stop_list_trackers(&mut self) {
         let Some(log) = self.log_mut() else { return };
         let listed = log.take_listed();

@@ -263,9 +263,9 @@ impl SlotImport {
     }
 
     fn check_hidden(&self, keyspace: &Keyspace, slot: Slot) -> Result<(), ImportError> {
-        let number = keyspace.shard_map().slot_in_shard(slot);
+        let local = keyspace.shard_map().slot_in_shard(slot);
         let mut shard = keyspace.lock(keyspace.shard_map().shard_of(slot));
-        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.is_hidden(number));
+        let hidden = shard.existing_db_mut(MIGRATION_DB).is_some_and(|db| db.is_hidden(local));
         if hidden { self.check_importing(slot) } else { Err(ImportError::UnexpectedSlot(slot)) }
     }
 
@@ -522,7 +522,7 @@ impl Db {
             }
             ImportedValue::Decoded(value) => self.store_value(key, found, value, expires_at_ms, now_ms)?,
         }
-        self.restore_access_stats(key, (meta.queue, meta.frequency), meta.access_clock);
+        self.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
         Ok(())
     }
 
@@ -570,17 +570,18 @@ impl Db {
     pub(in crate::store) fn restore_access_stats(
         &mut self,
         key: &Key<'_>,
-        (queue, frequency): (Queue, u8),
+        queue: Queue,
+        frequency: u8,
         access_clock: u16,
     ) {
         let Some(found) = self.peek(key) else { return };
         let handle = self.handle(found);
-        let slot = self.arena.slot_mut(handle);
-        entry::set_access_clock(slot, access_clock);
+        let cell = self.arena.cell_mut(handle);
+        entry::set_access_clock(cell, access_clock);
         // A replica has its entries in no queue. When it becomes the primary, the frequency selects the queue.
-        let was_accessed = queue == Queue::Main && entry::queue(slot) == Queue::None;
-        entry::set_frequency(slot, frequency.max(u8::from(was_accessed)));
-        if queue == Queue::Main && entry::queue(slot) == Queue::Small {
+        let was_accessed = queue == Queue::Main && entry::queue(cell) == Queue::None;
+        entry::set_frequency(cell, frequency.max(u8::from(was_accessed)));
+        if queue == Queue::Main && entry::queue(cell) == Queue::Small {
             self.has_changed = true;
             let bytes = self.footprint(handle);
             self.queues.remove(&mut self.arena, handle, bytes);

@@ -87,7 +87,8 @@ pub fn plan(
     hub: &Hub,
     view: &RoutingView,
     session: &Session,
-    (args, slot): (Args<'_>, Option<Slot>),
+    args: Args<'_>,
+    slot: Option<Slot>,
 ) -> GatewayPlan {
     let command = match registry::table().resolve(args) {
         Ok(command) => command,
@@ -213,7 +214,7 @@ fn exec(session: &Session) -> GatewayPlan {
     let Some(transaction) = &session.transaction else {
         return GatewayPlan::Refused(Error::ExecWithoutMulti);
     };
-    let mut slot = session.remote_watched_slot;
+    let mut slot = session.remote_watched_slot();
     let mut writes = false;
     let mut has_script = false;
     let mut bytes = Vec::new();

@@ -331,7 +331,9 @@ impl ScoreTree {
         loop {
             match node {
                 ScoreTreeNode::Empty => return rank,
-                ScoreTreeNode::Leaf(leaf) => return rank + leaf.find(key.score, id).unwrap_or_default(),
+                ScoreTreeNode::Leaf(leaf) => {
+                    return rank + leaf.find(key.score, id).expect("each member is in the tree");
+                }
                 ScoreTreeNode::Inner(inner) => {
                     let (at, _) = inner.child_of(members, key);
                     inner.children[at].prefetch();
@@ -367,9 +369,8 @@ impl ScoreTree {
 
     /// The leaf that holds the entry of this rank, as scores and numbers, and the entry's index there.
     #[inline]
-    pub fn select(&self, rank: usize) -> Option<(&[f64], &[u32], usize)> {
+    pub fn select(&self, mut rank: usize) -> Option<(&[f64], &[u32], usize)> {
         let mut node = &self.root;
-        let mut rank = rank;
         loop {
             match node {
                 ScoreTreeNode::Empty => return None,
