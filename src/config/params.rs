@@ -295,6 +295,9 @@ parameters! {
         /// Time, in seconds, for which the others wait for a node that restarts with a snapshot, before they replace its
         /// replicas. With 0 a node drains at each shutdown.
         cluster_restart_grace: u64 = Param::integer("cluster-restart-grace", 0, 300, "30").mutable();
+        /// Time, in seconds, for which a node that has given its slots away still redirects connected clients. It
+        /// stays up to four times as long while they need redirects. 0 for none.
+        cluster_linger: u64 = Param::integer("cluster-linger", 0, 3600, "5").mutable();
         /// Time, in seconds, for which a new node has only one slot before it gets its share of the slots. Clients
         /// that refresh their slot table periodically find the node in that time. 0 for none.
         cluster_join_delay: u64 = Param::integer("cluster-join-delay", 0, 3600, "6").mutable();
