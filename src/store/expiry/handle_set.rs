@@ -80,10 +80,13 @@ impl HandleSet {
 
     /// Removes a handle; false if it is absent.
     pub(in crate::store) fn remove(&mut self, handle: Handle) -> bool {
-        let Some(at) = self.iter().position(|other| other == handle) else { return false };
         let width = self.width();
+        // Handles differ most in their lowest byte, and `memchr` compares a whole vector register at a time.
+        let mut candidates = memchr::memchr_iter(handle.bits() as u8, &self.bytes);
+        let is_match = |at: &usize| at.is_multiple_of(width) && read(&self.bytes[*at..][..width]) == handle;
+        let Some(at) = candidates.find(is_match) else { return false };
         let last = self.bytes.len() - width;
-        self.bytes.copy_within(last.., at * width);
+        self.bytes.copy_within(last.., at);
         self.bytes.truncate(last);
         true
     }
@@ -145,11 +148,11 @@ impl HandleSet {
     }
 }
 
+/// Decodes a narrow or a wide handle. Copying a slice of unknown length would call `memcpy`.
 #[inline]
 fn read(bytes: &[u8]) -> Handle {
-    let mut bits = [0; WIDE];
-    bits[..bytes.len()].copy_from_slice(bytes);
-    Handle::from_bits(u32::from_le_bytes(bits))
+    let highest = bytes.get(NARROW).copied().unwrap_or(0);
+    Handle::from_bits(u32::from_le_bytes([bytes[0], bytes[1], bytes[2], highest]))
 }
 
 #[cfg(test)]
@@ -161,6 +164,16 @@ mod tests {
         let mut numbers: Vec<u32> = set.iter().map(Handle::bits).collect();
         numbers.sort_unstable();
         numbers
+    }
+
+    /// The bytes of 0x030201 also stand across the first two handles.
+    #[test]
+    fn bytes_of_neighbouring_handles_are_no_handle() {
+        let mut set = HandleSet::from_slice(&[0x02_01_09, 0x09_09_03].map(Handle::from_bits));
+        assert!(!set.remove(Handle::from_bits(0x03_02_01)));
+        set.push(Handle::from_bits(0x03_02_01));
+        assert!(set.remove(Handle::from_bits(0x03_02_01)));
+        assert_eq!(numbers(&set), [0x02_01_09, 0x09_09_03]);
     }
 
     #[test]

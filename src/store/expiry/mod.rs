@@ -3,7 +3,7 @@
 //! A sorted directory of small unsorted sets. A set holds all entries whose (expiration, handle) lies between its
 //! bound and the next set's bound. The entries themselves store the times, so operations that split or drain a set
 //! take a function from handle to expiration. With one TTL for all keys, the usual case, new entries always go to
-//! the last set and fill every set completely.
+//! the last set, and the next set begins with a new millisecond. Such writes read no other entry.
 //!
 //! ```text
 //! active       removes expired keys in the background
@@ -23,6 +23,8 @@ use crate::store::memory::arena::Handle;
 
 /// Two neighbouring sets are merged if they hold at most this many handles together.
 const MERGE_MAX: usize = 160;
+/// Largest size of the last set, which takes handles beyond [`HandleSet::MAX`] until the millisecond changes.
+const OVERFLOW_MAX: usize = 2 * HandleSet::MAX;
 /// Memory of a directory entry, including the B-tree's free space.
 const SET_OVERHEAD_BYTES: usize = 72;
 
@@ -37,6 +39,10 @@ pub struct ExpiryIndex {
     sets: BTreeMap<Bound, HandleSet>,
     /// Bound of the last set, so that appending needs no search.
     last: Bound,
+    /// No entry expires before this time, so that looking for expired entries usually reads none.
+    earliest_ms: u64,
+    /// No entry expires after this time.
+    latest_ms: u64,
     /// Where [`ExpiryIndex::take_selected`] continues.
     selected_from: Bound,
     len: usize,
@@ -48,7 +54,15 @@ const FIRST: Bound = (0, Handle::from_bits(0));
 impl Default for ExpiryIndex {
     fn default() -> Self {
         let sets = BTreeMap::from([(FIRST, HandleSet::default())]);
-        Self { sets, last: FIRST, selected_from: FIRST, len: 0, set_bytes: 0 }
+        Self {
+            sets,
+            last: FIRST,
+            earliest_ms: u64::MAX,
+            latest_ms: 0,
+            selected_from: FIRST,
+            len: 0,
+            set_bytes: 0,
+        }
     }
 }
 
@@ -66,22 +80,36 @@ impl ExpiryIndex {
     /// Adds an entry, which must not be in the index.
     pub fn insert(&mut self, expires_at_ms: u64, handle: Handle, expiry_of: impl Fn(Handle) -> u64) {
         self.len += 1;
+        let is_latest = expires_at_ms >= self.latest_ms;
+        let begins_millisecond = expires_at_ms > self.latest_ms;
+        self.earliest_ms = self.earliest_ms.min(expires_at_ms);
+        self.latest_ms = self.latest_ms.max(expires_at_ms);
         let key = (expires_at_ms, handle);
-        let bound = if key >= self.last { self.last } else { self.bound_of(key) };
-        let Some(set) = self.sets.get_mut(&bound) else { return };
-        if set.len() < HandleSet::MAX {
+        let found = if key >= self.last {
+            self.sets.iter_mut().next_back()
+        } else {
+            self.sets.range_mut(..=key).next_back()
+        };
+        let (&bound, set) = found.expect("the first set has the lowest bound");
+        if begins_millisecond && bound == self.last && set.len() >= HandleSet::MAX {
+            self.add_set((expires_at_ms, Handle::from_bits(0)), &[handle]);
+            return;
+        }
+        // Within one millisecond, a new bound would need the expirations of all handles: a cache miss for each.
+        let len_max = if is_latest && bound == self.last { OVERFLOW_MAX } else { HandleSet::MAX };
+        if set.len() < len_max {
             let before = set.heap_bytes();
             set.push(handle);
             self.set_bytes = self.set_bytes + set.heap_bytes() - before;
             return;
         }
-        if bound == self.last && set.iter().all(|other| (expiry_of(other), other) < key) {
-            self.add_set(key, &[handle]);
-            return;
-        }
         let mut sorted: Vec<Bound> = set.iter().map(|other| (expiry_of(other), other)).collect();
         sorted.push(key);
         sorted.sort_unstable();
+        if bound == self.last {
+            // The entry that raised `latest_ms` may be gone.
+            self.latest_ms = sorted[sorted.len() - 1].0;
+        }
         let upper = sorted[sorted.len() / 2];
         let handles: Vec<Handle> = sorted.iter().map(|&(_, handle)| handle).collect();
         let (low, high) = handles.split_at(handles.len() / 2);
@@ -93,8 +121,8 @@ impl ExpiryIndex {
 
     /// Removes an entry. `expires_at_ms` must be the expiration with which it was inserted.
     pub fn remove(&mut self, expires_at_ms: u64, handle: Handle) {
-        let bound = self.bound_of((expires_at_ms, handle));
-        let Some(set) = self.sets.get_mut(&bound) else { return };
+        let found = self.sets.range_mut(..=(expires_at_ms, handle)).next_back();
+        let (&bound, set) = found.expect("the first set has the lowest bound");
         if !set.remove(handle) {
             debug_assert!(false, "an entry is not at the position of its expiration");
             return;
@@ -114,7 +142,7 @@ impl ExpiryIndex {
         expired: &mut Vec<Handle>,
         expiry_of: impl Fn(Handle) -> u64,
     ) {
-        while expired.len() < max {
+        while expired.len() < max && self.earliest_ms <= now_ms {
             let mut bounds = self.sets.iter().filter(|(_, set)| !set.is_empty());
             let Some((&bound, _)) = bounds.next() else { return };
             if bound.0 > now_ms {
@@ -136,14 +164,22 @@ impl ExpiryIndex {
                 set.clear();
             } else {
                 let mut left = room;
+                let mut earliest_kept_ms = u64::MAX;
                 set.retain(|handle| {
-                    let take = left > 0 && expiry_of(handle) <= now_ms;
+                    let expires_at_ms = expiry_of(handle);
+                    let take = left > 0 && expires_at_ms <= now_ms;
                     if take {
                         expired.push(handle);
                         left -= 1;
+                    } else {
+                        earliest_kept_ms = earliest_kept_ms.min(expires_at_ms);
                     }
                     !take
                 });
+                // The sets are ordered, so the earliest entry of the first one is the earliest of all.
+                if !set.is_empty() {
+                    self.earliest_ms = earliest_kept_ms;
+                }
             }
             self.len -= expired.len() - before;
             if expired.len() == before {
@@ -190,7 +226,7 @@ impl ExpiryIndex {
     /// The entries of the first non-empty set, if any of them may have expired by `now_ms`.
     pub fn first_set(&self, now_ms: u64) -> Option<impl Iterator<Item = Handle>> {
         let (&(first_ms, _), set) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
-        (first_ms <= now_ms).then(|| set.iter())
+        (first_ms.max(self.earliest_ms) <= now_ms).then(|| set.iter())
     }
 
     /// The entry that expires first; `None` if the index is empty.
@@ -264,6 +300,7 @@ impl ExpiryIndex {
             assert!(!set.is_empty() || *bound == FIRST, "an empty set remains");
             for handle in set.iter() {
                 let key = (expiry_of(handle), handle);
+                assert!((self.earliest_ms..=self.latest_ms).contains(&key.0), "{key:?}");
                 assert!(key >= *bound && bounds.get(at + 1).is_none_or(|next| key < *next), "{key:?}");
             }
         }
@@ -337,6 +374,19 @@ mod tests {
         assert!(others.iter().all(|handle| handle.bits() % 2 == 1));
         assert_eq!((others.len(), expiry.entries()), (ENTRIES as usize / 2, 0));
         expiry.validate(expiry_of);
+    }
+
+    /// Handles come in any order, as they do once entries have been removed.
+    #[test]
+    fn a_common_ttl_reads_no_other_entry() {
+        let unread = |_: Handle| -> u64 { panic!("the expiration of another entry was read") };
+        let mut expiry = ExpiryIndex::default();
+        for number in 0..10_000u32 {
+            let handle = Handle::from_bits(number * 7919 % 10_000);
+            expiry.insert(1000 + u64::from(number / 50), handle, unread);
+        }
+        expiry.take_expired(999, 64, &mut Vec::new(), unread);
+        assert!(expiry.first_set(999).is_none());
     }
 
     #[test]
