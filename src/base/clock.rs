@@ -16,6 +16,8 @@ pub struct Clock {
     monotonic: quanta::Clock,
     origin: quanta::Instant,
     manual: Option<Arc<Manual>>,
+    /// The wall time in µs after [`Clock::stop_and_advance_wall_ms`]; 0 while it runs.
+    stopped_wall_us: Arc<AtomicU64>,
 }
 
 /// Nanoseconds since the machine booted, suspension included. Ignores manual clocks.
@@ -46,14 +48,19 @@ impl Clock {
     pub fn system() -> Self {
         let monotonic = quanta::Clock::new();
         let origin = monotonic.now();
-        Self { monotonic, origin, manual: None }
+        Self { monotonic, origin, manual: None, stopped_wall_us: Arc::default() }
     }
 
     /// A manual clock for tests, which starts at `start_ms` (Unix milliseconds).
     pub fn manual(start_ms: u64) -> Self {
         let manual = Manual { ms: AtomicU64::new(start_ms), wall_offset_ms: AtomicI64::new(0) };
         let (monotonic, _) = quanta::Clock::mock();
-        Self { origin: monotonic.now(), monotonic, manual: Some(Arc::new(manual)) }
+        Self {
+            origin: monotonic.now(),
+            monotonic,
+            manual: Some(Arc::new(manual)),
+            stopped_wall_us: Arc::default(),
+        }
     }
 
     /// Moves a manual clock forward. A system clock ignores it.
@@ -70,6 +77,15 @@ impl Clock {
         }
     }
 
+    /// Stops the wall time of this clock and its clones for good, and moves it forward. Monotonic time runs on, and
+    /// with it timeouts and leases. For tests of TTLs on a real server.
+    pub fn stop_and_advance_wall_ms(&self, by_ms: u32) {
+        // Fails if the clock is stopped already.
+        let _ =
+            self.stopped_wall_us.compare_exchange(0, self.wall_us(), Ordering::Relaxed, Ordering::Relaxed);
+        self.stopped_wall_us.fetch_add(u64::from(by_ms) * 1000, Ordering::Relaxed);
+    }
+
     /// Unix time in milliseconds; 0 if the system clock is set before 1970.
     pub fn wall_ms(&self) -> u64 {
         self.wall_us() / 1000
@@ -77,6 +93,10 @@ impl Clock {
 
     /// Unix time in microseconds; 0 if the system clock is set before 1970.
     pub fn wall_us(&self) -> u64 {
+        let stopped_us = self.stopped_wall_us.load(Ordering::Relaxed);
+        if stopped_us != 0 {
+            return stopped_us;
+        }
         match &self.manual {
             Some(manual) => {
                 let ahead_ms = manual.wall_offset_ms.load(Ordering::Relaxed);

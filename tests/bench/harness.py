@@ -11,9 +11,16 @@ def encode(*words):
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
+RESERVATIONS = []
+
+
+def reserve_port():
+    """A port that only a server can take, because a socket that does not listen stays bound to it."""
+    reservation = socket.socket()
+    reservation.bind(("127.0.0.1", 0))
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    RESERVATIONS.append(reservation)
+    return reservation.getsockname()[1]
 
 
 class Client:
@@ -38,13 +45,13 @@ class Client:
 
 
 class Server:
-    """Larder or redis-server on a free port. It has loaded its snapshot when the `with` block begins."""
+    """Larder, redis-server or valkey-server on a free port. It has loaded its snapshot when the `with` block begins."""
 
-    def __init__(self, program, *flags, password=""):
-        self.port, self.password = free_port(), password
+    def __init__(self, program, *flags, password="", wrapper=()):
+        self.port, self.password = reserve_port(), password
         own = ["--save", ""] if program.endswith("-server") else ["--metrics-port", 0]
         words = [program, "--port", self.port, "--requirepass", password, "--enable-debug-command", "yes", *own, *flags]
-        self.process = subprocess.Popen(list(map(str, words)), stdout=subprocess.DEVNULL)
+        self.process = subprocess.Popen([*wrapper, *map(str, words)], stdout=subprocess.DEVNULL)
 
     def __enter__(self):
         while self.process.poll() is None:

@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 
-from harness import Client, Server, encode, free_port
+from harness import Client, Server, encode, reserve_port
 
 MB = 1 << 20
 PROGRAM, SECONDS = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 0
@@ -80,7 +80,7 @@ def single_attacks():
 
 
 def silent_connections():
-    port = free_port()
+    port = reserve_port()
     with Server(PROGRAM, "--metrics-port", port):
         silent, answered = [], 0
         for _ in range(7):

@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 
-from harness import Server, free_port
+from harness import Server, reserve_port
 
 # The kernel samples the time in user space, so a result needs thousands of its ticks.
 TURNS, TURN_SECONDS = 100, 0.1
@@ -69,7 +69,7 @@ def tls_server(program, key):
     with tempfile.TemporaryDirectory() as folder:
         request = f"openssl req -x509 -newkey {key} -nodes -subj /CN=larder -out {folder}/cert -keyout {folder}/key"
         subprocess.run(request.split(), check=True, **QUIET)
-        port = free_port()
+        port = reserve_port()
         flags = f"--tls-port {port} --tls-cert-file {folder}/cert --tls-key-file {folder}/key --tls-auth-clients no".split()
         with Server(program, *flags, *([] if program.endswith("-server") else ["--threads", 1])) as server:
             for thread in os.listdir(f"/proc/{server.process.pid}/task"):

@@ -1,22 +1,13 @@
 //! Blocking commands: the order in which clients are served, and the ways in which blocking ends.
 
 use crate::support::client::Client;
-use crate::support::server::Server;
-use std::thread;
-use std::time::{Duration, Instant};
-
-/// Longest wait for any condition.
-const LIMIT: Duration = Duration::from_secs(30);
+use crate::support::server::{Server, wait_until};
 
 /// Waits until `count` clients are blocked.
 #[track_caller]
 fn wait_for_blocked(client: &mut Client, count: usize) {
-    let began = Instant::now();
     let wanted = format!("blocked_clients:{count}\r\n");
-    while !client.line("INFO clients").text().contains(&wanted) {
-        assert!(began.elapsed() < LIMIT, "not {count} clients wait: {}", client.line("CLIENT LIST").text());
-        thread::sleep(Duration::from_millis(2));
-    }
+    wait_until(&format!("{count} clients wait"), || client.line("INFO clients").text().contains(&wanted));
 }
 
 /// Clients that sent these lines, in this order, and are blocked.

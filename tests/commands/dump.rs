@@ -4,7 +4,7 @@ use crate::strings::counts;
 use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::line;
-use crate::support::server::{Server, both_protocols, free_port, wait_until};
+use crate::support::server::{Server, both_protocols, reserve_port, wait_until};
 
 /// The payload that DUMP returns for a key.
 #[track_caller]
@@ -195,7 +195,7 @@ fn values_are_exchanged_with_redis() {
 /// Nodes of Redis Cluster send RESTORE-ASKING.
 #[test]
 fn migrate_moves_keys_from_redis_cluster() {
-    let bus = free_port().to_string();
+    let bus = reserve_port().to_string();
     let Some(theirs) = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus]) else {
         return;
     };

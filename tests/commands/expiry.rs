@@ -42,9 +42,11 @@ fn relative_times_count_from_now() {
     both_protocols(&[], |_, client| {
         client.check("SET k v", "OK");
         client.check("EXPIRE k 1000", "1");
-        assert!((990..=1000).contains(&client.line("TTL k").integer()));
+        client.check("TTL k", "1000");
         client.check("PEXPIRE k 500000", "1");
-        assert!((490_000..=500_000).contains(&client.line("PTTL k").integer()));
+        client.check("PTTL k", "500000");
+        client.advance_clock(1_500);
+        client.check("PTTL k", "498500");
         client.check("GET k", "\"v\"");
     });
 }
@@ -118,7 +120,7 @@ fn invalid_times_change_nothing() {
 fn expired_keys_are_not_returned() {
     both_protocols(&[], |_, client| {
         client.check("SET k v PX 1", "OK");
-        wait_until("the key has expired", || client.line("EXISTS k").integer() == 0);
+        client.advance_clock(2);
         client.check_all(
             "
             GET k       => nil
@@ -140,6 +142,7 @@ fn expired_keys_are_removed_in_the_background() {
         for index in 0..500 {
             client.check(&format!("SET key:{index} v PX 1"), "OK");
         }
+        client.advance_clock(2);
         wait_until("all keys are removed", || client.line("DBSIZE").integer() == 0);
     });
 }

@@ -447,6 +447,7 @@ fn expired_fields_are_removed() {
             client.check(&format!("HPEXPIRE {name} 1 FIELDS 2 a b"), "[1, 1]");
         }
         client.check("HPEXPIRE emptied 1 FIELDS 3 a b c", "[1, 1, 1]");
+        client.advance_clock(2);
         wait_until("fields have expired", || client.line("HLEN table").integer() == 3);
         client.check("HGET table a", "nil");
         client.check("HMGET packed a b c", "[nil, nil, \"3\"]");

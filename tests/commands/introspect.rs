@@ -299,6 +299,7 @@ fn debug_supports_the_subcommands_used_by_tests() {
         DEBUG SLEEP x                => -ERR value is not a valid float
         DEBUG SLEEP -1               => -ERR value is out of range
         DEBUG OBJECT k               => -ERR no such key
+        DEBUG ADVANCE-CLOCK -1       => -ERR value is not an integer or out of range
         DEBUG SET-ACTIVE-EXPIRE 0    => OK
         DEBUG SET-ACTIVE-EXPIRE 1    => OK
         DEBUG SET-ACTIVE-EXPIRE x    => -ERR value is not an integer or out of range

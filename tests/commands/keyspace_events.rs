@@ -8,10 +8,6 @@ use larder::config::choices::KeyspaceEvents;
 use larder::resp::args::OwnedArgs;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
-
-/// Longest wait until a key expires.
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A server and its events.
 struct Recorder {
@@ -39,6 +35,23 @@ impl Recorder {
         self.take()
     }
 
+    /// Moves the server's clock forward, and stops it.
+    fn advance_clock(&self, ms: u32) {
+        self.server.hub.clock.stop_and_advance_wall_ms(ms);
+    }
+
+    /// Runs the background task once for each shard.
+    fn maintain(&self) {
+        let hub = &self.server.hub;
+        for shard in 0..hub.keyspace.shards() {
+            hub.keyspace.maintain(shard, hub.clock.wall_ms(), true);
+        }
+    }
+
+    fn publish_store_events(&self) {
+        self.server.hub.keyspace_events.publish_store_events(&self.server.hub.keyspace);
+    }
+
     fn take(&self) -> Vec<String> {
         std::mem::take(&mut *self.heard.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -63,25 +76,13 @@ fn new_and_missing_keys_cause_events_if_enabled() {
 fn expired_keys_cause_events_on_access_and_in_the_background() {
     let mut recorder = Recorder::of(KeyspaceEvents::ALL);
     recorder.run("SET read v PX 1");
-    let began = Instant::now();
-    loop {
-        match recorder.run("GET read").as_slice() {
-            [] => assert!(began.elapsed() < LIMIT, "the key does not expire"),
-            found => break assert_eq!(found, ["expired read"]),
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
+    recorder.advance_clock(2);
+    assert_eq!(recorder.run("GET read"), ["expired read"]);
     // The background task finds expired keys that no client reads.
     recorder.run("SET swept v PX 1");
-    let hub = Arc::clone(&recorder.server.hub);
-    while recorder.heard.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
-        assert!(began.elapsed() < LIMIT, "the expired key is not removed");
-        for shard in 0..hub.keyspace.shards() {
-            hub.keyspace.maintain(shard, hub.clock.wall_ms(), true);
-        }
-        hub.keyspace_events.publish_store_events(&hub.keyspace);
-        thread::sleep(Duration::from_millis(1));
-    }
+    recorder.advance_clock(2);
+    recorder.maintain();
+    recorder.publish_store_events();
     assert_eq!(recorder.take(), ["expired swept"]);
 }
 
@@ -104,17 +105,11 @@ fn set_with_a_past_expiration_publishes_an_expired_event() {
 fn expired_precedes_the_events_of_a_new_value() {
     let mut recorder = Recorder::of(KeyspaceEvents::ALL);
     recorder.run("SET k v PX 1");
-    let hub = Arc::clone(&recorder.server.hub);
-    let began = Instant::now();
-    while hub.keyspace.entries(0) > 0 {
-        assert!(began.elapsed() < LIMIT, "the expired key is not removed");
-        for shard in 0..hub.keyspace.shards() {
-            hub.keyspace.maintain(shard, hub.clock.wall_ms(), true);
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
+    recorder.advance_clock(2);
+    recorder.maintain();
+    assert_eq!(recorder.server.hub.keyspace.entries(0), 0);
     assert_eq!(recorder.run("SET k w"), ["expired k", "set k"]);
-    hub.keyspace_events.publish_store_events(&hub.keyspace);
+    recorder.publish_store_events();
     assert!(recorder.take().is_empty());
 }
 

@@ -208,7 +208,7 @@ fn expired_keys_are_not_returned() {
         for number in 0..50 {
             client.check(&format!("SET due:{number} v PX 1"), "OK");
         }
-        client.check("DEBUG SLEEP 0.01", "OK");
+        client.advance_clock(2);
         client.check("DBSIZE", "100");
         let (keys, _) = scan(client, "", 1_000);
         assert!(keys.len() == 50 && keys.iter().all(|key| key.starts_with("key:")), "{keys:?}");

@@ -5,11 +5,6 @@ use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::server::{Server, wait_until};
 use std::collections::HashMap;
-use std::thread;
-use std::time::{Duration, Instant};
-
-/// Longest wait for any condition.
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A RESP3 client that sent `CLIENT TRACKING ON` with these options.
 #[track_caller]
@@ -29,29 +24,12 @@ fn notices(client: &mut Client) -> Vec<String> {
 /// Waits for the next invalidation messages.
 #[track_caller]
 fn await_notices(client: &mut Client) -> Vec<String> {
-    let began = Instant::now();
-    loop {
-        let notices = notices(client);
-        if !notices.is_empty() {
-            return notices;
-        }
-        assert!(began.elapsed() < LIMIT, "no notice");
-        thread::sleep(Duration::from_millis(5));
-    }
-}
-
-/// Waits until the server's clock has passed a time in Unix ms.
-#[track_caller]
-fn await_time(client: &mut Client, time_ms: i64) {
-    let began = Instant::now();
-    loop {
-        let now: Vec<i64> =
-            client.line("TIME").items().iter().map(|part| part.text().parse().expect("a number")).collect();
-        if now[0] * 1_000 + now[1] / 1_000 > time_ms {
-            return;
-        }
-        assert!(began.elapsed() < LIMIT, "the clock does not advance");
-    }
+    let mut received = Vec::new();
+    wait_until("an invalidation arrives", || {
+        received = notices(client);
+        !received.is_empty()
+    });
+    received
 }
 
 fn notice(keys: &[&str]) -> String {
@@ -299,35 +277,21 @@ fn all_read_and_write_commands_support_tracking() {
 #[test]
 fn expired_and_evicted_keys_are_invalidated() {
     let flags = ["--maxmemory-policy", "allkeys-lru", "--maxmemory", "8mb", "--enable-debug-command", "yes"];
-    let server = Server::start(&flags);
+    let server = Server::start_with_stopped_clock(&flags);
     let mut client = tracking(&server, "");
     let mut other = server.connect();
     let mut own = tracking(&server, "NOLOOP");
-    other.check("DEBUG SET-ACTIVE-EXPIRE 0", "OK");
-    wait_until("both clients read the key before it expires", || {
-        other.check("SET k v PX 60", "OK");
-        [&mut client, &mut own].into_iter().all(|reader| {
-            notices(reader);
-            reader.line("EXISTS k").integer() == 1
-        })
-    });
-    other.check("DEBUG SET-ACTIVE-EXPIRE 1", "OK");
+    other.check("SET k v PX 200", "OK");
+    client.check("EXISTS k", "1");
+    own.check("EXISTS k", "1");
+    other.advance_clock(201);
     assert_eq!(await_notices(&mut client), [notice(&["k"])]);
     assert_eq!(await_notices(&mut own), [notice(&["k"])]);
     // If a read finds an expired key, the message follows the reply, and the key is tracked again.
     other.check("DEBUG SET-ACTIVE-EXPIRE 0", "OK");
-    // Time is constant within a transaction.
-    client.check_all(
-        r#"
-        MULTI           => OK
-        SET k v PX 1    => QUEUED
-        GET k           => QUEUED
-        PEXPIRETIME k   => QUEUED
-        "#,
-    );
-    let told = client.line("EXEC");
-    assert_eq!(told.items()[1].text(), "v");
-    await_time(&mut other, told.items()[2].integer());
+    client.check("SET k v PX 200", "OK");
+    client.check("GET k", "\"v\"");
+    other.advance_clock(201);
     client.check("GET k", "nil");
     assert_eq!(notices(&mut client), [notice(&["k"])]);
     other.check("SET k v", "OK");
@@ -457,10 +421,7 @@ fn bcast_reports_changes_by_prefix() {
     assert_eq!(notices(&mut some), [notice(&["c:1"])]);
     assert_eq!(info(&mut other, "tracking_total_prefixes"), 4);
     drop(some);
-    let began = Instant::now();
-    while info(&mut other, "tracking_total_prefixes") > 1 {
-        assert!(began.elapsed() < LIMIT, "a client that has left is not forgotten");
-    }
+    wait_until("the client that left is forgotten", || info(&mut other, "tracking_total_prefixes") <= 1);
     assert_eq!(info(&mut other, "tracking_clients"), 1);
 }
 
@@ -529,10 +490,7 @@ fn messages_are_redirected_to_another_client() {
     client.check("MGET k l m", "[nil, nil, nil]");
     target.check("QUIT", "OK");
     assert!(target.is_closed_by_server());
-    let began = Instant::now();
-    while other.line(&format!("CLIENT LIST ID {id}")).text().contains("id=") {
-        assert!(began.elapsed() < LIMIT, "the target is still there");
-    }
+    wait_until("the target is gone", || !other.line(&format!("CLIENT LIST ID {id}")).text().contains("id="));
     for line in ["SET k v", "SET l v", "FLUSHALL"] {
         other.check(line, "OK");
         assert_eq!(notices(&mut client), [broken.as_str()], "{line}");
@@ -581,10 +539,7 @@ fn messages_follow_the_reply_of_a_blocked_client() {
     let mut other = server.connect();
     client.check("LRANGE to 0 -1", "[]");
     client.send_line("BLMOVE from to LEFT LEFT 0");
-    let began = Instant::now();
-    while info(&mut other, "blocked_clients") == 0 {
-        assert!(began.elapsed() < LIMIT, "the client is not blocked");
-    }
+    wait_until("the client is blocked", || info(&mut other, "blocked_clients") > 0);
     other.check("RPUSH from v", "1");
     assert_eq!(client.receive().to_string(), "\"v\"");
     assert_eq!(client.receive().to_string(), notice(&["to"]));
@@ -679,18 +634,14 @@ fn disconnected_clients_are_removed_from_the_table() {
             other.check(&format!("CLIENT KILL ID {id}"), "1");
         }
     }
-    let began = Instant::now();
-    while (info(&mut other, "tracking_clients"), info(&mut other, "tracking_total_items")) != (1, 2) {
-        assert!(began.elapsed() < LIMIT, "{}", other.line("INFO stats").text());
-        thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the clients that left are forgotten", || {
+        info(&mut other, "tracking_clients") == 1 && info(&mut other, "tracking_total_items") == 2
+    });
     assert_eq!(info(&mut other, "tracking_total_keys"), 2);
     other.check("SET a 1", "OK");
     assert_eq!(notices(&mut stays), [notice(&["a"])]);
     drop(stays);
-    let began = Instant::now();
-    while (info(&mut other, "tracking_clients"), info(&mut other, "tracking_total_keys")) != (0, 0) {
-        assert!(began.elapsed() < LIMIT, "the table outlives its clients");
-        thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the table ends with its last client", || {
+        info(&mut other, "tracking_clients") == 0 && info(&mut other, "tracking_total_keys") == 0
+    });
 }

@@ -9,10 +9,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
-
-/// Longest wait for any condition.
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A client's copies of the replies to GET, by key.
 type Cache = HashMap<String, Frame>;
@@ -90,11 +86,9 @@ fn caches_converge_to_the_state_of_the_server() {
                 }
                 if left.fetch_sub(1, Ordering::AcqRel) == 1 {
                     // All expiring keys must be gone before the comparison.
-                    let began = Instant::now();
-                    while !client.line("INFO keyspace").text().contains("expires=0") {
-                        assert!(began.elapsed() < LIMIT, "expired keys are still present");
-                        thread::sleep(Duration::from_millis(5));
-                    }
+                    wait_until("no key has a TTL", || {
+                        client.line("INFO keyspace").text().contains("expires=0")
+                    });
                     done.store(true, Ordering::Relaxed);
                 }
             })

@@ -2,7 +2,7 @@
 
 use crate::support::embedded::EmbeddedServer;
 use crate::support::frame::Frame;
-use crate::support::server::{Server, both_protocols, wait_until};
+use crate::support::server::{Server, both_protocols};
 use larder::app;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -168,15 +168,9 @@ fn exec_and_discard_unwatch_all_keys() {
 fn an_expired_watched_key_aborts_the_transaction() {
     both_protocols(&[], |_, client| {
         client.check("DEBUG SET-ACTIVE-EXPIRE 0", "OK");
-        client.check("SET k v PX 2000000", "OK");
-        client.check("WATCH k none", "OK");
-        client.check("PEXPIRE k 1", "1");
-        client.check("UNWATCH", "OK");
-        wait_until("WATCH finds the key before it expires", || {
-            client.check_all("UNWATCH => OK\nSET k v PX 30 => OK\nWATCH none k => OK");
-            client.line("EXISTS k").integer() == 1
-        });
-        client.check("DEBUG SLEEP 0.05", "OK");
+        client.check("SET k v PX 200", "OK");
+        client.check("WATCH none k", "OK");
+        client.advance_clock(201);
         client.check("MULTI", "OK");
         client.check("SET mine 1", "QUEUED");
         client.check("EXEC", "nil");
@@ -192,9 +186,10 @@ fn a_key_that_expired_before_watch_does_not_abort_the_transaction() {
     for between in ["PING", "EXISTS k", "FLUSHALL", "SWAPDB 0 1", "SWAPDB 0 2"] {
         both_protocols(&[], |_, client| {
             client.check("DEBUG SET-ACTIVE-EXPIRE 0", "OK");
-            for line in ["SELECT 2", "SET k other PX 1", "SELECT 0", "SET k v PX 1", "DEBUG SLEEP 0.01"] {
+            for line in ["SELECT 2", "SET k other PX 1", "SELECT 0", "SET k v PX 1"] {
                 client.check(line, "OK");
             }
+            client.advance_clock(2);
             client.check("WATCH k", "OK");
             client.line(between);
             client.check("MULTI", "OK");

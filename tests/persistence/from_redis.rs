@@ -12,7 +12,7 @@ use crate::data::{
 };
 use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
-use crate::support::server::{Server, free_port, wait_until};
+use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool;
 
 const NO_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
@@ -95,7 +95,7 @@ fn all_primaries_of_a_redis_cluster_are_imported() {
     let redis = Cluster::start_redis(None);
     let server = Server::start(&[]);
     redis.fill((0..3_000).map(|number| (format!("key:{number}"), number.to_string())));
-    let unreachable = format!("redis://127.0.0.1:{}", free_port());
+    let unreachable = format!("redis://127.0.0.1:{}", reserve_port());
     let output = larder(server.address(), &["import", &unreachable, &url(redis.address(4)), "--cut-over"]);
     assert!(output.all().contains("imported 3000 keys"), "{}", output.all());
     server.connect().check("DBSIZE", "3000");
@@ -144,7 +144,7 @@ fn a_url_selects_user_database_and_tls() {
         return;
     }
     let (_dir, dir) = directory();
-    let port = free_port().to_string();
+    let port = reserve_port().to_string();
     let certificate = format!("{dir}/certificate");
     let key = format!("{dir}/key");
     let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";

@@ -12,7 +12,7 @@ use crate::data::{
     assert_equal, contents, fill_all_types, fill_strings, info, pipeline, rounds, start_loaded, wait_for_info,
 };
 use crate::support::frame::Frame;
-use crate::support::server::{Server, free_port, wait_until};
+use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::{http, tool};
 
 /// A directory, and its path as a flag's value.
@@ -81,7 +81,7 @@ fn a_shutdown_saves_only_if_wanted() {
 #[test]
 fn commands_and_metrics_report_each_snapshot() {
     let (_dir, dir) = directory();
-    let metrics_port = free_port();
+    let metrics_port = reserve_port();
     let server = start_loaded(&[
         "--dir",
         &dir,
@@ -231,12 +231,10 @@ fn a_failed_snapshot_is_reported_and_harms_no_other() {
 
 /// Writes a script into `dir` that runs a shell line and then the server, in a mount namespace. Returns its path.
 pub fn with_mounts(dir: &str, line: &str) -> String {
-    use std::os::unix::fs::PermissionsExt;
     let script = format!("{dir}/larder");
     let larder = crate::data::LARDER;
     let text = format!("#!/bin/sh\nexec unshare -rm sh -c '{line} && exec \"$0\" \"$@\"' {larder} \"$@\"\n");
-    fs::write(&script, text).expect("a file");
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("a mode");
+    tool::write_script(Path::new(&script), &text);
     script
 }
 

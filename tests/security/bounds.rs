@@ -4,7 +4,8 @@ use std::net::TcpStream;
 
 use crate::support::client::{Client, encode};
 use crate::support::cluster::{Cluster, PEER_PORT};
-use crate::support::server::{Server, free_port, wait_until};
+use crate::support::nightly;
+use crate::support::server::{Server, reserve_port, wait_until};
 
 const MEGABYTE: usize = 1 << 20;
 
@@ -66,7 +67,7 @@ fn a_connection_must_authenticate_in_time_and_guesses_slowly() {
         assert!(known.line("AUTH guess").is_error());
     }
     known.check("AUTH secret", "OK");
-    assert!(started.elapsed().as_millis() >= 300);
+    nightly::assert_at_least("14 guesses", started.elapsed(), std::time::Duration::from_millis(300));
     assert!(server.output().contains("wrong password for the user default"));
     known.check("CONFIG SET auth-timeout 1 audit-log yes", "OK");
     assert!(stranger.is_closed_by_server());
@@ -232,7 +233,7 @@ fn the_memory_of_functions_counts_against_maxmemory() {
 
 #[test]
 fn an_operator_is_always_admitted() {
-    let port = free_port();
+    let port = reserve_port();
     let server = Server::start(&["--admin-port", &port.to_string()]);
     let mut holder = server.connect();
     holder.check("CONFIG SET maxclients 1", "OK");

@@ -10,7 +10,7 @@ use larder::config::tls::TlsConfigs;
 use tempfile::TempDir;
 
 use crate::support::cluster::Cluster;
-use crate::support::server::{Server, free_port, wait_until};
+use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool;
 use crate::{refused_start, write};
 
@@ -81,7 +81,7 @@ impl Authority {
 }
 
 fn start(authority: &Authority) -> (Server, SocketAddr) {
-    let port = free_port();
+    let port = reserve_port();
     let server = Server::start(&authority.server_flags(&port.to_string()));
     let address = SocketAddr::new(server.address().ip(), port);
     (server, address)
@@ -237,7 +237,7 @@ fn a_missing_malformed_or_mismatched_file_ends_the_start() {
 #[test]
 fn metrics_need_a_certificate_and_probes_do_not() {
     let Some(own) = Authority::new() else { return };
-    let port = free_port().to_string();
+    let port = reserve_port().to_string();
     let server = Server::start(
         &[&own.server_flags("0")[..], &["--tls-metrics", "yes", "--metrics-port", &port]].concat(),
     );

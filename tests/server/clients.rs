@@ -6,14 +6,12 @@
 //! a test with a missing program is skipped.
 
 use crate::support::client::encode;
-use crate::support::server::Server;
-use crate::support::tool::{self, Finished};
+use crate::support::server::{Server, wait_until};
+use crate::support::tool::{self, Background, Finished};
 use std::env;
+use std::fs;
 use std::process::Command;
-use std::time::Duration;
-
-/// How long the continuous displays of redis-cli run.
-const DISPLAY_LIMIT: Duration = Duration::from_secs(4);
+use tempfile::NamedTempFile;
 
 fn has_cli() -> bool {
     tool::is_installed("redis-cli", &["--version"])
@@ -126,6 +124,31 @@ fn redis_cli_pipes_raw_protocol() {
     server.connect().check("DBSIZE", "5000");
 }
 
+/// A redis-cli that prints until it is dropped.
+struct Display {
+    output: NamedTempFile,
+    _process: Background,
+}
+
+impl Display {
+    fn start(server: &Server, arguments: &[&str]) -> Self {
+        let output = NamedTempFile::new().expect("a file");
+        // Output to a file would otherwise stay in the program's buffer.
+        let mut command = Command::new("stdbuf");
+        command.args(["-oL", "redis-cli", "-h", "127.0.0.1", "-p", &server.port()]).args(arguments);
+        let _process = Background::start(command.stdout(output.reopen().expect("the file")));
+        Self { output, _process }
+    }
+
+    #[track_caller]
+    fn wait_for(&self, parts: &[&str]) {
+        wait_until(&format!("redis-cli prints {parts:?}"), || {
+            let printed = fs::read_to_string(&self.output).expect("text");
+            parts.iter().all(|part| printed.contains(part))
+        });
+    }
+}
+
 #[test]
 fn redis_cli_shows_statistics() {
     if !has_cli() {
@@ -133,17 +156,9 @@ fn redis_cli_shows_statistics() {
     }
     let server = Server::start(&[]);
     fill(&server, 100);
-    let watch = |arguments: &[&str]| {
-        // Line buffered, because a killed process does not flush its output.
-        let mut command = Command::new("stdbuf");
-        command.args(["-oL", "redis-cli", "-h", "127.0.0.1", "-p", &server.port()]).args(arguments);
-        match tool::run_for(&mut command, b"", DISPLAY_LIMIT) {
-            Ok(finished) => clean("display", finished),
-            Err(partial) => partial,
-        }
-    };
-    assert_has("stat", &watch(&["-i", "0.1", "--stat"]), &["keys", "100 "]);
-    let latency = watch(&["-i", "0.5", "--latency"]);
+    let statistics = Display::start(&server, &["-i", "0.1", "--stat"]);
+    statistics.wait_for(&["keys", "100 "]);
+    let latency = clean("latency", cli(&server, &["-i", "0.5", "--latency"], b""));
     let figures: Vec<f64> = latency.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     assert!(figures.len() >= 4, "latency: {latency}");
 }
@@ -154,21 +169,10 @@ fn redis_cli_monitors() {
         return;
     }
     let server = Server::start(&[]);
-    let mut client = server.connect();
-    let mut command = Command::new("redis-cli");
-    command.args(["-p", &server.port(), "MONITOR"]);
-    let seen = std::thread::scope(|scope| {
-        let watcher = scope.spawn(|| tool::run_for(&mut command, b"", DISPLAY_LIMIT));
-        crate::support::server::wait_until("the monitor is listed", || {
-            client.line("CLIENT LIST").text().contains("cmd=monitor")
-        });
-        client.check("SET watched \"a b\"", "OK");
-        watcher.join().unwrap_or_else(|_| panic!("the thread panicked"))
-    });
-    let Err(partial) = seen else {
-        panic!("MONITOR ended without a signal");
-    };
-    assert_has("monitor", &partial, &["OK", r#""SET" "watched" "a b""#, "[0 127.0.0.1:"]);
+    let monitor = Display::start(&server, &["MONITOR"]);
+    monitor.wait_for(&["OK"]);
+    server.connect().check("SET watched \"a b\"", "OK");
+    monitor.wait_for(&[r#""SET" "watched" "a b""#, "[0 127.0.0.1:"]);
 }
 
 #[test]

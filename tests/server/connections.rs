@@ -2,14 +2,13 @@
 //! paused. Each one may use only bounded memory and must not affect other clients.
 
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::thread;
-use std::time::Duration;
 
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
 use crate::support::server::{Server, wait_until};
+use crate::support::tool;
 
 /// The value of `client-output-high-watermark` in these tests. With more unsent bytes, the server executes no
 /// further commands of the client.
@@ -180,8 +179,7 @@ fn maxclients_follows_the_limit_of_open_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let script = dir.path().join("larder");
     let text = format!("#!/bin/sh\nulimit -n 64\nexec {} \"$@\"\n", env!("CARGO_BIN_EXE_larder"));
-    std::fs::write(&script, text).expect("written");
-    std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).expect("executable");
+    tool::write_script(&script, &text);
     let server = Server::start_program(script.to_str().expect("UTF-8"), &["--threads", "1"]);
     let mut observer = server.connect();
     observer.check("CONFIG GET maxclients", "[\"maxclients\", \"28\"]");
@@ -213,27 +211,33 @@ fn idle_clients_are_disconnected_except_monitors() {
 /// A wait and a slow transfer are no idle time, neither while they last nor afterwards.
 #[test]
 fn busy_clients_are_not_idle() {
-    /// Longer than `timeout` in steps that are shorter.
-    const STEPS: usize = 9;
-    const STEP: Duration = Duration::from_millis(500);
-    let server = Server::start(&["--timeout", "3", "--threads", "1"]);
+    let server = Server::start_with_stopped_clock(&["--timeout", "3", "--threads", "1"]);
+    let mut control = server.connect();
     let mut worker = server.connect();
     worker.send_line("BRPOP queue 0");
     let mut reader = server.connect();
-    reader.send_line("XREAD BLOCK 4500 STREAMS stream $");
+    let reader_id = reader.line("CLIENT ID").integer();
+    reader.send_line("XREAD BLOCK 0 STREAMS stream $");
+    wait_until("both clients wait", || control.line("INFO clients").text().contains("blocked_clients:2"));
     let mut uploader = server.connect();
-    uploader.send_raw(b"*2\r\n$4\r\nECHO\r\n$9\r\n");
-    for _ in 0..STEPS {
-        thread::sleep(STEP);
+    uploader.send_raw(b"*2\r\n$4\r\nECHO\r\n$6\r\n");
+    // Each step takes a second. The end of an idle client shows that the server has checked all clients.
+    let mut idle = Vec::new();
+    for _ in 0..6 {
+        idle.push(server.connect());
+        idle.last_mut().expect("a client").check("PING", "PONG");
         uploader.send_raw(b"x");
+        control.advance_clock(1_000);
     }
+    assert!(idle[2].is_closed_by_server());
     uploader.send_raw(b"\r\n");
-    assert_eq!(uploader.reply().text(), "xxxxxxxxx");
-    server.connect().check("LPUSH queue job", "1");
+    assert_eq!(uploader.reply().text(), "xxxxxx");
+    control.check("LPUSH queue job", "1");
     worker.expect("[\"queue\", \"job\"]");
+    control.check(&format!("CLIENT UNBLOCK {reader_id} TIMEOUT"), "1");
     reader.expect("nil");
-    // By now the server has checked every client at least once more.
-    thread::sleep(Duration::from_millis(1200));
+    control.advance_clock(2_000);
+    assert!(idle[4].is_closed_by_server());
     for client in [&mut worker, &mut reader, &mut uploader] {
         client.check("PING", "PONG");
     }

@@ -4,13 +4,11 @@
 mod clients;
 mod config;
 mod connections;
-mod fuzz_smoke;
 mod memory_limit;
 mod metrics;
 mod pipelines;
 mod protocol;
 mod shutdown;
-mod suites;
 #[path = "../support/mod.rs"]
 mod support;
 mod support_selftest;

@@ -1,6 +1,6 @@
 //! The metrics page for Prometheus: complete, valid, and without complaints from promtool.
 
-use crate::support::server::{Server, free_port, wait_until};
+use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::{http, tool};
 use larder::hub::cluster::counters::{ClusterCounters, GatewayCounters};
 use larder::hub::pubsub::forward::ForwardCounts;
@@ -234,7 +234,7 @@ fn larder(arguments: &[&str]) -> Output {
 
 #[test]
 fn a_running_server_exports_its_activity() {
-    let http = free_port().to_string();
+    let http = reserve_port().to_string();
     let server = Server::start_program(env!("CARGO_BIN_EXE_larder"), &["--metrics-port", &http]);
     let before = series(&get(&http, "/metrics").1);
     let mut client = server.connect();
@@ -274,7 +274,7 @@ fn a_running_server_exports_its_activity() {
 
 #[test]
 fn running_killed_and_oversized_scripts_are_counted() {
-    let http = free_port().to_string();
+    let http = reserve_port().to_string();
     let flags = ["--metrics-port", &http, "--busy-reply-threshold", "50", "--lua-memory-limit", "1mb"];
     let server = Server::start_program(env!("CARGO_BIN_EXE_larder"), &flags);
     let page = || series(&get(&http, "/metrics").1);
@@ -321,14 +321,14 @@ fn running_killed_and_oversized_scripts_are_counted() {
 
 #[test]
 fn probes_succeed_and_a_used_port_prevents_the_start() {
-    let http = free_port().to_string();
+    let http = reserve_port().to_string();
     let server = Server::start_program(env!("CARGO_BIN_EXE_larder"), &["--metrics-port", &http]);
     assert_eq!(get(&http, "/healthz").0, "HTTP/1.0 200 OK");
     assert_eq!(get(&http, "/readyz"), ("HTTP/1.0 200 OK".to_owned(), "ready\n".to_owned()));
     let healthy = larder(&["healthcheck", "--port", &server.port()]);
     assert!(healthy.status.success() && healthy.stdout.is_empty(), "{healthy:?}");
 
-    let second = larder(&["--port", &free_port().to_string(), "--metrics-port", &http]);
+    let second = larder(&["--port", &reserve_port().to_string(), "--metrics-port", &http]);
     let said = String::from_utf8_lossy(&second.stderr).into_owned();
     assert_eq!((second.status.code(), said.lines().count()), (Some(1), 1), "{said}");
     assert!(said.contains(&format!("cannot listen on 127.0.0.1:{http}")), "{said}");
@@ -336,8 +336,8 @@ fn probes_succeed_and_a_used_port_prevents_the_start() {
 
 #[test]
 fn unresolved_seeds_are_reported() {
-    let http = free_port().to_string();
-    let peers = free_port().to_string();
+    let http = reserve_port().to_string();
+    let peers = reserve_port().to_string();
     // The name is invalid, so that no name server is asked.
     let seeds =
         ["--cluster-enabled", "yes", "--cluster-bootstrap-expect", "2", "--cluster-seeds", "no..such"];

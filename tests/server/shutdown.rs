@@ -237,7 +237,7 @@ fn a_used_metrics_port_prevents_the_start() {
 #[test]
 fn the_log_names_the_node_and_the_reason_for_shutdown() {
     for format in ["text", "json"] {
-        let peers = crate::support::server::free_port().to_string();
+        let peers = crate::support::server::reserve_port().to_string();
         let cluster = ["--cluster-enabled", "yes", "--cluster-port", &peers, "--dir", "not/there"];
         let flags = [&cluster[..], &["--logformat", format]].concat();
         let mut server = Server::start(&flags);

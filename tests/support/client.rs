@@ -21,9 +21,9 @@ pub struct Client {
     reader: BufReader<TcpStream>,
     raw: Vec<u8>,
     resp3: bool,
-    /// Whether each reply to [`cmd`](Self::cmd) must have the shape that the command table declares. Set for
-    /// Larder only.
-    pub holds_shapes: bool,
+    /// Whether the server is known to be Larder. Each reply to [`cmd`](Self::cmd) must then have the shape that the
+    /// command table declares.
+    pub is_larder: bool,
     /// Push messages (RESP3) that arrived before a reply.
     pub pushes: VecDeque<Frame>,
 }
@@ -41,7 +41,7 @@ impl Client {
             reader,
             raw: Vec::new(),
             resp3: false,
-            holds_shapes: false,
+            is_larder: false,
             pushes: VecDeque::new(),
         })
     }
@@ -70,7 +70,7 @@ impl Client {
         self.send(arguments);
         let reply = self.reply();
         self.follow(arguments, &reply);
-        if self.holds_shapes {
+        if self.is_larder {
             shape::hold(arguments, &self.raw, self.resp3);
         }
         reply
@@ -112,6 +112,17 @@ impl Client {
             let (line, expected) = row.split_once(" => ").unwrap_or_else(|| panic!("no ` => ` in {row:?}"));
             let reply = self.line(line.trim()).to_string();
             assert!(reply.trim_end() == expected.trim(), "{row}\n  got: {reply}");
+        }
+    }
+
+    /// Stops the clock by which the server's keys expire, and moves it forward. Redis has no such clock, so there
+    /// this waits.
+    #[track_caller]
+    pub fn advance_clock(&mut self, ms: u64) {
+        if self.is_larder {
+            self.check(&format!("DEBUG ADVANCE-CLOCK {ms}"), "OK");
+        } else {
+            std::thread::sleep(Duration::from_millis(ms));
         }
     }
 

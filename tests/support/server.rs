@@ -1,15 +1,11 @@
 //! A server process for one test, with its own port and directory. Dropping the value ends it.
-//!
-//! The port is found by binding port 0 and closing that socket. Another process may take the port in between.
-//! A server that ends before it answers is therefore started again on another port, up to [`PORTS_TRIED`]
-//! times.
 
 use super::client::Client;
-use super::frame::Frame;
+use super::port::ReservedPort;
 use super::tool;
 use std::env;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,8 +19,6 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const EXIT_LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two checks of a condition.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
-/// Ports tried before a start counts as failed.
-const PORTS_TRIED: usize = 5;
 
 /// Major and minor version of Redis, such as `(7, 4)`.
 pub type RedisVersion = (u32, u32);
@@ -34,7 +28,7 @@ const OURS: &str = env!("CARGO_BIN_EXE_larder");
 
 pub struct Server {
     child: Child,
-    address: SocketAddr,
+    port: ReservedPort,
     dir: TempDir,
     is_ours: bool,
 }
@@ -53,16 +47,17 @@ impl Server {
     /// As [`start`](Self::start), with a program that accepts `--port` and the flags of redis-server.
     #[track_caller]
     pub fn start_program(program: &str, flags: &[&str]) -> Server {
-        let mut last = String::new();
-        for _ in 0..PORTS_TRIED {
-            match try_start(program, flags) {
-                Ok(server) => return server,
-                Err(output) => last = output,
-            }
-            // A script that a test has just written is busy (ETXTBSY) while the child of another thread has it open.
-            thread::sleep(Duration::from_millis(200));
-        }
-        panic!("{program} {flags:?} does not start:\n{last}");
+        let started = try_start(program, flags);
+        started.unwrap_or_else(|output| panic!("{program} {flags:?} does not start:\n{output}"))
+    }
+
+    /// As [`start`](Self::start), with a clock that moves only by [`Client::advance_clock`]. TTLs are then exact,
+    /// however slow the machine is.
+    #[track_caller]
+    pub fn start_with_stopped_clock(flags: &[&str]) -> Server {
+        let server = Server::start(flags);
+        server.connect().advance_clock(0);
+        server
     }
 
     /// Starts the server whose replies ours must match: the program that `LARDER_TEST_REDIS` names, else
@@ -86,12 +81,12 @@ impl Server {
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.address
+        SocketAddr::from((Ipv4Addr::LOCALHOST, self.port.number))
     }
 
     /// The TCP port as text, for the command lines of tools.
     pub fn port(&self) -> String {
-        self.address.port().to_string()
+        self.port.number.to_string()
     }
 
     /// The working directory of the server.
@@ -106,12 +101,12 @@ impl Server {
     /// A new RESP2 connection.
     #[track_caller]
     pub fn connect(&self) -> Client {
-        match Client::connect(self.address) {
+        match Client::connect(self.address()) {
             Ok(mut client) => {
-                client.holds_shapes = self.is_ours;
+                client.is_larder = self.is_ours;
                 client
             }
-            Err(error) => panic!("cannot connect to {}: {error}\n{}", self.address, self.output()),
+            Err(error) => panic!("cannot connect to {}: {error}\n{}", self.address(), self.output()),
         }
     }
 
@@ -161,17 +156,15 @@ impl Drop for Server {
     }
 }
 
-/// A port that was free just now.
-pub fn free_port() -> u16 {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .and_then(|listener| listener.local_addr())
-        .map_or_else(|error| panic!("no free port: {error}"), |address| address.port())
+/// A port for a server that the test starts itself. It stays reserved until the test's process ends.
+pub fn reserve_port() -> u16 {
+    ReservedPort::any().keep()
 }
 
-/// Runs `body` twice on a new server, over RESP2 and over RESP3.
+/// Runs `body` twice on a new server with a stopped clock, over RESP2 and over RESP3.
 #[track_caller]
 pub fn both_protocols(flags: &[&str], body: impl Fn(&Server, &mut Client)) {
-    let server = Server::start(flags);
+    let server = Server::start_with_stopped_clock(flags);
     body(&server, &mut server.connect());
     let mut client = server.connect().hello3();
     client.check("FLUSHALL", "OK");
@@ -204,7 +197,7 @@ pub fn steady(what: &str, mut read: impl FnMut() -> i64) -> i64 {
 
 fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
     let dir = TempDir::new().map_err(|error| format!("no temporary directory: {error}"))?;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+    let port = ReservedPort::any();
     let output = File::create(dir.path().join("output")).map_err(|error| error.to_string())?;
     let errors = output.try_clone().map_err(|error| error.to_string())?;
     // Variables of the developer's shell must not configure the server under test.
@@ -214,7 +207,7 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
         command.env_remove(name);
     }
     let child = command
-        .args(["--port", &address.port().to_string()])
+        .args(["--port", &port.number.to_string()])
         .args(own_flags(program))
         .args(flags)
         .current_dir(dir.path())
@@ -223,13 +216,13 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
         .stderr(errors)
         .spawn()
         .map_err(|error| format!("cannot run {program}: {error}"))?;
-    let mut server = Server { child, address, dir, is_ours: program == OURS };
+    let mut server = Server { child, port, dir, is_ours: program == OURS };
     let deadline = Instant::now() + START_LIMIT;
     loop {
         if let Ok(Some(status)) = server.child.try_wait() {
             return Err(format!("{status}\n{}", server.output()));
         }
-        if answers(address, server.child.id()) {
+        if answers(server.address()) {
             return Ok(server);
         }
         if Instant::now() > deadline {
@@ -239,17 +232,12 @@ fn try_start(program: &str, flags: &[&str]) -> Result<Server, String> {
     }
 }
 
-/// Whether process `pid` answers at this address. Another process may have taken the port. If a password
-/// protects INFO, any reply counts.
-fn answers(address: SocketAddr, pid: u32) -> bool {
+/// Whether a server answers at this address. An error counts, because a password may be required.
+fn answers(address: SocketAddr) -> bool {
     let Ok(mut client) = Client::connect(address) else {
         return false;
     };
-    match client.try_send_raw(b"INFO server\r\n").and_then(|()| client.try_receive()) {
-        Ok(Frame::Error(_)) => true,
-        Ok(reply) => reply.text().lines().any(|line| line == format!("process_id:{pid}")),
-        Err(_) => false,
-    }
+    client.try_send_raw(b"INFO server\r\n").and_then(|()| client.try_receive()).is_ok()
 }
 
 fn own_flags(program: &str) -> &'static [&'static str] {

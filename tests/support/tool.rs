@@ -1,10 +1,12 @@
 //! Runs other programs that tests need, with a time limit, and keeps their output.
 //!
-//! If a program is missing, the test prints `SKIPPED` on standard error. With `CI=true` it fails instead,
-//! because `.ci/run` installs them all.
+//! A test that lacks a program says which, and how to install it. With `CI=true` it fails, because `.ci/run`
+//! installs them all. Otherwise it is skipped.
 
 use std::env;
+use std::fs::File;
 use std::io::{Read, Write, stderr};
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -13,6 +15,29 @@ use std::time::{Duration, Instant};
 pub const TOOL_LIMIT: Duration = Duration::from_secs(120);
 /// Pause between two checks of a running program.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
+
+/// How to install what a test needs, by a word of the command that looks for it. The first match counts.
+const INSTALL: &[(&str, &str)] = &[
+    ("redis-", "micromamba install -c conda-forge redis-server"),
+    ("valkey-", "micromamba install -c conda-forge valkey-server"),
+    ("cargo-deny", "cargo install --locked cargo-deny"),
+    ("import redis", "pip install redis"),
+    ("import glide", "pip install valkey-glide"),
+    ("import kubernetes_validate", "pip install kubernetes-validate"),
+    ("ioredis", "npm install redis ioredis, and set NODE_PATH"),
+    ("RedisCluster", "apt-get install php-cli php-redis"),
+    ("--is-installed", "tests/suites/run SUITE --install"),
+    ("docker-compose", "apt-get install docker-compose"),
+    ("docker", "apt-get install docker.io"),
+    ("javac", "apt-get install default-jdk-headless"),
+    ("nsenter", "apt-get install util-linux"),
+    ("openssl", "apt-get install openssl"),
+    ("prom", "apt-get install prometheus"),
+    ("python3", "apt-get install python3"),
+    ("stunnel", "apt-get install stunnel4"),
+    ("unshare", "apt-get install util-linux, and run the test as root"),
+    ("valgrind", "apt-get install valgrind"),
+];
 
 pub struct Finished {
     pub status: ExitStatus,
@@ -27,7 +52,7 @@ impl Finished {
     }
 }
 
-/// Whether `program` runs with the arguments `probe`. If not, prints `SKIPPED`, or fails with `CI=true`.
+/// Whether `program` runs with the arguments `probe`. If not, calls [`skip`].
 #[track_caller]
 pub fn is_installed(program: &str, probe: &[&str]) -> bool {
     let found = Command::new(program)
@@ -36,14 +61,26 @@ pub fn is_installed(program: &str, probe: &[&str]) -> bool {
         .output()
         .is_ok_and(|output| output.status.success());
     if !found {
-        assert!(
-            !env::var("CI").is_ok_and(|value| value == "true"),
-            "{program} {probe:?} does not run, and CI=true requires it"
-        );
-        // Not eprintln!, which the test runner hides for tests that pass.
-        let _ = writeln!(stderr(), "SKIPPED: {program} {probe:?} does not run here");
+        let command = format!("{program} {}", probe.join(" "));
+        let known = INSTALL.iter().find(|(word, _)| command.contains(word));
+        skip(&format!("`{command}` does not run"), known.map_or(".ci/run", |(_, install)| install));
     }
     found
+}
+
+/// Reports that the test cannot run and what to do about it, or fails with `CI=true`. The caller then returns.
+#[track_caller]
+pub fn skip(reason: &str, remedy: &str) {
+    let line = format!("{reason}. To get it: {remedy}\n");
+    assert!(!env::var("CI").is_ok_and(|value| value == "true"), "CI=true skips no test: {line}");
+    // Test runners hide the output of tests that pass, so tests/run names a file and prints that at its end.
+    let written = match env::var_os("LARDER_TEST_SKIPPED") {
+        Some(path) => {
+            File::options().append(true).open(path).and_then(|mut file| file.write_all(line.as_bytes()))
+        }
+        None => write!(stderr(), "SKIPPED: {line}"),
+    };
+    written.expect("the list of skipped tests is writable");
 }
 
 /// Runs `command` with `input` on its standard input until it ends. Panics after [`TOOL_LIMIT`].
@@ -87,6 +124,15 @@ pub fn run_for(command: &mut Command, input: &[u8], limit: Duration) -> Result<F
         Some(status) => Ok(Finished { status, stdout, stderr }),
         None => Err(format!("{stdout}{stderr}")),
     }
+}
+
+/// Writes an executable script. Another process writes it: if this one did, a child of another thread could inherit
+/// the open file, and the script would fail to start with ETXTBSY.
+#[track_caller]
+pub fn write_script(path: &Path, text: &str) {
+    let mut command = Command::new("sh");
+    let finished = run(command.args(["-c", "cat >\"$0\" && chmod 755 \"$0\""]).arg(path), text.as_bytes());
+    assert!(finished.status.success(), "{}", finished.all());
 }
 
 /// A program that runs until this value is dropped.

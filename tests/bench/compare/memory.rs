@@ -4,7 +4,7 @@
 //! grows. The churn rows overwrite every key ten times with changing sizes first, which shows the
 //! fragmentation of the allocator.
 
-use std::{io, thread, time::Duration};
+use std::{io, ops::RangeInclusive, thread, time::Duration};
 
 use crate::{
     Options,
@@ -55,7 +55,7 @@ pub fn run(options: &Options) -> io::Result<()> {
         let entries = if options.quick { COUNTS[0] / 10 } else { COUNTS[0] };
         let sets = entries * CHURN_ROUNDS;
         let label = format!("{least}–{most} B, {}, {:.1} M churned", ttl(expiry), sets as f64 / 1e6);
-        let measure = |system: &System| churned(system, entries, sets, (least, most), expiry);
+        let measure = |system: &System| churned(system, entries, sets, least..=most, expiry);
         row(&systems, label, goal, measure, &mut table, &mut verdicts)?;
     }
     table.print();
@@ -99,18 +99,24 @@ fn plain(system: &System, entries: u64, value_bytes: usize, expiry: Expiry) -> i
     Ok(grown as f64 / entries as f64 - KEY_BYTES as f64 - value_bytes as f64)
 }
 
-fn churned(system: &System, entries: u64, sets: u64, sizes: (u64, u64), expiry: Expiry) -> io::Result<f64> {
+fn churned(
+    system: &System,
+    entries: u64,
+    sets: u64,
+    sizes: RangeInclusive<u64>,
+    expiry: Expiry,
+) -> io::Result<f64> {
     let server = Server::start(system, None, 0)?;
     let mut client = Client::connect(&server)?;
     let before = awake(&server, &mut client)?;
-    let value = vec![b'v'; sizes.1 as usize];
+    let value = vec![b'v'; *sizes.end() as usize];
     let mut held: Vec<u64> = vec![0; entries as usize];
     let mut random = Random::seeded(entries);
     let mut tally = Tally::default();
     for index in 0..sets {
         // The first pass creates every key, the others meet them in random order.
         let number = if index < entries { index } else { random.below(entries) };
-        let size = sizes.0 + random.below(sizes.1 - sizes.0 + 1);
+        let size = sizes.start() + random.below(sizes.end() - sizes.start() + 1);
         held[number as usize] = size;
         client.set(number, &value[..size as usize], expiry);
         if (index + 1).is_multiple_of(FILL_BATCH) || index + 1 == sets {

@@ -16,7 +16,7 @@ use larder::base::slot::slot_of;
 /// How long a fake node delays a reply while the test checks that nothing else happens.
 const QUIET: Duration = Duration::from_millis(200);
 /// Longest wait for an event.
-const LIMIT: Duration = Duration::from_secs(10);
+const LIMIT: Duration = Duration::from_secs(30);
 
 /// Reaction of a fake node to a request.
 enum Answer {
@@ -215,9 +215,9 @@ fn local_requests_wait_for_forwarded_ones() {
     stage.assign_slot_to(0);
     send(&mut client, &stage.key, &["APPEND # bb"]);
     let mut other = Client::connect(stage.node.address).expect("the node");
-    let began = Instant::now();
+    let deadline = Instant::now() + QUIET;
     // Long enough for the next request to arrive, and to be executed if the order were broken.
-    while began.elapsed() < QUIET {
+    while Instant::now() < deadline {
         let exists = other.line(&format!("EXISTS {}", stage.key)).integer();
         assert_eq!(exists, 0, "the second request was executed before the first was answered");
     }

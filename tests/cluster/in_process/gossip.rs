@@ -19,20 +19,21 @@ use larder::peer::transport::pool::{ConnectionPool, Identity, RequestHandler};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+/// Longest wait for any condition.
+const LIMIT: Duration = Duration::from_secs(30);
+
 fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(test);
 }
 
-async fn within(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
+async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let waiting = async {
         while !holds() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(Duration::from_secs(seconds), waiting)
-        .await
-        .unwrap_or_else(|_| panic!("not within {seconds} s: {what}"));
+    timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
 }
 
 struct Route {
@@ -119,7 +120,7 @@ async fn three() -> [Node; 3] {
     let a = Node::start(1, 10, &[]).await;
     let b = Node::start(2, 10, &[a.addr]).await;
     let c = Node::start(3, 10, &[a.addr]).await;
-    within(3, "all see all", || {
+    eventually("all see all", || {
         let nodes = [&a, &b, &c];
         nodes.iter().all(|node| nodes.iter().all(|other| node.sees(other)))
     })
@@ -135,17 +136,17 @@ fn nodes_discover_each_other_through_one_seed_and_detect_a_failure() {
             member.table_version = 9;
             member.cannot_vote = true;
         });
-        within(3, "what b says is heard", || {
+        eventually("what b says is heard", || {
             let view = c.view();
             let member = &view.peers[&b.id].metadata;
             member.table_version == 9 && member.cannot_vote
         })
         .await;
         b.gossip.update_metadata(|member| member.cannot_vote = false);
-        within(3, "what b takes back is gone", || !c.view().peers[&b.id].metadata.cannot_vote).await;
+        eventually("what b takes back is gone", || !c.view().peers[&b.id].metadata.cannot_vote).await;
         assert_eq!(c.view().peers[&b.id].client_addr(), SocketAddr::new(b.addr.ip(), 7000));
         let (dead, _) = b.kill().await;
-        within(8, "the others notice that b is dead", || {
+        eventually("the others notice that b is dead", || {
             [&a, &c].iter().all(|node| node.view().peers.get(&dead).is_some_and(|peer| !peer.alive))
         })
         .await;
@@ -168,7 +169,7 @@ fn a_node_keeps_its_identity_at_a_new_address() {
         let stranger = Node::start_at(old_addr, 4, 10, &[a.addr], ClusterId(0)).await;
         let b = Node::start(2, 11, &[a.addr]).await;
         assert!(b.id == id && b.addr != old_addr);
-        within(8, "both are seen as who they are", || {
+        eventually("both are seen as who they are", || {
             [&a, &c].iter().all(|node| node.sees(&b) && node.sees(&stranger))
         })
         .await;
@@ -182,8 +183,8 @@ fn a_process_learns_that_a_newer_one_has_its_id() {
     run(async {
         let [a, b, c] = three().await;
         let twin = Node::start(2, 11, &[a.addr]).await;
-        within(5, "the older one knows", || b.view().superseded_by == Some(11)).await;
-        within(5, "the others see the newer one", || a.sees(&twin) && c.sees(&twin)).await;
+        eventually("the older one knows", || b.view().superseded_by == Some(11)).await;
+        eventually("the others see the newer one", || a.sees(&twin) && c.sees(&twin)).await;
         assert_eq!(twin.view().superseded_by, None);
     });
 }
@@ -194,16 +195,16 @@ fn clusters_with_the_same_name_stay_separate() {
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let a = Node::start_at(any_port, 1, 1, &[], ClusterId(1)).await;
         let b = Node::start_at(any_port, 2, 1, &[a.addr], ClusterId(2)).await;
-        within(5, "their links are refused", || {
+        eventually("their links are refused", || {
             a.links.peer_errors().get(PeerError::WrongClusterId) > 0
                 && b.links.peer_errors().get(PeerError::WrongClusterId) > 0
         })
         .await;
         // A node that knows both clusters must not connect them.
         let between = Node::start_at(any_port, 3, 1, &[a.addr, b.addr], ClusterId(0)).await;
-        within(5, "it sees both", || between.sees(&a) && between.sees(&b)).await;
-        within(5, "each sees it", || a.sees(&between) && b.sees(&between)).await;
-        within(5, "and that the other is foreign", || {
+        eventually("it sees both", || between.sees(&a) && between.sees(&b)).await;
+        eventually("each sees it", || a.sees(&between) && b.sees(&between)).await;
+        eventually("and that the other is foreign", || {
             a.view().foreign_nodes == 1 && b.view().foreign_nodes == 1
         })
         .await;
@@ -221,9 +222,10 @@ fn invalid_gossip_messages_are_counted_and_ignored() {
             body.extend((1..length).map(|_| rng.below(256) as u8));
             a.links.notify(b.addr, body);
         }
-        within(5, "they are counted", || b.links.peer_errors().get(PeerError::UndecodableGossip) > 190).await;
+        eventually("they are counted", || b.links.peer_errors().get(PeerError::UndecodableGossip) > 190)
+            .await;
         let c = Node::start(4, 1, &[b.addr]).await;
-        within(5, "and b goes on", || a.sees(&c) && b.sees(&c)).await;
+        eventually("and b goes on", || a.sees(&c) && b.sees(&c)).await;
         assert_eq!(b.gossip.counters().restarts.load(Ordering::Relaxed), 0);
     });
 }

@@ -71,8 +71,10 @@ fn source_with_keys() -> Arc<Hub> {
 
 /// Begins a first copy of a slot without a network. Returns the copy at the target, and all its records.
 pub fn begin_copy(
-    (id, source): (NodeId, &Hub),
-    (target, ownership): (&Arc<Hub>, &Arc<SlotOwnership>),
+    id: NodeId,
+    source: &Hub,
+    target: &Arc<Hub>,
+    ownership: &Arc<SlotOwnership>,
     slot: Slot,
 ) -> (IncomingCopy, Vec<u8>) {
     let keyspace = &source.keyspace;
@@ -98,9 +100,15 @@ pub fn begin_copy(
 }
 
 /// Copies a slot without a network. Returns the number of keys that were sent.
-pub fn copy_slot(source: (NodeId, &Hub), target: (&Arc<Hub>, &Arc<SlotOwnership>), slot: Slot) -> u64 {
-    let (mut copy, records) = begin_copy(source, target, slot);
-    let keys = finish(copy.apply((0, source.1.clock.wall_ms()), &records)).expect("valid records");
+pub fn copy_slot(
+    id: NodeId,
+    source: &Hub,
+    target: &Arc<Hub>,
+    ownership: &Arc<SlotOwnership>,
+    slot: Slot,
+) -> u64 {
+    let (mut copy, records) = begin_copy(id, source, target, ownership, slot);
+    let keys = finish(copy.apply((0, source.clock.wall_ms()), &records)).expect("valid records");
     assert_eq!(copy.complete(1), Ok(Vec::new()));
     keys
 }
@@ -132,14 +140,14 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let end = slot.number();
     let begin = TableChange::StartMigration { start, end, source: source.id, target: me.id };
     let first = change(begin.clone());
-    let (mut copy, records) = begin_copy((source.id, &source_with_keys()), (&hub, &ownership), slot);
+    let (mut copy, records) = begin_copy(source.id, &source_with_keys(), &hub, &ownership, slot);
     let mut taking = pin!(copy.apply((0, NOW_MS), &records));
     let begun = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert!(begun.is_pending(), "the target yields before it has applied all records");
     change(TableChange::CancelMigration { id: first });
     let second = change(begin);
     // The source has no keys left.
-    copy_slot((source.id, &empty), (&hub, &ownership), slot);
+    copy_slot(source.id, &empty, &hub, &ownership, slot);
     assert!(finish(taking).is_err(), "its migration is over");
     change(TableChange::CommitMigration { id: second });
     assert!(hub.cluster.router.serves(slot));

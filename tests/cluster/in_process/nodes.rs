@@ -16,7 +16,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use crate::support::client::Client;
-use crate::support::server::free_port;
+use crate::support::server::reserve_port;
 
 /// Attempts to start a server: another process may take the port first.
 const STARTS_TRIED: usize = 5;
@@ -37,7 +37,7 @@ impl Node {
     #[track_caller]
     pub fn connect(&self, resp3: bool) -> Client {
         let mut client = Client::connect(self.address).expect("a connection");
-        client.holds_shapes = true;
+        client.is_larder = true;
         if resp3 { client.hello3() } else { client }
     }
 
@@ -152,8 +152,8 @@ pub fn start_node_with_gateway(number: u8) -> (Node, SocketAddr) {
 fn start(number: u8, with_gateway: bool) -> (Node, SocketAddr) {
     let mut last = String::new();
     for _ in 0..STARTS_TRIED {
-        let gateway = if with_gateway { free_port() } else { 0 };
-        match try_start_node(number, free_port(), gateway) {
+        let gateway = if with_gateway { reserve_port() } else { 0 };
+        match try_start_node(number, reserve_port(), gateway) {
             Ok(node) => return (node, SocketAddr::from((Ipv4Addr::LOCALHOST, gateway))),
             Err(why) => last = why,
         }

@@ -44,7 +44,7 @@ impl Process {
 
     /// Sends a slot to the target of a migration.
     fn send(&self, target: &Self, slot: Slot) {
-        copy_slot((self.node.id, &self.node.hub), (&target.node.hub, &target.ownership), slot);
+        copy_slot(self.node.id, &self.node.hub, &target.node.hub, &target.ownership, slot);
     }
 }
 

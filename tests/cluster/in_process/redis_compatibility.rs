@@ -6,12 +6,12 @@ use std::process::Command;
 use crate::nodes::{Node, cluster};
 use crate::support::client::Client;
 use crate::support::frame::Frame;
-use crate::support::server::{Server, free_port, wait_until};
+use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool;
 
 /// A redis-server in cluster mode that owns all slots.
 fn redis() -> Option<Server> {
-    let bus = free_port().to_string();
+    let bus = reserve_port().to_string();
     let server = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus])?;
     let mut client = server.connect();
     client.check("CLUSTER ADDSLOTSRANGE 0 16383", "OK");

@@ -37,7 +37,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::migration_target::copy_slot;
 use crate::nodes;
-use crate::support::server::{free_port, wait_until};
+use crate::support::server::{reserve_port, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -59,7 +59,7 @@ struct Pair {
 
 impl Pair {
     async fn new() -> Self {
-        let ports = [free_port(), free_port()];
+        let ports = [reserve_port(), reserve_port()];
         let seeds = ports.map(|port| format!("127.0.0.1:{port}"));
         let [first, second] = [0, 1].map(|number| Self::start(number, ports[number], seeds.to_vec()));
         let nodes = [first.await, second.await];
@@ -364,7 +364,7 @@ impl Copied {
     fn copy(&self) -> u64 {
         assert_eq!(self.primary.connect(false).cmd(&["SET", &self.key, "value"]).text(), "OK");
         let keys =
-            copy_slot((self.primary.id, &self.primary.hub), (&self.replica.hub, &self.ownership), self.slot);
+            copy_slot(self.primary.id, &self.primary.hub, &self.replica.hub, &self.ownership, self.slot);
         assert_eq!(self.replica.hub.keyspace.entries(0), 0, "the copy is hidden");
         keys
     }
@@ -413,7 +413,7 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
     let id = copied.primary.id;
     let ownership = Arc::clone(&copied.ownership);
     run(async {
-        let rpc = Arc::clone(Pair::start(2, free_port(), Vec::new()).await.rpc());
+        let rpc = Arc::clone(Pair::start(2, reserve_port(), Vec::new()).await.rpc());
         let receiver = ReplicaReceiver::new(Arc::clone(&copied.replica.hub), Arc::clone(&ownership), rpc);
         let table = copied.table.full_version();
         let attach = RpcRequest::Attach { stream: 1, slots: Vec::new(), kept: Vec::new(), copy: 0, table };
@@ -568,7 +568,7 @@ fn a_full_replica_can_resync_its_outdated_copies() {
         assert_eq!(client.cmd(&["SET", &key, &value]).text(), "OK");
     }
     for slot in slots.iter() {
-        copy_slot((copied.primary.id, &hubs[0]), (&hubs[1], &ownership), slot);
+        copy_slot(copied.primary.id, &hubs[0], &hubs[1], &ownership, slot);
     }
     ownership.release_copies(copied.primary.id, &SlotSet::default());
     let keyspace = &hubs[1].keyspace;

@@ -307,10 +307,7 @@ fn try_in_gap<W: AsRef<[u8]>>(
     // The command removes this expired entry before it evicts, which tells the other thread that it has
     // started.
     node.assert_reply(&["SET", key, "v", "PX", "1"], "+OK\r\n");
-    let set_ms = hub.clock.wall_ms();
-    while hub.clock.wall_ms() <= set_ms + 1 {
-        thread::yield_now();
-    }
+    hub.clock.stop_and_advance_wall_ms(2);
     let (locked, is_locked) = mpsc::channel();
     let has_ended = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -319,14 +316,14 @@ fn try_in_gap<W: AsRef<[u8]>>(
             // No eviction can happen while this lock is held.
             let _victim = keyspace.lock(other);
             locked.send(()).expect("the test waits");
-            let began = Instant::now();
+            let deadline = Instant::now() + LIMIT;
             while !has_ended.load(Ordering::Acquire) {
                 let mut shard = keyspace.lock(own.shard);
                 if shard.db(0).peek(&own).is_none() {
                     enter(&hub, &mut shard);
                     return true;
                 }
-                assert!(began.elapsed() < LIMIT, "the command never looks at its key");
+                assert!(Instant::now() < deadline, "the command never looks at its key");
                 drop(shard);
                 thread::yield_now();
             }
@@ -429,8 +426,9 @@ fn restore_decodes_payloads_without_a_lock() {
 }
 
 #[test]
+#[ignore = "nightly: it compares wall times"]
 fn long_computations_run_without_a_lock() {
-    assert!((0..ATTEMPTS).any(|_| locked_share_of_lcs() < 0.5), "the shard is locked for most of the time");
+    assert!(locked_share_of_lcs() < 0.5, "the shard is locked for most of the time");
 }
 
 /// The share of a long LCS command's time after which another thread gets the lock of its shard.
@@ -454,7 +452,7 @@ fn locked_share_of_lcs() -> f64 {
     thread::scope(|scope| {
         let unlocked = scope.spawn(|| {
             while !is_read() {
-                assert!(began.elapsed() < LIMIT, "the command never reads its key");
+                assert!(Instant::now() < began + LIMIT, "the command never reads its key");
                 thread::yield_now();
             }
             began.elapsed()

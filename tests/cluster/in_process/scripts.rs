@@ -65,10 +65,10 @@ fn a_migration_waits_for_the_end_of_a_script() {
     for (round, (script, count)) in scripts.iter().enumerate() {
         let mut client = nodes[0].connect(false);
         client.send(&["EVAL", script, count, &key]);
-        let began = Instant::now();
+        let deadline = Instant::now() + LIMIT;
         // The script has written, and has released its locks in between.
         while nodes[0].hub.keyspace.reserved_shards() == 0 {
-            assert!(began.elapsed() < LIMIT, "the script reserves no shard");
+            assert!(Instant::now() < deadline, "the script reserves no shard");
         }
         nodes[0].hub.cluster.router.stop_serving(&leaving);
         let reply = client.reply().to_string();

@@ -7,8 +7,8 @@ use super::{SEQUENCE, print_command, setting};
 use crate::support::embedded::EmbeddedServer;
 use crate::support::frame::Frame;
 use crate::support::line;
+use crate::support::nightly;
 use crate::support::server::Server;
-use larder::base::rng::Rng;
 use larder::config::Config;
 use larder::config::choices::KeyspaceEvents;
 use larder::resp::args::OwnedArgs;
@@ -69,7 +69,7 @@ fn fits(command: &[Vec<u8>]) -> bool {
 
 fn compare(family: &'static Family) {
     let Some(theirs) = Server::start_redis(&["--notify-keyspace-events", "AE"]) else { return };
-    let seed = setting("LARDER_TEST_SEED", Rng::from_entropy().next_u64() >> 32);
+    let seed = nightly::seed();
     println!("LARDER_TEST_SEED={seed}");
     let mut client = theirs.connect();
     let mut publisher = theirs.connect();

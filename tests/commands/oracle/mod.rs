@@ -8,7 +8,7 @@
 //! Expiration times are far ahead or in the past, so that no key expires during a sequence. Remaining times
 //! are compared with a tolerance.
 //!
-//! `LARDER_TEST_SEED` repeats a run, `LARDER_TEST_COMMANDS` sets its length. The tests are skipped without
+//! `LARDER_TEST_SEED` changes the commands, `LARDER_TEST_COMMANDS` sets its length. The tests are skipped without
 //! redis-server.
 
 mod events;
@@ -19,10 +19,10 @@ mod scripts;
 use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::line;
+use crate::support::nightly;
 use crate::support::server::{RedisVersion, Server};
 use families::Family;
 use generator::CommandGenerator;
-use larder::base::rng::Rng;
 use std::collections::VecDeque;
 use std::env;
 
@@ -384,7 +384,7 @@ fn setting(name: &str, default: u64) -> u64 {
 fn compare(family: &'static Family, resp3: bool) {
     let Some(theirs) = Server::start_redis(BOUNDS) else { return };
     let version = theirs.redis_version();
-    let seed = setting("LARDER_TEST_SEED", Rng::from_entropy().next_u64() >> 32);
+    let seed = nightly::seed();
     let commands = setting("LARDER_TEST_COMMANDS", COMMANDS as u64) as usize;
     println!("LARDER_TEST_SEED={seed}");
     let ours = Server::start(BOUNDS);

@@ -4,6 +4,7 @@
 use super::setting;
 use crate::support::client::Client;
 use crate::support::frame::Frame;
+use crate::support::nightly;
 use crate::support::server::Server;
 use larder::base::rng::Rng;
 
@@ -103,7 +104,7 @@ fn numbers_reach_commands_as_in_redis() {
     if theirs.redis_version() < (7, 4) {
         return;
     }
-    let seed = setting("LARDER_TEST_SEED", Rng::from_entropy().next_u64() >> 32);
+    let seed = nightly::seed();
     println!("LARDER_TEST_SEED={seed}");
     let mut rng = Rng::seeded(seed);
     let mut ours = ours.connect();

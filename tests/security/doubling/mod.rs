@@ -7,7 +7,6 @@ mod prepared;
 mod requests;
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use larder::command::core::registry::Command;
 use larder::command::families;
@@ -16,7 +15,6 @@ use tempfile::TempDir;
 use crate::support::client::{Client, encode};
 use crate::support::server::Server;
 use crate::support::tool;
-use crate::write;
 use requests::{Case, Keys};
 
 /// The smaller input. Collections of this size have left their compact encodings, whose cost is bounded.
@@ -68,12 +66,12 @@ impl Counter {
             dir.path().display()
         );
         let script = format!("#!/bin/sh\nexec valgrind {options} {} \"$@\"\n", env!("CARGO_BIN_EXE_larder"));
-        let path = write(dir.path(), "larder", &script);
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("a mode");
+        let path = dir.path().join("larder");
+        tool::write_script(&path, &script);
         let flags = "--threads 1 --shards 1 --slowlog-log-slower-than -1 --maxmemory 0 --hash-max-listpack-entries 128 \
                      --hll-sparse-max-bytes 100";
         let flags: Vec<&str> = flags.split(' ').collect();
-        Self { server: Server::start_program(&path, &flags), dir, files: 0 }
+        Self { server: Server::start_program(&path.to_string_lossy(), &flags), dir, files: 0 }
     }
 
     /// Returns the instructions of a request, and whether it has succeeded.

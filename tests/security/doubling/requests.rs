@@ -109,7 +109,7 @@ impl Case {
     pub fn request(&self, size: usize) -> Vec<String> {
         let mut request: Vec<String> = self.command.full_name.split('|').map(str::to_owned).collect();
         for arg in self.given() {
-            self.push(arg, (size, None), &mut request);
+            self.push(arg, size, None, &mut request);
         }
         if self.is("client|tracking") {
             request.push("BCAST".to_owned());
@@ -118,30 +118,30 @@ impl Case {
     }
 
     /// Appends an argument. `index` counts the repetitions of the argument around it.
-    fn push(&self, arg: &Arg, (size, index): (usize, Option<usize>), request: &mut Vec<String>) {
+    fn push(&self, arg: &Arg, size: usize, index: Option<usize>, request: &mut Vec<String>) {
         for number in 0..if arg.multiple { size } else { 1 } {
-            let place = (size, if arg.multiple { Some(number) } else { index });
+            let index = if arg.multiple { Some(number) } else { index };
             if !arg.token.is_empty() && (number == 0 || arg.multiple_token) {
                 request.push(arg.token.to_owned());
             }
             match arg.kind {
                 ArgType::PureToken => {}
-                ArgType::OneOf => self.push(&arg.args[0], place, request),
+                ArgType::OneOf => self.push(&arg.args[0], size, index, request),
                 ArgType::Block => {
                     let needed = arg
                         .args
                         .iter()
                         .filter(|inner| !inner.optional || inner.name == "count" && inner.token != "LIMIT");
                     for inner in needed {
-                        self.push(inner, place, request);
+                        self.push(inner, size, index, request);
                     }
                 }
-                _ => request.push(self.value(arg, place)),
+                _ => request.push(self.value(arg, size, index)),
             }
         }
     }
 
-    fn value(&self, arg: &Arg, (size, index): (usize, Option<usize>)) -> String {
+    fn value(&self, arg: &Arg, size: usize, index: Option<usize>) -> String {
         let number = index.unwrap_or(size - 1);
         let is_stream = self.command.spec.group == CommandGroup::Stream;
         let fixed = match (arg.name.to_ascii_lowercase().as_str(), arg.kind) {

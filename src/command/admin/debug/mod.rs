@@ -52,6 +52,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::double("seconds")])
         .reply(Shape::Ok)
         .finish(),
+    row("advance-clock", advance_clock, 3, "Stops the clock by which keys expire, and moves it forward.")
+        .args(&[Arg::integer("milliseconds")])
+        .reply(Shape::Ok)
+        .finish(),
     row("object", object, 3, "Shows the encoding and size of a value.")
         .keys(&[KeySpec::at(2).flags(RO)])
         .args(&[Arg::key("key", 0)])
@@ -145,6 +149,14 @@ fn check_allowed(cx: &mut Cx<'_>) -> Result<(), Error> {
 fn is_local(client: &Client) -> bool {
     let loopback = |address: SocketAddr| address.ip().to_canonical().is_loopback();
     client.has(flag::UNIX) || client.peer.parse().is_ok_and(loopback)
+}
+
+fn advance_clock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    check_allowed(cx)?;
+    let by_ms = parse_u64(&args[2]).and_then(|ms| u32::try_from(ms).ok()).ok_or(Error::NotAnInteger)?;
+    cx.hub.clock.stop_and_advance_wall_ms(by_ms);
+    cx.reply.ok();
+    Ok(())
 }
 
 fn sleep(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

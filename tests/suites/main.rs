@@ -2,9 +2,12 @@
 //!
 //! `.ci/run` installs the suites.
 
-use crate::support::tool;
+#[path = "../support/mod.rs"]
+mod support;
+
 use std::process::Command;
 use std::time::Duration;
+use support::tool;
 
 /// Longest run of one part. It takes some seconds, but minutes on a machine with many other processes.
 const LIMIT: Duration = Duration::from_secs(300);

@@ -1,21 +1,20 @@
 //! A short run of the fuzz targets without libFuzzer. It mutates seeds and known words at random.
 //! `tests/fuzz/run` finds more, as it follows the coverage, but takes ten minutes to build.
 //!
-//! A run prints its seed, and a failure also the input. `LARDER_TEST_FUZZ_SEED` repeats a run.
+//! `LARDER_TEST_SEED` changes the inputs. A failure prints its input.
 
-#[path = "../fuzz/targets/mod.rs"]
+#[path = "../support/mod.rs"]
+mod support;
 mod targets;
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use larder::base::rng::Rng;
 
-/// Duration for each target.
-const LIMIT: Duration = Duration::from_secs(4);
+/// Inputs for each target.
+const INPUTS: usize = 10_000;
 /// Longest input in bytes.
 const LENGTH_MAX: usize = 4096;
 /// Largest number of mutations of one input.
@@ -72,40 +71,20 @@ fn mutate(input: &mut Vec<u8>, rng: &mut Rng, known: &[Vec<u8>]) {
     input.truncate(LENGTH_MAX);
 }
 
-/// Runs a target on mutated inputs for [`LIMIT`]. Returns the number of inputs.
-fn fuzz((name, run): targets::Target, seed: u64) -> u64 {
-    let began = Instant::now();
-    let mut rng = Rng::seeded(seed);
-    let mut known = corpus(name);
-    known.push(Vec::new());
-    let mut inputs = 0;
-    while began.elapsed() < LIMIT {
-        let mut input = known[rng.below(known.len() as u64) as usize].clone();
-        for _ in 0..rng.below(CHANGES_MAX) {
-            mutate(&mut input, &mut rng, &known);
-        }
-        if catch_unwind(AssertUnwindSafe(|| run(&input))).is_err() {
-            panic!("{name} fails with b\"{}\"", input.escape_ascii());
-        }
-        inputs += 1;
-    }
-    inputs
-}
-
 #[test]
 fn no_input_violates_a_guarantee() {
-    let seed = std::env::var("LARDER_TEST_FUZZ_SEED").map(|text| text.parse().expect("a number"));
-    let seed = seed.unwrap_or_else(|_| Rng::from_entropy().next_u64());
-    println!("LARDER_TEST_FUZZ_SEED={seed}");
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    for some in targets::ALL.chunks(cores) {
-        thread::scope(|scope| {
-            let runs = some.iter().map(|target| (target.0, scope.spawn(move || fuzz(*target, seed))));
-            for (name, run) in runs.collect::<Vec<_>>() {
-                let inputs = run.join().unwrap_or_else(|_| panic!("{name} fails: see above, seed {seed}"));
-                println!("{name}: {inputs} inputs");
-                assert!(inputs > 0);
+    for (name, run) in targets::ALL {
+        let mut rng = Rng::seeded(support::nightly::seed());
+        let mut known = corpus(name);
+        known.push(Vec::new());
+        for _ in 0..INPUTS {
+            let mut input = known[rng.below(known.len() as u64) as usize].clone();
+            for _ in 0..rng.below(CHANGES_MAX) {
+                mutate(&mut input, &mut rng, &known);
             }
-        });
+            if catch_unwind(AssertUnwindSafe(|| run(&input))).is_err() {
+                panic!("{name} fails with b\"{}\"", input.escape_ascii());
+            }
+        }
     }
 }
