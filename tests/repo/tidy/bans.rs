@@ -32,6 +32,19 @@ const BANS: &[Ban] = &[
         instead: "use base::lock",
     },
     Ban {
+        words: &["from_entropy", "thread_rng", "rand::rng", "rand::random"],
+        within: &["tests/"],
+        except: &[],
+        instead: "take the seed from support::nightly::seed, so that only the nightly run has new ones",
+    },
+    Ban {
+        words: &["for_each"],
+        within: &["src/", "tests/"],
+        // A method of mlua's tables, which saves the allocations of their iterator.
+        except: &["src/script/lib/cjson/write.rs", "src/script/lib/cmsgpack/write.rs"],
+        instead: "write a for loop, or if let for an Option",
+    },
+    Ban {
         words: &["unsafe"],
         within: &["src/", "tests/"],
         except: &["src/store/cpu.rs", "src/lib.rs"],
@@ -104,6 +117,9 @@ fn violations_are_found() {
     assert_eq!(count("src/base/lock.rs", "type M = parking_lot::Mutex<()>;"), 0);
     assert_eq!(count("src/command/a.rs", "async fn f() {}"), 1);
     assert_eq!(count("src/server/a.rs", "let operand = 1; async fn f() {}"), 0);
+    assert_eq!(count("src/hub/a.rs", "log.into_iter().for_each(Log::seal);"), 1);
+    assert_eq!(count("src/hub/a.rs", "self.for_each_shard(seal);"), 0);
+    assert_eq!(count("tests/server/a.rs", "let rng = Rng::from_entropy();"), 1);
     assert_eq!(unfinished_faults(&Source::new("src/a.rs", &format!("// {}: later", UNFINISHED[0]))).len(), 1);
 }
 

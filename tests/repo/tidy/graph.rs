@@ -112,7 +112,7 @@ fn graph(files: &[Source], folder: &str) -> Graph {
 }
 
 /// `command::strings` for `src/command/data/string/mod.rs`; `None` for files outside of `src`.
-fn module_of(path: &str) -> Option<String> {
+pub fn module_of(path: &str) -> Option<String> {
     let inside = path.strip_prefix("src/")?.strip_suffix(".rs")?;
     Some(inside.strip_suffix("/mod").unwrap_or(inside).replace('/', "::"))
 }
