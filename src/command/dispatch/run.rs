@@ -82,8 +82,7 @@ pub fn run(
     };
     let result = admitted.and_then(|()| call(&mut cx, command, args));
     // Another key has a wrong type, but none has data, so the client stays blocked.
-    let is_wrong_type = matches!(result, Err(Error::WrongType))
-        && (cx.session.run_mode == RunMode::Rerun || cx.session.is_internal());
+    let is_wrong_type = cx.session.run_mode == RunMode::Rerun && result == Err(Error::WrongType);
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, args);
     locks::unlock(&mut cx);
     if cx.worker.released_shards != 0 {
