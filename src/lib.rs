@@ -2,21 +2,20 @@
 //!
 //! # Layers
 //!
-//! A module uses only modules of lower layers, never one of its own layer. `tests/repo/tidy` enforces this.
+//! A module uses only modules of lower layers, never one of its own layer. `tests/repo/tidy` enforces this, and
+//! also the layers within `persistence`.
 //! ```text
 //! 6  app, cli (and main)   start: build all parts from the configuration; command line
 //! 5  server                sockets, tasks and timers for clients; the gateway
 //!    peer                  sockets, tasks and timers between the nodes of a cluster
-//!    persistence           threads that save, load and send snapshots
-//!    import                follows a Redis as its replica, and writes its keys to Larder
+//!    persistence           snapshots, restarts, upgrades, and replication from and to a Redis
 //! 4  command               all commands, from the parsed request to the reply; synchronous
 //! 3  hub                   services that all connections share: clients, pub/sub, tracking, scripts, statistics
 //! 2  cluster               decisions of a cluster as pure functions: slot table, placement, leases, routing
-//!    dump                  DUMP payloads
-//!    snapshot              reader and writer of RDB files
-//!    remote                blocking connections to other servers, also with TLS
+//!    rdb                   Redis's RDB format: files and DUMP payloads
+//!    client                blocking connections to other servers, also with TLS
 //!    script                the Lua engine
-//! 1  store                 the keyspace: data types, expiry, eviction, memory limit, export of slots
+//! 1  store                 the keyspace: data types, expiry, eviction, memory limit, transfer of slots
 //!    resp                  parser and writer of the Redis protocol
 //!    config                parameters, their sources, CONFIG GET and SET
 //!    metrics               counters, and the page for Prometheus
@@ -34,10 +33,11 @@
 //! - a metric: a row in `metrics/catalog.rs`, a line in `metrics/exporter.rs`, its value in
 //!   `app/metrics_endpoint.rs`
 //! - a counter of the cluster or the gateway: a row in `hub/cluster/counters.rs`, with its metric
-//! - a fixed limit: `base/limits.rs`
+//! - a fixed limit: a constant beside the code that enforces it; `base/limits.rs` if it depends on limits of other modules
 //!
 //! Requests of clients:
 //! - users and their permissions: `command/dispatch/checks.rs` calls `command/acl`; `hub/security` has the users
+//! - `maxmemory-clients`: `hub/clients/memory.rs`
 //! - TLS: `config/tls.rs`, `server/net/tls.rs`
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`
 //! - MOVED, CROSSSLOT and CLUSTERDOWN: `command/dispatch/route.rs` decides with `cluster/routing.rs`
@@ -56,14 +56,18 @@
 //! Data:
 //! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
 //! - expired keys and hash fields: `store/expiry`; its `active.rs` removes those that no command reads
-//! - the encoding of a data type: `store/value`
-//! - the changes that replicas receive: `store/transfer`
+//! - the bytes of an entry: `store/entry.rs`; the encoding of a data type: `store/value`
+//! - the copy of a slot, and the changes that replicas receive: `store/transfer`
 //!
 //! Snapshots; `persistence/README.md` explains their use:
 //! - a consistent copy of a slot without a fork: `store/capture`
+//! - a key in the RDB format: `store/capture/records.rs` and `store/value/rdb`; the file around the keys: `rdb`
+//! - the file that BGSAVE writes: `persistence/file.rs`
 //! - the load at the start: `persistence/load.rs`; LOADING errors: `command/dispatch/restrictions.rs`
 //! - the steps of a restart and of an upgrade in place: `persistence/restart.rs`, `persistence/upgrade.rs`
 //! - `larder import` and `larder export`: `cli/transfer`
+//! - REPLICAOF and `larder import` follow a Redis: `persistence/redis/follow`
+//! - PSYNC served to a Redis: `persistence/redis/serve.rs`
 //!
 //! Clusters; `cluster/README.md` explains the design and its guarantees:
 //! - the first start: `cluster/bootstrap` decides, `peer/control/bootstrap.rs` executes
@@ -74,6 +78,7 @@
 //! - the replicas of a slot: `cluster/replica_placement.rs` chooses them, `cluster/slot_table/in_sync.rs` says
 //!   which of them can take over
 //! - a new node has one slot until clients know the node: `cluster/owner_ages.rs`
+//! - the bound of the replication backlog: `store/transfer/shard_log.rs`
 //! - copies and changes on their way to replicas: `peer/replication`
 //! - the pause at the end of a migration or a drain: `peer/replication/handover.rs`
 //! - a replica has diverged: `peer/replication/anti_entropy.rs`
@@ -82,25 +87,39 @@
 //!
 //! # Glossary
 //!
+//! - **backlog**: the blocks that a primary keeps until its replicas have acknowledged them.
+//! - **block**: in replication, a sealed part of a shard's log, which travels and is applied as a whole. In the arena,
+//!   an allocation that is divided into cells of one size.
 //! - **bootstrap**: the first nodes of a cluster create its slot table.
+//! - **cell**: the piece of the arena that holds one entry or one bucket of the index.
 //! - **client tracking**: the server remembers the keys that clients have cached, and sends invalidations.
 //! - **drain**: a node migrates all its slots to others, then leaves the cluster.
 //! - **eviction**: removal of keys because `maxmemory` is reached.
 //! - **expiry**: removal of keys or hash fields whose TTL has ended.
+//! - **followed slot**: a hidden slot that this node replicates.
 //! - **gateway**: a port on which any node serves every key, for clients without cluster support.
 //! - **generation**: the number of recoveries of a cluster; part of the slot table.
 //! - **gossip**: messages by which nodes find each other and exchange metadata.
 //! - **hand-over**: a primary makes a replica the owner of slots, without a copy.
+//! - **hidden slot**: a slot whose keys are in the store, but not visible to clients: it arrives, leaves or is followed.
 //! - **hub**: the services that all connections of a process share.
+//! - **import**: in `store/transfer` and `peer`, the target's side of a copy. In `cli` and `persistence`, the copy of a
+//!   Redis's keys by `larder import` or REPLICAOF.
+//! - **in-sync replica**: a replica that has all acknowledged writes, and so may take over its slots.
 //! - **incarnation**: one process of a node; each restart makes a new one.
 //! - **interim owner**: the next owner of a slot after its owner was declared dead.
 //! - **invalidation**: a message that a cached key has changed or was removed.
 //! - **leader**: the voter that Raft has elected; it grants leases and starts migrations.
 //! - **lease**: a node's permission to serve its slots for a limited time.
+//! - **link**: a connection between two nodes.
+//! - **listed key**: a changed key that the log has only by name. Its value is encoded when the log is sealed.
+//! - **local slot**: the number of a slot within its shard.
+//! - **log**: the changes of a shard, in order, for its replicas.
 //! - **member**: a node in the slot table.
 //! - **migration**: the transfer of slots and their keys from a source to a target.
 //! - **offload**: a long-running script moves from its worker to the script thread.
 //! - **old copy**: the keys of a slot that its former owner still has after it was declared dead.
+//! - **origin**: where the requests of a session come from: a client, a client of the gateway, or the server itself.
 //! - **pause**: the last step of a migration, in which commands on its slots wait.
 //! - **primary**: the owner of a slot. Every node is the primary of its share.
 //! - **quorum**: more than half of the voters.
@@ -113,6 +132,8 @@
 //! - **snapshot**: the keys of a node in Redis's RDB format.
 //! - **source**, **target**: the node that gives slots in a migration, and the one that receives them.
 //! - **term**: the number of a Raft election.
+//! - **unit**: in replication, changes that replicas apply together, such as those of a transaction. In placement, what
+//!   has one owner: today, a slot.
 //! - **upstream**: a connection of the gateway to another node's client port.
 //! - **version**: the number of changes to the slot table.
 //! - **voter**: a member that takes part in Raft.

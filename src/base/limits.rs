@@ -1,4 +1,5 @@
-//! Every fixed bound of a loop, queue, buffer or table. Relations between bounds are checked at compile time.
+//! Fixed bounds of loops, queues, buffers and tables. Relations between them are checked at compile time. Other bounds
+//! stand beside the code that enforces them.
 //! Parameters that an operator may change live in `config`.
 
 /// Replies at least this long are appended to the output by reference, not copied.
