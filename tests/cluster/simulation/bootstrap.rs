@@ -1,13 +1,19 @@
-//! Voters crash and lose their state during the bootstrap, before the cluster exists.
+//! The creation of a cluster: without faults, during a partition, and with voters that crash and lose their
+//! state before the cluster exists.
 //!
 //! The founder must not wait forever for voters that return as new nodes, nor block the nodes that promised
 //! to follow it.
 
+use crate::faults::heal;
 use crate::host::Host;
-use crate::{FORM_MS, STEP_MS, World};
+use crate::{FORM_MS, STEP_MS, World, case_of, find_world};
 
-/// Number of seeds for each scenario.
-const SEEDS: u64 = 30;
+/// The front page promises that three nodes form a cluster in less than a second.
+const PROMISED_FORM_MS: u64 = 1_000;
+/// Duration of a partition in which no cluster may be created.
+const APART_MS: u64 = 5_000;
+/// Longest time until the two halves are one healthy cluster after that partition.
+const UNITE_MS: u64 = 5_000;
 /// How long crashed nodes are down.
 const GONE_MS: u64 = 1_000;
 
@@ -34,7 +40,7 @@ impl World {
 }
 
 /// The nodes that crash while the cluster is being created.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Scenario {
     /// All voters except the founder crash.
     VotersCrash,
@@ -50,9 +56,6 @@ fn play(seed: u64, scenario: Scenario, durable: &[bool]) -> Option<u64> {
     let mut world = World::of(seed, durable);
     let founder = world.founder();
     if durable.contains(&true) && !durable[founder] {
-        for host in &mut world.hosts {
-            host.crash(&mut world.sim);
-        }
         return None;
     }
     assert!(!world.is_founded(), "the cluster was created within one step");
@@ -71,26 +74,37 @@ fn play(seed: u64, scenario: Scenario, durable: &[bool]) -> Option<u64> {
     }
     let took_ms = world.settle(FORM_MS);
     assert_eq!(world.seen.newest().members.len(), durable.len());
-    for host in &mut world.hosts {
-        host.crash(&mut world.sim);
-    }
     Some(took_ms)
 }
 
-fn run_seeds(name: &str, scenario: Scenario, durable: &[bool]) {
-    let took: Vec<u64> = (0..SEEDS).filter_map(|seed| play(seed, scenario, durable)).collect();
-    assert!(!took.is_empty(), "no seed led to this scenario");
-    println!(
-        "{name}: one cluster after {} ms at most, {} times of {SEEDS}",
-        took.iter().max().unwrap_or(&0),
-        took.len()
-    );
+pub fn bootstrap_succeeds_although_voters_crash(seed: u64) {
+    let cases: [(Scenario, &[bool]); 5] = [
+        (Scenario::VotersCrash, &[false; 3]),
+        (Scenario::AllCrash, &[true, false, false]),
+        (Scenario::OneVoterCrashes, &[false; 3]),
+        (Scenario::VotersCrash, &[true, false, false]),
+        (Scenario::VotersCrash, &[false; 5]),
+    ];
+    let (scenario, durable) = case_of(seed, &cases);
+    let took_ms = find_world(seed, |seed| play(seed, scenario, durable));
+    println!("{scenario:?}, disks {durable:?}: one cluster after {took_ms} ms");
 }
 
-pub fn bootstrap_succeeds_although_voters_crash() {
-    run_seeds("without disks", Scenario::VotersCrash, &[false; 3]);
-    run_seeds("the founder has a disk", Scenario::VotersCrash, &[true, false, false]);
-    run_seeds("the founder has a disk and crashes, too", Scenario::AllCrash, &[true, false, false]);
-    run_seeds("one voter crashes", Scenario::OneVoterCrashes, &[false; 3]);
-    run_seeds("five nodes", Scenario::VotersCrash, &[false; 5]);
+pub fn three_nodes_form_a_cluster_in_time(seed: u64) {
+    let mut world = World::timed(seed, &[!seed.is_multiple_of(2); 3], 1);
+    let took_ms = world.wait(PROMISED_FORM_MS, "all slots are served", |world| world.serve_all(&[0, 1, 2]));
+    println!("all slots are served after {took_ms} ms");
+}
+
+/// Neither half has a majority of the seeds.
+pub fn two_halves_create_no_cluster_while_separated(seed: u64) {
+    let mut world = World::timed(seed, &[false; 6], 1);
+    world.partition(&[0, 1, 2], &[3, 4, 5]);
+    world.watch(APART_MS, "there is no cluster", |world| !world.is_founded());
+    for host in &world.hosts {
+        assert_eq!(host.live_peers(), 2, "{} knows the other nodes of its half", host.name);
+    }
+    heal(&mut world);
+    let took_ms = world.settle(UNITE_MS);
+    println!("one cluster after {took_ms} ms");
 }

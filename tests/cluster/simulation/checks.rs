@@ -48,11 +48,7 @@ impl Seen {
             if before.is_none_or(|before| !Arc::ptr_eq(&before, &table)) {
                 self.take(&table);
             }
-            let routes = &node.hub().cluster.router;
-            if !routes.is_leased(node.clock().boot_ns()) {
-                continue;
-            }
-            let own = routes.served();
+            let Some(own) = host.served() else { continue };
             for (other, slots) in &served {
                 assert!(!own.intersects(slots), "S1: {} and {} serve the same slots", host.name, other.name);
             }

@@ -9,12 +9,20 @@
 
 use larder::base::rng::Rng;
 
+use crate::case_of;
 use crate::host::Host;
 
 /// Number of keys, spread over the slots.
 pub const KEYS: usize = 48;
 /// Largest number of redirections for one command.
 const HOPS: usize = 3;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Delete,
+    Write,
+    Read,
+}
 
 #[derive(Default)]
 struct Expected {
@@ -63,6 +71,11 @@ impl Clients {
         }
     }
 
+    /// Whether a replica may still have an earlier value of a key.
+    pub fn has_unreplicated_write(&self, key: usize) -> bool {
+        !self.keys[key].replaced.is_empty()
+    }
+
     /// Records that the primary of a key and all its in-sync replicas have this value.
     pub fn note_replicated(&mut self, key: usize, value: Option<u64>, deaths: u64) {
         let expected = &mut self.keys[key];
@@ -76,27 +89,41 @@ impl Clients {
     /// declared dead according to all tables so far.
     pub fn act(&mut self, hosts: &[Host], deaths: u64) {
         let number = self.rng.below(KEYS as u64) as usize;
+        let kind =
+            case_of(self.rng.below(5), &[Kind::Delete, Kind::Write, Kind::Write, Kind::Read, Kind::Read]);
+        self.run(hosts, deaths, number, kind);
+    }
+
+    /// Reads all keys, for which nodes must answer.
+    pub fn read_all(&mut self, hosts: &[Host], deaths: u64) {
+        let before = self.answered;
+        for number in 0..KEYS {
+            self.run(hosts, deaths, number, Kind::Read);
+        }
+        assert_eq!(self.answered - before, KEYS as u64, "some keys are not served");
+    }
+
+    fn run(&mut self, hosts: &[Host], deaths: u64, number: usize, kind: Kind) {
         let key = format!("key:{number}");
-        let kind = self.rng.below(5);
         let any = self.rng.below(hosts.len() as u64) as usize;
         self.next += 1;
         let value = self.next.to_string();
         let words = match kind {
-            0 => vec!["DEL", &key],
-            1 | 2 => vec!["SET", &key, &value],
-            _ => vec!["GET", &key],
+            Kind::Delete => vec!["DEL", &key],
+            Kind::Write => vec!["SET", &key, &value],
+            Kind::Read => vec!["GET", &key],
         };
         let Some((reply, name)) = ask(hosts, any, &words) else { return };
         self.answered += 1;
         let expected = &mut self.keys[number];
-        if kind < 3 {
-            let is_done = if kind == 0 { reply.starts_with(':') } else { reply == "+OK\r\n" };
+        if kind != Kind::Read {
+            let is_done = if kind == Kind::Delete { reply.starts_with(':') } else { reply == "+OK\r\n" };
             assert!(is_done, "{words:?} on {name}: {reply:?}");
             let mut replaced = std::mem::take(&mut expected.replaced);
             if self.has_replicas {
                 replaced.push(expected.number);
             }
-            let number = (kind != 0).then_some(self.next);
+            let number = (kind == Kind::Write).then_some(self.next);
             *expected = Expected { number, is_missing: false, deaths, replaced };
             return;
         }

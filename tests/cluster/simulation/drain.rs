@@ -10,7 +10,6 @@ use larder::hub::shutdown_signal::ShutdownMode;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use crate::faults::heal;
-use crate::host::Host;
 use crate::{FORM_MS, SETTLE_MS, STEP_MS, World};
 
 /// Longer than one proposal waits for its reply.
@@ -19,134 +18,110 @@ const UNHEARD_MS: u64 = 4_000;
 const LEAVE_MS: u64 = 30_000;
 
 /// A drain whose reply was lost must not be reported as failed, as it may have been committed.
-pub fn a_drain_succeeds_although_the_first_replies_are_lost() {
-    for seed in 0..4 {
-        let mut world = World::of(seed, &[true; 4]);
-        world.settle(FORM_MS);
-        let leads =
-            |host: &Host| host.node().is_some_and(|node| node.consensus().status().borrow().is_leader);
-        let leader = world.hosts.iter().position(leads).expect("there is a leader");
-        let leaver = (leader + 1) % world.hosts.len();
-        let node = world.hosts[leaver].node().expect("the process runs");
-        let mut outcome = node.hub().cluster.request(AdminRequest::Drain(None)).expect("the queue has room");
-        drop(node);
-        let [from, to] = [leader, leaver].map(|number| world.hosts[number].name.clone());
-        world.sim.partition_oneway(from, to);
-        world.pass(UNHEARD_MS);
-        assert_eq!(outcome.try_recv(), Err(TryRecvError::Empty), "seed {seed}: the result is still unknown");
-        heal(&mut world);
-        let done = (0..LEAVE_MS / 100).find_map(|_| {
-            world.pass(100);
-            outcome.try_recv().ok()
-        });
-        assert_eq!(done, Some(Ok(())), "seed {seed}");
-        world.hosts[leaver].crash(&mut world.sim);
-        world.hosts[leaver].has_left = true;
-        world.settle(SETTLE_MS);
-        for host in &mut world.hosts {
-            host.crash(&mut world.sim);
-        }
-    }
+pub fn a_drain_succeeds_although_the_first_replies_are_lost(seed: u64) {
+    let mut world = World::of(seed, &[true; 4]);
+    world.settle(FORM_MS);
+    let leader = world.leader().expect("there is a leader");
+    let leaver = (leader + 1) % world.hosts.len();
+    let node = world.hosts[leaver].node().expect("the process runs");
+    let mut outcome = node.hub().cluster.request(AdminRequest::Drain(None)).expect("the queue has room");
+    drop(node);
+    world.drop_messages(&[leader], &[leaver]);
+    world.pass(UNHEARD_MS);
+    assert_eq!(outcome.try_recv(), Err(TryRecvError::Empty), "the result is still unknown");
+    heal(&mut world);
+    let done = (0..LEAVE_MS / 100).find_map(|_| {
+        world.pass(100);
+        outcome.try_recv().ok()
+    });
+    assert_eq!(done, Some(Ok(())));
+    world.hosts[leaver].crash(&mut world.sim);
+    world.hosts[leaver].has_left = true;
+    world.settle(SETTLE_MS);
 }
 
 /// An undrained node must rejoin without a restart of its process.
-pub fn undrained_nodes_are_active_members_again() {
-    for seed in 0..4 {
-        let mut world = World::of(seed, &[true, false, true]);
-        world.settle(FORM_MS);
-        let wish = |world: &World, number: usize, wish: AdminRequest| {
-            let node = world.hosts[number].node().expect("the process runs");
-            node.hub().cluster.request(wish).expect("the queue has room")
+pub fn undrained_nodes_are_active_members_again(seed: u64) {
+    let mut world = World::of(seed, &[true, false, true]);
+    world.settle(FORM_MS);
+    let wish = |world: &World, number: usize, wish: AdminRequest| {
+        let node = world.hosts[number].node().expect("the process runs");
+        node.hub().cluster.request(wish).expect("the queue has room")
+    };
+    let drained = (seed % 3) as usize;
+    let id = world.hosts[drained].known_as.expect("the node has started");
+    let mut left = wish(&world, drained, AdminRequest::Drain(None));
+    // With an even seed, another node cancels the drain while it is in progress.
+    let by = if seed.is_multiple_of(2) { (drained + 1) % 3 } else { drained };
+    let target = (by != drained).then_some(id);
+    if target.is_some() {
+        let drains = |world: &World| {
+            world.seen.newest().member(id).is_some_and(|member| member.state == MembershipState::Draining)
         };
-        let drained = (seed % 3) as usize;
-        let id = world.hosts[drained].known_as.expect("the node has started");
-        let mut left = wish(&world, drained, AdminRequest::Drain(None));
-        // With an even seed, another node cancels the drain while it is in progress.
-        let by = if seed % 2 == 0 { (drained + 1) % 3 } else { drained };
-        let target = (by != drained).then_some(id);
-        if target.is_some() {
-            let drains = |world: &World| {
-                world.seen.newest().member(id).is_some_and(|member| member.state == MembershipState::Draining)
-            };
-            (0..LEAVE_MS / 5).find(|_| {
-                world.step();
-                drains(&world)
-            });
-            assert!(drains(&world), "seed {seed}: the drain has begun");
-        } else {
-            (0..LEAVE_MS / 100).find(|_| {
-                world.pass(100);
-                left.try_recv().is_ok()
-            });
-            assert!(world.seen.newest().member(id).is_none(), "seed {seed}: the node has left");
-        }
-        let mut outcome = wish(&world, by, AdminRequest::Undrain(target));
-        world.pass(LEAVE_MS);
-        assert_eq!(outcome.try_recv(), Ok(Ok(())), "seed {seed}");
-        world.settle(SETTLE_MS);
-        let table = world.seen.newest();
-        let is_active = |member: &Member| member.state == MembershipState::Active;
-        assert!(table.members.len() == 3 && table.members.iter().all(is_active), "seed {seed}");
-        for host in &mut world.hosts {
-            host.crash(&mut world.sim);
-        }
+        (0..LEAVE_MS / 5).find(|_| {
+            world.step();
+            drains(&world)
+        });
+        assert!(drains(&world), "the drain has begun");
+    } else {
+        (0..LEAVE_MS / 100).find(|_| {
+            world.pass(100);
+            left.try_recv().is_ok()
+        });
+        assert!(world.seen.newest().member(id).is_none(), "the node has left");
     }
+    let mut outcome = wish(&world, by, AdminRequest::Undrain(target));
+    world.pass(LEAVE_MS);
+    assert_eq!(outcome.try_recv(), Ok(Ok(())));
+    world.settle(SETTLE_MS);
+    let table = world.seen.newest();
+    let is_active = |member: &Member| member.state == MembershipState::Active;
+    assert!(table.members.len() == 3 && table.members.iter().all(is_active));
 }
 
 /// A restarted node that stops at once must leave, although the slot table may list its earlier process, or this
 /// one as active.
-pub fn a_node_that_stops_while_it_joins_leaves() {
-    for seed in 0..4 {
-        let mut world = World::of(seed, &[true; 3]);
-        world.settle(FORM_MS);
-        let leaver = (seed % 3) as usize;
-        let id = world.hosts[leaver].known_as.expect("the node has started");
-        let incarnation = |world: &World| world.seen.newest().member(id).map(|member| member.incarnation);
-        let before = incarnation(&world);
-        world.hosts[leaver].crash(&mut world.sim);
-        world.hosts[leaver].restart(&mut world.sim);
-        // The node learns of its registration later than others.
-        world.sim.set_max_message_latency(Duration::from_millis(100));
-        for _ in 0..SETTLE_MS / STEP_MS {
-            if incarnation(&world) > before {
-                break;
-            }
-            world.step();
+pub fn a_node_that_stops_while_it_joins_leaves(seed: u64) {
+    let mut world = World::of(seed, &[true; 3]);
+    world.settle(FORM_MS);
+    let leaver = (seed % 3) as usize;
+    let id = world.hosts[leaver].known_as.expect("the node has started");
+    let incarnation = |world: &World| world.seen.newest().member(id).map(|member| member.incarnation);
+    let before = incarnation(&world);
+    world.hosts[leaver].crash(&mut world.sim);
+    world.hosts[leaver].restart(&mut world.sim);
+    // The node learns of its registration later than others.
+    world.sim.set_max_message_latency(Duration::from_millis(100));
+    for _ in 0..SETTLE_MS / STEP_MS {
+        if incarnation(&world) > before {
+            break;
         }
-        let node = world.hosts[leaver].node().expect("the process runs");
-        node.hub().shutdown_signal.request(ShutdownMode::Graceful, "test");
-        let mut outcome = node.hub().cluster.request(AdminRequest::Drain(None)).expect("the queue has room");
-        drop(node);
-        let done = (0..LEAVE_MS / 100).find_map(|_| {
-            world.pass(100);
-            outcome.try_recv().ok()
-        });
-        assert_eq!(done, Some(Ok(())), "seed {seed}");
-        for host in &mut world.hosts {
-            host.crash(&mut world.sim);
-        }
+        world.step();
     }
+    let node = world.hosts[leaver].node().expect("the process runs");
+    node.hub().shutdown_signal.request(ShutdownMode::Graceful, "test");
+    let mut outcome = node.hub().cluster.request(AdminRequest::Drain(None)).expect("the queue has room");
+    drop(node);
+    let done = (0..LEAVE_MS / 100).find_map(|_| {
+        world.pass(100);
+        outcome.try_recv().ok()
+    });
+    assert_eq!(done, Some(Ok(())));
 }
 
 /// On a slow network, a draining node loses slots faster than the leader answers lease requests.
-pub fn a_draining_node_keeps_its_lease() {
-    for seed in 0..4 {
-        let mut world = World::of(seed, &[true; 3]);
-        world.settle(FORM_MS);
-        world.sim.set_max_message_latency(Duration::from_millis(30));
-        let node = world.hosts[(seed % 3) as usize].node().expect("the process runs");
-        let mut outcome = node.hub().cluster.request(AdminRequest::Drain(None)).expect("the queue has room");
-        let done = (0..LEAVE_MS / STEP_MS).find_map(|_| {
-            world.step();
-            let has_slots = node.ownership().table().owned_ranges(node.id()).next().is_some();
-            let has_lease = node.hub().cluster.router.is_leased(node.clock().boot_ns());
-            assert!(has_lease || !has_slots, "seed {seed}: the lease has expired");
-            outcome.try_recv().ok()
-        });
-        assert_eq!(done, Some(Ok(())), "seed {seed}");
-        drop(node);
-        for host in &mut world.hosts {
-            host.crash(&mut world.sim);
-        }
-    }
+pub fn a_draining_node_keeps_its_lease(seed: u64) {
+    let mut world = World::of(seed, &[true; 3]);
+    world.settle(FORM_MS);
+    world.sim.set_max_message_latency(Duration::from_millis(30));
+    let node = world.hosts[(seed % 3) as usize].node().expect("the process runs");
+    let mut outcome = node.hub().cluster.request(AdminRequest::Drain(None)).expect("the queue has room");
+    let done = (0..LEAVE_MS / STEP_MS).find_map(|_| {
+        world.step();
+        let has_slots = node.ownership().table().owned_ranges(node.id()).next().is_some();
+        let has_lease = node.hub().cluster.router.is_leased(node.clock().boot_ns());
+        assert!(has_lease || !has_slots, "the lease has expired");
+        outcome.try_recv().ok()
+    });
+    assert_eq!(done, Some(Ok(())));
 }

@@ -12,6 +12,7 @@ use larder::app;
 use larder::base::clock::Clock;
 use larder::base::rng::Rng;
 use larder::cluster::id::NodeId;
+use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::ClientAddress;
 use larder::command::core::context::WorkerLocal;
 use larder::command::core::session::Session;
@@ -164,6 +165,27 @@ impl Host {
     /// The node, if it runs.
     pub fn node(&self) -> Option<Arc<Node>> {
         self.process.borrow().as_ref().and_then(|process| process.node.clone())
+    }
+
+    /// Whether its node leads, and a quorum answers it.
+    pub fn is_leader(&self) -> bool {
+        self.node().is_some_and(|node| node.consensus().status().borrow().is_leader)
+    }
+
+    /// Whether its node has a valid lease.
+    pub fn is_leased(&self) -> bool {
+        self.node().is_some_and(|node| node.hub().cluster.router.is_leased(node.clock().boot_ns()))
+    }
+
+    /// The slots for which its node answers. `None` without a valid lease.
+    pub fn served(&self) -> Option<SlotSet> {
+        self.node().filter(|_| self.is_leased()).map(|node| node.hub().cluster.router.served())
+    }
+
+    /// Number of other nodes that its node knows to be alive.
+    pub fn live_peers(&self) -> usize {
+        let status = self.node().map(|node| node.hub().cluster.status());
+        status.map_or(0, |status| status.peers.iter().filter(|peer| peer.alive).count())
     }
 
     pub fn crash(&mut self, sim: &mut Sim<'_>) {

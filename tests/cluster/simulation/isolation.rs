@@ -5,9 +5,8 @@
 //! with its keys, except those that clients changed in that time.
 
 use crate::clients::ask;
-use crate::host::Host;
 use crate::migration::ask_until_answered;
-use crate::{FORM_MS, SETTLE_MS, STEP_MS, World};
+use crate::{FORM_MS, SETTLE_MS, STEP_MS, World, case_of};
 
 /// Number of keys before the partition, spread over the slots.
 const KEYS: usize = 200;
@@ -24,10 +23,6 @@ fn key(number: usize) -> String {
     format!("kept:{number}")
 }
 
-fn leads(host: &Host) -> bool {
-    host.node().is_some_and(|node| node.consensus().status().borrow().is_leader)
-}
-
 fn play(seed: u64, among: Among, silent_ms: u64) {
     let mut world = World::of(seed, &[false; 3]);
     world.settle(FORM_MS);
@@ -35,8 +30,9 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
         let done = ask(&world.hosts, 0, &["SET", &key(number), "value"]).map(|(reply, _)| reply);
         assert_eq!(done.as_deref(), Some("+OK\r\n"));
     }
-    let names =
-        |world: &World| world.hosts.iter().map(|host| (host.name.clone(), leads(host))).collect::<Vec<_>>();
+    let names = |world: &World| {
+        world.hosts.iter().map(|host| (host.name.clone(), host.is_leader())).collect::<Vec<_>>()
+    };
     let names = names(&world);
     let pairs = || {
         let all = names
@@ -54,42 +50,34 @@ fn play(seed: u64, among: Among, silent_ms: u64) {
     }
     world.settle(SETTLE_MS);
     if matches!(among, Among::All) {
-        assert_eq!(world.seen.deaths, 0, "seed {seed}: a node was declared dead after {silent_ms} ms");
+        assert_eq!(world.seen.deaths, 0, "a node was declared dead after {silent_ms} ms");
         for number in 0..KEYS {
             let found = ask(&world.hosts, 0, &["GET", &key(number)]).map(|(reply, _)| reply);
-            assert_eq!(
-                found.as_deref(),
-                Some("$5\r\nvalue\r\n"),
-                "seed {seed}: after {silent_ms} ms without messages"
-            );
+            assert_eq!(found.as_deref(), Some("$5\r\nvalue\r\n"), "after {silent_ms} ms without messages");
         }
     } else {
         // The two followers may elect a new leader, which declares only the old one dead.
         assert!(
             world.seen.deaths <= 1,
-            "seed {seed}: {} nodes were declared dead after {silent_ms} ms",
+            "{} nodes were declared dead after {silent_ms} ms",
             world.seen.deaths
         );
     }
-    for host in &mut world.hosts {
-        host.crash(&mut world.sim);
-    }
 }
 
-pub fn a_total_partition_causes_no_failover() {
-    for seed in 0..2 {
-        for silent_ms in [1_000, 1_700, 2_000, 2_300, 2_600, 3_000, 4_500, 9_000] {
-            play(seed, Among::All, silent_ms + seed * 70);
-            play(seed, Among::Followers, silent_ms + seed * 70);
-        }
-    }
+pub fn a_total_partition_causes_no_failover(seed: u64) {
+    let among = case_of(seed, &[Among::All, Among::Followers]);
+    let silent_ms = case_of(seed / 2, &[2_300, 4_500, 2_000, 2_600, 1_000, 1_700, 3_000, 9_000]);
+    play(seed, among, silent_ms + case_of(seed / 16, &[0, 70, 140, 210]));
 }
 
 /// Isolates a node, the leader or another, until the others have replaced it, and once more after its return.
-fn isolate(seed: u64, is_leader: bool) {
+pub fn an_isolated_node_keeps_its_keys(seed: u64) {
+    let is_leader = !seed.is_multiple_of(2);
     let mut world = World::of(seed, &[false; 3]);
     world.settle(FORM_MS);
-    let victim = world.hosts.iter().position(|host| leads(host) == is_leader).expect("there is a leader");
+    let victim =
+        world.hosts.iter().position(|host| host.is_leader() == is_leader).expect("there is a leader");
     let other = (victim + 1) % world.hosts.len();
     for number in 0..KEYS {
         assert_eq!(ask_until_answered(&mut world, other, &["SET", &key(number), "old"]), "+OK\r\n");
@@ -102,7 +90,7 @@ fn isolate(seed: u64, is_leader: bool) {
         }
         let until = world.steps + FORM_MS / STEP_MS;
         while world.seen.deaths < time {
-            assert!(world.steps < until, "seed {seed}: the isolated node was not replaced");
+            assert!(world.steps < until, "the isolated node was not replaced");
             world.step();
         }
         // Some of the keys are missing now. They must be deleted all the same.
@@ -118,7 +106,7 @@ fn isolate(seed: u64, is_leader: bool) {
         }
         world.settle(SETTLE_MS);
     }
-    assert_eq!(world.seen.deaths, 2, "seed {seed}");
+    assert_eq!(world.seen.deaths, 2);
     for number in 0..KEYS {
         let expected = match number % 10 {
             0 | 3 => "$-1\r\n",
@@ -126,14 +114,6 @@ fn isolate(seed: u64, is_leader: bool) {
             _ => "$3\r\nold\r\n",
         };
         let found = ask_until_answered(&mut world, other, &["GET", &key(number)]);
-        assert_eq!(found, expected, "seed {seed}: {}, isolated leader: {is_leader}", key(number));
+        assert_eq!(found, expected, "{}, isolated leader: {is_leader}", key(number));
     }
-    for host in &mut world.hosts {
-        host.crash(&mut world.sim);
-    }
-}
-
-pub fn an_isolated_node_keeps_its_keys() {
-    isolate(0, false);
-    isolate(1, true);
 }

@@ -12,8 +12,7 @@ const DELAY_MAX_MS: u64 = DELAY_S * 1_060;
 
 /// The leader, except the machine `other`.
 fn leader_except(world: &World, other: Option<usize>) -> Option<usize> {
-    let leads = |host: &Host| host.node().is_some_and(|node| node.consensus().status().borrow().is_leader);
-    (0..world.hosts.len()).find(|number| Some(*number) != other && leads(&world.hosts[*number]))
+    (0..world.hosts.len()).find(|number| Some(*number) != other && world.hosts[*number].is_leader())
 }
 
 /// Delays the messages of the leader until another node leads.
@@ -36,37 +35,32 @@ fn replace_leader(world: &mut World) {
     }
 }
 
-pub fn a_new_node_has_one_slot_until_clients_can_know_it() {
-    for seed in 0..2 {
-        let mut world = World::of(seed, &[true; 3]);
-        world.settle(FORM_MS);
-        for node in world.hosts.iter().filter_map(Host::node) {
-            let delay = DELAY_S.to_string();
-            node.hub().config.set(&[(b"cluster-join-delay", delay.as_bytes())]).expect("a valid value");
-        }
-        world.pass(DELAY_MAX_MS);
-        world.add_host_with(false);
-        let owned = |world: &World| {
-            let table = world.seen.newest();
-            let id = world.hosts[3].known_as;
-            id.and_then(|id| table.index_of(id)).map_or(0, |at| table.slot_counts()[at])
-        };
-        for _ in 0..SETTLE_MS / STEP_MS {
-            if owned(&world) > 0 {
-                break;
-            }
-            world.step();
-        }
-        let since = world.steps;
-        replace_leader(&mut world);
-        while (world.steps - since) * STEP_MS < DELAY_MIN_MS {
-            assert_eq!((owned(&world), world.seen.deaths), (1, 0), "seed {seed}");
-            world.step();
-        }
-        world.settle(SETTLE_MS);
-        assert_eq!(owned(&world), 4096, "seed {seed}");
-        for host in &mut world.hosts {
-            host.crash(&mut world.sim);
-        }
+pub fn a_new_node_has_one_slot_until_clients_can_know_it(seed: u64) {
+    let mut world = World::of(seed, &[true; 3]);
+    world.settle(FORM_MS);
+    for node in world.hosts.iter().filter_map(Host::node) {
+        let delay = DELAY_S.to_string();
+        node.hub().config.set(&[(b"cluster-join-delay", delay.as_bytes())]).expect("a valid value");
     }
+    world.pass(DELAY_MAX_MS);
+    world.add_host_with(false);
+    let owned = |world: &World| {
+        let table = world.seen.newest();
+        let id = world.hosts[3].known_as;
+        id.and_then(|id| table.index_of(id)).map_or(0, |at| table.slot_counts()[at])
+    };
+    for _ in 0..SETTLE_MS / STEP_MS {
+        if owned(&world) > 0 {
+            break;
+        }
+        world.step();
+    }
+    let since = world.steps;
+    replace_leader(&mut world);
+    while (world.steps - since) * STEP_MS < DELAY_MIN_MS {
+        assert_eq!((owned(&world), world.seen.deaths), (1, 0));
+        world.step();
+    }
+    world.settle(SETTLE_MS);
+    assert_eq!(owned(&world), 4096);
 }

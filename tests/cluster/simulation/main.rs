@@ -15,33 +15,42 @@
 //!   replicas. There is one leader, and published messages reach all nodes.
 //! - S10: Published messages arrive at most once, in the order of their publisher.
 //!
-//! `LARDER_SIM_SEEDS=100000 cargo test --profile checks --test simulation` sets the number of seeds, and
-//! `LARDER_SIM_FROM` the first one. A failure names its seed. `LARDER_SIM_SEED=n` repeats that seed and
-//! prints all events and the logs of the nodes. A seed determines everything: the same build prints the same
-//! lines.
+//! Two tests inject random faults. The others follow a script, and some of them assert the promised times.
+//!
+//! `LARDER_SIM_SEEDS=100000 cargo test --profile checks --test simulation` sets the number of seeds with random
+//! faults. The other tests scale their numbers by the same factor, and are ignored if less than one seed is left.
+//! `LARDER_SIM_FROM` sets the first seed, and every test must pass with any seed. A failure names its seed.
+//! `LARDER_SIM_SEED=n` repeats that seed and prints all events and the logs of the nodes. A seed determines
+//! everything: the same build prints the same lines.
 
 mod bootstrap;
 mod checks;
 mod clients;
 mod drain;
+mod failover;
 mod faults;
 mod host;
 mod isolation;
 mod join;
 mod migration;
 mod network;
+mod partitions;
 mod process;
 mod publishers;
 mod recovery;
 mod replicas;
 mod scale;
+mod slow_network;
 
+use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use larder::base::rng::Rng;
+use larder::base::slot::SLOT_COUNT;
+use larder::cluster::slot_table::TableVersion;
 use libtest_mimic::{Arguments, Failed, Trial};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
@@ -66,8 +75,12 @@ const SETTLE_MS: u64 = 30_000;
 const FORM_MS: u64 = 20_000;
 /// Longest time until messages reach all nodes after the last fault, in virtual time.
 const HEAR_MS: u64 = 10_000;
-/// Number of seeds by default, with replicas and without.
-const SEEDS: u64 = 30;
+/// Number of seeds with random faults by default. Half of them are played with replicas.
+const SEEDS: u64 = 60;
+/// Number of seeds by default that are played twice and compared.
+const REPEATED_SEEDS: u64 = 2;
+/// Largest number of worlds in which a script looks for its situation.
+const WORLDS_MAX: u64 = 60;
 
 /// The state of one simulation.
 pub struct World {
@@ -78,12 +91,24 @@ pub struct World {
     /// Replicas of each slot.
     replicas: u8,
     seen: Seen,
+    /// The newest version of the slot table at the last check of the replicas.
+    checked_version: Option<TableVersion>,
     clients: Clients,
     publishers: Publishers,
     steps: u64,
     is_verbose: bool,
     /// Whether clients and publishers are off.
     is_quiet: bool,
+    /// Whether the clocks of all machines run at the rate of virtual time.
+    has_exact_clocks: bool,
+}
+
+/// The machines of a healthy cluster, by their part in Raft.
+struct Roles {
+    leader: usize,
+    /// The voters except the leader.
+    followers: Vec<usize>,
+    non_voters: Vec<usize>,
 }
 
 impl World {
@@ -105,15 +130,26 @@ impl World {
 
     /// As [`World::of`], with replicas of each slot.
     fn replicated(seed: u64, durable: &[bool], replicas: u8) -> Self {
+        Self::empty(seed, false).with_hosts(durable, replicas)
+    }
+
+    /// As [`World::replicated`], in the conditions for which times are promised: exact clocks and a local network.
+    fn timed(seed: u64, durable: &[bool], replicas: u8) -> Self {
         let mut world = Self::empty(seed, false);
-        world.expect = durable.len();
-        world.is_quiet = true;
-        world.replicas = replicas;
-        world.clients.has_replicas = replicas > 0;
+        world.has_exact_clocks = true;
+        world.sim.set_max_message_latency(Duration::from_millis(1));
+        world.with_hosts(durable, replicas)
+    }
+
+    fn with_hosts(mut self, durable: &[bool], replicas: u8) -> Self {
+        self.expect = durable.len();
+        self.is_quiet = true;
+        self.replicas = replicas;
+        self.clients.has_replicas = replicas > 0;
         for is_durable in durable {
-            world.add_host_with(*is_durable);
+            self.add_host_with(*is_durable);
         }
-        world
+        self
     }
 
     fn empty(seed: u64, is_verbose: bool) -> Self {
@@ -129,13 +165,21 @@ impl World {
         let sim = builder.build();
         let expect = 3 + rng.below(3) as usize;
         let clients = Clients::new(rng.next_u64());
-        let publishers = Publishers::new(seed);
-        let seen = Seen::default();
-        let hosts = Vec::new();
-        let steps = 0;
-        let replicas = 0;
-        let is_quiet = false;
-        Self { sim, hosts, rng, expect, replicas, seen, clients, publishers, steps, is_verbose, is_quiet }
+        Self {
+            sim,
+            hosts: Vec::new(),
+            rng,
+            expect,
+            replicas: 0,
+            seen: Seen::default(),
+            checked_version: None,
+            clients,
+            publishers: Publishers::new(seed),
+            steps: 0,
+            is_verbose,
+            is_quiet: false,
+            has_exact_clocks: false,
+        }
     }
 
     /// Adds a machine with a new node.
@@ -149,7 +193,7 @@ impl World {
             number: self.hosts.len(),
             expect: self.expect,
             is_durable,
-            rate: 0.95 + self.rng.below(101) as f64 / 1000.0,
+            rate: if self.has_exact_clocks { 1.0 } else { 0.95 + self.rng.below(101) as f64 / 1000.0 },
             offset_ms: self.rng.below(7_200_000),
             seed: self.rng.next_u64(),
             replicas: self.replicas,
@@ -178,10 +222,23 @@ impl World {
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
             self.clients.act(&self.hosts, self.seen.deaths);
             self.publishers.act(&self.hosts);
-            for number in (0..clients::KEYS).filter(|_| self.replicas > 0) {
-                if let Some(value) = self.seen.replicated_value(&self.hosts, &format!("key:{number}")) {
-                    self.clients.note_replicated(number, value, self.seen.deaths);
-                }
+            if self.replicas > 0 {
+                self.check_replicas();
+            }
+        }
+    }
+
+    /// Checks S2. A check of all keys after each command would take much of the time. So it covers the keys with
+    /// recent writes, one other key in turn, and all keys after a change of the slot table.
+    fn check_replicas(&mut self) {
+        let version = self.seen.newest().full_version();
+        let is_new_table = self.checked_version.replace(version) != Some(version);
+        let in_turn = (self.steps / STEPS_A_COMMAND) as usize % clients::KEYS;
+        for number in 0..clients::KEYS {
+            if (is_new_table || number == in_turn || self.clients.has_unreplicated_write(number))
+                && let Some(value) = self.seen.replicated_value(&self.hosts, &format!("key:{number}"))
+            {
+                self.clients.note_replicated(number, value, self.seen.deaths);
             }
         }
     }
@@ -190,6 +247,71 @@ impl World {
         for _ in 0..ms / STEP_MS {
             self.step();
         }
+    }
+
+    /// The virtual time since the start, in ms.
+    fn now_ms(&self) -> u64 {
+        self.steps * STEP_MS
+    }
+
+    /// Runs until a condition holds, which must take at most `longest_ms`. Returns the virtual time this took, in ms.
+    #[track_caller]
+    fn wait(&mut self, longest_ms: u64, what: &str, mut condition: impl FnMut(&Self) -> bool) -> u64 {
+        let began_ms = self.now_ms();
+        while !condition(self) {
+            assert!(self.now_ms() - began_ms < longest_ms, "not within {longest_ms} ms: {what}");
+            self.step();
+        }
+        self.now_ms() - began_ms
+    }
+
+    /// Runs for `ms`, and checks a condition after every step.
+    #[track_caller]
+    fn watch(&mut self, ms: u64, what: &str, condition: impl Fn(&Self) -> bool) {
+        for step in 1..=ms / STEP_MS {
+            self.step();
+            assert!(condition(self), "no longer true after {} ms: {what}", step * STEP_MS);
+        }
+    }
+
+    /// The machine of a leader.
+    fn leader(&self) -> Option<usize> {
+        self.hosts.iter().position(Host::is_leader)
+    }
+
+    fn roles(&self) -> Roles {
+        let leader = self.leader().expect("there is a leader");
+        let node = self.hosts[leader].node().expect("the process runs");
+        let voters = node.consensus().status().borrow().voters.clone();
+        let votes = |number: &usize| self.hosts[*number].known_as.is_some_and(|id| voters.contains(&id));
+        let (followers, non_voters) = self.all_except(&[leader]).into_iter().partition(votes);
+        Roles { leader, followers, non_voters }
+    }
+
+    /// All machines except these.
+    fn all_except(&self, numbers: &[usize]) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|number| !numbers.contains(number)).collect()
+    }
+
+    /// Whether these machines together serve all slots.
+    fn serve_all(&self, numbers: &[usize]) -> bool {
+        let served = numbers.iter().filter_map(|number| self.hosts[*number].served());
+        served.map(|slots| slots.len()).sum::<usize>() == SLOT_COUNT
+    }
+
+    /// Drops all messages from some machines to others.
+    fn drop_messages(&mut self, senders: &[usize], receivers: &[usize]) {
+        for from in senders {
+            for to in receivers {
+                self.sim.partition_oneway(self.hosts[*from].name.as_str(), self.hosts[*to].name.as_str());
+            }
+        }
+    }
+
+    /// Drops all messages between two groups of machines.
+    fn partition(&mut self, one: &[usize], other: &[usize]) {
+        self.drop_messages(one, other);
+        self.drop_messages(other, one);
     }
 
     /// Runs until messages of every node reach every other node.
@@ -218,6 +340,17 @@ impl World {
     }
 }
 
+impl Drop for World {
+    fn drop(&mut self) {
+        // A second panic would abort the process, and leave the data directories behind.
+        if !thread::panicking() {
+            for host in &mut self.hosts {
+                host.crash(&mut self.sim);
+            }
+        }
+    }
+}
+
 /// The result of a seed: time until the cluster was healthy in ms, commands answered, keys lost, messages
 /// delivered, and the last version of the slot table.
 type Summary = [u64; 5];
@@ -239,102 +372,120 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
     world.wait_for_delivery();
     world.log(&format!("settled after {settled_ms} ms"));
     let World { clients, publishers, seen, .. } = &world;
-    let summary = [settled_ms, clients.answered, clients.lost, publishers.delivered, seen.newest().version];
-    for host in &mut world.hosts {
-        host.crash(&mut world.sim);
-    }
-    summary
+    [settled_ms, clients.answered, clients.lost, publishers.delivered, seen.newest().version]
 }
 
 fn asked(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
-/// The tests that run many seeds, without and with replicas. Each has a verbose form.
+/// The seeds of a test that has `by_default` of them without `LARDER_SIM_SEEDS`.
+fn seeds(by_default: u64) -> Range<u64> {
+    let from = asked("LARDER_SIM_FROM").unwrap_or(0);
+    let count = by_default * asked("LARDER_SIM_SEEDS").unwrap_or(SEEDS) / SEEDS;
+    from..from + count
+}
+
+/// The case that a seed stands for. Consecutive seeds cover all cases.
+fn case_of<T: Copy>(seed: u64, cases: &[T]) -> T {
+    cases[(seed % cases.len() as u64) as usize]
+}
+
+/// Plays a script in worlds derived from `seed`, until one leads to the situation that the script is about. The
+/// script returns `None` for the other worlds. It panics if it finds a fault.
+#[track_caller]
+fn find_world<T>(seed: u64, script: impl FnMut(u64) -> Option<T>) -> T {
+    let mut rng = Rng::seeded(seed);
+    (0..WORLDS_MAX).map(|_| rng.next_u64()).find_map(script).expect("no world leads to the situation")
+}
+
+/// The tests with random faults, without and with replicas. Each has a verbose form.
 const SEEDED: [&str; 2] = ["guarantees_hold_under_random_faults", "guarantees_hold_with_replicas"];
 const VERBOSE: [&str; 2] = ["verbose", "verbose_with_replicas"];
 
-/// Tests with their own choice of seeds.
-const OTHERS: [(&str, fn()); 20] = [
-    (
-        "many_nodes_form_a_cluster_and_are_quiet_when_idle",
-        scale::many_nodes_form_a_cluster_and_are_quiet_when_idle,
-    ),
-    ("bootstrap_succeeds_although_voters_crash", bootstrap::bootstrap_succeeds_although_voters_crash),
-    (
-        "a_drain_succeeds_although_the_first_replies_are_lost",
-        drain::a_drain_succeeds_although_the_first_replies_are_lost,
-    ),
-    ("undrained_nodes_are_active_members_again", drain::undrained_nodes_are_active_members_again),
-    ("a_node_that_stops_while_it_joins_leaves", drain::a_node_that_stops_while_it_joins_leaves),
-    ("a_draining_node_keeps_its_lease", drain::a_draining_node_keeps_its_lease),
-    (
-        "a_new_node_has_one_slot_until_clients_can_know_it",
-        join::a_new_node_has_one_slot_until_clients_can_know_it,
-    ),
-    ("a_source_crashes_at_each_step_of_a_migration", migration::a_source_crashes_at_each_step_of_a_migration),
-    ("a_target_crashes_at_each_step_of_a_migration", migration::a_target_crashes_at_each_step_of_a_migration),
-    (
-        "the_leader_crashes_at_each_step_of_a_migration",
-        migration::the_leader_crashes_at_each_step_of_a_migration,
-    ),
-    ("returning_voters_join_the_recovered_cluster", recovery::returning_voters_join_the_recovered_cluster),
-    ("isolated_voters_join_the_recovered_cluster", recovery::isolated_voters_join_the_recovered_cluster),
-    ("two_concurrent_recoveries_end_in_one_cluster", recovery::two_concurrent_recoveries_end_in_one_cluster),
-    ("recovery_fails_while_a_leader_exists", recovery::recovery_fails_while_a_leader_exists),
-    ("a_total_partition_causes_no_failover", isolation::a_total_partition_causes_no_failover),
-    ("an_isolated_node_keeps_its_keys", isolation::an_isolated_node_keeps_its_keys),
-    ("no_key_is_lost_with_a_node", replicas::no_key_is_lost_with_a_node),
-    ("no_key_is_lost_with_two_nodes_at_once", replicas::no_key_is_lost_with_two_nodes_at_once),
-    ("no_key_is_lost_with_a_quick_restart", replicas::no_key_is_lost_with_a_quick_restart),
-    (
-        "an_unreachable_replica_leaves_the_in_sync_members",
-        replicas::an_unreachable_replica_leaves_the_in_sync_members,
-    ),
+/// A test that follows a script.
+struct Script {
+    name: &'static str,
+    /// Number of seeds by default.
+    seeds: u64,
+    /// Plays one seed.
+    play: fn(u64),
+}
+
+/// A [`Script`] with the name of its function.
+macro_rules! script {
+    ($module:ident::$name:ident, $seeds:expr) => {
+        Script { name: stringify!($name), seeds: $seeds, play: $module::$name }
+    };
+}
+
+const SCRIPTS: &[Script] = &[
+    script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
+    script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
+    script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
+    script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
+    script!(drain::undrained_nodes_are_active_members_again, 4),
+    script!(drain::a_node_that_stops_while_it_joins_leaves, 4),
+    script!(drain::a_draining_node_keeps_its_lease, 4),
+    script!(failover::a_crashed_node_is_replaced_in_time, 15),
+    script!(failover::a_crashed_leader_is_replaced_in_time, 15),
+    script!(isolation::a_total_partition_causes_no_failover, 32),
+    script!(isolation::an_isolated_node_keeps_its_keys, 2),
+    script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
+    script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
+    script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
+    script!(migration::the_leader_crashes_at_each_step_of_a_migration, 20),
+    script!(partitions::a_majority_serves_all_slots_without_the_minority, 2),
+    script!(partitions::a_majority_serves_all_slots_without_the_leader, 2),
+    script!(partitions::a_node_that_cannot_send_is_replaced, 2),
+    script!(partitions::a_node_that_cannot_receive_is_replaced, 2),
+    script!(partitions::a_leader_that_cannot_send_is_replaced, 2),
+    script!(partitions::a_node_cut_off_only_from_the_leader_keeps_serving, 2),
+    script!(partitions::a_node_that_reaches_only_one_voter_does_not_flap, 2),
+    script!(recovery::returning_voters_join_the_recovered_cluster, 6),
+    script!(recovery::isolated_voters_join_the_recovered_cluster, 15),
+    script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
+    script!(recovery::recovery_fails_while_a_leader_exists, 6),
+    script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
+    script!(replicas::no_key_is_lost_with_a_node, 4),
+    script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
+    script!(replicas::no_key_is_lost_with_a_quick_restart, 4),
+    script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 4),
+    script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
+    script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
 ];
 
-/// Runs a test of [`SEEDED`] or [`VERBOSE`] for one seed, in this process.
+/// Runs a test for one seed, in this process.
 fn play_alone(seed: u64, name: &str) {
-    let is_verbose = VERBOSE.contains(&name);
-    let has_replicas = [SEEDED[1], VERBOSE[1]].contains(&name);
+    let is_verbose = VERBOSE.contains(&name) || asked("LARDER_SIM_SEED").is_some();
     if is_verbose {
         let own = Targets::new().with_target("larder", tracing::Level::DEBUG);
         let told = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
         tracing_subscriber::registry().with(told).with(own).init();
     }
+    if let Some(script) = SCRIPTS.iter().find(|script| script.name == name) {
+        return (script.play)(seed);
+    }
+    let has_replicas = [SEEDED[1], VERBOSE[1]].contains(&name);
     let replicas = if has_replicas { 1 + (seed / 2 % 2) as u8 } else { 0 };
     let summary = play(seed, is_verbose, replicas).map(|number| number.to_string());
     println!("{}", summary.join(" "));
 }
 
-/// Runs many seeds of a test in [`SEEDED`], one process per processor at a time.
-fn play_seeds(number: usize) -> Result<(), Failed> {
-    if let Some(seed) = asked("LARDER_SIM_SEED") {
-        return if process::show(VERBOSE[number], seed) {
-            Ok(())
-        } else {
-            Err(format!("seed {seed} failed").into())
-        };
-    }
-    let from = asked("LARDER_SIM_FROM").unwrap_or(0);
-    let count = asked("LARDER_SIM_SEEDS").unwrap_or(SEEDS);
-    let next = AtomicU64::new(from);
+/// Runs a test for each seed, one process per processor at a time. Returns the output of each seed.
+fn play_seeds(name: &str, seeds: Range<u64>) -> Result<Vec<String>, String> {
+    let next = AtomicU64::new(seeds.start);
     let play_some = || {
-        let mut summaries: Vec<Summary> = Vec::new();
+        let mut outputs = Vec::new();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= from + count {
-                return Ok(summaries);
+            if seed >= seeds.end {
+                return Ok(outputs);
             }
-            let summary = process::start(SEEDED[number], seed).and_then(|said| {
-                let numbers: Vec<u64> =
-                    said.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-                numbers.try_into().map_err(|_| said)
-            });
-            match summary {
-                Ok(summary) => summaries.push(summary),
+            match process::start(name, seed) {
+                Ok(said) => outputs.push(said),
                 Err(said) => {
-                    next.store(from + count, Ordering::Relaxed);
+                    next.store(seeds.end, Ordering::Relaxed);
                     return Err(format!("{said}\nseed {seed} failed: LARDER_SIM_SEED={seed} replays it"));
                 }
             }
@@ -345,12 +496,32 @@ fn play_seeds(number: usize) -> Result<(), Failed> {
         let players: Vec<_> = (0..threads).map(|_| scope.spawn(play_some)).collect();
         players.into_iter().map(|player| player.join().expect("it does not panic")).collect()
     });
-    let summaries = played?.concat();
+    Ok(played?.concat())
+}
+
+/// A test that plays its seeds and passes their outputs to `report`, or replays the seed in `LARDER_SIM_SEED`.
+fn trial(name: &'static str, by_default: u64, report: fn(&[String]) -> Result<(), Failed>) -> Trial {
+    Trial::test(name, move || match asked("LARDER_SIM_SEED") {
+        Some(seed) if process::show(name, seed) => Ok(()),
+        Some(seed) => Err(format!("seed {seed} failed").into()),
+        None => report(&play_seeds(name, seeds(by_default))?),
+    })
+    .with_ignored_flag(seeds(by_default).is_empty())
+}
+
+/// Adds up the [`Summary`] of each seed with random faults.
+fn summarize(outputs: &[String]) -> Result<(), Failed> {
+    let mut summaries: Vec<Summary> = Vec::new();
+    for said in outputs {
+        let numbers: Vec<u64> = said.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        summaries.push(numbers.try_into().map_err(|_| said)?);
+    }
+    let count = summaries.len() as u64;
     let sum = |at: usize| summaries.iter().map(|summary| summary[at]).sum::<u64>();
     let slowest_ms = summaries.iter().map(|summary| summary[0]).max().unwrap_or(0);
     println!(
-        "{count} seeds: {} tables, {} commands answered, {} keys lost with their nodes, {} messages delivered, healthy within \
-        {slowest_ms} ms of virtual time",
+        "{count} seeds: {} tables, {} commands answered, {} keys lost with their nodes, {} messages delivered, \
+        healthy within {slowest_ms} ms of virtual time",
         sum(4),
         sum(1),
         sum(2),
@@ -361,8 +532,8 @@ fn play_seeds(number: usize) -> Result<(), Failed> {
 
 /// A failure must be reproducible from its seed.
 fn a_seed_is_reproducible() -> Result<(), Failed> {
-    for seed in [7, 8] {
-        let [one, other] = [(); 2].map(|()| process::start(VERBOSE[seed as usize % 2], seed));
+    for seed in seeds(REPEATED_SEEDS) {
+        let [one, other] = [(); 2].map(|()| process::start(case_of(seed, &VERBOSE), seed));
         let one = one?;
         let other = other?;
         if let Some((line, (one, other))) =
@@ -379,18 +550,19 @@ fn a_seed_is_reproducible() -> Result<(), Failed> {
 
 fn main() -> ExitCode {
     if let Some((name, seed)) = process::own() {
-        let other = OTHERS.iter().find(|(other, _)| *other == name).map(|(_, play)| *play);
-        process::play(seed, || other.map_or_else(|| play_alone(seed, &name), |play| play()));
+        process::play(seed, || play_alone(seed, &name));
         return ExitCode::SUCCESS;
     }
-    let others = OTHERS.into_iter().map(|(name, _)| {
-        Trial::test(name, move || {
-            print!("{}", process::start(name, 0)?);
+    let mut trials = Vec::from(SEEDED.map(|name| trial(name, SEEDS / 2, summarize)));
+    trials.push(
+        Trial::test("a_seed_is_reproducible", a_seed_is_reproducible)
+            .with_ignored_flag(seeds(REPEATED_SEEDS).is_empty()),
+    );
+    for script in SCRIPTS {
+        trials.push(trial(script.name, script.seeds, |outputs| {
+            print!("{}", outputs.concat());
             Ok(())
-        })
-    });
-    let seeded = SEEDED.into_iter().enumerate();
-    let seeded = seeded.map(|(number, name)| Trial::test(name, move || play_seeds(number)));
-    let own = seeded.chain([Trial::test("a_seed_is_reproducible", a_seed_is_reproducible)]);
-    libtest_mimic::run(&Arguments::from_args(), others.chain(own).collect()).exit_code()
+        }));
+    }
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }

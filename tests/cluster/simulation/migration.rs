@@ -2,14 +2,11 @@
 //!
 //! Slots migrate because a fourth node joins. All invariants hold here, too. In addition, no slot is unserved
 //! for longer than [`UNSERVED_MAX_MS`], and only keys of the dead process may be lost.
-//!
-//! `LARDER_SIM_SEEDS=1000 cargo test --profile checks --test simulation -- --nocapture each_step` sets the
-//! number of seeds for each crash.
 
-use std::fmt;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use larder::base::slot::{SLOT_COUNT, Slot, slot_of};
+use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::NodeId;
 use larder::cluster::routing::SlotLocation;
 use larder::cluster::slot_set::SlotSet;
@@ -17,10 +14,8 @@ use larder::cluster::slot_table::{ClientNetwork, SlotMigration, SlotTable};
 
 use crate::clients::ask;
 use crate::host::Host;
-use crate::{FORM_MS, SETTLE_MS, STEP_MS, World, asked};
+use crate::{FORM_MS, SETTLE_MS, STEP_MS, World, case_of, find_world};
 
-/// Number of seeds for each crash by default.
-const SEEDS: u64 = 2;
 /// Number of keys that exist before the migration, spread over the slots.
 const KEYS: usize = 400;
 /// Longest time for which a slot may be unserved. The leader's crash takes longest.
@@ -43,7 +38,19 @@ enum Step {
     Agreed,
 }
 
-const STEPS: [Step; 6] = [Step::Begun, Step::Open, Step::Copied, Step::Held, Step::Whole, Step::Agreed];
+/// The step of each crash, and the number of replicas. With replicas the keys are there before the migration begins.
+const CASES: [(Step, u8); 10] = [
+    (Step::Whole, 0),
+    (Step::Held, 1),
+    (Step::Copied, 0),
+    (Step::Agreed, 1),
+    (Step::Begun, 0),
+    (Step::Begun, 1),
+    (Step::Open, 0),
+    (Step::Held, 0),
+    (Step::Whole, 1),
+    (Step::Agreed, 0),
+];
 
 /// The process that crashes.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -69,38 +76,35 @@ struct Dead {
 impl Dead {
     fn look(&mut self, table: &SlotTable) {
         if table.current_member(self.id, self.incarnation).is_some() {
-            let ranges = table.merged_ranges(self.id);
-            self.owned = SlotSet::default();
-            let slots = ranges.into_iter().flat_map(|(start, end)| start..=end).filter_map(Slot::new);
-            for slot in slots {
-                self.owned.insert(slot);
-            }
+            self.owned = table.owned_slots(self.id);
         }
     }
 }
 
-/// For each slot, how long it has been unserved.
+/// How long slots have been unserved.
+#[derive(Default)]
 struct Absences {
-    served_at: Vec<u64>,
+    /// The unserved slots, by the last step in which they were served.
+    unserved: BTreeMap<u64, SlotSet>,
+    /// The longest absence so far, in steps.
     longest: u64,
 }
 
 impl Absences {
     fn look(&mut self, world: &World) {
-        let mut served = SlotSet::default();
-        for node in world.hosts.iter().filter_map(Host::node) {
-            let routes = &node.hub().cluster.router;
-            if routes.is_leased(node.clock().boot_ns()) {
-                for slot in routes.served().iter() {
-                    served.insert(slot);
-                }
-            }
+        let mut unserved = SlotSet::all();
+        for served in world.hosts.iter().filter_map(Host::served) {
+            unserved = unserved.without(&served);
         }
-        for slot in served.iter() {
-            self.served_at[slot.number() as usize] = world.steps;
+        for slots in self.unserved.values_mut() {
+            *slots = slots.intersection(&unserved);
+            unserved = unserved.without(slots);
         }
-        let oldest = self.served_at.iter().min().expect("slots");
-        self.longest = self.longest.max(world.steps - oldest);
+        self.unserved.insert(world.steps - 1, unserved);
+        self.unserved.retain(|_, slots| !slots.is_empty());
+        if let Some(served_at) = self.unserved.keys().next() {
+            self.longest = self.longest.max(world.steps - served_at);
+        }
     }
 }
 
@@ -146,7 +150,7 @@ impl World {
         for _ in 0..FORM_MS / STEP_MS {
             self.step();
             let table = newest(self);
-            let leader = self.leader();
+            let leader = self.leader_id();
             seen.extend(
                 table
                     .migrations
@@ -164,9 +168,8 @@ impl World {
         None
     }
 
-    fn leader(&self) -> Option<NodeId> {
-        let mut nodes = self.hosts.iter().filter_map(Host::node);
-        nodes.find(|node| node.consensus().status().borrow().is_leader).map(|node| node.id())
+    fn leader_id(&self) -> Option<NodeId> {
+        self.hosts[self.leader()?].node().map(|node| node.id())
     }
 
     fn number_of(&self, id: NodeId) -> usize {
@@ -190,8 +193,8 @@ pub fn ask_until_answered(world: &mut World, first: usize, words: &[&str]) -> St
     panic!("no node answers {words:?}");
 }
 
-fn play(seed: u64, role: Role, step: Step, replicas: u8) -> Option<Outcome> {
-    let mut world = World::replicated(seed, &[!seed.is_multiple_of(2); 3], replicas);
+fn play(seed: u64, role: Role, step: Step, replicas: u8, has_disks: bool) -> Option<Outcome> {
+    let mut world = World::replicated(seed, &[has_disks; 3], replicas);
     world.is_quiet = false;
     world.settle(FORM_MS);
     for number in 0..KEYS {
@@ -202,7 +205,7 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8) -> Option<Outcome> {
     let id = match role {
         Role::Source => source,
         Role::Target => target,
-        Role::Leader => world.leader().expect("there is a leader"),
+        Role::Leader => world.leader_id().expect("there is a leader"),
     };
     let victim = world.number_of(id);
     let incarnation = world.hosts[victim].node().expect("the process runs").incarnation();
@@ -210,7 +213,7 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8) -> Option<Outcome> {
     dead.look(&newest(&world));
     world.hosts[victim].crash(&mut world.sim);
 
-    let mut absences = Absences { served_at: vec![world.steps; SLOT_COUNT], longest: 0 };
+    let mut absences = Absences::default();
     let until = world.steps + SETTLE_MS / STEP_MS;
     while world.seen.missing(&world.hosts).is_some() {
         assert!(world.steps < until, "S9: without the dead node: {:?}", world.seen.missing(&world.hosts));
@@ -235,53 +238,25 @@ fn play(seed: u64, role: Role, step: Step, replicas: u8) -> Option<Outcome> {
             }
         }
     }
-    for host in &mut world.hosts {
-        host.crash(&mut world.sim);
-    }
     Some(Outcome { unserved_ms: absences.longest * STEP_MS, lost })
 }
 
-fn run_seeds(role: Role, step: Step, replicas: u8) -> impl fmt::Display {
-    let seeds = asked("LARDER_SIM_SEEDS").unwrap_or(SEEDS);
-    let outcomes: Vec<Outcome> = (0..seeds)
-        .filter_map(|seed| {
-            let outcome = play(seed, role, step, replicas)?;
-            let unserved_ms = outcome.unserved_ms;
-            assert!(
-                unserved_ms <= UNSERVED_MAX_MS,
-                "seed {seed}: a slot was not served for {unserved_ms} ms"
-            );
-            Some(outcome)
-        })
-        .collect();
-    let times = outcomes.len() as u64;
-    assert!(times * 2 >= seeds, "{times} of {seeds} migrations were seen at step {step:?}");
-    let longest_ms = outcomes.iter().map(|outcome| outcome.unserved_ms).max().unwrap_or(0);
-    let lost: usize = outcomes.iter().map(|outcome| outcome.lost).sum();
-    format!(
-        "{role:?} crashes, {step:?}, {replicas} replicas: {times} times of {seeds}; \
-         no slot unserved for over {longest_ms} ms; {lost} keys lost"
-    )
+fn crash_at_a_step(seed: u64, role: Role) {
+    let (step, replicas) = case_of(seed, &CASES);
+    let has_disks = case_of(seed / CASES.len() as u64, &[false, true]);
+    let Outcome { unserved_ms, lost } = find_world(seed, |seed| play(seed, role, step, replicas, has_disks));
+    println!("{role:?} crashes, {step:?}, {replicas} replicas: {unserved_ms} ms unserved, {lost} keys lost");
+    assert!(unserved_ms <= UNSERVED_MAX_MS, "a slot was not served for {unserved_ms} ms");
 }
 
-fn crash_at_each_step(role: Role) {
-    for step in STEPS {
-        println!("{}", run_seeds(role, step, 0));
-        // With replicas the keys are there before the migration begins.
-        if !matches!(step, Step::Open | Step::Copied) {
-            println!("{}", run_seeds(role, step, 1));
-        }
-    }
+pub fn a_source_crashes_at_each_step_of_a_migration(seed: u64) {
+    crash_at_a_step(seed, Role::Source);
 }
 
-pub fn a_source_crashes_at_each_step_of_a_migration() {
-    crash_at_each_step(Role::Source);
+pub fn a_target_crashes_at_each_step_of_a_migration(seed: u64) {
+    crash_at_a_step(seed, Role::Target);
 }
 
-pub fn a_target_crashes_at_each_step_of_a_migration() {
-    crash_at_each_step(Role::Target);
-}
-
-pub fn the_leader_crashes_at_each_step_of_a_migration() {
-    crash_at_each_step(Role::Leader);
+pub fn the_leader_crashes_at_each_step_of_a_migration(seed: u64) {
+    crash_at_a_step(seed, Role::Leader);
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use crate::clients::ask;
 use crate::faults::heal;
-use crate::host::Host;
 use crate::{FORM_MS, SETTLE_MS, World};
 
 /// Number of keys, spread over the slots.
@@ -78,85 +77,62 @@ impl Replicated {
             assert_eq!(reply, expected, "{key} on {name}");
         }
     }
-
-    fn end(mut self) {
-        for host in &mut self.world.hosts {
-            host.crash(&mut self.world.sim);
-        }
-    }
 }
 
-pub fn no_key_is_lost_with_a_node() {
-    for seed in 0..4 {
-        let mut cluster = Replicated::new(seed, 3);
-        for victim in [0, 1, 2, 1] {
-            cluster.write();
-            cluster.world.hosts[victim].crash(&mut cluster.world.sim);
-            // The other nodes take over before the process is back.
-            cluster.world.pass(10_000);
-            cluster.world.hosts[victim].restart(&mut cluster.world.sim);
-            cluster.world.settle(SETTLE_MS);
-            cluster.check();
-            cluster.wait_for_replicas();
-        }
-        cluster.end();
+pub fn no_key_is_lost_with_a_node(seed: u64) {
+    let mut cluster = Replicated::new(seed, 3);
+    for victim in [0, 1, 2, 1] {
+        cluster.write();
+        cluster.world.hosts[victim].crash(&mut cluster.world.sim);
+        // The other nodes take over before the process is back.
+        cluster.world.pass(10_000);
+        cluster.world.hosts[victim].restart(&mut cluster.world.sim);
+        cluster.world.settle(SETTLE_MS);
+        cluster.check();
+        cluster.wait_for_replicas();
     }
 }
 
 /// None of them may take over the slots of the other, because the third copy is alive.
-pub fn no_key_is_lost_with_two_nodes_at_once() {
-    for seed in 0..4 {
-        let mut cluster = Replicated::with_replicas(seed, 5, 2);
-        cluster.write();
-        let node = cluster.world.hosts[0].node().expect("it runs");
-        let voters = node.consensus().status().borrow().voters.clone();
-        drop(node);
-        let is_voter = |host: &Host| host.known_as.is_some_and(|id| voters.contains(&id));
-        let victims: Vec<usize> = (0..5).filter(|number| !is_voter(&cluster.world.hosts[*number])).collect();
-        assert_eq!(victims.len(), 2, "the others have a quorum");
-        for victim in &victims {
-            cluster.world.hosts[*victim].crash(&mut cluster.world.sim);
-        }
-        cluster.world.pass(10_000);
-        for victim in &victims {
-            cluster.world.hosts[*victim].restart(&mut cluster.world.sim);
-        }
-        cluster.world.settle(SETTLE_MS);
-        cluster.check();
-        cluster.end();
+pub fn no_key_is_lost_with_two_nodes_at_once(seed: u64) {
+    let mut cluster = Replicated::with_replicas(seed, 5, 2);
+    cluster.write();
+    let victims = cluster.world.roles().non_voters;
+    assert_eq!(victims.len(), 2, "the others have a quorum");
+    for victim in &victims {
+        cluster.world.hosts[*victim].crash(&mut cluster.world.sim);
     }
+    cluster.world.pass(10_000);
+    for victim in &victims {
+        cluster.world.hosts[*victim].restart(&mut cluster.world.sim);
+    }
+    cluster.world.settle(SETTLE_MS);
+    cluster.check();
 }
 
 /// Its process is a new one, and the leader may learn of it before the lease of the old one has ended.
-pub fn no_key_is_lost_with_a_quick_restart() {
-    for seed in 0..4 {
-        let mut cluster = Replicated::new(seed, 3);
-        for victim in [2, 0, 1] {
-            cluster.write();
-            cluster.world.hosts[victim].crash(&mut cluster.world.sim);
-            cluster.world.hosts[victim].restart(&mut cluster.world.sim);
-            cluster.world.settle(SETTLE_MS);
-            cluster.check();
-            cluster.wait_for_replicas();
-        }
-        cluster.end();
+pub fn no_key_is_lost_with_a_quick_restart(seed: u64) {
+    let mut cluster = Replicated::new(seed, 3);
+    for victim in [2, 0, 1] {
+        cluster.write();
+        cluster.world.hosts[victim].crash(&mut cluster.world.sim);
+        cluster.world.hosts[victim].restart(&mut cluster.world.sim);
+        cluster.world.settle(SETTLE_MS);
+        cluster.check();
+        cluster.wait_for_replicas();
     }
 }
 
 /// Replies would otherwise wait for a replica that the primary cannot reach.
-pub fn an_unreachable_replica_leaves_the_in_sync_members() {
-    for seed in 0..4 {
-        let mut cluster = Replicated::new(seed, 4);
-        let [one, other] = [0, 1].map(|number| cluster.world.hosts[number].name.clone());
-        cluster.world.sim.partition(one, other);
-        cluster.write();
-        cluster.world.pass(SHRINK_MS);
-        let missing = cluster.world.seen.newest().under_replicated();
-        assert!(missing > 0, "seed {seed}: the two nodes replicate each other");
-        heal(&mut cluster.world);
-        cluster.world.settle(SETTLE_MS);
-        cluster.wait_for_replicas();
-        cluster.check();
-        cluster.end();
-    }
+pub fn an_unreachable_replica_leaves_the_in_sync_members(seed: u64) {
+    let mut cluster = Replicated::new(seed, 4);
+    cluster.world.partition(&[0], &[1]);
+    cluster.write();
+    cluster.world.pass(SHRINK_MS);
+    let missing = cluster.world.seen.newest().under_replicated();
+    assert!(missing > 0, "the two nodes replicate each other");
+    heal(&mut cluster.world);
+    cluster.world.settle(SETTLE_MS);
+    cluster.wait_for_replicas();
+    cluster.check();
 }

@@ -18,12 +18,7 @@ const GOSSIP_MAX: u64 = 25_000;
 
 /// Number of nodes that know all others.
 fn meet(hosts: &[Host]) -> usize {
-    let all = hosts.len() - 1;
-    let hears_all = |host: &&Host| {
-        let vitals = host.node().map(|node| node.hub().cluster.status());
-        vitals.is_some_and(|vitals| vitals.peers.iter().filter(|peer| peer.alive).count() == all)
-    };
-    hosts.iter().filter(hears_all).count()
+    hosts.iter().filter(|host| host.live_peers() == hosts.len() - 1).count()
 }
 
 /// Bytes of gossip sent by each node.
@@ -35,9 +30,9 @@ fn sent(hosts: &[Host]) -> Vec<u64> {
     hosts.iter().map(of).collect()
 }
 
-pub fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
+pub fn many_nodes_form_a_cluster_and_are_quiet_when_idle(seed: u64) {
     let count = asked("LARDER_SIM_NODES").unwrap_or(NODES) as usize;
-    let mut world = World::of(7, &vec![false; count]);
+    let mut world = World::of(seed, &vec![false; count]);
     let mut met_ms = 0;
     while meet(&world.hosts) < count {
         world.pass(100);
@@ -59,7 +54,4 @@ pub fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
         each sends {mean} B/s of gossip at rest, {most} at most"
     );
     assert!(most <= GOSSIP_MAX, "{most} bytes of gossip in a second");
-    for host in &mut world.hosts {
-        host.crash(&mut world.sim);
-    }
 }

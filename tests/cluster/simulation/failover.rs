@@ -1,0 +1,61 @@
+//! The promised times of a failover after a crash, with the default node timeout.
+
+use crate::clients::ask;
+use crate::host::NODE_TIMEOUT_MS;
+use crate::{FORM_MS, World};
+
+/// Longest time until the other nodes serve the slots of a lost node. The promise of "about 2.3 s" is the wait of
+/// R4. The leader's next round and its messages add to it.
+pub const PROMISED_MS: u64 = 2_500;
+/// The same if the leader crashes. The promise is "about 3.8 s", and "within 4 seconds" on the front page.
+const PROMISED_LEADER_MS: u64 = 4_000;
+/// The same after a leader was cut off, or after a recovery. The longest election timeout is 4/5 of the node timeout.
+pub const NEW_LEADER_MS: u64 = NODE_TIMEOUT_MS * 4 / 5 + PROMISED_MS;
+/// Longest time until a node that was cut off stops answering.
+pub const PROMISED_SILENCE_MS: u64 = NODE_TIMEOUT_MS;
+/// Number of keys before the crash, spread over the slots.
+const KEYS: usize = 100;
+
+impl World {
+    /// A healthy cluster of `count` nodes without disks, with one replica of each slot, for a fault to follow.
+    pub fn before_fault(seed: u64, count: usize) -> Self {
+        let mut world = Self::timed(seed, &vec![false; count], 1);
+        world.settle(FORM_MS);
+        // The time of a failover depends on how long ago the last lease was granted.
+        let pause_ms = world.rng.below(NODE_TIMEOUT_MS / 4);
+        world.pass(pause_ms);
+        world
+    }
+}
+
+fn crash(mut world: World, victim: usize, promised_ms: u64) {
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("kept:{number}")).collect();
+    let others = world.all_except(&[victim]);
+    let expect_replies = |world: &World, command: &str, arguments: &[&str], expected: &str| {
+        for key in &keys {
+            let words = [&[command, key], arguments].concat();
+            let (reply, _) = ask(&world.hosts, others[0], &words).expect("all slots are served");
+            assert_eq!(reply, expected, "{words:?}");
+        }
+    };
+    expect_replies(&world, "SET", &["old"], "+OK\r\n");
+    // No reply waits for the replicas here.
+    world.pass(100);
+    world.hosts[victim].crash(&mut world.sim);
+    let took_ms = world.wait(promised_ms, "the others serve all slots", |world| world.serve_all(&others));
+    println!("the others serve all slots after {took_ms} ms");
+    assert_eq!(world.seen.deaths, 1);
+    expect_replies(&world, "GET", &[], "$3\r\nold\r\n");
+}
+
+pub fn a_crashed_node_is_replaced_in_time(seed: u64) {
+    let world = World::before_fault(seed, 3);
+    let victim = world.roles().followers[0];
+    crash(world, victim, PROMISED_MS);
+}
+
+pub fn a_crashed_leader_is_replaced_in_time(seed: u64) {
+    let world = World::before_fault(seed, 3);
+    let victim = world.roles().leader;
+    crash(world, victim, PROMISED_LEADER_MS);
+}
