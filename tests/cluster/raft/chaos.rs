@@ -1,10 +1,10 @@
 //! Random faults, restarts and changes of voters. Committed changes persist, and each version stands for one
 //! table.
 //!
-//! `LARDER_CHAOS_SEEDS=1000` sets the number of seeds. A failure names its seed, which determines the faults
-//! and the election timeouts. It does not determine the order in which tokio wakes tasks, so that a failure
-//! may need several runs to reappear. A build with `tokio_unstable` and a seeded runtime would repeat it
-//! exactly.
+//! `LARDER_CHAOS_SEEDS=1000` sets the number of seeds, and `LARDER_TEST_SEED` the first one. A failure names
+//! its seed, which determines the faults and the election timeouts. It does not determine the order in which
+//! tokio wakes tasks, so that a failure may need several runs to reappear. A build with `tokio_unstable` and a
+//! seeded runtime would repeat it exactly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -199,11 +199,16 @@ fn play(seed: u64) -> Duration {
     })
 }
 
+fn asked(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
+}
+
 #[test]
 fn committed_changes_persist() {
-    let asked = std::env::var("LARDER_CHAOS_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
+    let from = asked("LARDER_TEST_SEED").unwrap_or(0);
+    let count = asked("LARDER_CHAOS_SEEDS").unwrap_or(SEEDS);
     let mut slowest = Duration::ZERO;
-    for seed in 0..asked.unwrap_or(SEEDS) {
+    for seed in from..from + count {
         let played = std::panic::catch_unwind(|| play(seed));
         let took = played.unwrap_or_else(|_| panic!("seed {seed} failed"));
         slowest = slowest.max(took);
