@@ -21,7 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use support::client::Client;
-use support::cluster::{Cluster, ClusterClient};
+use support::cluster::{Cluster, ClusterClient, LINGER, SHORT_TIMEOUT};
 use support::frame::Frame;
 
 use hold::hold;
@@ -47,8 +47,10 @@ fn number(name: &str, default: usize) -> usize {
         .unwrap_or(default)
 }
 
+/// Starts nodes with the product's node timeout and linger.
 fn start(nodes: usize, flags: &[&str]) -> Cluster {
-    Cluster::start(nodes, &[flags, &["--cluster-replicas", &number("--replicas", 1).to_string()]].concat())
+    let replicas = number("--replicas", 1).to_string();
+    Cluster::start(nodes, &[SHORT_TIMEOUT, LINGER, &["--cluster-replicas", &replicas], flags].concat())
 }
 
 fn main() {

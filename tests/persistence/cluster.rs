@@ -17,7 +17,7 @@ use larder::server::Server;
 use crate::data::{assert_equal, larder, rounds};
 use crate::from_redis::cluster_contents;
 use crate::history::{NEVER, Observation, violations};
-use crate::support::cluster::{Cluster, ClusterClient};
+use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 use crate::support::server::SetOnDrop;
 
@@ -29,8 +29,8 @@ fn name(number: usize) -> String {
     format!("key:{number}")
 }
 
-fn filled(replicas: &str) -> Cluster {
-    let cluster = Cluster::start(3, &["--dir", "{dir}", "--cluster-replicas", replicas]);
+fn filled(replicas: &str, flags: &[&str]) -> Cluster {
+    let cluster = Cluster::start(3, &[&["--dir", "{dir}", "--cluster-replicas", replicas], flags].concat());
     cluster.wait_ok();
     cluster.fill((0..KEYS).map(|number| (name(number), "0".to_owned())));
     cluster
@@ -111,7 +111,7 @@ fn record_history(
 }
 
 fn restart_under_load(replicas: &str) -> Cluster {
-    let mut cluster = filled(replicas);
+    let mut cluster = filled(replicas, &[]);
     let operations = AtomicU64::new(0);
     let is_over = AtomicBool::new(false);
     let client = cluster.client();
@@ -162,7 +162,7 @@ fn with_replicas_no_key_is_ever_missing() {
 
 #[test]
 fn with_replicas_only_the_difference_is_sent() {
-    let mut cluster = filled("1");
+    let mut cluster = filled("1", &[]);
     let sent = |cluster: &Cluster| {
         [0, 1]
             .map(|node| cluster.info(node, "cluster_stats_migrated_keys").parse::<usize>().expect("a number"))
@@ -194,7 +194,7 @@ fn the_copies_of_a_node_that_never_returns_are_remade_after_the_grace() {
 #[test]
 fn all_nodes_stop_and_are_one_cluster_with_all_keys_again() {
     for (replicas, at_once) in [("0", true), ("0", false), ("1", true), ("1", false)] {
-        let mut cluster = filled(replicas);
+        let mut cluster = filled(replicas, SHORT_TIMEOUT);
         let id = cluster.info(0, "cluster_id");
         let expected = cluster_contents(&cluster);
         for node in (0..3).filter(|_| at_once) {
@@ -231,7 +231,7 @@ fn all_nodes_stop_and_are_one_cluster_with_all_keys_again() {
 #[test]
 fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
     for is_from_shutdown in [true, false] {
-        let mut cluster = filled("0");
+        let mut cluster = filled("0", SHORT_TIMEOUT);
         if is_from_shutdown {
             stop(&mut cluster, 2);
             cluster.run(2, 3);
@@ -256,7 +256,7 @@ fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
 /// The interim owners restart, too. Their records of deleted and expired keys must survive that.
 #[test]
 fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
-    let mut cluster = filled("0");
+    let mut cluster = filled("0", SHORT_TIMEOUT);
     stop(&mut cluster, 2);
     let mut client = cluster.client();
     for number in 0..KEYS / 2 {
@@ -286,7 +286,7 @@ fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
 /// The late node is an interim owner. Its removal would invalidate the snapshot of the first one.
 #[test]
 fn the_first_nodes_wait_for_a_late_one() {
-    let mut cluster = filled("0");
+    let mut cluster = filled("0", SHORT_TIMEOUT);
     let expected = cluster_contents(&cluster);
     stop(&mut cluster, 0);
     cluster.wait_ok();
@@ -308,7 +308,7 @@ fn the_first_nodes_wait_for_a_late_one() {
 /// A real load is too short to be observed. So a server in this process takes the node's address, with a set progress.
 #[test]
 fn the_status_shows_the_progress_of_a_restart() {
-    let mut cluster = filled("1");
+    let mut cluster = filled("1", &[]);
     stop(&mut cluster, 2);
     let address = cluster.address(2);
     let status = |node| larder(cluster.address(node), &["cluster", "status"]).all();

@@ -5,23 +5,30 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::tool::Background;
 use crate::tls::{Authority, TLS_CLUSTER_FLAGS};
 use crate::tls_clients::python;
 use crate::write;
+
+/// Writes a file with the cluster secret of this name, and returns its path. The secret has 64 hexadecimal digits,
+/// because a node takes long to stretch any other.
+fn write_secret(dir: &Path, file: &str, name: &str) -> String {
+    let digits: String = name.bytes().map(|byte| format!("{byte:02x}")).collect();
+    write(dir, file, &format!("{digits:0>64}"))
+}
 
 #[test]
 fn no_client_sees_an_error_and_no_key_is_lost() {
     let Some(authority) = Authority::new() else { return };
     let Some(mut command) = python("load.py") else { return };
     let dir = authority.dir.path();
-    let [own, accepted, password, of_clients] =
-        ["own", "accepted", "password", "of-clients"].map(|name| write(dir, name, "old"));
+    let [own, accepted] = ["own", "accepted"].map(|name| write_secret(dir, name, "old"));
+    let [password, of_clients] = ["password", "of-clients"].map(|name| write(dir, name, "old"));
     let files = ["--cluster-secret-file", &own, "--cluster-secret-accepted-file", &accepted];
     let others = ["--requirepass-file", &password, "--dir", "{dir}"];
     let mut cluster = Cluster::prepare(
-        &[&authority.server_flags("6390")[..], &TLS_CLUSTER_FLAGS, &files, &others].concat(),
+        &[&authority.server_flags("6390")[..], &TLS_CLUSTER_FLAGS, &files, &others, LINGER].concat(),
     );
     cluster.password = Some("old".to_owned());
     cluster.bootstrap(3);
@@ -65,7 +72,7 @@ fn no_client_sees_an_error_and_no_key_is_lost() {
         for node in 0..3 {
             assert_eq!(cluster.stop(node), Some(0));
             let files = [("own", own), ("accepted", accepted)]
-                .map(|(name, text)| write(dir, &format!("{name}-{text}"), text));
+                .map(|(name, text)| write_secret(dir, &format!("{name}-{text}"), text));
             cluster.run_with_flags(
                 node,
                 3,
@@ -85,7 +92,7 @@ fn no_client_sees_an_error_and_no_key_is_lost() {
 fn change_files(cluster: &Cluster, dir: &Path, settle: &mut impl FnMut(&Cluster)) {
     let steps = [("accepted", "new"), ("own", "new"), ("accepted", "old"), ("accepted", "new")];
     for (before, (file, secret)) in steps.into_iter().enumerate() {
-        write(dir, file, secret);
+        write_secret(dir, file, secret);
         cluster.wait("all nodes have read the file", || {
             cluster.output().matches("loaded a new cluster secret").count() == 3 * (before + 1)
         });
@@ -96,17 +103,20 @@ fn change_files(cluster: &Cluster, dir: &Path, settle: &mut impl FnMut(&Cluster)
 #[test]
 fn a_node_that_keeps_a_revoked_secret_loses_its_connections() {
     let dir = tempfile::tempdir().expect("a folder");
-    let [own, accepted, kept] = ["own", "accepted", "kept"].map(|name| write(dir.path(), name, "old"));
-    let mut cluster =
-        Cluster::start(3, &["--cluster-secret-file", &own, "--cluster-secret-accepted-file", &accepted]);
+    let [own, accepted, kept] = ["own", "accepted", "kept"].map(|name| write_secret(dir.path(), name, "old"));
+    let mut cluster = Cluster::start(
+        3,
+        &[SHORT_TIMEOUT, &["--cluster-secret-file", &own, "--cluster-secret-accepted-file", &accepted]]
+            .concat(),
+    );
     cluster.wait_ok();
     cluster.join_with(&["--cluster-secret-file", &kept, "--cluster-secret-accepted-file", &kept]);
     cluster.wait_ok();
-    write(dir.path(), "own", "new");
+    write_secret(dir.path(), "own", "new");
     cluster.wait("a secret that no node accepts is refused", || {
         cluster.output().matches("other nodes would reject the new secret").count() == 3
     });
-    write(dir.path(), "own", "old");
+    write_secret(dir.path(), "own", "old");
     change_files(&cluster, dir.path(), &mut |_| ());
     cluster.wait("the last node is removed", || cluster.info(0, "cluster_known_nodes") == "3");
 }

@@ -5,7 +5,7 @@ use std::fs;
 use larder::base::rng::Rng;
 
 use crate::support::client::Client;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::server::{Server, wait_until};
 use crate::{refused_start, write};
 
@@ -21,8 +21,9 @@ fn with_ann(rules: &str) -> (Server, Client, Client) {
 
 #[test]
 fn commands_keys_and_channels_need_permissions() {
-    let (_server, mut admin, mut ann) =
-        with_ann("+@all -@dangerous +sort -select +select|0 ~own:* %R~shared:* &news.* (+set %W~log:*)");
+    let (_server, mut admin, mut ann) = with_ann(
+        "+@all -@dangerous +sort -select +select|0 ~own:* %R~shared:* &news.* (+set +hgetex %W~log:*)",
+    );
     ann.check_all(
         r#"
         ACL WHOAMI               => "ann"
@@ -31,6 +32,7 @@ fn commands_keys_and_channels_need_permissions() {
         SET shared:1 a           => -NOPERM No permissions to access a key
         SET log:1 a              => OK
         SET log:1 a GET          => -NOPERM No permissions to access a key
+        HGETEX log:2 FIELDS 1 f  => -NOPERM No permissions to access a key
         MGET own:1 other         => -NOPERM No permissions to access a key
         COPY shared:1 own:2      => 0
         SORT own:3 GET other:*   => -ERR GET option of SORT denied due to insufficient ACL permissions.
@@ -199,7 +201,7 @@ fn the_audit_log_has_logins_and_cluster_changes_as_json() {
 
 #[test]
 fn users_exist_at_all_nodes_and_survive_a_restart_of_all() {
-    let mut cluster = Cluster::start(3, &["--dir", "{dir}"]);
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
     std::thread::scope(|scope| {
         for node in 0..3 {

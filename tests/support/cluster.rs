@@ -1,31 +1,35 @@
 //! A cluster of server processes for one test.
 //!
-//! Each node has a loopback address of its own, 127.A.B.N. A and B come from the process id and a counter, so
-//! that parallel tests never share one. Nodes on a [network](super::namespaces) have that network's
-//! addresses. All ports are the defaults. Dropping the cluster ends its processes.
+//! Each node has a loopback address of its own, 127.A.B.N. A cluster reserves its A and B, so that parallel tests
+//! never share them. Nodes on a [network](super::namespaces) have that network's addresses. All ports are the
+//! defaults. Dropping the cluster ends its processes.
+//!
+//! The nodes are patient, so that a busy machine does not look like a failure, and they do not linger. A test whose
+//! subject needs the product's times passes [`SHORT_TIMEOUT`] or [`LINGER`].
 
 use super::client::Client;
 pub use super::cluster_client::ClusterClient;
 use super::frame::Frame;
 use super::namespaces::Network;
 use larder::base::slot::{SLOT_COUNT, slot_of};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Longest wait for any condition.
 pub(super) const LIMIT: Duration = Duration::from_secs(60);
-/// Pause between two checks of a condition.
+/// Shortest pause between two checks of a condition.
 pub(super) const PAUSE: Duration = Duration::from_millis(10);
+/// Longest pause between two checks of a condition.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 /// Requests of one round of [`Cluster::fill`].
 const FILL_PIPELINE: usize = 300;
 /// Client port on every address.
@@ -36,13 +40,17 @@ pub const PEER_PORT: u16 = 16379;
 pub const SECRET: &str = "3f9c1e7a5b2d8064c7e1a9f3b5d70286e4c0a8f1d3b597624e8c0a1f7d3b9562";
 /// Metrics port on the loopback address of every network namespace.
 const METRICS_PORT: &str = "9121";
-
-static CLUSTERS: AtomicU8 = AtomicU8::new(0);
+/// The `cluster-node-timeout` of a test that does not ask for another.
+const PATIENT_TIMEOUT_MS: &str = "30000";
+/// Flags for the product's node timeout, for a test that waits until a failure is detected.
+pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "2000"];
+/// Flags for the product's linger, for a test whose clients must stay served while a node leaves.
+pub const LINGER: &[&str] = &["--cluster-linger", "5"];
 
 /// Server processes that form a cluster. Flags may contain `{dir}` for the node's directory, `{ip}` for its
 /// address and `{first}` for the address of the first node.
 pub struct Cluster {
-    net: [u8; 2],
+    net: LoopbackNet,
     /// The network of the nodes; none on loopback.
     network: Option<Arc<Network>>,
     /// The place of the next node on the network.
@@ -58,6 +66,32 @@ pub struct Cluster {
     is_redis: bool,
     /// New connections authenticate with it.
     pub password: Option<String>,
+}
+
+/// The addresses 127.A.B.N, reserved among all processes for as long as this value exists.
+struct LoopbackNet {
+    a: u8,
+    b: u8,
+    _reservation: TcpListener,
+}
+
+impl LoopbackNet {
+    fn reserve() -> LoopbackNet {
+        // Each process begins elsewhere, so that it does not meet nodes that a killed test has left behind.
+        let first = std::process::id().wrapping_mul(8);
+        for number in (0..1_000).map(|offset| first.wrapping_add(offset)) {
+            let a = 16 + (number / 256 % 224) as u8;
+            let b = number as u8;
+            if let Ok(listener) = TcpListener::bind((Ipv4Addr::new(127, a, b, 254), PEER_PORT)) {
+                return LoopbackNet { a, b, _reservation: listener };
+            }
+        }
+        panic!("cannot listen on 127.A.B.254:{PEER_PORT}; does a server listen there on all addresses?");
+    }
+
+    fn address(&self, host: usize) -> Ipv4Addr {
+        Ipv4Addr::new(127, self.a, self.b, host as u8)
+    }
 }
 
 /// Clocks that differ from node to node.
@@ -128,12 +162,9 @@ impl Cluster {
 
     /// A cluster without processes.
     pub fn prepare(flags: &[&str]) -> Cluster {
-        let process = std::process::id();
-        let net =
-            [16 + (process % 224) as u8, CLUSTERS.fetch_add(1, Ordering::Relaxed) ^ (process >> 8) as u8];
         let flags = flags.iter().map(|flag| String::from(*flag)).collect();
         Cluster {
-            net,
+            net: LoopbackNet::reserve(),
             network: None,
             next_place: 0,
             flags,
@@ -182,7 +213,7 @@ impl Cluster {
         self.next_place += 1;
         let ip = match &self.network {
             Some(network) => network.address(place),
-            None => Ipv4Addr::new(127, self.net[0], self.net[1], number as u8 + 1),
+            None => self.net.address(number + 1),
         };
         let dir = self.dir.path().join(format!("node-{number}"));
         fs::create_dir_all(&dir).expect("a directory");
@@ -190,11 +221,11 @@ impl Cluster {
         number
     }
 
-    /// Gives a stopped node another place, and so another address. On loopback, places from 100 on are free.
+    /// Gives a stopped node another place, and so another address. On loopback, places 100 to 253 are free.
     pub fn relocate(&mut self, number: usize, place: usize) {
         let ip = match &self.network {
             Some(network) => network.address(place),
-            None => Ipv4Addr::new(127, self.net[0], self.net[1], place as u8),
+            None => self.net.address(place),
         };
         let node = &mut self.nodes[number];
         assert!(node.child.is_none(), "node {number} runs");
@@ -257,6 +288,7 @@ impl Cluster {
             .args(["--threads", "1", "--maxmemory", "256mb"])
             // Only clients that poll the slot table need it.
             .args(["--cluster-join-delay", "0"])
+            .args(["--cluster-node-timeout", PATIENT_TIMEOUT_MS, "--cluster-linger", "0"])
             .args(self.flags.iter().map(|flag| {
                 let flag = flag.replace("{dir}", &node.dir.display().to_string());
                 flag.replace("{ip}", &node.ip.to_string()).replace("{first}", &self.nodes[0].ip.to_string())
@@ -441,10 +473,12 @@ impl Cluster {
 
     /// A field of a node's CLUSTER INFO; empty if the node does not answer.
     pub fn info(&self, number: usize, field: &str) -> String {
-        let text = self.ask(number, "CLUSTER INFO").map(|reply| reply.text()).unwrap_or_default();
-        let found =
-            text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned));
-        found.unwrap_or_default()
+        field_of(&self.info_text(number), field).to_owned()
+    }
+
+    /// A node's CLUSTER INFO; empty if the node does not answer.
+    fn info_text(&self, number: usize) -> String {
+        self.ask(number, "CLUSTER INFO").map(|reply| reply.text()).unwrap_or_default()
     }
 
     /// Waits until every running node reports a healthy cluster and the same slots. Returns the time this
@@ -456,42 +490,44 @@ impl Cluster {
             return self
                 .wait("Redis Cluster is healthy", || running.iter().all(|number| self.is_redis_ok(*number)));
         }
-        self.wait(&format!("{} nodes form one cluster", running.len()), || {
-            let members = running.len().to_string();
-            let voters = match running.len() {
-                0..=2 => 1,
-                3..=6 => 3,
-                _ => 5,
-            };
+        let members = running.len().to_string();
+        let voter_count = match running.len() {
+            0..=2 => 1,
+            3..=6 => 3,
+            _ => 5,
+        };
+        self.wait(&format!("{members} nodes form one cluster"), || {
+            let mut voters = HashSet::new();
+            for &number in &running {
+                let info = self.info_text(number);
+                let listed = field_of(&info, "cluster_voters").split(',');
+                let is_well = field_of(&info, "cluster_state") == "ok"
+                    && field_of(&info, "cluster_known_nodes") == members
+                    && listed.clone().count() == voter_count
+                    && is_balanced(&info);
+                if !is_well {
+                    return false;
+                }
+                voters.extend(listed.map(str::to_owned));
+            }
             // A dead node remains a voter for a moment after its removal from the slot table.
-            let ids: Vec<String> =
-                running.iter().filter_map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text())).collect();
-            let are_running = |listed: String| {
-                listed.split(',').count() == voters
-                    && listed.split(',').all(|id| ids.iter().any(|own| own == id))
-            };
-            let well = |number: &usize| {
-                self.info(*number, "cluster_state") == "ok"
-                    && self.info(*number, "cluster_known_nodes") == members
-                    && are_running(self.info(*number, "cluster_voters"))
-            };
-            running.iter().all(well) && self.nodes_agree()
+            let ids = running.iter().filter_map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text()));
+            voters.is_subset(&ids.collect()) && self.nodes_agree()
         })
     }
 
-    /// Whether all running nodes show the same slots and the rebalance has ended: each slot has its owner and its replicas.
+    /// Whether all running nodes show the same slots and the rebalance has ended: each slot has its owner and
+    /// its replicas.
     pub fn nodes_agree(&self) -> bool {
-        let mut seen = self.running().into_iter().map(|number| {
-            let slots = self.ask(number, "CLUSTER SLOTS");
-            let pending =
-                ["cluster_migrations_active", "cluster_slots_misplaced", "cluster_slots_under_replicated"];
-            (
-                slots.map(|slots| format!("{slots:?}")),
-                pending.iter().all(|field| self.info(number, field) == "0"),
-            )
-        });
-        let Some(first) = seen.next() else { return true };
-        first.0.is_some() && first.1 && seen.all(|other| other == first)
+        let running = self.running();
+        let all_are_balanced = || running.iter().all(|number| is_balanced(&self.info_text(*number)));
+        // The slots are a long reply during a rebalance, so they are read only after it. Another one may begin
+        // while they are read.
+        if !all_are_balanced() {
+            return false;
+        }
+        let slots: Vec<_> = running.iter().map(|number| self.ask(*number, "CLUSTER SLOTS")).collect();
+        slots.iter().all(|own| own.is_some() && *own == slots[0]) && all_are_balanced()
     }
 
     /// Waits for a condition. After [`LIMIT`] it panics with `what` and the output of all nodes. Returns the
@@ -506,7 +542,8 @@ impl Cluster {
                 self.output(),
                 self.states()
             );
-            thread::sleep(PAUSE);
+            // A long wait is checked less often, which leaves the processors to the servers.
+            thread::sleep((began.elapsed() / 10).clamp(PAUSE, MAX_PAUSE));
         }
         began.elapsed()
     }
@@ -522,8 +559,9 @@ impl Cluster {
             "slots_under_replicated",
         ];
         let line = |number| {
+            let info = self.info_text(number);
             let values =
-                FIELDS.map(|field| format!("{field}={}", self.info(number, &format!("cluster_{field}"))));
+                FIELDS.map(|field| format!("{field}={}", field_of(&info, &format!("cluster_{field}"))));
             format!("--- node {number}: {}\n", values.join(" "))
         };
         self.running().into_iter().map(line).collect()
@@ -555,6 +593,17 @@ impl Drop for Cluster {
             }
         }
     }
+}
+
+/// The value of a field in the text of CLUSTER INFO; empty if it is missing.
+fn field_of<'a>(info: &'a str, field: &str) -> &'a str {
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default()
+}
+
+/// Whether a node's CLUSTER INFO shows that each slot has its owner and its replicas.
+fn is_balanced(info: &str) -> bool {
+    let pending = ["cluster_migrations_active", "cluster_slots_misplaced", "cluster_slots_under_replicated"];
+    pending.iter().all(|field| field_of(info, field) == "0")
 }
 
 /// Whether all threads of a process are stopped.

@@ -11,12 +11,11 @@
 use super::cluster::SECRET;
 use super::tool::{self, Finished};
 use std::env;
-use std::fs;
+use std::fs::{self, File};
 use std::io::{Write, stderr};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -33,8 +32,6 @@ const INSIDE: &str = "LARDER_TEST_IN_OWN_NETWORK";
 pub const PORT: u16 = 6379;
 /// The image under test.
 pub const IMAGE: &str = "larder-under-test";
-
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// Runs an engine until standard input ends, then removes its containers. The input ends with the test, even
 /// if that panics. $1 is the folder for images, $2 the folder for all other files.
@@ -59,13 +56,15 @@ pub struct Engine {
 /// skipped, or fails with `CI=true`.
 #[track_caller]
 pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     if !tool::is_installed("docker", &["--version"]) || compose_program().is_none() {
         return;
     }
     if env::var_os(INSIDE).is_some() {
         return body(&Engine::start_own());
     }
+    // Tests share the name of the image and the engine's folder. A file lock also excludes other processes.
+    let turn = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("docker.lock")).expect("a file");
+    turn.lock().expect("a lock on the file");
     if answers(None) {
         let engine = Engine { own: None, host: None };
         engine.build();
@@ -78,7 +77,11 @@ pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
     }
     let program = env::current_exe().expect("the path of this test program");
     let mut again = Command::new("unshare");
-    again.arg("--net").arg(program).args([test, "--exact", "--nocapture"]).env(INSIDE, "yes");
+    again
+        .arg("--net")
+        .arg(program)
+        .args([test, "--exact", "--include-ignored", "--nocapture"])
+        .env(INSIDE, "yes");
     let finished = tool::run_for(&mut again, b"", TEST_LIMIT).unwrap_or_else(|partial| panic!("{partial}"));
     // Measurements are printed even if the test passes.
     let _ = stderr().write_all(measured(&finished.all()).as_bytes());
@@ -119,6 +122,16 @@ pub fn path(of: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(of)
 }
 
+#[track_caller]
+fn wait(what: &str, logs: impl Fn() -> String, mut condition: impl FnMut() -> bool) -> Duration {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < LIMIT, "timed out after {LIMIT:?}: {what}\n{}", logs());
+        thread::sleep(PAUSE);
+    }
+    began.elapsed()
+}
+
 impl Engine {
     #[track_caller]
     fn start_own() -> Engine {
@@ -133,20 +146,16 @@ impl Engine {
             .spawn()
             .expect("a shell");
         let host = format!("unix://{}/socket", dir.path().display());
-        let mut engine = Engine { own: Some((keeper, dir)), host: Some(host.clone()) };
+        let engine = Engine { own: Some((keeper, dir)), host: Some(host.clone()) };
         engine.await_own(&host);
         engine.build();
         engine
     }
 
     #[track_caller]
-    fn await_own(&mut self, host: &str) {
-        let began = Instant::now();
-        while !answers(Some(host)) {
-            let log = self.own.as_ref().map(|(_, dir)| fs::read_to_string(dir.path().join("log")));
-            assert!(began.elapsed() < LIMIT, "dockerd does not answer: {log:?}");
-            thread::sleep(PAUSE);
-        }
+    fn await_own(&self, host: &str) {
+        let log = || self.own.as_ref().and_then(|(_, dir)| fs::read_to_string(dir.path().join("log")).ok());
+        wait("dockerd answers", || log().unwrap_or_default(), || answers(Some(host)));
     }
 
     /// Builds the image with `docker/build`.
@@ -187,6 +196,14 @@ impl Engine {
         let finished = self.try_docker(arguments);
         assert!(finished.status.success(), "docker {arguments:?}: {}", finished.all());
         finished.stdout.trim().to_owned()
+    }
+
+    /// Waits for a condition. After [`LIMIT`] it panics with `what` and the logs of `containers`. Returns the
+    /// time this took.
+    #[track_caller]
+    pub fn wait(&self, what: &str, containers: &[String], condition: impl FnMut() -> bool) -> Duration {
+        let log = |name: &String| format!("--- {name}\n{}", self.try_docker(&["logs", name]).all());
+        wait(what, || containers.iter().map(log).collect(), condition)
     }
 
     /// A container, as it is now.
@@ -288,13 +305,8 @@ impl<'e> Project<'e> {
     /// Waits for a condition. After [`LIMIT`] it panics with `what` and the logs of all nodes. Returns the
     /// time this took.
     #[track_caller]
-    pub fn wait(&self, what: &str, mut condition: impl FnMut() -> bool) -> Duration {
-        let began = Instant::now();
-        while !condition() {
-            assert!(began.elapsed() < LIMIT, "timed out after {LIMIT:?}: {what}\n{}", self.logs());
-            thread::sleep(PAUSE);
-        }
-        began.elapsed()
+    pub fn wait(&self, what: &str, condition: impl FnMut() -> bool) -> Duration {
+        wait(what, || self.logs(), condition)
     }
 }
 

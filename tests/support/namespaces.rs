@@ -1,4 +1,4 @@
-//! A network of network namespaces, each with its own address, in which any direction can be cut.
+//! A network of network namespaces, each with its own address, which can be partitioned.
 //!
 //! A bridge in a namespace of its own joins the places. Each place has a static neighbour table. A cut points
 //! its entries to a hardware address that no place has, so that frames vanish in that direction only, as with
@@ -6,22 +6,18 @@
 //! [slow](Network::slow) network, `slow_network.py` replaces the bridge and delays or drops frames, because most
 //! test kernels lack netem. Needs root and `ip` (iproute2).
 //!
-//! There are never more networks at a time than processors. Each one carries a whole cluster, whose promised
-//! times hold only on machines that are not overloaded.
-//!
 //! Names contain the process id. Dropping the value removes everything, also after a panic. The next run
 //! removes namespaces and processes that a killed run left behind, and touches nothing else.
 
-use std::env;
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write as _, stderr};
+use std::io::{BufRead, BufReader, Write as _};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Condvar, Mutex, Once};
 use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -35,9 +31,6 @@ const NOWHERE: &str = "02:00:00:00:ff:ff";
 
 static NUMBERS: AtomicU32 = AtomicU32::new(0);
 static CLEANED_UP: Once = Once::new();
-/// Number of networks that exist now.
-static EXISTING: Mutex<usize> = Mutex::new(0);
-static REMOVED: Condvar = Condvar::new();
 
 /// Places and the bridge between them.
 pub struct Network {
@@ -45,30 +38,6 @@ pub struct Network {
     places: usize,
     /// The program that replaces the bridge of a slow network.
     switch: Option<Child>,
-    /// Dropped last, when the namespaces are gone.
-    _permit: Permit,
-}
-
-/// Permission to create a network.
-struct Permit;
-
-impl Permit {
-    /// Waits until fewer networks exist than processors. A test must not hold two.
-    fn take() -> Permit {
-        let most = thread::available_parallelism().map_or(1, usize::from);
-        let existing = EXISTING.lock().expect("no thread panics with the lock");
-        *REMOVED
-            .wait_while(existing, |existing| *existing >= most)
-            .expect("no thread panics with the lock") += 1;
-        Permit
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        *EXISTING.lock().expect("no thread panics with the lock") -= 1;
-        REMOVED.notify_one();
-    }
 }
 
 /// Faults of a slow network.
@@ -82,7 +51,7 @@ pub struct LinkFaults {
     pub loss_percent: u32,
 }
 
-/// Whether namespaces can be created. If not, prints the reason, or fails with `CI=true`.
+/// Whether namespaces can be created. If not, the test is [skipped](super::tool::skip).
 #[track_caller]
 pub fn are_possible() -> bool {
     CLEANED_UP.call_once(remove_leftovers);
@@ -97,10 +66,8 @@ pub fn are_possible() -> bool {
         Ok(()) => return true,
         Err(why) => why,
     };
-    let is_ci = env::var("CI").is_ok_and(|value| value == "true");
-    assert!(!is_ci, "network namespaces are missing, and CI=true requires them: {why}");
-    // Not eprintln!, which the test runner hides for tests that pass.
-    let _ = writeln!(stderr(), "SKIPPED: network namespaces are missing: {why}");
+    let reason = format!("network namespaces cannot be created: {}", why.trim());
+    super::tool::skip(&reason, "install iproute2, and run the tests as root");
     false
 }
 
@@ -145,7 +112,7 @@ impl Network {
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         // Created before its namespaces, so that dropping it also removes a part of them.
         let name = format!("{PREFIX}{}-{number}", std::process::id());
-        let network = Network { name, places, switch: None, _permit: Permit::take() };
+        let network = Network { name, places, switch: None };
         for name in network.namespaces() {
             must(ip(&["netns", "add", &name]));
         }
@@ -200,7 +167,7 @@ impl Network {
 
     /// Drops all frames from the first places to the second ones.
     #[track_caller]
-    pub fn drop_frames(&self, from: &[usize], to: &[usize]) {
+    fn drop_frames(&self, from: &[usize], to: &[usize]) {
         for place in from {
             self.set_neighbours(*place, to.iter().map(|other| (*other, NOWHERE.to_owned())));
         }

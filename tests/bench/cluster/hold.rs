@@ -33,7 +33,7 @@ pub fn hold(rounds: usize, keys: usize, rate: usize) {
         .map(|number| {
             let stop = Arc::clone(&stop);
             let client = cluster.client();
-            thread::spawn(move || read_and_write(client, &stop, (number, keys), rate))
+            thread::spawn(move || read_and_write(client, &stop, number, keys, rate))
         })
         .collect();
     let began = Instant::now();
@@ -99,7 +99,8 @@ fn wait_gently(cluster: &Cluster, what: &str, condition: impl Fn() -> bool) {
 fn read_and_write(
     mut client: ClusterClient,
     stop: &AtomicBool,
-    (number, keys): (usize, usize),
+    number: usize,
+    keys: usize,
     rate: usize,
 ) -> Requests {
     let value = "w".repeat(VALUE_BYTES);

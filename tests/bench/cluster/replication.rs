@@ -50,7 +50,7 @@ pub fn cost(rounds: usize) {
 
 fn larder(has_replica: bool) -> (Cluster, usize) {
     let cluster =
-        Cluster::start(2, &["--maxmemory", "2gb", "--cluster-replicas", if has_replica { "1" } else { "0" }]);
+        super::start(2, &["--maxmemory", "2gb", "--cluster-replicas", if has_replica { "1" } else { "0" }]);
     cluster.wait_ok();
     (cluster, 1)
 }

@@ -3,8 +3,8 @@
 //! Three programs run eight clients at once, each with its defaults, except for GLIDE's request timeout. First they
 //! use a single node, and the cluster's gateway. Then they use the cluster, in these phases:
 //! 1. Each client writes 10,000 keys. The program prints `filled`.
-//! 2. The clients read and write them while a node joins and another drains. No call may fail or take longer
-//!    than 3 s. After a line on standard input the program prints `served`.
+//! 2. The clients read and write them while a node joins and another drains. No call may fail, and in the nightly
+//!    run none may take longer than 3 s. After a line on standard input the program prints `served`.
 //! 3. A node is killed. Calls may fail until standard input ends, as the cluster is well again then. Within 30 s
 //!    of that, each client must write and read 200 keys on all nodes without an error. The program prints `: ok`.
 //!
@@ -16,9 +16,8 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::callers::python;
-use crate::exclusive_turn;
 use crate::load::Load;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::server::Server;
 use crate::support::tool;
 
@@ -45,11 +44,10 @@ fn programs() -> Option<[(&'static str, Command); 3]> {
 #[test]
 fn clients_stay_served() {
     let Some(mut programs) = programs() else { return };
-    let _turn = exclusive_turn();
     let server = Server::start(&[]);
     let single = format!("127.0.0.1:{}", server.port());
     let flags = ["--gateway-port", &GATEWAY_PORT.to_string(), "--cluster-join-delay", JOIN_DELAY_S];
-    let mut cluster = Cluster::start(3, &flags);
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, LINGER, &flags].concat());
     cluster.wait_ok();
     let address = cluster.address(0);
     let gateway = SocketAddr::new(address.ip(), GATEWAY_PORT).to_string();

@@ -78,12 +78,7 @@ pub fn load_blocking(address: SocketAddr, filled: Sender<()>, is_over: &AtomicBo
 
 /// Builds the command that runs a client's script against `address`. `nodes` is the size of the cluster. `client` has the
 /// interpreter, the script's file and the library's name.
-pub fn script(
-    (address, nodes): (SocketAddr, usize),
-    client: [&str; 3],
-    protocol: &str,
-    mode: &str,
-) -> Command {
+pub fn script(address: SocketAddr, nodes: usize, client: [&str; 3], protocol: &str, mode: &str) -> Command {
     let [program, file, kind] = client;
     let mut command = Command::new(if program == "python" { python() } else { program.to_owned() });
     let path = format!("{}/tests/cluster/clients/{file}", env!("CARGO_MANIFEST_DIR"));
@@ -100,7 +95,7 @@ pub fn under_load(address: SocketAddr, change: impl FnOnce()) {
     let is_over = AtomicBool::new(false);
     let (filled, is_filled) = channel();
     let mut loads = [["python", "redis_py.py", "sync"], ["node", "node.js", "ioredis"]]
-        .map(|client| Load::start(client[1], &mut script((address, 3), client, "2", "load")));
+        .map(|client| Load::start(client[1], &mut script(address, 3, client, "2", "load")));
     thread::scope(|scope| {
         let end = SetOnDrop(&is_over);
         let redis_rs = scope.spawn(|| load_blocking(address, filled, &is_over));

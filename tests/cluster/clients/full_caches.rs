@@ -2,8 +2,7 @@
 //! error.
 
 use crate::callers::under_load;
-use crate::shared_turn;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER};
 use crate::support::http;
 use crate::support::server::steady;
 
@@ -13,10 +12,9 @@ const WRITTEN_KEYS: usize = 150_000;
 
 /// Fills three nodes until they evict, and runs `restart` while the clients read and overwrite their own keys.
 fn restart_full_nodes(flags: &[&str], restart: impl FnOnce(&mut Cluster)) {
-    let _turn = shared_turn();
     let port = METRICS_PORT.to_string();
     let common = ["--metrics-bind", "{ip}", "--metrics-port", &port, "--maxmemory", "24mb"];
-    let mut cluster = Cluster::start(3, &[&common, flags].concat());
+    let mut cluster = Cluster::start(3, &[LINGER, &common, flags].concat());
     cluster.wait_ok();
     cluster.fill((0..WRITTEN_KEYS).map(|number| (format!("other:{number}"), "v".repeat(16 << (number % 7)))));
     under_load(cluster.address(0), || {

@@ -10,8 +10,7 @@ use std::process::Command;
 
 use crate::callers::{self, has_node, has_python};
 use crate::load::Load;
-use crate::shared_turn;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER};
 use crate::support::tool;
 
 /// Keys that redis-cli writes. The scripts write one key for each of the 16384 slots.
@@ -31,7 +30,7 @@ fn cluster_of(nodes: usize) -> Cluster {
 }
 
 fn script(cluster: &Cluster, client: [&str; 3], protocol: &str, mode: &str) -> Command {
-    callers::script((cluster.address(0), cluster.len()), client, protocol, mode)
+    callers::script(cluster.address(0), cluster.len(), client, protocol, mode)
 }
 
 /// The output of a program that must succeed.
@@ -67,7 +66,6 @@ fn keys(cluster: &Cluster) -> Vec<i64> {
 
 #[test]
 fn redis_cli_follows_every_slot_and_checks_the_cluster() {
-    let _turn = shared_turn();
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;
     }
@@ -108,7 +106,6 @@ fn cli_works(nodes: usize) {
 
 #[test]
 fn redis_benchmark_loads_all_nodes() {
-    let _turn = shared_turn();
     if !tool::is_installed("redis-benchmark", &["--version"]) {
         return;
     }
@@ -135,7 +132,6 @@ fn benchmark_works(nodes: usize) {
 
 #[test]
 fn redis_py_works_with_all_slots() {
-    let _turn = shared_turn();
     if has_python() {
         let file = "redis_py.py";
         works(&[["python", file, "sync"], ["python", file, "asyncio"]]);
@@ -144,7 +140,6 @@ fn redis_py_works_with_all_slots() {
 
 #[test]
 fn node_redis_and_ioredis_work_with_all_slots() {
-    let _turn = shared_turn();
     if has_node() {
         works(&[["node", "node.js", "redis"], ["node", "node.js", "ioredis"]]);
     }
@@ -154,7 +149,6 @@ fn node_redis_and_ioredis_work_with_all_slots() {
 /// cluster.
 #[test]
 fn phpredis_works_with_all_slots() {
-    let _turn = shared_turn();
     if has_php() {
         for nodes in SIZES {
             let cluster = cluster_of(nodes);
@@ -167,7 +161,6 @@ fn phpredis_works_with_all_slots() {
 
 #[test]
 fn no_caller_notices_nodes_that_join_leave_and_restart() {
-    let _turn = shared_turn();
     let mut clients = Vec::new();
     if has_python() {
         let file = "redis_py.py";
@@ -179,7 +172,8 @@ fn no_caller_notices_nodes_that_join_leave_and_restart() {
         let file = "node.js";
         clients.extend([(["node", file, "ioredis"], "2"), (["node", file, "redis"], "3")]);
     }
-    let mut cluster = cluster_of(3);
+    let mut cluster = Cluster::start(3, LINGER);
+    cluster.wait_ok();
     let start = |(client, protocol): &([&str; 3], &str)| {
         let name = format!("{} over RESP{protocol}", client[2]);
         Load::start(&name, &mut script(&cluster, *client, protocol, "load"))

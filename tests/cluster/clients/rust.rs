@@ -11,8 +11,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::callers::{SLOTS, load_blocking, one_key_per_slot, redis_rs, value};
-use crate::shared_turn;
-use crate::support::cluster::Cluster;
+use crate::support::client::REPLY_LIMIT;
+use crate::support::cluster::{Cluster, LINGER};
 use fred::interfaces::{ClientLike, KeysInterface};
 use fred::types::RespVersion;
 use fred::types::config::{Config, ReconnectPolicy, ServerConfig};
@@ -29,13 +29,11 @@ const SIZES: [usize; 2] = [3, 5];
 const BATCH: usize = 512;
 /// Connections that fred tries for one command.
 const ATTEMPTS: u32 = 1_000;
-/// Redirections that fred follows for one command, and its pause before each. Together they last a lease.
+/// Redirections that fred follows for one command, and its pause before each. Together they last 2 s.
 const REDIRECTIONS: u32 = 1_000;
 const SLOTS_DELAY: Duration = Duration::from_millis(2);
 /// Longest wait until the load has written all its keys.
 const FILL_LIMIT: Duration = Duration::from_secs(60);
-/// Longest delay of an invalidation message.
-const NOTICE_LIMIT: Duration = Duration::from_secs(10);
 /// Reads of each key from a client's cache.
 const READS: usize = 20;
 
@@ -137,7 +135,6 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 #[test]
 fn redis_rs_works_with_all_slots() {
-    let _turn = shared_turn();
     let keys = one_key_per_slot();
     for (nodes, protocol) in SIZES.into_iter().zip([ProtocolVersion::RESP2, ProtocolVersion::RESP3]) {
         let cluster = cluster_of(nodes);
@@ -165,7 +162,6 @@ fn redis_rs_works_with_all_slots() {
 
 #[test]
 fn redis_rs_asynchronous_works_with_all_slots() {
-    let _turn = shared_turn();
     let keys = one_key_per_slot();
     for (nodes, protocol) in SIZES.into_iter().zip([ProtocolVersion::RESP3, ProtocolVersion::RESP2]) {
         let cluster = cluster_of(nodes);
@@ -186,19 +182,18 @@ fn redis_rs_asynchronous_works_with_all_slots() {
 
 /// Reads until the value is `wanted`: the invalidation may arrive a moment later.
 async fn await_value(link: &mut ClusterConnection, key: &str, wanted: Option<&str>) {
-    let began = Instant::now();
+    let deadline = Instant::now() + REPLY_LIMIT;
     loop {
         let found: Option<String> = redis::AsyncCommands::get(link, key).await.expect("an answer");
         if found.as_deref() == wanted {
             return;
         }
-        assert!(began.elapsed() < NOTICE_LIMIT, "{key} is {found:?}, not {wanted:?}");
+        assert!(Instant::now() < deadline, "{key} is {found:?}, not {wanted:?}");
     }
 }
 
 #[test]
 fn redis_rs_caches_values_and_drops_stale_ones() {
-    let _turn = shared_turn();
     let keys: Vec<String> = one_key_per_slot().into_iter().step_by(400).collect();
     let cluster = cluster_of(3);
     let address = cluster.address(0);
@@ -234,7 +229,6 @@ fn redis_rs_caches_values_and_drops_stale_ones() {
 
 #[test]
 fn fred_works_with_all_slots() {
-    let _turn = shared_turn();
     let keys = one_key_per_slot();
     for (nodes, version) in SIZES.into_iter().zip([RespVersion::RESP3, RespVersion::RESP2]) {
         let cluster = cluster_of(nodes);
@@ -254,8 +248,8 @@ fn fred_works_with_all_slots() {
 /// although every node has answered all its requests.
 #[test]
 fn no_caller_notices_nodes_that_join_leave_and_restart() {
-    let _turn = shared_turn();
-    let mut cluster = cluster_of(3);
+    let mut cluster = Cluster::start(3, LINGER);
+    cluster.wait_ok();
     let address = cluster.address(0);
     let is_over = Arc::new(AtomicBool::new(false));
     let (filled, is_filled) = channel();

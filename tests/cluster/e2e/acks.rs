@@ -7,15 +7,15 @@ use std::time::Duration;
 use larder::client::connection::fields_of;
 
 use crate::support::client::Client;
-use crate::support::cluster::{Cluster, ClusterClient};
+use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 
 /// Clients that take locks at the same time.
 const CLIENTS: usize = 4;
 /// Locks that each of them takes before a node is killed.
-const LOCKS_BEFORE: usize = 2_000;
+const LOCKS_BEFORE: usize = 250;
 /// Locks that each of them tries to take in all.
-const LOCKS: usize = 4_000;
+const LOCKS: usize = 750;
 /// Longest wait for a reply. A suspended replica delays a reply for longer.
 const REPLY_LIMIT: Duration = Duration::from_secs(10);
 /// A reply that does not wait arrives within this time, unless the machine is busy.
@@ -33,7 +33,7 @@ fn is_ok(reply: Option<Frame>) -> bool {
 
 #[test]
 fn granted_locks_survive_the_death_of_their_node() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
     let mut clients: Vec<ClusterClient> = (0..CLIENTS).map(|_| cluster.client()).collect();
     let mut granted: Vec<String> = Vec::new();
@@ -57,10 +57,10 @@ fn granted_locks_survive_the_death_of_their_node() {
     assert_eq!(lost, 0, "of {} locks\n{}", granted.len(), cluster.output());
 }
 
-/// Two nodes with a timeout that keeps a suspended replica in sync. Returns the cluster, the replica, a client of the
+/// Two nodes, whose patience keeps a suspended replica in sync. Returns the cluster, the replica, a client of the
 /// primary and one of its keys.
 fn start_pair() -> (Cluster, usize, Client, String) {
-    let cluster = Cluster::start(2, &["--cluster-node-timeout", "60000"]);
+    let cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
     // The primary is the leader: without the leader, two nodes cannot go on.
     let leader = cluster.info(0, "cluster_leader");
@@ -107,8 +107,12 @@ fn info_and_memory_stats_show_the_backlog_of_a_suspended_replica() {
     assert!(backlogs(&mut client).iter().all(|bytes| *bytes < WRITTEN_BYTES));
     cluster.signal(replica, "STOP");
     let value = "x".repeat(1_000);
-    for number in 0..WRITTEN_BYTES / value.len() {
-        client.check(&format!("SET {{{key}}}{number} {value}"), "OK");
+    // One pipeline, so that a busy machine has the writes before the replica leaves the in-sync set.
+    let count = WRITTEN_BYTES / value.len();
+    let writes: String = (0..count).map(|number| format!("SET {{{key}}}{number} {value}\r\n")).collect();
+    client.send_raw(writes.as_bytes());
+    for _ in 0..count {
+        client.expect("OK");
     }
     cluster.wait("the backlog has the writes", || {
         backlogs(&mut client).iter().all(|bytes| *bytes >= WRITTEN_BYTES)

@@ -13,7 +13,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{ClockSkew, Cluster, ClusterClient};
+use crate::support::cluster::{ClockSkew, Cluster, ClusterClient, SHORT_TIMEOUT};
+use crate::support::tool;
 
 /// For each node, the offset of its clock in seconds and its rate. The last node joins later.
 const CLOCKS: [(i64, f64); 4] = [(3600, 1.0), (0, 1.05), (0, 0.95), (-3600, 1.0)];
@@ -50,15 +51,18 @@ fn error_ms(client: &mut ClusterClient, set_at: &[Instant]) -> f64 {
 }
 
 #[test]
-#[ignore = "needs a server that was built to be lied to about the time"]
+#[ignore = "nightly: needs a server that reads the time through the C library"]
 fn skewed_clocks_do_not_affect_ownership_or_expiry() {
-    let program = env::var("LARDER_TEST_CLOCKS").expect("LARDER_TEST_CLOCKS names the server");
+    let Ok(program) = env::var("LARDER_TEST_CLOCKS") else {
+        let remedy = "follow the head of tests/cluster/e2e/clock_skew.rs";
+        return tool::skip("LARDER_TEST_CLOCKS names no server with a replaceable clock", remedy);
+    };
     let dir = tempfile::tempdir().expect("a directory");
     let library = dir.path().join("clock.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/clock.c");
     let built = Command::new("cc").args(["-O2", "-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
     assert!(built.expect("a compiler").success());
-    let mut cluster = Cluster::prepare(&["--dir", "{dir}"]);
+    let mut cluster = Cluster::prepare(&[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.skew_clocks(ClockSkew { program, library, clocks: &CLOCKS });
     cluster.bootstrap(3);
     cluster.wait_ok();

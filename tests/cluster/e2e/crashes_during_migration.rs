@@ -1,8 +1,8 @@
 //! Nodes crash at random moments while slots migrate: the source, the target or the leader. The others soon
 //! serve all slots. Clients read the last written value, or nothing.
 //!
-//! `LARDER_TEST_KILLS=200 cargo test --profile checks --test cluster_e2e -- --nocapture crashes` kills 200
-//! nodes.
+//! `LARDER_TEST_KILLS=200 cargo test --profile checks --test cluster_e2e -- --ignored --nocapture crashes` kills
+//! 200 nodes.
 
 use std::collections::HashMap;
 use std::env;
@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use larder::base::rng::Rng;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
+use crate::support::nightly;
 
 /// Number of crashes by default.
 const KILLS: u64 = 4;
@@ -37,11 +38,12 @@ fn victim(cluster: &Cluster, newcomer: usize, rng: &mut Rng) -> (usize, &'static
 }
 
 #[test]
+#[ignore = "nightly: kills at random times; the simulation crashes a node at each step"]
 fn a_crash_during_migrations_loses_only_keys_of_that_node() {
     let kills = env::var("LARDER_TEST_KILLS").map_or(KILLS, |text| text.parse().expect("a number"));
-    let seed = env::var("LARDER_TEST_SEED").map_or(1, |text| text.parse().expect("a number"));
+    let seed = nightly::seed();
     let mut rng = Rng::seeded(seed);
-    let mut cluster = Cluster::start(4, &["--dir", "{dir}"]);
+    let mut cluster = Cluster::start(4, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
     let mut client = cluster.client();
     let mut known: HashMap<u64, u64> = HashMap::new();

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 
 /// Length of a pause: less than half a lease, after which the leader would grant new leases to all members.
 const PAUSE: Duration = Duration::from_millis(900);
@@ -14,8 +14,9 @@ const PAUSES: usize = 8;
 
 /// The members cannot renew their leases during a pause, so the leader must not count it.
 #[test]
+#[ignore = "nightly: the leader must get a processor between its pauses"]
 fn a_leader_with_short_pauses_declares_no_node_dead() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
     let ids: Vec<String> =
         (0..3).map(|number| cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text()).collect();

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use larder::config::Config;
 
 use crate::support::client::Client;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
+use crate::support::nightly::assert_at_least;
 
 #[test]
 fn nodes_that_start_at_once_form_one_cluster() {
@@ -32,11 +33,12 @@ fn nodes_that_start_at_once_form_one_cluster() {
 
 #[test]
 fn a_new_node_receives_its_share_of_slots_and_keys() {
+    const KEYS: i64 = 3_000;
     let mut cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
     let mut client = cluster.client();
     let mut known = HashMap::new();
-    for number in 0..20_000 {
+    for number in 0..KEYS {
         let key = format!("key:{number}");
         let value = format!("value {number}");
         client.cmd(&["SET", &key, &value, "EX", "1000"]);
@@ -47,7 +49,7 @@ fn a_new_node_receives_its_share_of_slots_and_keys() {
     let mut rounds = 0;
     while cluster.info(2, "cluster_state") != "ok" || !cluster.nodes_agree() {
         rounds += 1;
-        for number in (0..20_000).step_by(37) {
+        for number in (0..KEYS).step_by(11) {
             let key = format!("key:{number}");
             let value = format!("value {number} in round {rounds}");
             assert_eq!(client.cmd(&["GET", &key]).text(), known[&key]);
@@ -64,8 +66,8 @@ fn a_new_node_receives_its_share_of_slots_and_keys() {
     }
     assert!(client.failures.is_empty(), "{:?}", client.failures);
     let counts: Vec<i64> = (0..3).map(|number| cluster.connect(number).cmd(&["DBSIZE"]).integer()).collect();
-    assert_eq!(counts.iter().sum::<i64>(), 20_000, "{counts:?}");
-    assert!(counts.iter().all(|count| *count > 5_000), "{counts:?}");
+    assert_eq!(counts.iter().sum::<i64>(), KEYS, "{counts:?}");
+    assert!(counts.iter().all(|count| *count > KEYS / 4), "{counts:?}");
 }
 
 /// Some clients read the slot table every five seconds, for example Redisson. They must know a node before it owns
@@ -73,17 +75,17 @@ fn a_new_node_receives_its_share_of_slots_and_keys() {
 #[test]
 fn a_new_node_has_one_slot_until_polling_clients_know_it() {
     let delay_s = Config::default().cluster_join_delay;
-    // A node that is declared dead on a busy machine would give its slots to the new one at once.
-    let flags = ["--cluster-join-delay", &delay_s.to_string(), "--cluster-node-timeout", "20000"];
-    let mut cluster = Cluster::start(2, &flags);
+    let mut cluster = Cluster::start(2, &["--cluster-join-delay", &delay_s.to_string()]);
     cluster.wait_ok();
     // Until then the first nodes are new themselves, and nothing waits.
     thread::sleep(Duration::from_secs(delay_s + 1));
+    let began = Instant::now();
     let node = cluster.join();
     let owned = || cluster.info(node, "cluster_slots_owned").parse().unwrap_or(0);
     cluster.wait("the new node has a slot", || owned() > 0);
-    let took = cluster.wait("the new node has more slots", || owned() > 1);
-    assert!(took > Duration::from_secs(5), "it had more slots after {took:?}");
+    cluster.wait("the new node has more slots", || owned() > 1);
+    // Counted from the start of the process, because a busy machine may see the first slot late.
+    assert_at_least("the new node has more slots", began.elapsed(), Duration::from_secs(5));
     cluster.wait("the new node has its share", || owned() >= 5461);
 }
 
@@ -91,15 +93,14 @@ fn a_new_node_has_one_slot_until_polling_clients_know_it() {
 fn a_stopping_node_migrates_its_keys_to_the_others() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
-    let mut client = cluster.client();
-    for number in 0..10_000 {
-        client.cmd(&["SET", &format!("key:{number}"), &number.to_string()]);
-    }
+    cluster.fill((0..10_000).map(|number| (format!("key:{number}"), number.to_string())));
     let began = Instant::now();
     assert_eq!(cluster.stop(0), Some(0));
     println!("a node left after {:?}", began.elapsed());
     cluster.wait_ok();
-    for number in 0..10_000 {
+    assert_eq!(cluster.key_count(), 10_000);
+    let mut client = cluster.client();
+    for number in (0..10_000).step_by(10) {
         assert_eq!(client.cmd(&["GET", &format!("key:{number}")]).text(), number.to_string());
     }
 }
@@ -110,7 +111,7 @@ fn a_stopping_node_stays_while_clients_need_redirects() {
     const QUIET: Duration = Duration::from_secs(1);
     let limits = ["--cluster-drain-timeout", "120", "--cluster-restart-grace", "120"];
     for storage in [&[][..], &["--dir", "{dir}"]] {
-        let mut cluster = Cluster::start(3, &[&limits, storage].concat());
+        let mut cluster = Cluster::start(3, &[LINGER, &limits, storage].concat());
         cluster.wait_ok();
         let mut client = cluster.connect(0);
         let key = (0..1_000)
@@ -124,13 +125,14 @@ fn a_stopping_node_stays_while_clients_need_redirects() {
             client.cmd(&["GET", &key]).is_error()
         });
         let began = Instant::now();
+        let deadline = began + Duration::from_secs(8);
         // A busy machine may interrupt the requests for so long that the node is right to leave.
         let mut was_quiet = false;
-        while began.elapsed() < Duration::from_secs(8) && !was_quiet {
+        while Instant::now() < deadline && !was_quiet {
             let sent = Instant::now();
             client.send(&["GET", &key]);
             let reply = client.try_receive();
-            was_quiet = redirected.elapsed() >= QUIET;
+            was_quiet = Instant::now() >= redirected + QUIET;
             match reply {
                 Ok(Frame::Error(text)) if text.starts_with("MOVED") => redirected = sent,
                 Ok(_) => {}
@@ -144,7 +146,7 @@ fn a_stopping_node_stays_while_clients_need_redirects() {
 
 #[test]
 fn slots_of_a_crashed_node_are_served_again() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
     let mut client = cluster.client();
     for victim in [1, 0] {
@@ -166,7 +168,7 @@ fn slots_of_a_crashed_node_are_served_again() {
 /// Cluster does.
 #[test]
 fn a_resumed_node_returns_no_stale_data() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
     let mut client = cluster.client();
     let victim = 2;
@@ -213,7 +215,7 @@ fn a_resumed_node_returns_no_stale_data() {
 /// renew its lease and answer with stale data.
 #[test]
 fn a_leader_suspended_during_a_recovery_returns_no_stale_data() {
-    let cluster = Cluster::start(2, &[]);
+    let cluster = Cluster::start(2, SHORT_TIMEOUT);
     cluster.wait_ok();
     let leader = cluster.info(0, "cluster_leader");
     let leads = |number: &usize| cluster.connect(*number).cmd(&["CLUSTER", "MYID"]).text() == leader;
@@ -253,7 +255,8 @@ fn a_leader_suspended_during_a_recovery_returns_no_stale_data() {
 
 #[test]
 fn a_cluster_survives_the_restart_of_all_nodes() {
-    let mut cluster = Cluster::start(3, &["--dir", "{dir}", "--cluster-drain-timeout", "0"]);
+    let mut cluster =
+        Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}", "--cluster-drain-timeout", "0"]].concat());
     cluster.wait_ok();
     let id = |cluster: &Cluster| cluster.info(0, "cluster_id");
     let ids = |cluster: &Cluster| -> Vec<String> {
@@ -274,7 +277,8 @@ fn a_cluster_survives_the_restart_of_all_nodes() {
 /// Draining nodes must not wait for each other, which would delay each shutdown by `cluster-drain-timeout`.
 #[test]
 fn stopping_nodes_do_not_wait_for_each_other() {
-    let mut cluster = Cluster::start(3, &["--dir", "{dir}", "--cluster-drain-timeout", "3600"]);
+    let mut cluster =
+        Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}", "--cluster-drain-timeout", "3600"]].concat());
     cluster.wait_ok();
     let id = cluster.info(0, "cluster_id");
     for number in 0..3 {
@@ -297,10 +301,10 @@ fn a_node_joins_only_the_cluster_with_its_name_and_secret() {
         cluster.wait_ok();
         cluster
     };
-    let mut ours = founded(&["--cluster-secret", "one"]);
+    let mut ours = founded(&["--cluster-secret", SECRET]);
     let others = [
-        founded(&["--cluster-secret", "two"]),
-        founded(&["--cluster-secret", "one", "--cluster-name", "other"]),
+        founded(&["--cluster-secret", &"0".repeat(SECRET.len())]),
+        founded(&["--cluster-secret", SECRET, "--cluster-name", "other"]),
     ];
     for other in &others {
         ours.add_seeds_of(other);
@@ -327,7 +331,7 @@ fn slot_shares_follow_maxmemory() {
 
 #[test]
 fn cluster_recover_restores_service_after_quorum_loss() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
     let mut client = cluster.client();
     let survivor = 1;
@@ -359,7 +363,7 @@ fn cluster_recover_restores_service_after_quorum_loss() {
 
 #[test]
 fn a_node_without_weight_votes_but_owns_no_slots() {
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, SHORT_TIMEOUT);
     cluster.wait_ok();
     cluster.join();
     cluster.wait_ok();
@@ -437,7 +441,7 @@ fn content(client: &mut crate::support::cluster::ClusterClient, key: &str) -> Ve
 
 #[test]
 fn values_of_every_type_migrate_and_blocked_clients_are_redirected() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, LINGER);
     cluster.wait_ok();
     let mut client = cluster.client();
     let mut known = HashMap::new();

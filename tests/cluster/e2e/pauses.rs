@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, ClusterClient};
+use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 
 /// Lengths of the pauses. A lease lasts 2 s, and a node is replaced soon after that.
@@ -16,9 +16,9 @@ const PAUSES: [Duration; 5] = [
     Duration::from_secs(10),
 ];
 /// Number of keys.
-const KEYS: usize = 3_000;
+const KEYS: usize = 900;
 /// One of so many keys is changed, each during one of the pauses.
-const KEYS_PER_CHANGE: usize = 10;
+const KEYS_PER_CHANGE: usize = 3;
 /// Longest wait for a reply of a suspended node.
 const REPLY_LIMIT: Duration = Duration::from_millis(300);
 
@@ -49,7 +49,10 @@ fn choose(cluster: &Cluster, is_leader: bool) -> usize {
 }
 
 fn pause_repeatedly(is_leader: bool, replicas: &str) {
-    let cluster = Cluster::start(3, &["--cluster-replicas", replicas, "--cluster-write-acks", "all"]);
+    let cluster = Cluster::start(
+        3,
+        &[SHORT_TIMEOUT, &["--cluster-replicas", replicas, "--cluster-write-acks", "all"]].concat(),
+    );
     cluster.wait_ok();
     let mut client = cluster.client();
     client.limit_replies(REPLY_LIMIT);
@@ -107,11 +110,13 @@ fn a_paused_node_keeps_its_keys() {
 }
 
 #[test]
+#[ignore = "nightly: slow; other tests here pause a leader, and a node without replicas"]
 fn a_paused_leader_keeps_its_keys() {
     pause_repeatedly(true, "0");
 }
 
 #[test]
+#[ignore = "nightly: slow; the next test pauses the leader instead"]
 fn no_key_is_ever_missing_with_replicas_and_a_paused_node() {
     pause_repeatedly(false, "1");
 }

@@ -3,13 +3,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 use larder::base::slot::slot_of;
 
@@ -21,15 +21,6 @@ const PIPELINE: u64 = 100;
 const BURST: u64 = 10;
 const BREATH: Duration = Duration::from_millis(10);
 const GATEWAY_PORT: u16 = 6380;
-
-/// A lease long enough not to expire on a busy machine.
-const PATIENT: [&str; 2] = ["--cluster-node-timeout", "30000"];
-/// Held by each test, because one cluster at a time is load enough.
-static TURN: Mutex<()> = Mutex::new(());
-
-fn take_turn() -> MutexGuard<'static, ()> {
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A string or a number as text.
 fn plain(frame: &Frame) -> String {
@@ -77,8 +68,7 @@ fn publish(client: &mut Client, channel: &str, publisher: usize, count: u64) {
 
 #[test]
 fn every_subscriber_gets_all_messages_in_order() {
-    let _turn = take_turn();
-    let cluster = Cluster::start(3, &PATIENT);
+    let cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
     let mut listeners = Vec::new();
     for number in 0..3 {
@@ -190,8 +180,7 @@ fn listen_on(address: SocketAddr, final_messages: Arc<AtomicUsize>) -> JoinHandl
 
 #[test]
 fn messages_keep_their_order_while_nodes_join_leave_and_crash() {
-    let _turn = take_turn();
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
     let stop = Arc::new(AtomicBool::new(false));
     let final_messages = Arc::new(AtomicUsize::new(usize::MAX));
@@ -262,8 +251,7 @@ fn active(cluster: &Cluster, number: usize) -> HashSet<String> {
 
 #[test]
 fn shard_channels_belong_to_the_owner_of_their_slot() {
-    let _turn = take_turn();
-    let cluster = Cluster::start(3, &PATIENT);
+    let cluster = Cluster::start(3, &[]);
     cluster.wait_ok();
     let channels = shard_channels(64);
     let by_node = |number: usize| {
@@ -335,8 +323,7 @@ fn slots_of(cluster: &Cluster, number: usize) -> i64 {
 
 #[test]
 fn a_migrated_slot_ends_its_shard_subscriptions() {
-    let _turn = take_turn();
-    let mut cluster = Cluster::start(2, &PATIENT);
+    let mut cluster = Cluster::start(2, LINGER);
     cluster.wait_ok();
     let channels = shard_channels(200);
     let first = cluster.address(0);
@@ -454,8 +441,7 @@ fn gateway(cluster: &Cluster, number: usize) -> Client {
 
 #[test]
 fn subscribers_at_the_gateway_see_one_server() {
-    let _turn = take_turn();
-    let mut cluster = Cluster::start(3, &[&PATIENT[..], &["--gateway-port", "6380"]].concat());
+    let mut cluster = Cluster::start(3, &["--gateway-port", "6380"]);
     cluster.wait_ok();
     let channels = shard_channels(40);
     let mut listeners: Vec<Client> = (0..3).map(|number| gateway(&cluster, number)).collect();

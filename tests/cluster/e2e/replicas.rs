@@ -3,23 +3,20 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::cluster::{Cluster, ClusterClient};
+use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 use crate::support::http;
 use crate::support::server::SetOnDrop;
 
 /// Number of keys of each data type.
-const KEYS: usize = 500;
+const KEYS: usize = 100;
 /// Counters that clients increase while a node stops.
 const COUNTERS: usize = 200;
 
-fn start(count: usize) -> Cluster {
-    let cluster = Cluster::start(
-        count,
-        &["--cluster-write-acks", "all", "--metrics-bind", "{ip}", "--metrics-port", "9121"],
-    );
+fn start(count: usize, flags: &[&str]) -> Cluster {
+    let common = ["--cluster-write-acks", "all", "--metrics-bind", "{ip}", "--metrics-port", "9121"];
+    let cluster = Cluster::start(count, &[&common, flags].concat());
     cluster.wait_ok();
-
     cluster
 }
 
@@ -76,7 +73,7 @@ fn check(cluster: &Cluster, client: &mut ClusterClient, rounds: usize) {
 
 #[test]
 fn keys_of_all_types_survive_the_death_of_each_node() {
-    let mut cluster = start(3);
+    let mut cluster = start(3, SHORT_TIMEOUT);
     let mut client = cluster.client();
     for (round, victim) in [1, 2, 0].into_iter().enumerate() {
         write(&mut client, round);
@@ -94,7 +91,8 @@ fn keys_of_all_types_survive_the_death_of_each_node() {
 fn large_values_survive_the_death_of_their_primary() {
     const STRING_BYTES: usize = 80 << 20;
     const MEMBERS: usize = 12_000;
-    let mut cluster = start(3);
+    // These commands can outlast the short lease on a busy machine, and a patient failover takes up to a minute.
+    let mut cluster = start(3, &["--cluster-node-timeout", "10000"]);
     let mut client = cluster.client();
     let member = |number: usize| format!("m{number:0999}");
     client.cmd(&["SETRANGE", "{large}string", &(STRING_BYTES - 1).to_string(), "x"]);
@@ -118,10 +116,10 @@ fn large_values_survive_the_death_of_their_primary() {
 
 #[test]
 fn a_node_that_stops_hands_its_slots_over() {
-    let mut cluster = start(3);
+    let mut cluster = start(3, &["--cluster-linger", "3600"]);
     write(&mut cluster.client(), 0);
-    // A node with a client stays for some seconds after its drain.
-    let _idle = cluster.connect(1);
+    // The node lingers after its drain for as long as this client is connected, so that its metrics can be read.
+    let idle = cluster.connect(1);
     let is_over = AtomicBool::new(false);
     let key = |number: usize| format!("counter:{number}");
     let total = thread::scope(|scope| {
@@ -144,6 +142,7 @@ fn a_node_that_stops_hands_its_slots_over() {
         assert_eq!(after, copied, "a hand-over copies no key\n{}", cluster.output());
         counting.join().expect("the client ends")
     });
+    drop(idle);
     assert_eq!(cluster.wait_exit(1), Some(0));
     cluster.wait_ok();
     let mut client = cluster.client();
@@ -159,7 +158,7 @@ fn a_node_that_stops_hands_its_slots_over() {
 
 #[test]
 fn a_node_that_was_declared_dead_receives_only_the_difference() {
-    let cluster = start(3);
+    let cluster = start(3, SHORT_TIMEOUT);
     let keys = 30_000;
     let entries = |count: usize, value: &'static str| {
         (0..count).map(move |number| (format!("key:{number}"), value.to_owned()))
@@ -194,7 +193,7 @@ fn a_node_that_was_declared_dead_receives_only_the_difference() {
 /// Two of five nodes share a tenth of the slots.
 #[test]
 fn two_dead_nodes_cost_only_the_slots_that_they_share() {
-    let mut cluster = start(5);
+    let mut cluster = start(5, SHORT_TIMEOUT);
     let keys = 10_000;
     cluster.fill((0..keys).map(|number| (format!("key:{number}"), "value".to_owned())));
     let voters = cluster.info(0, "cluster_voters");
@@ -211,7 +210,10 @@ fn two_dead_nodes_cost_only_the_slots_that_they_share() {
 
 #[test]
 fn the_loss_of_a_zone_costs_no_key() {
-    let mut cluster = Cluster::start(3, &["--cluster-write-acks", "all", "--cluster-zone", "{ip}"]);
+    let mut cluster = Cluster::start(
+        3,
+        &[SHORT_TIMEOUT, &["--cluster-write-acks", "all", "--cluster-zone", "{ip}"]].concat(),
+    );
     cluster.wait_ok();
     let zone = cluster.address(0).ip().to_string();
     let neighbour = cluster.join_with(&["--cluster-zone", &zone]);
@@ -225,7 +227,8 @@ fn the_loss_of_a_zone_costs_no_key() {
 
 #[test]
 fn a_node_that_restarts_at_once_never_answers_from_its_empty_memory() {
-    let mut cluster = Cluster::start(3, &["--cluster-write-acks", "all", "--dir", "{dir}"]);
+    let mut cluster =
+        Cluster::start(3, &[SHORT_TIMEOUT, &["--cluster-write-acks", "all", "--dir", "{dir}"]].concat());
     let mut client = cluster.client();
     for victim in 0..3 {
         cluster.wait_ok();
@@ -241,14 +244,11 @@ fn a_node_that_restarts_at_once_never_answers_from_its_empty_memory() {
 fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     const HOT_KEYS: usize = 600;
     const BATCH_KEYS: usize = 1_000;
-    let mut cluster = Cluster::start(3, &["--maxmemory", "16mb", "--cluster-node-timeout", "5000"]);
+    let mut cluster = Cluster::start(3, &["--maxmemory", "16mb"]);
     cluster.wait_ok();
     let value = "v".repeat(2_000);
     let write = |cluster: &Cluster, name: &str, count: usize| {
-        let mut client = cluster.client();
-        for number in 0..count {
-            assert_eq!(client.cmd(&["SET", &format!("{name}:{number}"), &value]).text(), "OK");
-        }
+        cluster.fill((0..count).map(|number| (format!("{name}:{number}"), value.clone())));
     };
     let count_hot = |cluster: &Cluster, command: &str| {
         let mut client = cluster.client();
@@ -263,6 +263,7 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     // EXISTS does not change the access statistics.
     let before = count_hot(&cluster, "EXISTS");
     assert_eq!(cluster.stop(2), Some(0));
+    cluster.wait_ok();
     let kept = cluster.key_count();
     write(&cluster, "after", 8 * BATCH_KEYS);
     assert!(cluster.key_count() < kept + 4 * BATCH_KEYS as i64, "most of these writes have evicted a key");

@@ -28,11 +28,7 @@ fn a_node_is_ready_with_its_share() {
     let flags = ["--metrics-bind", "{ip}", "--metrics-port", &port, "--cluster-join-delay", "1"];
     let mut cluster = Cluster::start(2, &flags);
     cluster.wait_ok();
-    let mut client = cluster.client();
-    for number in 0..20_000 {
-        client.cmd(&["SET", &format!("key:{number}"), "value"]);
-    }
-    drop(client);
+    cluster.fill((0..20_000).map(|number| (format!("key:{number}"), "value".to_owned())));
     let joined = cluster.join();
     cluster.wait("the new node is ready", || readiness(&cluster, joined).0);
     let owned: usize = cluster.info(joined, "cluster_slots_owned").parse().expect("a number");
@@ -73,10 +69,7 @@ fn a_drain_says_what_will_not_fit() {
     cluster.wait_ok();
     let value = "v".repeat(10_000);
     let fill = |numbers: std::ops::Range<usize>| {
-        let mut client = cluster.client();
-        for number in numbers {
-            client.cmd(&["SET", &format!("key:{number}"), &value]);
-        }
+        cluster.fill(numbers.map(|number| (format!("key:{number}"), value.clone())));
     };
     fill(0..1_500);
     let status = || larder(&cluster, 1, &["status"]).stdout;

@@ -11,8 +11,6 @@ use crate::support::cluster::Cluster;
 use crate::support::frame::Frame;
 use larder::base::slot::slot_of;
 
-/// A lease long enough not to expire on a busy machine.
-const PATIENT: &[&str] = &["--cluster-node-timeout", "30000"];
 const POPPING: usize = 240;
 const READING: usize = 60;
 const LISTENING: usize = 40;
@@ -91,7 +89,7 @@ fn wait_for_invalidation(client: &mut Client, name: &str) {
 
 #[test]
 fn blocked_subscribed_and_caching_clients_learn_of_a_lost_slot() {
-    let cluster = Cluster::start(2, PATIENT);
+    let cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
     let names = names(&cluster, POPPING + READING + LISTENING + CACHING);
     let (popped, rest) = names.split_at(POPPING);

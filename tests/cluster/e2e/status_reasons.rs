@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::support::cluster::{Cluster, PEER_PORT};
+use crate::support::cluster::{Cluster, PEER_PORT, SECRET, SHORT_TIMEOUT};
 
 /// Waits until node 0 serves and shows no reason.
 fn serves(cluster: &Cluster) {
@@ -15,7 +15,7 @@ fn serves(cluster: &Cluster) {
 
 #[test]
 fn a_node_without_a_lease_names_the_missing_voters() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, SHORT_TIMEOUT);
     serves(&cluster);
     for other in &[1, 2] {
         cluster.signal(*other, "STOP");
@@ -38,7 +38,7 @@ fn a_node_without_a_lease_names_the_missing_voters() {
 /// CLUSTER INFO shows the reason, with the colons of addresses intact.
 #[test]
 fn a_node_with_another_secret_reports_it() {
-    let mut cluster = Cluster::start(2, &["--cluster-secret", "right"]);
+    let mut cluster = Cluster::start(2, &["--cluster-secret", SECRET]);
     serves(&cluster);
     let other = cluster.join_with(&["--cluster-secret", "wrong"]);
     let seed = format!("{}:{PEER_PORT}", cluster.address(0).ip());

@@ -7,8 +7,6 @@ use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::frame::Frame;
 
-/// A lease long enough not to expire on a busy machine.
-const PATIENT: [&str; 2] = ["--cluster-node-timeout", "30000"];
 /// Number of keys in the cluster.
 const KEYS: usize = 400;
 
@@ -34,7 +32,7 @@ fn invalidated(client: &mut Client) -> Option<HashSet<String>> {
 
 #[test]
 fn keys_in_migrated_slots_are_invalidated_and_others_stay_tracked() {
-    let mut cluster = Cluster::start(2, &PATIENT);
+    let mut cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
     let mut client = cluster.connect(0).hello3();
     let mut broadcast = cluster.connect(0).hello3();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 
 /// How long a state must persist that must not change.
@@ -34,9 +34,10 @@ fn number_of(cluster: &Cluster, id: &str) -> usize {
 /// Two of three voters crash and restart without data. The survivor stops serving. The restarted nodes know
 /// of the cluster and do not bootstrap a new one. CLUSTER RECOVER continues with the survivor's data.
 #[test]
+#[ignore = "nightly: slow; lifecycle.rs and the simulation also recover a cluster"]
 fn recovery_after_the_loss_of_most_voters_needs_an_operator() {
-    let together = Cluster::start(3, &[]);
-    let mut one_first = Cluster::prepare(&[]);
+    let together = Cluster::start(3, SHORT_TIMEOUT);
+    let mut one_first = Cluster::prepare(SHORT_TIMEOUT);
     // The founder has a disk, but its vote is one of three.
     one_first.join_with(&["--dir", "{dir}"]);
     one_first.join();
@@ -100,7 +101,7 @@ fn recovery_after_the_loss_of_most_voters_needs_an_operator() {
 /// an operator.
 #[test]
 fn a_restarted_voter_with_a_disk_restores_quorum() {
-    let mut cluster = Cluster::prepare(&[]);
+    let mut cluster = Cluster::prepare(SHORT_TIMEOUT);
     cluster.join_with(&["--dir", "{dir}"]);
     cluster.join();
     cluster.join();
@@ -131,7 +132,7 @@ fn a_restarted_voter_with_a_disk_restores_quorum() {
 /// keeps its identity. Then they crash for good, one after the other, until one node is left.
 #[test]
 fn voters_that_crash_one_after_the_other_are_replaced() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
     cluster.wait_ok();
     let founders = ids(&cluster);
     let cluster_id = cluster.info(0, "cluster_id");
@@ -168,7 +169,7 @@ fn voters_that_crash_one_after_the_other_are_replaced() {
 /// crash would end the quorum.
 #[test]
 fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
-    let mut cluster = Cluster::start(3, &["--dir", "{dir}"]);
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
     let full = my_id(&cluster, 1);
     let other = my_id(&cluster, 2);
@@ -197,7 +198,8 @@ fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
 /// table.
 #[test]
 fn a_member_at_a_new_address_is_found_without_a_seed() {
-    let mut cluster = Cluster::start(4, &["--dir", "{dir}", "--cluster-seeds", "{first}:16379"]);
+    let mut cluster =
+        Cluster::start(4, &[SHORT_TIMEOUT, &["--dir", "{dir}", "--cluster-seeds", "{first}:16379"]].concat());
     cluster.wait_ok();
     for victim in [0, 2] {
         cluster.kill(victim);

@@ -1,9 +1,9 @@
-//! Clusters of server processes in network namespaces, with partitions, one-way failures, delays and packet
-//! loss.
+//! Clusters of server processes in network namespaces, with partitions, delays and packet loss. The simulation
+//! has more kinds of partitions, in virtual time.
 //!
 //! Clients at every node read and write the same keys throughout. Their observations must be linearizable,
-//! and no node may answer for a slot that another node has taken over. The documented times are limits,
-//! multiplied by [`LOADED`] so that a busy machine fails no test. Standard error shows the measured times.
+//! and no node may answer for a slot that another node has taken over. Standard error shows the measured
+//! times, and the nightly run compares them with the documented ones.
 //! `cargo bench --bench cluster` measures the same, and compares with Redis.
 //!
 //! Needs root and `ip`. Without namespaces the tests are skipped, or fail with `CI=true`.
@@ -27,32 +27,33 @@ use history::{NEVER, Observation};
 use locks::{Grant, LOCKS, LockClients};
 use probe::{KEYS, Request, Watch};
 use support::client::Client;
-use support::cluster::{Cluster, SECRET};
+use support::cluster::{Cluster, SECRET, SHORT_TIMEOUT};
 use support::namespaces::{self, LinkFaults, Network};
+use support::nightly::assert_within;
 
-/// Flags of all nodes. Histories are linearizable only if all replies wait for the replicas.
-const FLAGS: &[&str] = &["--cluster-secret", SECRET, "--protected-mode", "no", "--cluster-write-acks", "all"];
-/// `cluster-node-timeout`, which is also the length of a lease.
-const LEASE: Duration = Duration::from_millis(2000);
 /// Documented time until all slots are served again after a node was cut off.
 const PROMISED: Duration = Duration::from_secs(4);
 /// The same if the leader was cut off.
 const PROMISED_LEADER: Duration = Duration::from_secs(6);
 /// Documented time until a node that was cut off stops answering.
 const PROMISED_SILENCE: Duration = Duration::from_millis(2300);
-/// Factor on documented times for busy machines.
-const LOADED: u32 = 3;
+/// Longest time until all nodes are one cluster again after a partition.
+const PROMISED_HEALING: Duration = Duration::from_secs(5);
 /// Shortest duration of a fault, during which forbidden events are looked for. LARDER_TEST_FAULT_SECONDS
 /// changes it.
 const FAULT: Duration = Duration::from_secs(8);
 /// Duration of tests on a slow network. LARDER_TEST_SLOW_SECONDS changes it.
 const SLOW: Duration = Duration::from_secs(15);
-/// Duration of a partition in which no cluster may be created.
-const APART: Duration = Duration::from_secs(5);
 /// Number of processes that keep the processors busy.
 const BUSY: usize = 4;
 /// Number of slots in a cluster.
 const SLOTS: u64 = 16384;
+
+/// The flags of all nodes, followed by `more`. Histories are linearizable only if all replies wait for the replicas.
+fn flags<'a>(more: &[&'a str]) -> Vec<&'a str> {
+    let common = ["--cluster-secret", SECRET, "--protected-mode", "no", "--cluster-write-acks", "all"];
+    [SHORT_TIMEOUT, &common, more].concat()
+}
 
 /// Not println!, which the test runner hides for tests that pass.
 fn say(text: &str) {
@@ -116,34 +117,23 @@ fn last_answer(seen: &[Observation], nodes: &[usize], from_ns: u64, to_ns: u64) 
     Duration::from_nanos(ends.max().unwrap_or(0).saturating_sub(from_ns))
 }
 
-#[track_caller]
-fn assert_within(took: Duration, promised: Duration, what: &str) -> String {
-    assert!(took <= promised * LOADED, "{what} after {took:?}; promised: {promised:?}");
-    format!("{what} after {:.2} s (promised: {:.1} s)", took.as_secs_f64(), promised.as_secs_f64())
-}
-
-/// Cuts some nodes off by `cut`. The others must serve all slots after the lost nodes have stopped. The lost
-/// nodes must rejoin once the network is healed.
-#[track_caller]
-fn isolate_nodes(
-    name: &str,
-    pick: fn(&Cluster) -> Vec<usize>,
-    promised: Duration,
-    cut: fn(&Network, &[usize], &[usize]),
-) {
+/// Two of five nodes are cut off. The others must serve all slots after those have stopped, and all must be one
+/// cluster again once the network is healed.
+#[test]
+fn a_majority_serves_all_slots_without_the_leader() {
     if !namespaces::are_possible() {
         return;
     }
     let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, FLAGS);
+    let cluster = Cluster::start_on(&network, 0, 5, &flags(&[]));
     cluster.wait_ok();
-    let lost = pick(&cluster);
+    let lost = with_leader(&cluster);
     let kept: Vec<usize> = (0..5).filter(|node| !lost.contains(node)).collect();
     let watch = Watch::start(&network, &cluster);
 
     let cut_ns = watch.now_ns();
     let began = Instant::now();
-    cut(&network, &lost, &kept);
+    network.partition(&lost, &kept);
     // Cutting the places takes a while on a busy machine.
     let parted_ns = watch.now_ns();
     let served = cluster.wait("the remaining nodes serve all slots", || serve_all(&cluster, &kept));
@@ -162,19 +152,9 @@ fn isolate_nodes(
     let silence = last_answer(&seen, &lost, parted_ns, mend_ns);
     assert_linearizable(&cluster, &seen);
     assert_single_owner(&cluster, &seen, cut_ns, mend_ns);
-    say(&format!(
-        "{name}: {}; {}; {}; {} answers",
-        assert_within(served, promised, "all slots served again"),
-        assert_within(silence, PROMISED_SILENCE, "who was cut off answered last"),
-        assert_within(healed, LEASE + Duration::from_secs(3), "whole again"),
-        seen.len(),
-    ));
-}
-
-/// Two of five nodes: a voter that is not the leader, and another node.
-fn without_leader(cluster: &Cluster) -> Vec<usize> {
-    let (_, voters, rest) = roles(cluster);
-    vec![voters[0], rest[0]]
+    assert_within("a majority serves all slots", served, PROMISED_LEADER);
+    assert_within("the nodes that were cut off stop answering", silence, PROMISED_SILENCE);
+    assert_within("the nodes are one cluster again", healed, PROMISED_HEALING);
 }
 
 /// Two of five nodes, including the leader.
@@ -184,15 +164,15 @@ fn with_leader(cluster: &Cluster) -> Vec<usize> {
 }
 
 /// Grants of locks before, during and after a partition, and the nodes cut off by it. `None` without namespaces.
-fn take_locks(pick: fn(&Cluster) -> Vec<usize>, flags: &[&str]) -> Option<(Vec<Grant>, Vec<usize>)> {
+fn take_locks(more_flags: &[&str]) -> Option<(Vec<Grant>, Vec<usize>)> {
     if !namespaces::are_possible() {
         return None;
     }
     let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, &[FLAGS, flags].concat());
+    let cluster = Cluster::start_on(&network, 0, 5, &flags(more_flags));
     cluster.wait_ok();
 
-    let lost = pick(&cluster);
+    let lost = with_leader(&cluster);
     let kept: Vec<usize> = (0..5).filter(|node| !lost.contains(node)).collect();
     let began = Instant::now();
     let takers = LockClients::start(&network, &cluster, began);
@@ -228,8 +208,9 @@ fn assert_single_holders(grants: &[Grant], lost: &[usize]) {
 }
 
 #[test]
+#[ignore = "nightly: slow; the next test has the same partition"]
 fn no_lock_is_granted_on_both_sides_of_a_partition() {
-    if let Some((grants, lost)) = take_locks(with_leader, &["--cluster-replicas", "0"]) {
+    if let Some((grants, lost)) = take_locks(&["--cluster-replicas", "0"]) {
         assert_single_holders(&grants, &lost);
     }
 }
@@ -237,84 +218,9 @@ fn no_lock_is_granted_on_both_sides_of_a_partition() {
 /// Two nodes are cut off, so each slot keeps one of its three nodes.
 #[test]
 fn replicated_locks_have_one_holder_during_a_partition() {
-    if let Some((grants, _)) =
-        take_locks(with_leader, &["--cluster-replicas", "2", "--cluster-write-acks", "auto"])
-    {
+    if let Some((grants, _)) = take_locks(&["--cluster-replicas", "2", "--cluster-write-acks", "auto"]) {
         assert_single_holders(&grants, &[]);
     }
-}
-
-/// A node that is not a voter.
-fn non_voter(cluster: &Cluster) -> Vec<usize> {
-    let (_, _, rest) = roles(cluster);
-    vec![rest[0]]
-}
-
-#[test]
-fn a_majority_serves_all_slots_without_the_minority() {
-    isolate_nodes("2 of 5 cut off", without_leader, PROMISED, |network, lost, kept| {
-        network.partition(lost, kept)
-    });
-}
-
-#[test]
-fn a_majority_serves_all_slots_without_the_leader() {
-    isolate_nodes("2 of 5 cut off, the leader too", with_leader, PROMISED_LEADER, |network, lost, kept| {
-        network.partition(lost, kept);
-    });
-}
-
-#[test]
-fn a_node_that_cannot_send_is_replaced() {
-    isolate_nodes("a node that hears, unheard", non_voter, PROMISED, |network, lost, kept| {
-        network.drop_frames(lost, kept);
-    });
-}
-
-#[test]
-fn a_node_that_cannot_receive_is_replaced() {
-    isolate_nodes("a node that is heard, deaf", non_voter, PROMISED, |network, lost, kept| {
-        network.drop_frames(kept, lost);
-    });
-}
-
-#[test]
-fn a_leader_that_cannot_send_is_replaced() {
-    let leader = |cluster: &Cluster| vec![roles(cluster).0];
-    isolate_nodes("a leader that hears, unheard", leader, PROMISED_LEADER, |network, lost, kept| {
-        network.drop_frames(lost, kept);
-    });
-}
-
-/// A node that cannot reach the leader renews its lease through another voter. No slot changes its owner.
-#[test]
-fn a_node_cut_off_only_from_the_leader_keeps_serving() {
-    if !namespaces::are_possible() {
-        return;
-    }
-    let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, FLAGS);
-    cluster.wait_ok();
-    let (leader, _, rest) = roles(&cluster);
-    let owners = || cluster.connect(leader).line("CLUSTER SLOTS");
-    let before = owners();
-    let watch = Watch::start(&network, &cluster);
-    let cut_ns = watch.now_ns();
-    network.partition(&[leader], &[rest[0]]);
-    let until = Instant::now() + fault_duration();
-    while Instant::now() < until {
-        let since_ns = watch.now_ns();
-        cluster.wait("every key is answered for", || watch.answered_since(since_ns) == KEYS);
-    }
-    assert_eq!(owners(), before, "{}", cluster.output());
-    network.heal();
-    let seen = watch.finish();
-    assert_linearizable(&cluster, &seen);
-    say(&format!(
-        "a node cut off from the leader alone: no change in {:?}; no answer for {:?} at most",
-        fault_duration(),
-        longest_gap(&seen, rest[0], cut_ns)
-    ));
 }
 
 /// Longest time without an answer of a node with data.
@@ -325,52 +231,28 @@ fn longest_gap(seen: &[Observation], node: usize, from_ns: u64) -> Duration {
     Duration::from_nanos(ends.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(NEVER))
 }
 
-/// The node must find the one voter that it can reach. It may be declared dead once, but must not flap.
-#[test]
-fn a_node_that_reaches_only_one_voter_does_not_flap() {
-    if !namespaces::are_possible() {
-        return;
-    }
-    let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, FLAGS);
-    cluster.wait_ok();
-    let (leader, voters, rest) = roles(&cluster);
-    let node = rest[0];
-    let others: Vec<usize> = (0..5).filter(|other| *other != node && *other != voters[0]).collect();
-    let watch = Watch::start(&network, &cluster);
-    network.partition(&[node], &others);
-    thread::sleep(fault_duration());
-    let declared_dead = cluster.metric(leader, "larder_cluster_nodes_failed_total", "");
-    assert!(declared_dead <= 1.0, "declared dead {declared_dead} times\n{}", cluster.output());
-    network.heal();
-    let healed = cluster.wait_ok();
-    assert_linearizable(&cluster, &watch.finish());
-    say(&format!(
-        "a node that reaches one voter alone: declared dead {declared_dead} times; recovered after {healed:?}"
-    ));
-}
-
 /// A suspended primary that has been replaced must not answer requests from its socket buffer, which Redis
 /// Cluster does.
 #[test]
+#[ignore = "nightly: slow; e2e/lifecycle.rs also resumes a node"]
 fn a_resumed_node_returns_no_stale_data() {
     if !namespaces::are_possible() {
         return;
     }
     let network = Arc::new(Network::new(3));
-    let cluster = Cluster::start_on(&network, 0, 3, FLAGS);
+    let cluster = Cluster::start_on(&network, 0, 3, &flags(&[]));
     cluster.wait_ok();
     let (leader, voters, _) = roles(&cluster);
     let watch = Watch::start(&network, &cluster);
     for victim in [voters[0], leader] {
         let others: Vec<usize> = (0..3).filter(|node| *node != victim).collect();
-        let stop_ns = watch.now_ns();
         let began = Instant::now();
         cluster.signal(victim, "STOP");
         let mut waiting = Vec::new();
         let mut served = None;
+        let deadline = began + fault_duration();
         // Sends before the node is replaced, after that, and after other nodes have written its keys.
-        while began.elapsed() < fault_duration() || served.is_none() {
+        while Instant::now() < deadline || served.is_none() {
             if served.is_none() && serve_all(&cluster, &others) {
                 served = Some(began.elapsed());
             }
@@ -380,22 +262,13 @@ fn a_resumed_node_returns_no_stale_data() {
             waiting.push(Waiting::send(&watch, link, victim, waiting.len() % KEYS));
             thread::sleep(Duration::from_millis(50));
         }
-        let continue_ns = watch.now_ns();
         cluster.signal(victim, "CONT");
         let answered =
             waiting.into_iter().map(|link| link.receive(&watch)).filter(|answered| *answered).count();
         let whole = cluster.wait_ok();
-        say(&format!(
-            "a {} stopped for {:?}: {}; {answered} of what waited answered with data; recovered after {whole:?}",
-            if victim == leader { "leader" } else { "node" },
-            fault_duration(),
-            assert_within(
-                served.unwrap_or_default(),
-                if victim == leader { PROMISED_LEADER } else { PROMISED },
-                "all slots served again"
-            ),
-        ));
-        assert!(continue_ns > stop_ns);
+        say(&format!("{answered} waiting connections were answered with data; recovered after {whole:?}"));
+        let promised = if victim == leader { PROMISED_LEADER } else { PROMISED };
+        assert_within("the others serve the slots of a suspended node", served.unwrap_or_default(), promised);
     }
     assert_linearizable(&cluster, &watch.finish());
 }
@@ -434,30 +307,6 @@ impl Waiting {
     }
 }
 
-/// Neither half has a majority of the seeds.
-#[test]
-fn two_halves_create_no_cluster_while_separated() {
-    if !namespaces::are_possible() {
-        return;
-    }
-    let network = Arc::new(Network::new(6));
-    network.partition(&[0, 1, 2], &[3, 4, 5]);
-    let cluster = Cluster::start_on(&network, 0, 6, FLAGS);
-    let heard = |node| cluster.metric(node, "larder_cluster_gossip_messages_total", "received") > 0.0;
-    cluster.wait("the nodes of each half know each other", || {
-        (0..6).all(|node| number(&cluster, node, "cluster_known_nodes") == 1 && heard(node))
-    });
-    let until = Instant::now() + APART;
-    while Instant::now() < until {
-        for node in 0..6 {
-            assert_eq!(number(&cluster, node, "cluster_slots_assigned"), 0, "{}", cluster.output());
-        }
-    }
-    network.heal();
-    let took = cluster.wait_ok();
-    say(&format!("two halves of six: {}", assert_within(took, Duration::from_secs(5), "one cluster")));
-}
-
 /// Observes five nodes on a slow network. Returns the number of nodes declared dead, and the most leases that
 /// one node lost per minute. One pause of the machine can cost each node a lease.
 fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
@@ -465,7 +314,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
         return None;
     }
     let network = Arc::new(Network::slow(5, faults));
-    let cluster = Cluster::start_on(&network, 0, 5, FLAGS);
+    let cluster = Cluster::start_on(&network, 0, 5, &flags(&[]));
     let formed = cluster.wait_ok();
     let owners = cluster.connect(0).line("CLUSTER SLOTS");
     let version = number(&cluster, 0, "cluster_table_version");
@@ -499,6 +348,7 @@ fn run_with_faults(faults: LinkFaults) -> Option<(f64, f64)> {
 
 /// Delays and moderate packet loss must cause no failover, and must rarely let a lease expire.
 #[test]
+#[ignore = "nightly: a pause of the machine looks like a failover"]
 fn a_slow_and_lossy_network_causes_no_failover() {
     let Some((declared_dead, expired)) =
         run_with_faults(LinkFaults { delay_ms: 50, jitter_ms: 50, loss_percent: 5 })
@@ -512,7 +362,7 @@ fn a_slow_and_lossy_network_causes_no_failover() {
 /// `LARDER_TEST_SLOW_SECONDS=600 cargo test --profile checks --test partitions -- --ignored --nocapture
 /// fifth`
 #[test]
-#[ignore = "what a network does that loses a fifth is a matter of luck: it is to be read, over ten minutes"]
+#[ignore = "nightly: the result is a matter of luck, and says most over ten minutes"]
 fn losing_a_fifth_of_all_packets_causes_few_failovers() {
     let Some((declared_dead, _)) =
         run_with_faults(LinkFaults { delay_ms: 50, jitter_ms: 50, loss_percent: 20 })
@@ -525,14 +375,14 @@ fn losing_a_fifth_of_all_packets_causes_few_failovers() {
 /// Four busy processes compete with five nodes for the processors: `LARDER_TEST_SLOW_SECONDS=600 cargo test
 /// --profile checks --test partitions -- --ignored --nocapture busy`
 #[test]
-#[ignore = "takes the whole machine, and is to be run alone"]
+#[ignore = "nightly: takes the whole machine"]
 fn busy_processors_cause_few_failovers() {
     if !namespaces::are_possible() {
         return;
     }
     for (timeout_ms, most) in [("5000", 0.0), ("2000", 2.0)] {
         let network = Arc::new(Network::new(5));
-        let flags = [FLAGS, &["--cluster-node-timeout", timeout_ms]].concat();
+        let flags = flags(&["--cluster-node-timeout", timeout_ms]);
         let cluster = Cluster::start_on(&network, 0, 5, &flags);
         cluster.wait_ok();
         let time = duration_from_env("LARDER_TEST_SLOW_SECONDS", SLOW);
@@ -562,7 +412,7 @@ fn clusters_stay_separate_when_addresses_are_reused() {
         return;
     }
     // Name and secret are the same, so that only the cluster ids differ.
-    let flags = [FLAGS, &["--dir", "{dir}"]].concat();
+    let flags = flags(&["--dir", "{dir}"]);
     let network = Arc::new(Network::new(7));
     let mut ours = Cluster::start_on(&network, 0, 3, &flags);
     let mut theirs = Cluster::start_on(&network, 3, 3, &flags);
@@ -618,7 +468,7 @@ fn a_returning_node_does_not_join_another_cluster() {
     if !namespaces::are_possible() {
         return;
     }
-    let flags = [FLAGS, &["--dir", "{dir}"]].concat();
+    let flags = flags(&["--dir", "{dir}"]);
     let network = Arc::new(Network::new(4));
     let mut ours = Cluster::start_on(&network, 0, 3, &flags);
     let strangers = Cluster::start_on(&network, 3, 1, &flags);

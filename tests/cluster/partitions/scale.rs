@@ -1,7 +1,7 @@
 //! Many processes that start at once, each in its own network namespace. They discover each other, agree on
 //! one table, and send little traffic when idle.
 //!
-//! The test is ignored by default, as it overloads a machine that has other work. The simulation has a
+//! The test is nightly, as it overloads a machine that has other work. The simulation has a
 //! smaller one in every run.
 //!
 //! ```text
@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
 use crate::support::namespaces::{self, Network};
-use crate::{FLAGS, LOADED, number, say};
+use crate::support::nightly::assert_within;
+use crate::{flags, number, say};
 
 /// Number of processes by default.
 const PROCESSES: usize = 30;
@@ -46,7 +47,7 @@ fn rates(before: &[f64], after: &[f64], time: Duration) -> (f64, f64) {
 }
 
 #[test]
-#[ignore = "too much for a machine that has other things to do"]
+#[ignore = "nightly: takes the whole machine"]
 fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
     if !namespaces::are_possible() {
         return;
@@ -55,7 +56,7 @@ fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
     let count = asked.unwrap_or(PROCESSES);
     let network = Arc::new(Network::new(count));
     let began = Instant::now();
-    let cluster = Cluster::start_on(&network, 0, count, FLAGS);
+    let cluster = Cluster::start_on(&network, 0, count, &flags(&[]));
     let started = began.elapsed();
     cluster.wait("all nodes know each other", || {
         (0..count).all(|node| number(&cluster, node, "cluster_members_alive") == count as u64)
@@ -63,7 +64,7 @@ fn many_nodes_form_a_cluster_and_are_quiet_when_idle() {
     let met = began.elapsed();
     cluster.wait_ok();
     let formed = began.elapsed();
-    assert!(met <= PROMISED * LOADED, "all nodes know each other after {met:?}; promised: {PROMISED:?}");
+    assert_within("all nodes know each other", met, PROMISED);
     let tables = |field: &str| -> Vec<String> { (0..count).map(|node| cluster.info(node, field)).collect() };
     let digests = tables("cluster_table_digest");
     let versions = tables("cluster_table_version");

@@ -14,8 +14,8 @@ use crate::locks::{self, LockClients};
 use crate::probe::Watch;
 use crate::support::cluster::Cluster;
 use crate::support::namespaces::{self, Network};
-use crate::support::tool;
-use crate::{FLAGS, duration_from_env, history, say};
+use crate::support::{nightly, tool};
+use crate::{duration_from_env, flags, history, say};
 
 /// Longest fault. A node is replaced after about 2.3 s.
 const FAULT_MAX_MS: u64 = 8_000;
@@ -67,15 +67,15 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
     let mut cluster = start(&network);
     cluster.wait_ok();
     let began = Instant::now();
-    let time = duration_from_env("LARDER_TEST_SOAK_SECONDS", Duration::ZERO);
+    let deadline = began + duration_from_env("LARDER_TEST_SOAK_SECONDS", Duration::ZERO);
     let watch = Watch::start_with(&network, &cluster, false);
     let takers = LockClients::start(&network, &cluster, began);
-    let mut rng = Rng::seeded(1);
+    let mut rng = Rng::seeded(nightly::seed());
     let mut faults = 0;
     // The first fault lasts long enough for a failover, and hits a primary of Redis Cluster, too.
     let mut victim = 0;
     let mut length_ms = FAULT_MAX_MS;
-    while faults == 0 || began.elapsed() < time {
+    while faults == 0 || Instant::now() < deadline {
         for fault in [Fault::Partition, Fault::Kill, Fault::Pause, Fault::Drain, Fault::Restart] {
             inject(&network, &mut cluster, fault, victim, Duration::from_millis(length_ms));
             victim = rng.below(cluster.len() as u64) as usize;
@@ -98,8 +98,8 @@ fn soak(name: &str, start: impl FnOnce(&Arc<Network>) -> Cluster) -> Option<Find
 }
 
 fn soak_larder(flag: &str, value: &str) -> Option<Findings> {
-    // The clients ignore MOVED. With the default timeout, each stopping node would wait 20 s for them.
-    let flags = [FLAGS, &["--dir", "{dir}", "--cluster-drain-timeout", "15", flag, value]].concat();
+    // The clients ignore MOVED. With the default linger, each stopping node would wait 20 s for them.
+    let flags = flags(&["--dir", "{dir}", "--cluster-linger", "1", flag, value]);
     soak(&format!("{flag} {value}"), |network| Cluster::start_on(network, 0, 5, &flags))
 }
 
@@ -120,22 +120,26 @@ fn all_keys_are_linearizable_if_all_replies_wait() {
 }
 
 #[test]
+#[ignore = "nightly: slow; a test of partitions also takes locks with this setting"]
 fn locks_have_one_holder_by_default() {
     let Some(found) = soak_larder("--cluster-write-acks", "auto") else { return };
     assert_eq!(found.double_grants, 0, "{}", found.output);
 }
 
 #[test]
+#[ignore = "nightly: passes only if a lock happens to be granted twice"]
 fn replies_that_never_wait_are_caught() {
     assert_caught(soak_larder("--cluster-write-acks", "none"));
 }
 
 #[test]
+#[ignore = "nightly: passes only if a lock happens to be granted twice"]
 fn a_cluster_without_replicas_is_caught() {
     assert_caught(soak_larder("--cluster-replicas", "0"));
 }
 
 #[test]
+#[ignore = "nightly: passes only if a lock happens to be granted twice"]
 fn redis_cluster_is_caught() {
     if tool::is_installed("redis-server", &["--version"]) {
         assert_caught(soak("Redis Cluster", |network| Cluster::start_redis(Some(network))));

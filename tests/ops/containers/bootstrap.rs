@@ -2,13 +2,12 @@
 
 use super::nodes::{addresses, form_one_cluster};
 use super::support::docker::{Container, Project, with_engine};
+use super::support::nightly::assert_within;
 use std::process::Command;
 use std::time::Duration;
 
 /// Longest time between the start of the last container and a healthy cluster.
 const GOAL: Duration = Duration::from_secs(3);
-/// Number of attempts, for busy machines.
-const TRIES: usize = 3;
 
 /// The seconds since midnight in a time as printed by Docker or `date`.
 fn seconds(time: &str) -> f64 {
@@ -37,19 +36,11 @@ fn form(project: &Project<'_>) -> Duration {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn five_containers_form_a_cluster_within_three_seconds() {
     with_engine("bootstrap::five_containers_form_a_cluster_within_three_seconds", |engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
-        let mut best = Duration::MAX;
-        for _ in 0..TRIES {
-            best = best.min(form(&project));
-            println!("measured: five containers form one cluster {best:.2?} after the last was started");
-            if best <= GOAL {
-                break;
-            }
-            project.compose(&["down", "--timeout", "0"]);
-        }
-        assert!(best <= GOAL, "{best:?}");
+        assert_within("five containers form one cluster after the last was started", form(&project), GOAL);
 
         let one = &project.containers()[0];
         let larder = |words: &[&str]| engine.docker(&[&["exec", &one.name, "/larder"], words].concat());

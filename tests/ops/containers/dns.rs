@@ -3,10 +3,9 @@
 
 use super::nodes::form_one_cluster;
 use super::support::docker::{Engine, IMAGE, PORT, with_engine};
-use std::io::{Write, stderr};
+use super::support::tool;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::thread;
-use std::time::{Duration, Instant};
 
 /// The addresses of the network: its gateway, where the test runs, and the containers.
 const SUBNET: &str = "10.231.7.0/24";
@@ -23,8 +22,6 @@ const PEER_PORT: u16 = 16379;
 const A: u16 = 1;
 const AAAA: u16 = 28;
 const SRV: u16 = 33;
-/// Longest wait for the cluster.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// A name in wire format.
 fn labels(name: &str) -> Vec<u8> {
@@ -134,11 +131,12 @@ impl Drop for Net<'_> {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_aaaa_and_srv_records_are_resolved() {
     with_engine("dns::a_aaaa_and_srv_records_are_resolved", |engine| {
         if !engine.is_own() {
-            let _ = writeln!(stderr(), "SKIPPED: port 53 is available only with an own engine");
-            return;
+            let reason = "port 53 is available only with a Docker engine that the test starts";
+            return tool::skip(reason, "stop the running engine, and run the tests as root");
         }
         let net = Net::new(engine);
         serve(UdpSocket::bind((GATEWAY, 53)).expect("the DNS port of the gateway"));
@@ -146,16 +144,9 @@ fn a_aaaa_and_srv_records_are_resolved() {
             net.start(node);
         }
         let addresses = NODES.map(|ip| SocketAddr::new(ip.into(), PORT));
-        let began = Instant::now();
-        while !form_one_cluster(&addresses) {
-            let logs = engine.try_docker(&["logs", &net.name_of(0)]).all();
-            assert!(began.elapsed() < LIMIT, "no cluster through {SERVICE}\n{logs}");
-            thread::sleep(Duration::from_millis(20));
-        }
-        println!(
-            "measured: two containers with an SRV record form one cluster after {:.1?}",
-            began.elapsed()
-        );
+        let what = "two containers with an SRV record form one cluster";
+        let took = engine.wait(what, &[net.name_of(0)], || form_one_cluster(&addresses));
+        println!("measured: {what} after {took:.1?}");
         for name in [HOSTS[1], SIX] {
             let said = engine.docker(&["exec", &net.name_of(0), "/larder", "ping", "--host", name]);
             assert_eq!(said, "PONG", "{name}");

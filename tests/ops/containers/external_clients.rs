@@ -49,6 +49,7 @@ fn named(address: SocketAddr) -> [BTreeSet<String>; 4] {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn external_clients_get_reachable_addresses() {
     with_engine("external_clients::external_clients_get_reachable_addresses", |engine| {
         let project = Project::new(engine, "docker/external.yml", &[]);

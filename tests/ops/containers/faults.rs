@@ -55,6 +55,7 @@ impl OpenConnection {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_killed_container_is_replaced() {
     with_engine("faults::a_killed_container_is_replaced", |engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
@@ -80,6 +81,7 @@ fn a_killed_container_is_replaced() {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_resumed_container_returns_no_stale_data() {
     with_engine("faults::a_resumed_container_returns_no_stale_data", |engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);
@@ -181,6 +183,7 @@ fn owners(nodes: &[SocketAddr]) -> BTreeMap<usize, usize> {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn two_of_five_isolated_nodes_stop_serving_and_return() {
     with_engine("faults::two_of_five_isolated_nodes_stop_serving_and_return", |engine| {
         let project = Project::new(engine, "docker/compose.yml", &[]);

@@ -3,12 +3,9 @@
 use super::nodes::ask;
 use super::support::docker::{Engine, IMAGE, with_engine};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
 /// Largest size of the image in bytes, with the binary of the tests. The published one is smaller.
 const IMAGE_BYTES_MAX: u64 = 30_000_000;
-/// Longest wait for a container.
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// A container on its own network. Both are removed with this value.
 struct IsolatedContainer<'e> {
@@ -25,11 +22,8 @@ impl<'e> IsolatedContainer<'e> {
         engine.docker(&[&run, options, &[IMAGE]].concat());
         let address = engine.inspect(&name).address().expect("the container has an address");
         let container = IsolatedContainer { engine, name, address };
-        let began = Instant::now();
-        while container.reply_to(&["PING"]) != "PONG" {
-            assert!(began.elapsed() < LIMIT, "{}", container.logs());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let names = std::slice::from_ref(&container.name);
+        engine.wait("the container answers", names, || container.reply_to(&["PING"]) == "PONG");
         container
     }
 

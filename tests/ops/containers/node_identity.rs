@@ -4,13 +4,9 @@ use super::nodes::{ask, form_one_cluster, info};
 use super::support::docker::{Engine, IMAGE, with_engine};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::thread;
-use std::time::{Duration, Instant};
 
 /// Number of nodes in the cluster.
 const NODES: usize = 3;
-/// Longest wait for the cluster.
-const LIMIT: Duration = Duration::from_secs(60);
 
 /// Containers with a volume each, on their own network. All of it is removed with this value.
 struct PersistentNodes<'e> {
@@ -63,14 +59,11 @@ impl<'e> PersistentNodes<'e> {
 
     /// Waits until the cluster is healthy. Returns the ids of the nodes in order, and of the cluster.
     fn wait_until_healthy(&self, what: &str) -> (Vec<String>, String) {
-        let began = Instant::now();
         let addresses = self.addresses();
         assert_eq!(addresses.len(), NODES);
-        while !form_one_cluster(&addresses) {
-            assert!(began.elapsed() < LIMIT, "{what}\n{}", self.logs());
-            thread::sleep(Duration::from_millis(20));
-        }
-        println!("measured: {what} after {:.1?}", began.elapsed());
+        let names: Vec<String> = (0..NODES).map(|node| self.name_of(node)).collect();
+        let took = self.engine.wait(what, &names, || form_one_cluster(&addresses));
+        println!("measured: {what} after {took:.1?}");
         let id =
             |address: &SocketAddr| ask(*address, &["CLUSTER", "MYID"]).map_or(String::new(), |id| id.text());
         (addresses.iter().map(id).collect(), info(addresses[0], "cluster_id"))
@@ -81,11 +74,6 @@ impl<'e> PersistentNodes<'e> {
         let nodes =
             ask(self.addresses()[0], &["CLUSTER", "NODES"]).map_or(String::new(), |nodes| nodes.text());
         nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1)?.parse().ok()).collect()
-    }
-
-    fn logs(&self) -> String {
-        let logs = |node| self.engine.try_docker(&["logs", &self.name_of(node)]).all();
-        (0..NODES).map(|node| format!("--- {node}\n{}", logs(node))).collect()
     }
 }
 
@@ -101,6 +89,7 @@ impl Drop for PersistentNodes<'_> {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn a_restarted_container_keeps_its_node_id() {
     with_engine("node_identity::a_restarted_container_keeps_its_node_id", |engine| {
         let mut persistent_nodes = PersistentNodes::new(engine);

@@ -48,6 +48,7 @@ fn scale(project: &Project<'_>, nodes: usize) {
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn clients_see_no_error_during_scaling() {
     let python = python();
     if !tool::is_installed(&python, &["-c", "import redis"]) {

@@ -56,6 +56,7 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
 }
 
 #[test]
+#[ignore = "nightly: slow, and only one test at a time can use Docker"]
 fn an_upgrade_without_replicas_keeps_all_keys_or_stops() {
     with_engine("upgrade::an_upgrade_without_replicas_keeps_all_keys_or_stops", |engine| {
         let folder = tempfile::tempdir().expect("a folder");

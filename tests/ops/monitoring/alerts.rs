@@ -3,7 +3,7 @@
 
 use super::prometheus::{self, METRICS_PORT, Prometheus};
 use super::support::client::{Client, encode};
-use super::support::cluster::{Cluster, ClusterClient};
+use super::support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
 use super::support::http;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -59,9 +59,10 @@ pub const ALONE: &[&str] = &["LarderNoTargets"];
 /// Alerts whose condition is caused in a real cluster.
 pub const CAUSED: [&[&str]; 7] =
     [UNDER_PRESSURE, LATE, PAUSED, WITHOUT_MAJORITY, UNSTABLE, UNREPLICATED, ALONE];
-/// Flags of all nodes.
+
+/// Flags of all nodes. The rules assume the product's node timeout.
 pub fn flags() -> Vec<&'static str> {
-    vec![
+    let common = [
         "--metrics-bind",
         "{ip}",
         "--metrics-port",
@@ -69,10 +70,11 @@ pub fn flags() -> Vec<&'static str> {
         "--gateway-port",
         "6380",
         "--cluster-secret",
-        "one",
+        SECRET,
         "--enable-debug-command",
         "yes",
-    ]
+    ];
+    [SHORT_TIMEOUT, &common].concat()
 }
 
 /// The addresses of a cluster's running nodes.
@@ -197,11 +199,11 @@ fn flood(cluster: &Cluster, number: usize, background: &mut Background) {
     let mut client = cluster.connect(number);
     let tag = tag_of(cluster, number);
     client.cmd(&["SET", &tag, "here"]);
-    let began = Instant::now();
+    let floods_at = Instant::now() + Duration::from_secs(8);
     let mut turn = 0;
     let value = "x".repeat(100_000);
     background.repeat(move || {
-        if began.elapsed() < Duration::from_secs(8) {
+        if Instant::now() < floods_at {
             client.cmd(&["GET", &tag]);
             return;
         }
@@ -252,6 +254,7 @@ fn send_endless_request(cluster: &Cluster, number: usize, background: &mut Backg
 }
 
 #[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
 fn alerts_for_overloaded_nodes_fire() {
     if !prometheus::is_installed() {
         return;
@@ -339,6 +342,7 @@ fn suspend_during_migration(cluster: &mut Cluster, victims: [usize; 2]) {
 }
 
 #[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
 fn alerts_for_failed_nodes_fire() {
     if !prometheus::is_installed() {
         return;
@@ -376,6 +380,7 @@ fn alerts_for_failed_nodes_fire() {
 }
 
 #[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
 fn the_alert_for_frequent_elections_fires() {
     if !prometheus::is_installed() {
         return;

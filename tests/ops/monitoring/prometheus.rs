@@ -121,23 +121,23 @@ impl Prometheus {
     pub fn wait_for_alerts(&self, names: &[&str]) {
         let began = Instant::now();
         let mut missing: BTreeSet<&str> = names.iter().copied().collect();
-        while !missing.is_empty() {
-            for name in self.firing() {
+        self.wait("the alerts fire", |prometheus| {
+            let firing = prometheus.firing();
+            for name in &firing {
                 if missing.remove(name.as_str()) {
                     println!("measured: {name} fires after {:.1} s", began.elapsed().as_secs_f64());
                 }
             }
-            assert!(began.elapsed() < LIMIT, "{missing:?} do not fire; firing: {:?}", self.firing());
-            thread::sleep(PAUSE);
-        }
+            if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} do not; {firing:?} do")) }
+        });
     }
 
     /// Waits until a condition holds. Its error is part of the panic message.
     #[track_caller]
     pub fn wait(&self, what: &str, mut condition: impl FnMut(&Prometheus) -> Result<(), String>) {
-        let began = Instant::now();
+        let deadline = Instant::now() + LIMIT;
         while let Err(why) = condition(self) {
-            assert!(began.elapsed() < LIMIT, "timed out after {LIMIT:?}: {what}: {why}\n{}", self.log());
+            assert!(Instant::now() < deadline, "timed out after {LIMIT:?}: {what}: {why}\n{}", self.log());
             thread::sleep(PAUSE);
         }
     }

@@ -72,7 +72,7 @@ func (c client) must(longest time.Duration, err error) {
 	if err != nil {
 		log.Fatalf("%s: %v", c.name, err)
 	}
-	if longest > callLimit {
+	if os.Getenv("LARDER_TEST_NIGHTLY") != "" && longest > callLimit {
 		log.Fatalf("%s: a call took %v", c.name, longest)
 	}
 }

@@ -2,8 +2,9 @@
 
 use super::{CROSSSLOT, connect, key_of, list, start};
 use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
+use crate::support::nightly::{assert_at_least, assert_within};
 use std::time::{Duration, Instant};
 
 /// Waits until `count` clients are blocked on a node.
@@ -97,7 +98,7 @@ fn blocking_commands_end_on_timeout_and_client_unblock() {
             let began = Instant::now();
             let reply = client.line(&wait.replace('@', &key));
             assert!(matches!(reply, Frame::Null), "{wait}: {reply}");
-            assert!(began.elapsed() >= Duration::from_millis(50), "{wait} took {:?}", began.elapsed());
+            assert_at_least(wait, began.elapsed(), Duration::from_millis(50));
         }
         let id = client.line("CLIENT ID").integer();
         for (why, answer) in
@@ -192,7 +193,7 @@ fn no_element_is_popped_for_a_disconnected_client() {
 #[test]
 fn blocked_clients_follow_migrated_slots() {
     const CLIENTS: usize = 60;
-    let mut cluster = start(&[]);
+    let mut cluster = start(LINGER);
     let keys: Vec<String> = (0..CLIENTS).map(|number| format!("w:{number}")).collect();
     let mut control = connect(&cluster, 0);
     for key in keys.iter().step_by(2) {
@@ -228,7 +229,7 @@ fn blocked_clients_follow_migrated_slots() {
 
 #[test]
 fn blocked_clients_get_an_error_if_the_owner_fails() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(SHORT_TIMEOUT);
     let keys = [key_of(&cluster, 2), format!("{{{}}}:s", key_of(&cluster, 2))];
     let mut clients: Vec<Client> = (0..2).map(|_| connect(&cluster, 0)).collect();
     clients[0].send_line(&format!("BLPOP {} 0", keys[0]));
@@ -262,7 +263,7 @@ fn shutdown_does_not_wait_for_blocked_clients() {
     wait_for_blocked(&cluster, 0, 2);
     let began = Instant::now();
     assert_eq!(cluster.stop(0), Some(0));
-    assert!(began.elapsed() < Duration::from_secs(5), "it took {:?}", began.elapsed());
+    assert_within("a shutdown with blocked clients", began.elapsed(), Duration::from_secs(5));
     assert!(clients.iter_mut().all(Client::is_closed_by_server));
     wait_for_blocked(&cluster, 1, 0);
     let mut other = connect(&cluster, 1);
@@ -273,8 +274,7 @@ fn shutdown_does_not_wait_for_blocked_clients() {
 /// reads, so that it continues at the next owner. Commands sent to the stopped node are not executed.
 #[test]
 fn blocked_clients_are_answered_when_a_suspended_owner_is_replaced() {
-    // Long enough that a busy machine does not fail another node.
-    let cluster = start(&["--cluster-node-timeout", "5000"]);
+    let cluster = start(SHORT_TIMEOUT);
     let tag = key_of(&cluster, 2);
     let key = |name: &str| format!("{{{tag}}}:{name}");
     let mut popping = connect(&cluster, 0);
@@ -324,7 +324,7 @@ fn blocked_clients_are_answered_when_a_suspended_owner_is_replaced() {
 /// The owner is suspended for less than its lease. It then serves each blocked client once.
 #[test]
 fn a_resumed_owner_serves_each_blocked_client_once() {
-    let cluster = start(&["--cluster-node-timeout", "60000"]);
+    let cluster = start(&[]);
     let key = key_of(&cluster, 2);
     let mut clients: Vec<Client> = (0..3).map(|number| connect(&cluster, number)).collect();
     for (number, client) in clients.iter_mut().enumerate() {
@@ -346,7 +346,7 @@ fn a_resumed_owner_serves_each_blocked_client_once() {
 /// The owner stays suspended. A command with a timeout is answered at most ten seconds after that timeout.
 #[test]
 fn commands_to_a_suspended_owner_end_in_bounded_time() {
-    let cluster = start(&["--cluster-node-timeout", "60000"]);
+    let cluster = start(&[]);
     let key = key_of(&cluster, 2);
     let mut clients: Vec<Client> = (0..3).map(|_| connect(&cluster, 0)).collect();
     // Opens a connection to the owner.

@@ -6,7 +6,7 @@ use std::thread;
 
 use super::{connect, gateway, key_of, start};
 use crate::support::client::Client;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 use crate::support::server::SetOnDrop;
 
@@ -157,7 +157,7 @@ impl Cache {
 
 #[test]
 fn no_value_stays_outdated_while_slots_migrate_and_a_node_fails() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(SHORT_TIMEOUT);
     let keys: Vec<String> = (0..KEYS).map(|index| format!("c:{index}")).collect();
     let mut writer = connect(&cluster, 1);
     let mut cache = Cache { client: connect(&cluster, 0).hello3(), values: HashMap::new() };

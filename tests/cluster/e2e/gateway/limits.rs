@@ -4,9 +4,6 @@ use super::{connect, key_of, metric, start_measured};
 use crate::support::client::encode;
 use crate::support::cluster::Cluster;
 
-/// A node is suspended for a while but keeps its slots.
-const PATIENT: [&str; 2] = ["--cluster-node-timeout", "60000"];
-
 /// Number of requests, or parts of requests, that the gateway of node 0 sent to other nodes.
 fn sent(cluster: &Cluster) -> usize {
     metric(cluster, "larder_gateway_requests_total{where=\"remote\"}")
@@ -24,7 +21,7 @@ fn field(cluster: &Cluster, id: i64, name: &str) -> usize {
 #[test]
 fn requests_are_sent_only_while_their_replies_fit_the_limit() {
     const REQUESTS: usize = 250;
-    let cluster = start_measured(&PATIENT);
+    let cluster = start_measured(&[]);
     let key = key_of(&cluster, 1);
     let mut client = connect(&cluster, 0);
     client.cmd(&["SET", &key, &"x".repeat(1 << 20)]);
@@ -45,7 +42,7 @@ fn requests_are_sent_only_while_their_replies_fit_the_limit() {
 fn split_requests_respect_the_limit_of_a_slow_node() {
     const REQUESTS: usize = 400;
     const VALUE_BYTES: usize = 30_000;
-    let cluster = start_measured(&PATIENT);
+    let cluster = start_measured(&[]);
     let mut keys = (0..).map(|index| format!("m:{index}"));
     let mut next = || keys.find(|key| super::owner(&cluster, key) == cluster.address(1)).expect("a key");
     let first = next();

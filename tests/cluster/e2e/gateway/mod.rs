@@ -11,9 +11,10 @@ mod transfer;
 mod wait;
 
 use crate::support::client::{Client, encode};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 use crate::support::http;
+use crate::support::nightly::assert_within;
 use crate::support::server::SetOnDrop;
 use crate::support::tool;
 use larder::base::slot::slot_of;
@@ -22,7 +23,7 @@ use std::env;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;
@@ -378,7 +379,7 @@ fn count_up(address: SocketAddr, mut busy: impl FnMut() -> bool) -> (Vec<i64>, V
 
 #[test]
 fn clients_see_no_error_while_slots_migrate() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(LINGER);
     let address = gateway(&cluster, 0);
     let stop = std::sync::atomic::AtomicBool::new(false);
     let (counts, errors) = std::thread::scope(|scope| {
@@ -400,23 +401,23 @@ fn clients_see_no_error_while_slots_migrate() {
 
 #[test]
 fn errors_after_a_node_failure_end_within_a_bound() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(SHORT_TIMEOUT);
     let here = key_of(&cluster, 0);
     let there = key_of(&cluster, 2);
     let mut client = connect(&cluster, 0);
     client.check(&format!("SET {there} 1"), "OK");
     cluster.kill(2);
-    let began = Instant::now();
     let mut errors = 0;
-    loop {
+    let outage = cluster.wait("the key is served again", || {
         let reply = client.cmd(&["SET", &there, "2"]);
-        let Frame::Error(text) = reply else { break };
+        let Frame::Error(text) = reply else { return true };
         let known = text.starts_with("CLUSTERDOWN ") || text.contains("may or may not have been executed");
         assert!(known, "{text}");
         errors += 1;
         client.check(&format!("SET {here} 1"), "OK");
-        assert!(began.elapsed() < OUTAGE_LIMIT, "still failing after {OUTAGE_LIMIT:?}, {errors} errors");
-    }
+        false
+    });
+    assert_within("errors at the gateway end", outage, OUTAGE_LIMIT);
     client.check(&format!("GET {there}"), "\"2\"");
     assert!(errors > 0, "a dead node does not answer");
     cluster.wait_ok();

@@ -2,6 +2,7 @@
 
 use super::{connect, gateway, key_of, start};
 use crate::support::client::{Client, encode};
+use crate::support::cluster::LINGER;
 use crate::support::frame::Frame;
 use crate::support::server::SetOnDrop;
 use std::net::SocketAddr;
@@ -60,7 +61,7 @@ fn append(address: SocketAddr, number: usize, stop: &AtomicBool) -> ClientHistor
 
 #[test]
 fn requests_for_a_key_take_effect_in_order_while_slots_move() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(LINGER);
     let address = gateway(&cluster, 0);
     let stop = AtomicBool::new(false);
     let histories: Vec<ClientHistory> = thread::scope(|scope| {
@@ -108,7 +109,7 @@ fn requests_for_a_key_take_effect_in_order_while_slots_move() {
 /// A RESP2 client would take the message for the expected reply.
 #[test]
 fn messages_do_not_arrive_between_a_request_and_its_reply() {
-    let cluster = start(&["--cluster-node-timeout", "60000"]);
+    let cluster = start(&[]);
     let key = key_of(&cluster, 1);
     let mut client = connect(&cluster, 0);
     client.check(&format!("SET {key} value"), "OK");

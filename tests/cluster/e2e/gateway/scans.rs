@@ -2,6 +2,7 @@
 
 use super::{connect, gateway, list, start};
 use crate::support::client::Client;
+use crate::support::cluster::LINGER;
 use crate::support::server::SetOnDrop;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +28,7 @@ fn scan(client: &mut Client) -> HashSet<String> {
 
 #[test]
 fn a_scan_returns_every_key_while_slots_migrate() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(LINGER);
     // Many keys share a slot, so that some slots move in the middle of their scan.
     let keys: Vec<String> = (0..4_000).map(|number| format!("{{{}}}:{number}", number % 20)).collect();
     let mut client = connect(&cluster, 1);

@@ -178,8 +178,8 @@ fn only_clients_that_need_the_keys_of_a_slow_script_wait() {
     for client in &mut waiting {
         client.send(&["GET", &key]);
     }
-    let began = Instant::now();
-    while began.elapsed() < LONGER_THAN_RETRIES {
+    let deadline = Instant::now() + LONGER_THAN_RETRIES;
+    while Instant::now() < deadline {
         for other in &mut others {
             other.check(&format!("GET {free}"), "nil");
         }

@@ -2,6 +2,7 @@
 
 use super::{connect, start};
 use crate::support::client::Client;
+use crate::support::cluster::SHORT_TIMEOUT;
 
 fn write_everywhere(client: &mut Client, value: &str) {
     for number in 0..50 {
@@ -11,7 +12,7 @@ fn write_everywhere(client: &mut Client, value: &str) {
 
 #[test]
 fn writes_that_it_confirms_survive_a_crash() {
-    let mut cluster = start(&["--cluster-write-acks", "none"]);
+    let mut cluster = start(&[SHORT_TIMEOUT, &["--cluster-write-acks", "none"]].concat());
     let mut client = connect(&cluster, 0);
     write_everywhere(&mut client, "confirmed");
     client.check_all("WAIT 1 0 => 1\nWAIT 5 0 => 1\nWAIT 1 -1 => -ERR timeout is negative");
@@ -36,7 +37,7 @@ fn writes_that_it_confirms_survive_a_crash() {
 
 #[test]
 fn it_does_not_count_a_replica_without_the_writes() {
-    let cluster = start(&["--cluster-node-timeout", "60000"]);
+    let cluster = start(&[]);
     let mut client = connect(&cluster, 0);
     cluster.connect(2).check("CLUSTER DRAIN", "OK");
     let settled = [("known_nodes", "2"), ("slots_under_replicated", "0"), ("slots_misplaced", "0")];
