@@ -263,9 +263,12 @@ fn keys_that_clients_have_read_survive_eviction_after_a_promotion() {
     // EXISTS does not change the access statistics.
     let before = count_hot(&cluster, "EXISTS");
     assert_eq!(cluster.stop(2), Some(0));
-    cluster.wait_ok();
     let kept = cluster.key_count();
-    write(&cluster, "after", 8 * BATCH_KEYS);
+    // Slots may still move, so these writes follow redirects.
+    let mut client = cluster.client();
+    for number in 0..8 * BATCH_KEYS {
+        assert_eq!(client.cmd(&["SET", &format!("after:{number}"), &value]).text(), "OK");
+    }
     assert!(cluster.key_count() < kept + 4 * BATCH_KEYS as i64, "most of these writes have evicted a key");
     let after = count_hot(&cluster, "EXISTS");
     println!("measured: {before} of {HOT_KEYS} hot keys before the promotion, {after} after it");
