@@ -43,6 +43,8 @@ pub struct ExpiryIndex {
     earliest_ms: u64,
     /// No entry expires after this time.
     latest_ms: u64,
+    /// Number of entries inserted for `latest_ms`: an estimate of those for the next millisecond.
+    latest_count: usize,
     /// Where [`ExpiryIndex::take_selected`] continues.
     selected_from: Bound,
     len: usize,
@@ -59,6 +61,7 @@ impl Default for ExpiryIndex {
             last: FIRST,
             earliest_ms: u64::MAX,
             latest_ms: 0,
+            latest_count: 0,
             selected_from: FIRST,
             len: 0,
             set_bytes: 0,
@@ -80,10 +83,7 @@ impl ExpiryIndex {
     /// Adds an entry, which must not be in the index.
     pub fn insert(&mut self, expires_at_ms: u64, handle: Handle, expiry_of: impl Fn(Handle) -> u64) {
         self.len += 1;
-        let is_latest = expires_at_ms >= self.latest_ms;
-        let begins_millisecond = expires_at_ms > self.latest_ms;
         self.earliest_ms = self.earliest_ms.min(expires_at_ms);
-        self.latest_ms = self.latest_ms.max(expires_at_ms);
         let key = (expires_at_ms, handle);
         let found = if key >= self.last {
             self.sets.iter_mut().next_back()
@@ -91,12 +91,20 @@ impl ExpiryIndex {
             self.sets.range_mut(..=key).next_back()
         };
         let (&bound, set) = found.expect("the first set has the lowest bound");
-        if begins_millisecond && bound == self.last && set.len() >= HandleSet::MAX {
-            self.add_set((expires_at_ms, Handle::from_bits(0)), &[handle]);
-            return;
+        if expires_at_ms > self.latest_ms {
+            self.latest_ms = expires_at_ms;
+            let expected = std::mem::replace(&mut self.latest_count, 1);
+            // A set that overflows wastes a part of the next size class, so the new one begins in time.
+            if !set.is_empty() && set.len() + expected > HandleSet::MAX {
+                self.add_set((expires_at_ms, Handle::from_bits(0)), &[handle]);
+                return;
+            }
+        } else if expires_at_ms == self.latest_ms {
+            self.latest_count += 1;
         }
         // Within one millisecond, a new bound would need the expirations of all handles: a cache miss for each.
-        let len_max = if is_latest && bound == self.last { OVERFLOW_MAX } else { HandleSet::MAX };
+        let len_max =
+            if expires_at_ms == self.latest_ms && bound == self.last { OVERFLOW_MAX } else { HandleSet::MAX };
         if set.len() < len_max {
             let before = set.heap_bytes();
             set.push(handle);
