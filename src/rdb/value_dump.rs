@@ -2,7 +2,7 @@
 //! bytes), all little-endian.
 
 use crate::base::crc64::crc64;
-use crate::store::value::rdb::{self, Dialect, MalformedValue, VERSION_MAX};
+use crate::store::value::rdb::{self, Dialect, MalformedValue};
 use crate::store::value::{Thresholds, Value, ValueRef};
 
 /// RDB version and checksum.
@@ -59,7 +59,7 @@ pub fn verify_footer(payload: &[u8]) -> Result<&[u8], InvalidDump> {
     let body = payload.len().checked_sub(FOOTER_BYTES).ok_or(InvalidDump::Footer)?;
     let (summed, sum) = payload.split_at(payload.len() - CHECKSUM_BYTES);
     let version = u16::from_le_bytes([summed[body], summed[body + 1]]);
-    if version > VERSION_MAX || crc64(summed).to_le_bytes() != sum {
+    if !rdb::is_known_version(version) || crc64(summed).to_le_bytes() != sum {
         return Err(InvalidDump::Footer);
     }
     Ok(&payload[..body])

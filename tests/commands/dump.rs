@@ -5,6 +5,7 @@ use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::line;
 use crate::support::server::{Server, both_protocols, reserve_port, wait_until};
+use crate::support::tool;
 
 /// The payload that DUMP returns for a key.
 #[track_caller]
@@ -83,7 +84,7 @@ fn damaged_payloads_are_rejected() {
         };
         assert_eq!(seal(b"\x00\x01a", 10), "OK");
         assert_eq!(seal(b"\x00\x01a", 1), "OK");
-        assert_eq!(seal(b"\x00\x01a", 13), footer);
+        assert_eq!(seal(b"\x00\x01a", 15), footer);
         for body in [&b""[..], b"\x00", b"\x00\x05a", b"\x02\x00", b"\x02\x02\x01a\x01a", b"\x63\x01a"] {
             assert_eq!(seal(body, 10), "-ERR Bad data format", "{body:x?}");
         }
@@ -162,6 +163,17 @@ fn settled(reply: &Frame, shows: &str) -> String {
 #[test]
 fn values_are_exchanged_with_redis() {
     let Some(theirs) = Server::start_redis(&[]) else { return };
+    exchange_values(&theirs);
+}
+
+#[test]
+fn values_are_exchanged_with_valkey() {
+    if tool::is_installed("valkey-server", &["--version"]) {
+        exchange_values(&Server::start_program("valkey-server", &[]));
+    }
+}
+
+fn exchange_values(theirs: &Server) {
     let ours = Server::start(&[]);
     let mut our = ours.connect();
     let mut their = theirs.connect();

@@ -159,8 +159,15 @@ pub fn version_of(body: &[u8]) -> u16 {
     }
 }
 
-/// The latest RDB version that can be decoded.
-pub const VERSION_MAX: u16 = 12;
+/// The RDB version of Redis 8.8.
+const REDIS_VERSION_MAX: u16 = 14;
+/// The RDB version of Valkey 9, which has left a gap for Redis's numbers.
+const VALKEY_VERSION: u16 = 80;
+
+/// Whether values of this RDB version can be decoded, except for types that Larder lacks.
+pub fn is_known_version(version: u16) -> bool {
+    version <= REDIS_VERSION_MAX || version == VALKEY_VERSION
+}
 
 #[cfg(test)]
 mod tests;
