@@ -4,7 +4,7 @@ use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
-use crate::command::core::spec::key_spec::{RW, UPDATE};
+use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
 use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
@@ -27,7 +27,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hgetex", hgetex)
         .arity(-5)
         .flags(WRITE | FAST)
-        .keys(&[KEY.flags(RW | UPDATE).notes("The command may change the expiration of fields.")])
+        .keys(&[KEY.flags(RW | ACCESS | UPDATE).notes("The command may change the expiration of fields.")])
         .group(CommandGroup::Hash)
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")
