@@ -8,6 +8,7 @@
 //! shard        one shard: the same hash slots of every logical database
 //! db           one database in one shard: keeps index, queues, expirations and memory usage consistent
 //! key          a key with its slot, shard and hash
+//! local_slot   the number of a slot within its shard
 //! entry        binary format of an entry
 //! collections  typed reading and editing of values
 //! string_edit  edits of strings
@@ -36,6 +37,7 @@ pub mod expiry;
 pub mod index;
 pub mod key;
 pub mod keyspace;
+pub mod local_slot;
 pub mod maintenance;
 pub mod memory;
 pub mod observe;

@@ -34,7 +34,7 @@ use crate::resp::reply::Reply;
 use crate::resp::shape::Shape;
 use crate::store::index::ScanPosition;
 use crate::store::index::scan::ScanCursor;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::value::ValueType;
 
 /// Rows of the command table.

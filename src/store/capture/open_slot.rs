@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use ahash::RandomState;
 
 use crate::store::capture::records::RecordBuffer;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::value::rdb::StepStart;
 
 /// Old states of keys, in bytes, from which writers wait for the walk.

@@ -5,8 +5,8 @@ use crate::store::capture::open_slot::OpenSlot;
 pub use crate::store::capture::open_slot::WalkTime;
 use crate::store::capture::records::RecordBuffer;
 use crate::store::capture::steps::SlotProgress;
-use crate::store::key::LocalSlot;
 use crate::store::keyspace::Keyspace;
+use crate::store::local_slot::LocalSlot;
 use crate::store::shard::Shard;
 
 /// The result of a step.

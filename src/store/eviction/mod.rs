@@ -19,7 +19,7 @@ use crate::base::rng::Rng;
 use crate::base::slot::slot_of;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::observe::events::KeyEvent;
 

@@ -12,7 +12,7 @@
 use smallvec::SmallVec;
 
 use crate::store::cpu::{self, TAGS_PER_MATCH};
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::{Arena, ArenaFull, CELL_BYTES_MAX, Handle};
 
 /// Bytes of an entry in a bucket: tag and handle.

@@ -29,7 +29,7 @@ pub mod scan;
 use crate::store::cpu;
 use crate::store::index::bucket::{Bucket, BucketOwner, ShrinkMode, spare_capacity};
 pub use crate::store::index::position::ScanPosition;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::{Arena, ArenaFull, Handle};
 use crate::store::memory::sparse_blocks::DefragState;
 

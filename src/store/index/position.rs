@@ -14,7 +14,7 @@
 
 use crate::store::index::bucket::Bucket;
 use crate::store::index::{DEPTH_MAX, Index, SlotDirectory};
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::{Arena, Handle};
 
 const TAG_BITS: u32 = u16::BITS;

@@ -9,7 +9,8 @@ use std::iter::successors;
 use crate::base::rng::Rng;
 use crate::store::db::{Db, Found};
 use crate::store::index::ScanPosition;
-use crate::store::key::{Key, LocalSlot};
+use crate::store::key::Key;
+use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::value::ValueType;
 

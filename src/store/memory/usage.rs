@@ -1,7 +1,7 @@
 //! Memory usage of a database: sums of its parts' counters, without iteration over entries.
 
 use crate::store::db::Db;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 
 impl Db {
     /// Resident memory of this database in bytes, including free cells.

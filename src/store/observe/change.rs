@@ -1,6 +1,6 @@
 //! A change of a key, as all observers see it.
 
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 
 /// The state of a key before or after a change.

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ahash::RandomState;
 
 use crate::store::capture::open_slot::OpenSlot;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::store::observe::invalidation::ModifiedKeys;

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::slot::{Slot, slot_of};
 use crate::store::db::Db;
-use crate::store::key::{Key, LocalSlot};
+use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
+use crate::store::local_slot::LocalSlot;
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::observe::observers::{

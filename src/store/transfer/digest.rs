@@ -7,7 +7,7 @@
 use crate::store::db::{Db, Found};
 use crate::store::entry::INLINE_KEY_MAX;
 use crate::store::index::ScanPosition;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::value::ValueRef;
 use crate::store::value::digest::{StepwiseDigest, content_bytes, of_bytes, of_value};
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::base::slot::Slot;
 use crate::store::cpu;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::transfer::block::{Block, Segment, filtered, put_frame};
 use crate::store::transfer::dirty_keys::KEY_OVERHEAD_BYTES;
 use crate::store::transfer::record::{PART_BYTES, Record};

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 
 use ahash::RandomState;
 
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX, DIRTY_KEYS_MAX_BYTES, KEY_OVERHEAD_BYTES};
 
 /// The removals of one database in one shard.

@@ -10,8 +10,9 @@
 use std::sync::Arc;
 
 use crate::store::db::Db;
-use crate::store::key::{Key, LocalSlot};
+use crate::store::key::Key;
 use crate::store::keyspace::{Keyspace, ShardGuard};
+use crate::store::local_slot::LocalSlot;
 use crate::store::shard::Shard;
 use crate::store::transfer::block::Block;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;

@@ -3,8 +3,8 @@
 use crate::base::slot::Slot;
 use crate::store::db::Db;
 use crate::store::index::ScanPosition;
-use crate::store::key::LocalSlot;
 use crate::store::keyspace::Keyspace;
+use crate::store::local_slot::LocalSlot;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// Entries that one step of a purge removes.
