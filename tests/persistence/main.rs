@@ -1,6 +1,6 @@
 //! Snapshots, restarts, upgrades, and the ways from Redis and back, with real processes.
 //!
-//! `LARDER_TEST_REDIS` names another Redis or Valkey than the installed one. `LARDER_TEST_ROUNDS` sets the number of
+//! `LARDER_TEST_ROUNDS` sets the number of
 //! crashes and restarts in the tests that repeat them.
 
 mod cluster;

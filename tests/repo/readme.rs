@@ -140,7 +140,7 @@ fn commands_on_a_cluster_work() {
 
 #[test]
 fn commands_for_snapshots_and_for_the_way_from_redis_work() {
-    if !tool::is_installed("redis-server", &["--version"]) {
+    if !support::server::has_redis() {
         return;
     }
     let printed = run_pages(&WITH_REDIS, "");

@@ -20,9 +20,6 @@ const EXIT_LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two checks of a condition.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
 
-/// Major and minor version of Redis, such as `(7, 4)`.
-pub type RedisVersion = (u32, u32);
-
 /// The binary under test.
 const OURS: &str = env!("CARGO_BIN_EXE_larder");
 
@@ -60,24 +57,10 @@ impl Server {
         server
     }
 
-    /// Starts the server whose replies ours must match: the program that `LARDER_TEST_REDIS` names, else
-    /// redis-server. Returns `None` if that is missing.
+    /// Starts the Redis whose replies ours must match. Skips the test and returns `None` without [`has_redis`].
     #[track_caller]
     pub fn start_redis(flags: &[&str]) -> Option<Server> {
-        let program = env::var("LARDER_TEST_REDIS").unwrap_or_else(|_| "redis-server".to_owned());
-        tool::is_installed(&program, &["--version"]).then(|| Server::start_program(&program, flags))
-    }
-
-    /// Major and minor version of Redis. Valkey reports the one that it is compatible with.
-    #[track_caller]
-    pub fn redis_version(&self) -> RedisVersion {
-        let text = self.connect().line("INFO server").text();
-        let version = text.lines().find_map(|line| line.strip_prefix("redis_version:"));
-        let mut numbers = version.unwrap_or_default().split('.').map_while(|part| part.parse().ok());
-        match (numbers.next(), numbers.next()) {
-            (Some(major), Some(minor)) => (major, minor),
-            _ => panic!("no redis_version in {text}"),
-        }
+        has_redis().then(|| Server::start_program("redis-server", flags))
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -154,6 +137,12 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Whether redis-server is installed in the version that the tests know. If not, skips the test.
+#[track_caller]
+pub fn has_redis() -> bool {
+    tool::is_installed("sh", &["-c", "redis-server --version | grep -F v=8.8."])
 }
 
 /// A port for a server that the test starts itself. It stays reserved until the test's process ends.

@@ -18,7 +18,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(5);
 
 /// How to install what a test needs, by a word of the command that looks for it. The first match counts.
 const INSTALL: &[(&str, &str)] = &[
-    ("redis-", "micromamba install -c conda-forge redis-server"),
+    ("redis-", "micromamba install -c conda-forge redis-server=8.8"),
     ("valkey-", "micromamba install -c conda-forge valkey-server"),
     ("cargo-deny", "cargo install --locked cargo-deny"),
     ("import redis", "pip install redis"),

@@ -131,11 +131,14 @@ fn replies_match_redis_in_cluster_mode() {
     assert!(bad.is_empty(), "\n{}", bad.join("\n"));
 }
 
-/// Checks that our CLUSTER INFO has every field that Redis has.
+/// Checks that our CLUSTER INFO has every field that Redis has, except those of its own kind of slot migration.
 fn fields_are_there(our: &mut Client, their: &mut Client) {
     let ours = our.line("CLUSTER INFO").text();
     for line in their.line("CLUSTER INFO").text().lines() {
         let name = line.split(':').next().unwrap_or_default();
+        if name.starts_with("cluster_slot_migration_") {
+            continue;
+        }
         assert!(ours.lines().any(|line| line.split(':').next() == Some(name)), "no {name} in\n{ours}");
     }
 }

@@ -3,7 +3,7 @@
 
 use super::families::{self, Family};
 use super::generator::CommandGenerator;
-use super::{SEQUENCE, print_command, setting};
+use super::{SEQUENCE, UNSORTABLE, print_command, setting};
 use crate::support::embedded::EmbeddedServer;
 use crate::support::frame::Frame;
 use crate::support::line;
@@ -16,8 +16,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Commands per family, unless `LARDER_TEST_COMMANDS` is set.
 const COMMANDS: u64 = 4000;
-/// Events that have other conditions since Redis 7.2.
-const OF_CONSUMERS: [&str; 2] = ["xgroup-createconsumer", "xgroup-delconsumer"];
 /// The channel that marks the end of a command's events.
 const DONE: &str = "end of command";
 
@@ -55,10 +53,6 @@ fn event_of(message: &[Frame]) -> Option<String> {
     let [_, _, Frame::Bulk(channel), Frame::Bulk(key)] = message else { return None };
     let channel = String::from_utf8_lossy(channel).into_owned();
     let (db, event) = channel.strip_prefix("__keyevent@")?.split_once("__:")?;
-    // Since 7.2, claiming and reading create a consumer even without entries.
-    if OF_CONSUMERS.contains(&event) {
-        return Some(String::new());
-    }
     Some(format!("{db} {event} {}", key.escape_ascii()))
 }
 
@@ -89,7 +83,10 @@ fn compare(family: &'static Family) {
         if !fits(&command) {
             continue;
         }
-        client.cmd(&command);
+        // The command has changed nothing in Redis, but might in Larder.
+        if client.cmd(&command).to_string() == UNSORTABLE {
+            continue;
+        }
         publisher.cmd(&["PUBLISH", DONE, ""]);
         let mut expected: Vec<String> = Vec::new();
         loop {
@@ -102,9 +99,6 @@ fn compare(family: &'static Family) {
         history.push(print_command(&command));
         let recent = history.len().saturating_sub(20);
         let shown = ours.events(&command);
-        let expected: Vec<String> = expected.into_iter().filter(|one| !one.is_empty()).collect();
-        let of_consumers = |one: &String| OF_CONSUMERS.iter().any(|event| one.contains(event));
-        let shown: Vec<String> = shown.into_iter().filter(|one| !of_consumers(one)).collect();
         assert_eq!(
             shown,
             expected,

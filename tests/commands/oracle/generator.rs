@@ -11,9 +11,6 @@ const GREATEST: &str = "9223372036854775807";
 /// One command out of this many is from [`COMMON`].
 const COMMON_ONE_IN: u64 = 5;
 
-/// Number of arguments of ZRANK and ZREVRANK in 7.0, including the name.
-const RANK_ARGUMENTS: usize = 3;
-
 /// Generates the commands of one family.
 pub struct CommandGenerator {
     pub rng: Rng,
@@ -103,10 +100,6 @@ impl CommandGenerator {
             1 if at > 0 => arguments.insert(at, arguments[at].clone()),
             2 if at > 0 => arguments[at] = unusual_argument,
             _ => arguments.push(unusual_argument),
-        }
-        // Redis 7.2 accepts one more argument, so that the error differs.
-        if arguments[0].to_ascii_lowercase().ends_with(b"rank") {
-            arguments.truncate(RANK_ARGUMENTS);
         }
         // A longer timeout would exceed the test's own limit.
         if let Some(timeout) = timeout_of(arguments)

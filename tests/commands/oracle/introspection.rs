@@ -4,7 +4,7 @@
 
 use crate::support::client::Client;
 use crate::support::frame::Frame;
-use crate::support::server::{RedisVersion, Server};
+use crate::support::server::Server;
 use crate::table::report;
 use larder::command::core::keys;
 use larder::command::core::registry;
@@ -16,45 +16,37 @@ use larder::command::families;
 use larder::resp::args::OwnedArgs;
 use std::collections::BTreeSet;
 
-/// Intended differences from every version of Redis: the command, the field and the reason.
+/// Known differences from Redis: the command, the field and the reason.
 const DIFFERENCES_FROM_REDIS: &[(&str, &str, &str)] = &[
     ("monitor", "flags", "a feed cannot start within EXEC: refused when queued, not when run"),
     ("wait", "flags", "it is repeated until the replicas have the writes, and is no blocking command"),
     ("waitaof", "flags", "it never blocks, as there are no files"),
+    ("hexpire", "flags", "an expiration takes memory, so it is refused in a full cache, as in Redis 7.4"),
+    ("hpexpire", "flags", "as for HEXPIRE"),
+    ("hexpireat", "flags", "as for HEXPIRE"),
+    ("hpexpireat", "flags", "as for HEXPIRE"),
+    ("httl", "tips", "Redis 8 marks the reply as nondeterministic"),
+    ("hpttl", "tips", "as for HTTL"),
+    ("subscribe", "flags", "Redis 8 refuses it in a full cache"),
+    ("psubscribe", "flags", "as for SUBSCRIBE"),
+    ("ssubscribe", "flags", "as for SUBSCRIBE"),
+    ("acl|setuser", "tips", "one node changes the users of the whole cluster"),
+    ("acl|deluser", "tips", "as for ACL SETUSER"),
+    ("acl|save", "tips", "as for ACL SETUSER"),
+    ("cluster|nodes", "flags", "Redis 8 allows it during a load"),
+    ("cluster|info", "flags", "as for CLUSTER NODES"),
+    ("cluster|myid", "flags", "as for CLUSTER NODES"),
+    ("cluster|myshardid", "flags", "as for CLUSTER NODES"),
+    ("cluster|keyslot", "flags", "as for CLUSTER NODES"),
+    ("cluster|links", "flags", "as for CLUSTER NODES"),
+    ("cluster|replicas", "flags", "as for CLUSTER NODES"),
+    ("cluster|slaves", "flags", "as for CLUSTER NODES"),
+    ("cluster|count-failure-reports", "flags", "as for CLUSTER NODES"),
 ];
 
-/// Differences from older versions than [`OUR_VERSION`].
-const CHANGED_AFTER_REDIS_7_0: &[(&str, &str, &str)] = &[
-    ("command|getkeys", "arity", "lower, so that a command without arguments gets its own error"),
-    ("command|getkeysandflags", "arity", "lower, as for GETKEYS"),
-    ("zrank", "arity", "WITHSCORE is new"),
-    ("zrevrank", "arity", "WITHSCORE is new"),
-    ("blmove", "flags", "allowed in scripts"),
-    ("blpop", "flags", "allowed in scripts"),
-    ("brpop", "flags", "allowed in scripts"),
-    ("brpoplpush", "flags", "allowed in scripts"),
-    ("bzpopmin", "flags", "allowed in scripts"),
-    ("bzpopmax", "flags", "allowed in scripts"),
-    ("cluster|shards", "flags", "allowed while data is being loaded"),
-    ("cluster|slots", "flags", "allowed while data is being loaded"),
-    ("wait", "categories", "it may block"),
-    ("scan", "tips", "how to join the replies"),
-    ("randomkey", "tips", "how to join the replies"),
-    ("latency|reset", "tips", "how to join the replies"),
-    ("client|setname", "tips", "where to send it"),
-    ("config|resetstat", "tips", "where to send it"),
-    ("config|rewrite", "tips", "where to send it"),
-    ("msetnx", "tips", "none: split over nodes it would not be all or nothing"),
-    ("sinterstore", "key specs", "the destination is only written"),
-];
-
-/// The version of Redis that Larder follows.
-const OUR_VERSION: RedisVersion = (7, 4);
-
-/// Whether a field of COMMAND INFO may differ from that of this version of Redis.
-fn may_differ(version: RedisVersion, command: &str, field: &str) -> bool {
-    let older = if version < OUR_VERSION { CHANGED_AFTER_REDIS_7_0 } else { &[] };
-    DIFFERENCES_FROM_REDIS.iter().chain(older).any(|(name, what, _)| *name == command && *what == field)
+/// Whether a field of COMMAND INFO may differ from that of Redis.
+fn may_differ(command: &str, field: &str) -> bool {
+    DIFFERENCES_FROM_REDIS.iter().any(|(name, what, _)| *name == command && *what == field)
 }
 
 /// The fields of COMMAND INFO as text.
@@ -132,7 +124,6 @@ fn theirs(reply: &Frame) -> CommandFacts {
 #[test]
 fn command_info_matches_redis() {
     let Some(server) = Server::start_redis(&[]) else { return };
-    let version = server.redis_version();
     let mut client = server.connect().hello3();
     let mut differing = BTreeSet::new();
     let mut bad = Vec::new();
@@ -150,15 +141,13 @@ fn command_info_matches_redis() {
                 continue;
             }
             differing.insert((name, *field));
-            if !may_differ(version, name, field) {
+            if !may_differ(name, field) {
                 bad.push(format!("{name}: {field}\n  ours:   {our}\n  redis:  {their}"));
             }
         }
     }
     assert!(known.len() > 5, "Redis knows only {known:?} of our commands");
-    // Only with Redis 7.0 must every listed difference exist: later versions have some of them.
-    let exceptions = DIFFERENCES_FROM_REDIS.iter().chain(CHANGED_AFTER_REDIS_7_0);
-    for (name, field, _) in exceptions.filter(|(name, ..)| version == (7, 0) && known.contains(name)) {
+    for (name, field, _) in DIFFERENCES_FROM_REDIS {
         if !differing.contains(&(*name, *field)) {
             bad.push(format!("{name}: {field} does not differ: remove the exception"));
         }
@@ -218,20 +207,19 @@ fn redis_keys(client: &mut Client, request: &[String]) -> String {
 #[test]
 fn command_getkeys_matches_redis() {
     let Some(server) = Server::start_redis(&[]) else { return };
-    let version = server.redis_version();
     let mut client = server.connect().hello3();
     let mut bad = Vec::new();
     for entry in families::table().all() {
         let described = client.cmd(&["command", "info", &entry.full_name]);
-        let unlike = ["arity", "key specs"].iter().any(|field| may_differ(version, &entry.full_name, field));
+        let unlike = ["arity", "key specs"].iter().any(|field| may_differ(&entry.full_name, field));
         if described.items()[0] == Frame::Null || entry.spec.handler.is_none() || unlike {
             continue;
         }
         for all in [false, true] {
             let mut request: Vec<String> = entry.full_name.split('|').map(str::to_owned).collect();
             sample(entry.spec.args, all, &mut request);
-            // Redis 7.0 rejects requests of one word without looking them up.
-            if request.len() < 2 {
+            // Redis 8 lists the destination of a PFMERGE without sources. Larder, like Redis 7.4, finds a range missing.
+            if request == ["pfmerge", "a1"] {
                 continue;
             }
             let our = our_keys(&request);
@@ -279,9 +267,10 @@ const ASKED_OF_BOTH: &[&str] = &[
     "wait 0 0",
     "wait 0 -1",
     "wait 0 x",
-    "module list",
     "acl whoami",
     "acl users",
+    "acl list",
+    "acl getuser default",
     "acl getuser nosuch",
     "acl cat nosuch",
     "acl cat geo x",
@@ -314,20 +303,16 @@ const ASKED_OF_BOTH: &[&str] = &[
     "lolwut version x",
 ];
 
-/// Requests that older versions than [`OUR_VERSION`] answer differently.
-const ASKED_OF_NEWER: &[&str] = &["acl list", "acl getuser default"];
-
 #[test]
 fn introspection_replies_match_redis() {
     let Some(redis) = Server::start_redis(&[]) else { return };
-    let newer = if redis.redis_version() < OUR_VERSION { &[] } else { ASKED_OF_NEWER };
     let ours = Server::start(&[]);
     let mut bad = Vec::new();
     for resp3 in [false, true] {
         let connect = |server: &Server| if resp3 { server.connect().hello3() } else { server.connect() };
         let mut our = connect(&ours);
         let mut their = connect(&redis);
-        for line in ASKED_OF_BOTH.iter().chain(newer) {
+        for line in ASKED_OF_BOTH {
             let replies = (our.line(line), their.line(line));
             // The bytes also distinguish the kinds of null.
             if our.last_raw() != their.last_raw() {

@@ -1,15 +1,13 @@
 //! Sends random commands to Larder and to redis-server. The replies must be identical.
 //!
-//! Larder follows Redis 7.4. An older redis-server replies differently in known cases, which [`DIFFERENCES`] lists.
-//! `LARDER_TEST_REDIS` names the program of a newer one.
+//! Larder follows Redis 7.4, and the tests compare it with Redis 8.8. [`DIFFERENCES`] lists the known differences.
 //!
 //! There are few keys and values, so that commands meet the results of earlier ones. Some commands are
 //! damaged by a missing, repeated or replaced argument, to compare error texts and their precedence.
 //! Expiration times are far ahead or in the past, so that no key expires during a sequence. Remaining times
 //! are compared with a tolerance.
 //!
-//! `LARDER_TEST_SEED` changes the commands, `LARDER_TEST_COMMANDS` sets its length. The tests are skipped without
-//! redis-server.
+//! `LARDER_TEST_SEED` changes the commands, and `LARDER_TEST_COMMANDS` their number.
 
 mod events;
 mod families;
@@ -20,7 +18,7 @@ use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::line;
 use crate::support::nightly;
-use crate::support::server::{RedisVersion, Server};
+use crate::support::server::Server;
 use families::Family;
 use generator::CommandGenerator;
 use std::collections::VecDeque;
@@ -57,14 +55,13 @@ struct Difference {
     ours: &'static str,
     /// Part of Redis's reply, as printed by [`Frame`].
     theirs: &'static str,
-    /// The first version of Redis that replies as we do.
-    until: RedisVersion,
     /// Reason for the difference.
     reason: &'static str,
 }
 
-/// No version of Redis replies as we do.
-const NEVER: RedisVersion = (u32::MAX, 0);
+/// Since Redis 8, SORT refuses an empty element instead of reading it as 0. With STORE, the two servers then have
+/// different keys, so this error ends a sequence unless both give it.
+const UNSORTABLE: &str = "-ERR One or more scores can't be converted into double";
 
 /// Low limits for both servers, so that collections of every encoding occur.
 const BOUNDS: &[&str] = &[
@@ -84,106 +81,49 @@ const DIFFERENCES: &[Difference] = &[
         command: "OBJECT ENCODING",
         ours: "\"int\"",
         theirs: "\"embstr\"",
-        until: NEVER,
         reason: "INCRBYFLOAT leaves text in Redis even where it reads as an integer; here what reads as one is one",
     },
     Difference {
         command: "OBJECT ENCODING",
         ours: "\"listpack\"",
-        theirs: "\"quicklist\"",
-        until: (7, 2),
-        reason: "small lists are listpacks",
-    },
-    Difference {
-        command: "OBJECT ENCODING",
-        ours: "\"listpack\"",
-        theirs: "\"hashtable\"",
-        until: (7, 2),
-        reason: "small sets are listpacks",
-    },
-    Difference {
-        command: "OBJECT ENCODING",
-        ours: "\"listpack\"",
         theirs: "\"skiplist\"",
-        until: NEVER,
         reason: "SORT turns a small sorted set into a large one in Redis; here it changes nothing",
     },
     Difference {
         command: "SORT",
         ours: "\\x00",
         theirs: "",
-        until: NEVER,
         reason: "SORT ALPHA compares texts up to their first NUL in Redis; here all of them counts",
     },
     Difference {
         command: "SORT",
         ours: "",
         theirs: "\\x00",
-        until: NEVER,
         reason: "the same, where LIMIT has cut the text with the NUL off",
-    },
-    Difference {
-        command: "L",
-        ours: "-ERR value is out of range, value must between -9223372036854775807",
-        theirs: "",
-        until: (7, 2),
-        reason: "LREM and LPOS refuse the one count that has no opposite",
-    },
-    Difference {
-        command: "BITCOUNT",
-        ours: "-ERR",
-        theirs: "",
-        until: (7, 2),
-        reason: "the range is read before the key is looked at",
-    },
-    Difference {
-        command: "XREAD",
-        ours: "-ERR Unbalanced 'xread",
-        theirs: "-ERR Unbalanced XREAD",
-        until: (7, 2),
-        reason: "the command's name is quoted",
-    },
-    Difference {
-        command: "XGROUP CREATECONSUMER",
-        ours: "0",
-        theirs: "1",
-        until: (7, 2),
-        reason: "XREADGROUP makes the consumer even if it finds nothing for it",
-    },
-    Difference {
-        command: "B",
-        ours: "-ERR timeout is out of range",
-        theirs: "-ERR timeout is negative",
-        until: (7, 2),
-        reason: "a long timeout runs over",
-    },
-    Difference {
-        command: "",
-        ours: "-ERR invalid cursor",
-        theirs: "",
-        until: (7, 4),
-        reason: "cursors that are negative or empty are refused",
-    },
-    Difference {
-        command: "",
-        ours: "",
-        theirs: "-ERR invalid cursor",
-        until: (7, 4),
-        reason: "white space may precede a cursor",
     },
     Difference {
         command: "EXPIRETIME",
         ours: "9223372036854776",
         theirs: "-9223372036854775",
-        until: NEVER,
         reason: "rounding to seconds runs over in Redis",
     },
     Difference {
-        command: "BITPOS",
-        ours: "-ERR",
+        command: "OBJECT ENCODING",
+        ours: "\"embstr\"",
+        theirs: "\"raw\"",
+        reason: "Redis 8 embeds the key, too, so its limit for embstr depends on the key",
+    },
+    Difference {
+        command: "XREAD",
+        ours: "-ERR Unbalanced 'xread'",
+        theirs: "an ID, '+', or '$' must be specified",
+        reason: "Redis 8 names the ID +",
+    },
+    Difference {
+        command: "",
+        ours: "-ERR invalid cursor",
         theirs: "",
-        until: (7, 2),
-        reason: "the range is read before the key is looked at",
+        reason: "Redis 8 takes a negative cursor",
     },
 ];
 
@@ -197,24 +137,26 @@ enum Comparison {
     AnyOrder,
     /// Random results: replies of the same type and length.
     Drawn,
-    /// Texts of the same double. Redis 7.2 and later write the shortest one.
-    Doubles,
+    /// The same numbers. Larder writes 17 decimals, and Redis 8 the shortest text.
+    Coordinates,
+    /// Coordinates in any order.
+    Places,
 }
 
 fn comparison_of(command: &str) -> Comparison {
     match command {
         "TTL" | "EXPIRETIME" => Comparison::Near(2),
         "PTTL" | "PEXPIRETIME" => Comparison::Near(2000),
-        // Redis 7.0 counts keys with an expiration in the past until it accesses them.
+        // Redis counts keys with an expiration in the past until it accesses them.
         "DBSIZE" => Comparison::Near(2),
         "KEYS" | "HGETALL" | "HKEYS" | "HVALS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HSCAN"
         | "SSCAN" | "ZSCAN" | "SPOP" => Comparison::AnyOrder,
         // Distances that are equal except for the last bit.
         "GEOSEARCH" | "GEORADIUS" | "GEORADIUSBYMEMBER" | "GEORADIUS_RO" | "GEORADIUSBYMEMBER_RO" => {
-            Comparison::AnyOrder
+            Comparison::Places
         }
+        "GEOPOS" => Comparison::Coordinates,
         "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER" => Comparison::Drawn,
-        name if name.starts_with('Z') || name.starts_with("BZ") => Comparison::Doubles,
         _ => Comparison::Bytes,
     }
 }
@@ -223,8 +165,9 @@ fn comparison_of(command: &str) -> Comparison {
 struct Pair {
     ours: Client,
     theirs: Client,
-    version: RedisVersion,
     queued: Vec<Vec<Vec<u8>>>,
+    /// Whether only Redis has replied with [`UNSORTABLE`].
+    has_diverged: bool,
 }
 
 impl Pair {
@@ -233,12 +176,7 @@ impl Pair {
             let client = server.connect();
             if resp3 { client.hello3() } else { client }
         };
-        Pair {
-            ours: connect(run.ours),
-            theirs: connect(run.theirs),
-            version: run.version,
-            queued: Vec::new(),
-        }
+        Pair { ours: connect(run.ours), theirs: connect(run.theirs), queued: Vec::new(), has_diverged: false }
     }
 
     /// Sends one command to both servers. Returns both replies as text, and whether they match.
@@ -266,7 +204,9 @@ impl Pair {
         } else if matches!(name.as_str(), "EXEC" | "DISCARD" | "RESET") {
             self.queued.clear();
         }
-        let excused = agree || is_deliberate(self.version, command, &ours, &theirs);
+        let unsortable = |reply: &Frame| reply.to_string().matches(UNSORTABLE).count();
+        self.has_diverged = !agree && unsortable(&theirs) > unsortable(&ours);
+        let excused = agree || self.has_diverged || is_deliberate(command, &ours, &theirs);
         (shorten(&ours), shorten(&theirs), excused)
     }
 
@@ -277,7 +217,7 @@ impl Pair {
         let made_up = matches!(name.as_str(), "HSCAN" | "SSCAN" | "ZSCAN")
             && command.get(2).is_some_and(|cursor| cursor != b"0");
         let how = if made_up { Comparison::Drawn } else { comparison_of(&name) };
-        equal(how, ours, theirs) || is_deliberate(self.version, command, ours, theirs)
+        equal(how, ours, theirs) || is_deliberate(command, ours, theirs)
     }
 }
 
@@ -293,7 +233,10 @@ fn equal(how: Comparison, ours: &Frame, theirs: &Frame) -> bool {
         (Comparison::AnyOrder, ours, theirs) => unordered(ours) == unordered(theirs),
         (Comparison::Drawn, Frame::Array(a), Frame::Array(b)) => a.len() == b.len(),
         (Comparison::Drawn, Frame::Bulk(_), Frame::Bulk(_)) => true,
-        (Comparison::Doubles, ours, theirs) => shortest(ours) == shortest(theirs),
+        (Comparison::Coordinates, ours, theirs) => with_decimals(ours) == with_decimals(theirs),
+        (Comparison::Places, ours, theirs) => {
+            unordered(&with_decimals(ours)) == unordered(&with_decimals(theirs))
+        }
         _ => ours == theirs,
     }
 }
@@ -301,9 +244,7 @@ fn equal(how: Comparison, ours: &Frame, theirs: &Frame) -> bool {
 /// The content of a reply without its order. Cursors and pairs of fields and values lose theirs, too.
 fn unordered(frame: &Frame) -> (std::mem::Discriminant<Frame>, Vec<String>) {
     let mut printed: Vec<String> = match frame {
-        Frame::Array(items) | Frame::Set(items) => {
-            items.iter().flat_map(|item| unordered(&shortest(item)).1).collect()
-        }
+        Frame::Array(items) | Frame::Set(items) => items.iter().flat_map(|item| unordered(item).1).collect(),
         Frame::Map(pairs) => pairs.iter().map(|(field, value)| format!("{field} {value}")).collect(),
         other => vec![other.to_string()],
     };
@@ -311,48 +252,28 @@ fn unordered(frame: &Frame) -> (std::mem::Discriminant<Frame>, Vec<String>) {
     (std::mem::discriminant(frame), printed)
 }
 
-/// From this number of digits on, Redis 7.0 writes whole doubles with an exponent, and 7.4 in full.
-const EXPONENT_DIGITS: usize = 17;
-
-/// The reply with the shortest text for every double that has a fraction or this many digits.
-fn shortest(frame: &Frame) -> Frame {
-    let short = |text: &str| text.parse::<f64>().map_or_else(|_| text.to_owned(), |value| value.to_string());
+/// The reply with 17 decimals for every number that has a fraction or an exponent.
+fn with_decimals(frame: &Frame) -> Frame {
+    let fixed =
+        |text: &str| text.parse::<f64>().map_or_else(|_| text.to_owned(), |value| format!("{value:.17}"));
     match frame {
-        Frame::Array(items) => Frame::Array(items.iter().map(shortest).collect()),
-        Frame::Double(text) => Frame::Double(short(text)),
-        Frame::Bulk(bytes)
-            if bytes.contains(&b'.') || bytes.contains(&b'+') || bytes.len() >= EXPONENT_DIGITS =>
-        {
-            std::str::from_utf8(bytes)
-                .map_or_else(|_| frame.clone(), |text| Frame::Bulk(short(text).into_bytes()))
+        Frame::Array(items) => Frame::Array(items.iter().map(with_decimals).collect()),
+        Frame::Double(text) => Frame::Double(fixed(text)),
+        Frame::Bulk(bytes) if bytes.contains(&b'.') || bytes.contains(&b'e') => {
+            Frame::Bulk(fixed(&frame.text()).into_bytes())
         }
         other => other.clone(),
     }
 }
 
-fn is_deliberate(version: RedisVersion, command: &[Vec<u8>], ours: &Frame, theirs: &Frame) -> bool {
+fn is_deliberate(command: &[Vec<u8>], ours: &Frame, theirs: &Frame) -> bool {
     let line = print_command(command).to_ascii_uppercase();
-    // There may be an additional consumer. Since 7.4 the lag is also known in more cases.
-    if line.starts_with("XINFO GROUPS") && without_lag(ours) == without_lag(theirs) {
-        return true;
-    }
     DIFFERENCES.iter().any(|known| {
         assert!(!known.reason.is_empty());
-        version < known.until
-            && line.starts_with(known.command)
+        line.starts_with(known.command)
             && ours.to_string().contains(known.ours)
             && theirs.to_string().contains(known.theirs)
     })
-}
-
-/// A reply of XINFO GROUPS without the number of consumers and the lag.
-fn without_lag(groups: &Frame) -> Vec<Vec<(Frame, Frame)>> {
-    let Frame::Array(groups) = groups else { return Vec::new() };
-    let others = |group: &Frame| {
-        let fields = group.pairs().into_iter();
-        fields.filter(|(name, _)| !matches!(&*name.text(), "consumers" | "lag")).collect()
-    };
-    groups.iter().map(others).collect()
 }
 
 fn shorten(frame: &Frame) -> String {
@@ -383,7 +304,6 @@ fn setting(name: &str, default: u64) -> u64 {
 
 fn compare(family: &'static Family, resp3: bool) {
     let Some(theirs) = Server::start_redis(BOUNDS) else { return };
-    let version = theirs.redis_version();
     let seed = nightly::seed();
     let commands = setting("LARDER_TEST_COMMANDS", COMMANDS as u64) as usize;
     println!("LARDER_TEST_SEED={seed}");
@@ -391,9 +311,8 @@ fn compare(family: &'static Family, resp3: bool) {
     let mut command_generator = CommandGenerator::new(seed, family);
     let mut mismatches = Vec::new();
     for _ in 0..commands.div_ceil(SEQUENCE) {
-        let mut run = Run { ours: &ours, theirs: &theirs, version, resp3, history: VecDeque::new() };
-        let outcome = run.sequence(&mut command_generator).and_then(|()| run.final_state());
-        mismatches.extend(outcome.err());
+        let mut run = Run { ours: &ours, theirs: &theirs, resp3, history: VecDeque::new() };
+        mismatches.extend(run.sequence(&mut command_generator).err());
     }
     let shown = mismatches.len().min(MISMATCHES_SHOWN);
     assert!(
@@ -409,7 +328,6 @@ fn compare(family: &'static Family, resp3: bool) {
 struct Run<'a> {
     ours: &'a Server,
     theirs: &'a Server,
-    version: RedisVersion,
     resp3: bool,
     history: VecDeque<String>,
 }
@@ -426,8 +344,11 @@ impl Run<'_> {
             };
             let command = command_generator.command();
             self.step(&mut pairs[at], &at.to_string(), &command)?;
+            if pairs[at].has_diverged {
+                return Ok(());
+            }
         }
-        Ok(())
+        self.final_state()
     }
 
     /// Compares the keys, values and expiration times of both servers after a sequence.

@@ -1,7 +1,6 @@
 //! Compares the Lua libraries and functions with redis-server: the same expressions must have the same
 //! results, and the same commands the same replies, including error texts.
 
-use super::setting;
 use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::nightly;
@@ -97,13 +96,9 @@ fn lua_libraries_match_redis() {
     assert_equal(differences.collect());
 }
 
-/// Older versions than 7.4 use another format. The module `scripts` has values of the present one.
 #[test]
 fn numbers_reach_commands_as_in_redis() {
     let Some((ours, theirs)) = servers() else { return };
-    if theirs.redis_version() < (7, 4) {
-        return;
-    }
     let seed = nightly::seed();
     println!("LARDER_TEST_SEED={seed}");
     let mut rng = Rng::seeded(seed);
@@ -114,8 +109,13 @@ fn numbers_reach_commands_as_in_redis() {
         [f64::from_bits(bits), bits as f64, (bits % 1_000_000) as f64 / 100.0]
     });
     let differences = numbers.filter(|number| number.is_finite()).filter_map(|number| {
-        let script = format!("return redis.call('ECHO', {number:e})");
-        compare(&mut ours, &mut theirs, &["EVAL", &script, "0"])
+        let command = ["EVAL", &format!("return redis.call('ECHO', {number:e})"), "0"];
+        let our = ours.cmd(&command).text();
+        let their = theirs.cmd(&command).text();
+        // Redis's algorithm, Grisu2, misses the closest of the shortest texts for about one number in a thousand.
+        let is_same_number = [&our, &their].iter().all(|text| text.parse() == Ok(number));
+        let is_same_form = our.contains('e') == their.contains('e') && our.len() <= their.len();
+        (our != their && !(is_same_number && is_same_form)).then(|| format!("ours {our}, redis {their}"))
     });
     assert_equal(differences.collect());
 }
