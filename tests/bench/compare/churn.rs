@@ -41,7 +41,8 @@ const GOAL: f64 = 1.10;
 pub fn run(options: &Options) -> io::Result<()> {
     let times = if options.quick { TIMES / 4 } else { TIMES };
     title(&format!("Churn: {times} × 256 MB of mixed sizes through maxmemory 256 MB"));
-    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Memcached]));
+    let systems =
+        System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey, Kind::Memcached]));
     let mut table = Table::new(&["system", "peak RSS / limit", "RSS at end MB", "refused", "items", "SETs"]);
     let mut verdicts = Vec::new();
     for system in &systems {

@@ -54,7 +54,7 @@ struct Watched {
 pub fn run(options: &Options) -> io::Result<()> {
     let keys = if options.quick { KEYS / 10 } else { KEYS };
     title(&format!("Expiry: {keys} keys expire in one second, with 10,000 GETs a second"));
-    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis]));
+    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey]));
     let header = ["system", "when", "p50 ms", "p99 ms", "p99.9 ms", "max ms", "gone after s", "RSS MB"];
     let mut table = Table::new(&header);
     let mut verdicts = Vec::new();

@@ -24,7 +24,7 @@ const LONGEST_US: f64 = 1000.0;
 pub fn run(options: &Options) -> io::Result<()> {
     let keys = if options.quick { KEYS / 10 } else { KEYS };
     title(&format!("Growth: the longest SET while {keys} keys are filled in"));
-    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis]));
+    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey]));
     let mut table = Table::new(&["system", "longest SET µs", "longest batch of 500, ms", "kops/s", "RSS MB"]);
     let mut details = Vec::new();
     let mut longest_us = None;

@@ -1,7 +1,7 @@
 //! The throughput load. Each connection has one batch of `pipeline` requests in flight. The next batch
 //! follows the last reply, so that every server gets the same batches.
 //!
-//! There are ten GETs per SET. Keys follow a normal distribution over the key space, with its centre as mean
+//! Keys follow a normal distribution over the key space, with its centre as mean
 //! and a sixth of it as standard deviation. All values have one size. Only the framing of replies is checked,
 //! because the load must be cheaper than the server.
 
@@ -23,8 +23,6 @@ use crate::{
     wire::{Expiry, Protocol, key},
 };
 
-/// One request out of this many is a SET.
-const SET_EVERY: usize = 11;
 /// Number of precomputed random keys, used in turn.
 const SAMPLES: usize = 1 << 20;
 /// Seed for the choice of keys.
@@ -45,6 +43,10 @@ pub struct Workload {
     pub value_bytes: usize,
     /// Number of keys in the key space.
     pub keys: u64,
+    /// One request out of this many is a SET, and the others are GETs.
+    pub set_every: usize,
+    /// The expiration of every key.
+    pub expiry: Expiry,
 }
 
 /// The results of one run.
@@ -74,7 +76,7 @@ struct Connection {
 /// The source of all requests, and the counts of all replies.
 struct Mix {
     protocol: Protocol,
-    pipeline: usize,
+    workload: Workload,
     value: Vec<u8>,
     samples: Vec<u32>,
     drawn: usize,
@@ -97,7 +99,7 @@ impl Load {
             connections: Vec::with_capacity(workload.connections),
             mix: Mix {
                 protocol: server.protocol(),
-                pipeline: workload.pipeline,
+                workload: *workload,
                 value: vec![b'v'; workload.value_bytes],
                 samples: normal_keys(workload.keys),
                 drawn: 0,
@@ -148,7 +150,7 @@ impl Load {
             kops: requests / elapsed.as_secs_f64() / 1e3,
             cpu_us: (cpu_after - cpu_before) / requests,
             latency_ms: [at(0.5), at(0.99), at(0.999)],
-            missed: tally.misses as f64 / gets,
+            missed: tally.misses as f64 / gets.max(1.0),
             others_percent: usage.others_percent(&usage_before, elapsed.as_secs_f64()),
         })
     }
@@ -212,16 +214,16 @@ impl Connection {
     }
 
     fn send_batch(&mut self, mix: &mut Mix) -> io::Result<()> {
-        for _ in 0..mix.pipeline {
+        for _ in 0..mix.workload.pipeline {
             let key = key(u64::from(mix.samples[mix.drawn % SAMPLES]));
             mix.drawn += 1;
-            if mix.drawn.is_multiple_of(SET_EVERY) {
-                mix.protocol.set(&mut self.unsent, &key, &mix.value, Expiry::Never);
+            if mix.drawn.is_multiple_of(mix.workload.set_every) {
+                mix.protocol.set(&mut self.unsent, &key, &mix.value, mix.workload.expiry);
             } else {
                 mix.protocol.get(&mut self.unsent, &key);
             }
         }
-        self.outstanding = mix.pipeline;
+        self.outstanding = mix.workload.pipeline;
         self.sent_at = Instant::now();
         self.send_unsent()
     }

@@ -8,7 +8,7 @@
 //! cargo bench --bench compare -- memory --systems larder,redis  only these systems
 //! ```
 //! It needs two cores, `taskset` and `setpriv` (util-linux), and about 3 GB of memory; peers that are installed
-//! (redis-server, memcached) take part. `LARDER_BENCH_POGOCACHE` may name a pogocache binary, `LARDER_BENCH_LARDER`
+//! (redis-server, valkey-server, memcached) take part. `LARDER_BENCH_POGOCACHE` may name a pogocache binary, `LARDER_BENCH_LARDER`
 //! another build of this server. Loopback only; every server is killed and every folder removed at the end.
 //! It must never judge by timing in a test: goals are printed as reached or missed, and the exit code is 0 either way.
 #![forbid(unsafe_code)]
@@ -97,7 +97,7 @@ fn run(options: &Options) -> io::Result<()> {
         return Err(io::Error::other(format!("no system is called {unknown:?}; there are {names}")));
     }
     machine::print();
-    for kind in options.chosen(&[Kind::Larder, Kind::Redis, Kind::Memcached, Kind::Pogocache]) {
+    for kind in options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey, Kind::Memcached, Kind::Pogocache]) {
         let version = System::available(&[kind]).first().map(System::version);
         println!("{}: {}", kind.name(), version.as_deref().unwrap_or("not installed here, left out"));
     }

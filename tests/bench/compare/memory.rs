@@ -37,8 +37,13 @@ const SETTLE: Duration = Duration::from_millis(1500);
 /// Fills each system with each kind of data and prints a table.
 pub fn run(options: &Options) -> io::Result<()> {
     title("Memory: bytes per entry beyond key and value, by resident memory");
-    let systems =
-        System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Memcached, Kind::Pogocache]));
+    let systems = System::available(&options.chosen(&[
+        Kind::Larder,
+        Kind::Redis,
+        Kind::Valkey,
+        Kind::Memcached,
+        Kind::Pogocache,
+    ]));
     let mut header = vec!["value, TTL, entries"];
     header.extend(systems.iter().map(|system| system.name));
     let mut table = Table::new(&header);

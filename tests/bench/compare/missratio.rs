@@ -46,7 +46,7 @@ struct Replay {
 /// Replays every trace with a goal on every system.
 pub fn run(options: &Options) -> io::Result<()> {
     title("Miss ratio through the wire, 16 MB, 200 B values");
-    let kinds = [Kind::Larder, Kind::Redis, Kind::RedisLfu, Kind::Memcached, Kind::Pogocache];
+    let kinds = [Kind::Larder, Kind::Redis, Kind::RedisLfu, Kind::Valkey, Kind::Memcached, Kind::Pogocache];
     let systems = System::available(&options.chosen(&kinds));
     let requests = if options.quick { REQUESTS / 6 } else { REQUESTS };
     let mut table = Table::new(&["trace", "system", "miss %", "items", "RSS MB", "refused"]);

@@ -47,7 +47,7 @@ const RHYTHMS: [(Rhythm, &str); 3] = [
 /// Measures all modes and prints the table.
 pub fn run(options: &Options) -> io::Result<()> {
     title("Publish and subscribe: server CPU time per delivered message, server on one core");
-    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis]));
+    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey]));
     let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 3 });
     let seconds = options.seconds.unwrap_or(if options.quick { 0.7 } else { 3.0 });
     let mut header = vec!["what"];

@@ -17,11 +17,22 @@ use crate::{
     wire::Expiry,
 };
 
-const WORKLOADS: [Workload; 4] = [
-    Workload { name: "p1-100B", connections: 50, pipeline: 1, value_bytes: 100, keys: 1_000_000 },
-    Workload { name: "p16-100B", connections: 50, pipeline: 16, value_bytes: 100, keys: 1_000_000 },
-    Workload { name: "p16-1KB", connections: 50, pipeline: 16, value_bytes: 1024, keys: 200_000 },
-    Workload { name: "p1-1000c", connections: 1000, pipeline: 1, value_bytes: 100, keys: 1_000_000 },
+/// Ten GETs for each SET. The other workloads are variations of it.
+const PIPELINED: Workload = Workload {
+    name: "p16-100B",
+    connections: 50,
+    pipeline: 16,
+    value_bytes: 100,
+    keys: 1_000_000,
+    set_every: 11,
+    expiry: Expiry::Never,
+};
+const WORKLOADS: [Workload; 5] = [
+    Workload { name: "p1-100B", pipeline: 1, ..PIPELINED },
+    PIPELINED,
+    Workload { name: "p16-1KB", value_bytes: 1024, keys: 200_000, ..PIPELINED },
+    Workload { name: "p16-set-ex", set_every: 1, expiry: Expiry::Seconds(3600), ..PIPELINED },
+    Workload { name: "p1-1000c", connections: 1000, pipeline: 1, ..PIPELINED },
 ];
 /// The workload, the other system, and the goal for Larder's CPU time as a multiple of the other's.
 const GOALS: [(&str, Kind, f64); 4] = [
@@ -34,8 +45,8 @@ const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Runs every workload and prints its table.
 pub fn run(options: &Options) -> io::Result<()> {
-    title("Throughput: GET/SET 10:1, server on one core, load on another");
-    let kinds = [Kind::Larder, Kind::Bare, Kind::Redis, Kind::Memcached, Kind::Pogocache];
+    title("Throughput: GET/SET 10:1 or SET EX alone, server on one core, load on another");
+    let kinds = [Kind::Larder, Kind::Bare, Kind::Redis, Kind::Valkey, Kind::Memcached, Kind::Pogocache];
     let systems = System::available(&options.chosen(&kinds));
     let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 5 });
     let seconds = options.seconds.unwrap_or(if options.quick { 1.0 } else { 4.0 });
@@ -62,7 +73,7 @@ fn measure(system: &System, workload: &Workload, window: Duration) -> io::Result
     let server = Server::start(system, None, workload.value_bytes)?;
     let value = vec![b'v'; workload.value_bytes];
     if system.kind != Kind::Bare {
-        Client::connect(&server)?.fill(0..workload.keys, &value, Expiry::Never)?;
+        Client::connect(&server)?.fill(0..workload.keys, &value, workload.expiry)?;
     }
     let measured = Load::start(&server, workload)?.measure(&server, WARM_UP, window)?;
     if measured.missed > 0.0 {
@@ -72,7 +83,7 @@ fn measure(system: &System, workload: &Workload, window: Duration) -> io::Result
 }
 
 fn print(workload: &Workload, systems: &[System], results: &HashMap<Kind, Vec<Measured>>) {
-    let Workload { name, connections, pipeline, value_bytes, keys } = workload;
+    let Workload { name, connections, pipeline, value_bytes, keys, .. } = workload;
     println!("{name}: {connections} connections, pipeline {pipeline}, {value_bytes} B values, {keys} keys");
     let figure =
         |kind: Kind, of: fn(&Measured) -> f64| results.get(&kind).map(|runs| median(runs.iter().map(of)));

@@ -174,7 +174,7 @@ pub fn run(options: &Options) -> io::Result<()> {
 /// Measures the server CPU time of each command and prints the table. Returns the systems.
 pub fn measure_all(options: &Options, section: &str, works: &[Work], goal: f64) -> io::Result<Vec<System>> {
     title(&format!("{section}: server CPU time per command, pipeline 16, server on one core"));
-    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis]));
+    let systems = System::available(&options.chosen(&[Kind::Larder, Kind::Redis, Kind::Valkey]));
     let rounds = options.rounds.unwrap_or(if options.quick { 1 } else { 3 });
     let seconds = options.seconds.unwrap_or(if options.quick { 0.7 } else { 3.0 });
     let mut header = vec!["command"];
