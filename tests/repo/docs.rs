@@ -53,7 +53,7 @@ fn hold(page: &str, part: &str, expected: &str) {
     }
     if env::var(UPDATE).is_ok() {
         let written = format!("{}{expected}{}", &text[..start], &text[start + found.len()..]);
-        // Other tests read the page meanwhile, so it is replaced in one step.
+        // Other tests may be reading the page, so it is replaced in one step.
         let new = path(&format!("{page}.new"));
         let replaced = fs::write(&new, written).and_then(|()| fs::rename(&new, path(page)));
         replaced.unwrap_or_else(|error| panic!("{page}: {error}"));

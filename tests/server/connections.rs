@@ -2,6 +2,7 @@
 //! paused. Each one may use only bounded memory and must not affect other clients.
 
 use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::thread;
 
@@ -211,6 +212,11 @@ fn idle_clients_are_disconnected_except_monitors() {
 /// A wait and a slow transfer are no idle time, neither while they last nor afterwards.
 #[test]
 fn busy_clients_are_not_idle() {
+    fn advance(control: &mut Client, ms: u64) {
+        // The server notices activity when it looks at a client, which it would otherwise do once a second.
+        control.line("CLIENT LIST");
+        control.advance_clock(ms);
+    }
     let server = Server::start_with_stopped_clock(&["--timeout", "3", "--threads", "1"]);
     let mut control = server.connect();
     let mut worker = server.connect();
@@ -227,7 +233,7 @@ fn busy_clients_are_not_idle() {
         idle.push(server.connect());
         idle.last_mut().expect("a client").check("PING", "PONG");
         uploader.send_raw(b"x");
-        control.advance_clock(1_000);
+        advance(&mut control, 1_000);
     }
     assert!(idle[2].is_closed_by_server());
     uploader.send_raw(b"\r\n");
@@ -236,7 +242,7 @@ fn busy_clients_are_not_idle() {
     worker.expect("[\"queue\", \"job\"]");
     control.check(&format!("CLIENT UNBLOCK {reader_id} TIMEOUT"), "1");
     reader.expect("nil");
-    control.advance_clock(2_000);
+    advance(&mut control, 2_000);
     assert!(idle[4].is_closed_by_server());
     for client in [&mut worker, &mut reader, &mut uploader] {
         client.check("PING", "PONG");

@@ -1,4 +1,4 @@
-//! What differs in `tests/run nightly`: seeds are new, and promised times are asserted.
+//! The differences of `tests/run nightly`: seeds are new, and promised times are asserted.
 //!
 //! The other runs decide whether a change may land. So they must give the same result each time, also on a busy machine.
 
@@ -11,7 +11,7 @@ pub fn is_nightly() -> bool {
     env::var_os("LARDER_TEST_NIGHTLY").is_some()
 }
 
-/// The seed of a random test: `LARDER_TEST_SEED`, which the nightly run draws anew, or else a fixed one.
+/// The seed of a random test: `LARDER_TEST_SEED`, which the nightly run draws at random, or else a fixed one.
 pub fn seed() -> u64 {
     let Ok(text) = env::var("LARDER_TEST_SEED") else { return 1 };
     text.parse().unwrap_or_else(|_| panic!("LARDER_TEST_SEED={text} is not a number"))

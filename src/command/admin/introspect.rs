@@ -632,6 +632,8 @@ mod tests {
 
     #[test]
     fn commands_without_keys_have_an_error_of_their_own() {
+        // The first call installs the table.
+        families::table();
         let keys = |words: &[&str]| {
             request_keys(OwnedArgs::from_slices(words).as_args()).map_err(|error| error.to_string())
         };

@@ -127,7 +127,8 @@ fn parameters(code: &str) -> Option<(Vec<&str>, &str)> {
 fn tuple_parameters(source: &Source) -> Vec<String> {
     let is_tuple = |parameter: &&str| {
         let of_type = parameter.split_once(':').and_then(|(_, kind)| behind_tuple(kind));
-        parameter.starts_with('(') || of_type.is_some()
+        // In `proptest!`, a pattern takes the value of a strategy: `(a, b) in pairs()`.
+        behind_tuple(parameter).is_some_and(|rest| rest.starts_with(':')) || of_type.is_some()
     };
     word_positions(&source.code, "fn ")
         .filter(|at| parameters(&source.code[*at..]).is_some_and(|(list, _)| list.iter().any(is_tuple)))
