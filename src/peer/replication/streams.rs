@@ -15,7 +15,7 @@ use crate::hub::Hub;
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
-use crate::store::key::LocalSlot;
+use crate::store::local_slot::LocalSlot;
 use crate::store::transfer::log::SealCost;
 
 /// A stream without a response for this long is opened again, because messages were lost.
