@@ -117,8 +117,11 @@ fn redis_cli_imports_into_a_cluster() {
 
 /// Uses the settings in `config/README.md`.
 #[test]
-#[ignore = "needs redis-shake in PATH, which no package registry has"]
+#[ignore = "nightly: it needs redis-shake, which no package registry has"]
 fn redis_shake_copies_through_the_gateway() {
+    if !tool::is_installed("which", &["redis-shake"]) {
+        return;
+    }
     let Some(redis) = Server::start_redis(&NO_DELAY) else { return };
     fill_strings(&mut redis.connect(), 5_000, 'a');
     let cluster = Cluster::start(2, &["--gateway-port", "6380"]);

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
-use crate::support::server::{Server, free_port, wait_until};
+use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::tool::{self, Background};
 use crate::tls::{Authority, TLS_CLUSTER_FLAGS};
 use crate::write;
@@ -50,7 +50,7 @@ fn use_tunnels(authority: &Authority, address: SocketAddr, has_certificate: bool
     if !tool::is_installed("stunnel", &["-version"]) {
         return;
     }
-    let local = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let local = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
     let identity = if has_certificate { format!("cert = {cert}\nkey = {key}\n") } else { String::new() };
     let service =
         format!("client = yes\naccept = {local}\nconnect = {address}\nCAfile = {ca}\nverifyChain = yes\n");
@@ -76,7 +76,7 @@ fn use_all(authority: &Authority, kind: &str, [address, tunnelled]: [SocketAddr;
 #[test]
 fn they_work_with_a_server() {
     let Some(authority) = Authority::new() else { return };
-    let port = free_port();
+    let port = reserve_port();
     let server = Server::start(
         &[&authority.server_flags(&port.to_string())[..], &["--tls-auth-clients", "optional"]].concat(),
     );

@@ -18,6 +18,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(5);
 
 /// How to install what a test needs, by a word of the command that looks for it. The first match counts.
 const INSTALL: &[(&str, &str)] = &[
+    ("redis-shake", "build https://github.com/tair-opensource/RedisShake, and put it on PATH"),
     ("redis-", "micromamba install -c conda-forge redis-server=8.8"),
     ("valkey-", "micromamba install -c conda-forge valkey-server"),
     ("cargo-deny", "cargo install --locked cargo-deny"),

@@ -137,10 +137,9 @@ enum Comparison {
     AnyOrder,
     /// Random results: replies of the same type and length.
     Drawn,
-    /// The same numbers. Larder writes 17 decimals, and Redis 8 the shortest text.
-    Coordinates,
-    /// Coordinates in any order.
-    Places,
+    /// The same numbers, which one server may write with 17 digits and the other as the shortest text.
+    Numbers,
+    NumbersInAnyOrder,
 }
 
 fn comparison_of(command: &str) -> Comparison {
@@ -150,12 +149,13 @@ fn comparison_of(command: &str) -> Comparison {
         // Redis counts keys with an expiration in the past until it accesses them.
         "DBSIZE" => Comparison::Near(2),
         "KEYS" | "HGETALL" | "HKEYS" | "HVALS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" | "HSCAN"
-        | "SSCAN" | "ZSCAN" | "SPOP" => Comparison::AnyOrder,
+        | "SSCAN" | "SPOP" => Comparison::AnyOrder,
+        "ZSCAN" => Comparison::NumbersInAnyOrder,
         // Distances that are equal except for the last bit.
         "GEOSEARCH" | "GEORADIUS" | "GEORADIUSBYMEMBER" | "GEORADIUS_RO" | "GEORADIUSBYMEMBER_RO" => {
-            Comparison::Places
+            Comparison::NumbersInAnyOrder
         }
-        "GEOPOS" => Comparison::Coordinates,
+        "GEOPOS" => Comparison::Numbers,
         "HRANDFIELD" | "SRANDMEMBER" | "ZRANDMEMBER" => Comparison::Drawn,
         _ => Comparison::Bytes,
     }
@@ -233,8 +233,8 @@ fn equal(how: Comparison, ours: &Frame, theirs: &Frame) -> bool {
         (Comparison::AnyOrder, ours, theirs) => unordered(ours) == unordered(theirs),
         (Comparison::Drawn, Frame::Array(a), Frame::Array(b)) => a.len() == b.len(),
         (Comparison::Drawn, Frame::Bulk(_), Frame::Bulk(_)) => true,
-        (Comparison::Coordinates, ours, theirs) => with_decimals(ours) == with_decimals(theirs),
-        (Comparison::Places, ours, theirs) => {
+        (Comparison::Numbers, ours, theirs) => with_decimals(ours) == with_decimals(theirs),
+        (Comparison::NumbersInAnyOrder, ours, theirs) => {
             unordered(&with_decimals(ours)) == unordered(&with_decimals(theirs))
         }
         _ => ours == theirs,
@@ -252,14 +252,14 @@ fn unordered(frame: &Frame) -> (std::mem::Discriminant<Frame>, Vec<String>) {
     (std::mem::discriminant(frame), printed)
 }
 
-/// The reply with 17 decimals for every number that has a fraction or an exponent.
+/// The reply with 17 decimals for every number that has a fraction, an exponent or 17 digits.
 fn with_decimals(frame: &Frame) -> Frame {
     let fixed =
         |text: &str| text.parse::<f64>().map_or_else(|_| text.to_owned(), |value| format!("{value:.17}"));
     match frame {
         Frame::Array(items) => Frame::Array(items.iter().map(with_decimals).collect()),
         Frame::Double(text) => Frame::Double(fixed(text)),
-        Frame::Bulk(bytes) if bytes.contains(&b'.') || bytes.contains(&b'e') => {
+        Frame::Bulk(bytes) if bytes.contains(&b'.') || bytes.contains(&b'e') || bytes.len() >= 17 => {
             Frame::Bulk(fixed(&frame.text()).into_bytes())
         }
         other => other.clone(),
