@@ -11,6 +11,7 @@ use std::process::Command;
 use crate::callers::{self, has_node, has_python};
 use crate::load::Load;
 use crate::support::cluster::{Cluster, LINGER};
+use crate::support::nightly::is_nightly;
 use crate::support::tool;
 
 /// Keys that redis-cli writes. The scripts write one key for each of the 16384 slots.
@@ -20,8 +21,10 @@ fn has_php() -> bool {
     tool::is_installed("php", &["-r", "exit(class_exists('RedisCluster') ? 0 : 1);"])
 }
 
-/// Cluster sizes that every client is tested against.
-const SIZES: [usize; 2] = [3, 5];
+/// Cluster sizes that every client is tested against. The clients of `rust.rs` always meet five nodes, too.
+fn sizes() -> Vec<usize> {
+    if is_nightly() { vec![3, 5] } else { vec![3] }
+}
 
 fn cluster_of(nodes: usize) -> Cluster {
     let cluster = Cluster::start(nodes, &[]);
@@ -43,7 +46,7 @@ fn succeed(cluster: &Cluster, command: &mut Command, input: &[u8]) -> String {
 
 #[track_caller]
 fn works(clients: &[[&str; 3]]) {
-    for nodes in SIZES {
+    for nodes in sizes() {
         let cluster = cluster_of(nodes);
         for client in clients {
             for protocol in ["2", "3"] {
@@ -69,7 +72,7 @@ fn redis_cli_follows_every_slot_and_checks_the_cluster() {
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;
     }
-    for size in SIZES {
+    for size in sizes() {
         cli_works(size);
     }
 }
@@ -98,8 +101,8 @@ fn cli_works(nodes: usize) {
     let said = cli(&cluster, &["--cluster", "info", &address], b"");
     assert!(said.contains(&format!("[OK] {} keys in {nodes} masters.", KEYS + 1)), "{said}");
     let said = cli(&cluster, &["--cluster", "call", &address, "DBSIZE"], b"");
-    let sizes = said.lines().filter_map(|line| line.rsplit_once(": ")?.1.parse::<usize>().ok());
-    assert_eq!(sizes.sum::<usize>(), KEYS + 1, "{said}");
+    let counts = said.lines().filter_map(|line| line.rsplit_once(": ")?.1.parse::<usize>().ok());
+    assert_eq!(counts.sum::<usize>(), KEYS + 1, "{said}");
     cli(&cluster, &["--cluster", "call", &address, "FLUSHALL"], b"");
     assert_eq!(keys(&cluster), vec![0; nodes]);
 }
@@ -109,7 +112,7 @@ fn redis_benchmark_loads_all_nodes() {
     if !tool::is_installed("redis-benchmark", &["--version"]) {
         return;
     }
-    for size in SIZES {
+    for size in sizes() {
         benchmark_works(size);
     }
 }
@@ -150,7 +153,7 @@ fn node_redis_and_ioredis_work_with_all_slots() {
 #[test]
 fn phpredis_works_with_all_slots() {
     if has_php() {
-        for nodes in SIZES {
+        for nodes in sizes() {
             let cluster = cluster_of(nodes);
             let client = ["php", "phpredis.php", "phpredis"];
             let text = succeed(&cluster, &mut script(&cluster, client, "2", "all"), b"");
