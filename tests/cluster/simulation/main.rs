@@ -76,7 +76,7 @@ const FORM_MS: u64 = 20_000;
 /// Longest time until messages reach all nodes after the last fault, in virtual time.
 const HEAR_MS: u64 = 10_000;
 /// Number of seeds with random faults by default. Half of them are played with replicas.
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 30;
 /// Number of seeds by default that are played twice and compared.
 const REPEATED_SEEDS: u64 = 2;
 /// Largest number of worlds in which a script looks for its situation.

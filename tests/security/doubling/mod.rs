@@ -116,6 +116,7 @@ fn is_measured(command: &&Command) -> bool {
 }
 
 #[test]
+#[ignore = "nightly: it runs under callgrind for minutes"]
 fn no_command_is_quadratic() {
     if !tool::is_installed("valgrind", &["--version"]) {
         return;
