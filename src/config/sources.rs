@@ -14,9 +14,10 @@ const FILE_VARIABLE: &str = "LARDER_CONFIG";
 pub const UPGRADE_VARIABLE: &str = "LARDER_UPGRADE_FROM";
 /// Prefixes of unrelated `LARDER_` variables. Tests and benchmarks set some. Kubernetes and Docker set others in
 /// each container next to a service called "larder".
-const FOREIGN: [&str; 9] = [
+const FOREIGN: [&str; 10] = [
     UPGRADE_VARIABLE,
     "LARDER_TEST_",
+    "LARDER_SIM_",
     "LARDER_WRITE_",
     "LARDER_FUZZ_",
     "LARDER_BENCH_",
