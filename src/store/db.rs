@@ -527,8 +527,10 @@ impl Db {
             entry::touch(cell, clock);
         }
         if (old, old_expires_at_ms) != (new, content.expires_at_ms) {
-            self.has_changed = true;
+            let index_bytes = self.expiry.bytes();
             self.reschedule_expiry(old, old_expires_at_ms, new, content.expires_at_ms);
+            // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
+            self.has_changed |= self.expiry.bytes() != index_bytes;
         }
         self.reindex_fields(old, old_fields_ms, new);
         let bytes = self.footprint(new);
@@ -538,6 +540,7 @@ impl Db {
             self.queues.resized(&self.arena, new, bytes_before, bytes);
         }
         if new != old || old_expires_at_ms.is_some() != content.expires_at_ms.is_some() {
+            self.has_changed = true;
             self.update_queue_membership(new, bytes);
         }
         self.notify_change(Change {

@@ -32,8 +32,12 @@ impl HandleSet {
     pub(in crate::store) const MAX: usize = 256;
 
     pub(in crate::store) fn from_slice(handles: &[Handle]) -> Self {
-        let mut set = Self::default();
-        set.fill(handles);
+        let wide = handles.iter().any(|handle| handle.bits() >= NARROW_MAX);
+        let mut set = Self { bytes: Vec::new(), wide };
+        set.bytes.reserve_exact(size_class(handles.len() * set.width()));
+        for &handle in handles {
+            set.push(handle);
+        }
         set
     }
 
@@ -61,33 +65,59 @@ impl HandleSet {
         self.bytes.chunks_exact(self.width()).map(read)
     }
 
-    /// Adds a handle, which must not be in the set.
-    pub(in crate::store) fn push(&mut self, handle: Handle) {
-        if handle.bits() >= NARROW_MAX && !self.wide {
+    /// Adds a handle, which must not be in the set. Returns the growth of [`HandleSet::heap_bytes`].
+    #[inline]
+    pub(in crate::store) fn push(&mut self, handle: Handle) -> usize {
+        let must_widen = handle.bits() >= NARROW_MAX && !self.wide;
+        let is_full = self.bytes.len() + self.width() > self.bytes.capacity();
+        let grown_bytes = if must_widen || is_full { self.make_room(must_widen) } else { 0 };
+        let bytes = handle.bits().to_le_bytes();
+        // Each branch copies a constant length, which needs no call of `memcpy`.
+        if self.wide {
+            self.bytes.extend_from_slice(&bytes);
+        } else {
+            self.bytes.extend_from_slice(&bytes[..NARROW]);
+        }
+        grown_bytes
+    }
+
+    /// Makes room for one more handle. Returns the growth of [`HandleSet::heap_bytes`].
+    #[cold]
+    fn make_room(&mut self, must_widen: bool) -> usize {
+        let before = self.heap_bytes();
+        if must_widen {
             let handles: Vec<Handle> = self.iter().collect();
             self.wide = true;
-            self.fill(&handles);
+            self.bytes.clear();
+            self.bytes.reserve_exact(size_class(handles.len() * WIDE));
+            self.bytes.extend(handles.iter().flat_map(|handle| handle.bits().to_le_bytes()));
         }
         let width = self.width();
         let wanted = self.bytes.len() + width;
         if wanted > self.bytes.capacity() {
             let grown = (self.bytes.len() + self.bytes.len() / 4).clamp(GROWTH_MIN_BYTES, Self::MAX * width);
-            let grown = grown.max(wanted);
-            self.bytes.reserve_exact(size_class(grown) - self.bytes.len());
+            self.bytes.reserve_exact(size_class(grown.max(wanted)) - self.bytes.len());
         }
-        self.bytes.extend_from_slice(&handle.bits().to_le_bytes()[..width]);
+        self.heap_bytes() - before
     }
 
     /// Removes a handle; false if it is absent.
+    #[inline]
     pub(in crate::store) fn remove(&mut self, handle: Handle) -> bool {
-        let width = self.width();
+        if self.wide { self.remove_of_width::<WIDE>(handle) } else { self.remove_of_width::<NARROW>(handle) }
+    }
+
+    #[inline]
+    fn remove_of_width<const WIDTH: usize>(&mut self, handle: Handle) -> bool {
+        let (handles, _) = self.bytes.as_chunks::<WIDTH>();
         // Handles differ most in their lowest byte, and `memchr` compares a whole vector register at a time.
-        let mut candidates = memchr::memchr_iter(handle.bits() as u8, &self.bytes);
-        let is_match = |at: &usize| at.is_multiple_of(width) && read(&self.bytes[*at..][..width]) == handle;
-        let Some(at) = candidates.find(is_match) else { return false };
-        let last = self.bytes.len() - width;
-        self.bytes.copy_within(last.., at);
-        self.bytes.truncate(last);
+        let candidates = memchr::memchr_iter(handle.bits() as u8, &self.bytes);
+        let found = candidates.map(|byte| byte / WIDTH).find(|&at| read(&handles[at]) == handle);
+        let Some(at) = found else { return false };
+        let (handles, _) = self.bytes.as_chunks_mut::<WIDTH>();
+        let last = handles.len() - 1;
+        handles[at] = handles[last];
+        self.bytes.truncate(last * WIDTH);
         true
     }
 
@@ -131,15 +161,6 @@ impl HandleSet {
     /// Removes all handles and releases the memory.
     pub(in crate::store) fn clear(&mut self) {
         *self = Self::default();
-    }
-
-    fn fill(&mut self, handles: &[Handle]) {
-        self.wide |= handles.iter().any(|handle| handle.bits() >= NARROW_MAX);
-        let width = self.width();
-        self.bytes = Vec::with_capacity(size_class(handles.len() * width));
-        for handle in handles {
-            self.bytes.extend_from_slice(&handle.bits().to_le_bytes()[..width]);
-        }
     }
 
     #[inline]

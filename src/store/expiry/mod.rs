@@ -86,11 +86,11 @@ impl ExpiryIndex {
         self.earliest_ms = self.earliest_ms.min(expires_at_ms);
         let key = (expires_at_ms, handle);
         let found = if key >= self.last {
-            self.sets.iter_mut().next_back()
+            self.sets.last_entry().map(|last| (self.last, last.into_mut()))
         } else {
-            self.sets.range_mut(..=key).next_back()
+            self.sets.range_mut(..=key).next_back().map(|(&bound, set)| (bound, set))
         };
-        let (&bound, set) = found.expect("the first set has the lowest bound");
+        let (bound, set) = found.expect("the first set has the lowest bound");
         if expires_at_ms > self.latest_ms {
             self.latest_ms = expires_at_ms;
             let expected = std::mem::replace(&mut self.latest_count, 1);
@@ -106,9 +106,7 @@ impl ExpiryIndex {
         let len_max =
             if expires_at_ms == self.latest_ms && bound == self.last { OVERFLOW_MAX } else { HandleSet::MAX };
         if set.len() < len_max {
-            let before = set.heap_bytes();
-            set.push(handle);
-            self.set_bytes = self.set_bytes + set.heap_bytes() - before;
+            self.set_bytes += set.push(handle);
             return;
         }
         let mut sorted: Vec<Bound> = set.iter().map(|other| (expiry_of(other), other)).collect();
@@ -280,11 +278,9 @@ impl ExpiryIndex {
         match self.sets.get_mut(&before) {
             // The previous set takes over the range of an empty one.
             Some(earlier) if set.is_empty() || earlier.len() + set.len() <= MERGE_MAX => {
-                self.set_bytes -= earlier.heap_bytes();
                 for handle in set.iter() {
-                    earlier.push(handle);
+                    self.set_bytes += earlier.push(handle);
                 }
-                self.set_bytes += earlier.heap_bytes();
                 if self.last == bound {
                     self.last = before;
                 }

@@ -169,7 +169,7 @@ fn parse_expires_at_ms(
     now_ms: u64,
     command: &'static str,
 ) -> Result<u64, Error> {
-    let number = parse_i64(number).ok_or(Error::NotAnInteger)?;
+    let Some(number) = parse_i64(number) else { return Err(Error::NotAnInteger) };
     let expires_at_ms = if number > 0 { unit.timestamp_ms(number, now_ms) } else { None };
     expires_at_ms.map(i64::unsigned_abs).ok_or_else(|| Error::invalid_expire_time(command))
 }
@@ -255,7 +255,7 @@ impl<'a> SetOptions<'a> {
         while let Some(word) = words.next() {
             let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
             if let Some(unit) = ExpiryUnit::of_option(word) {
-                let number = words.next().ok_or(Error::Syntax)?;
+                let Some(number) = words.next() else { return Err(Error::Syntax) };
                 options.expiration.replace(Expiration::Time(unit, number))?;
             } else if is(b"nx") {
                 options.require(SetCondition::IfAbsent)?;
@@ -305,7 +305,8 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     let key = cx.data.key(&args[1]);
     let found = if options.get { get_string(cx, &key)? } else { cx.data.find_for_update(&key) };
-    let writes = options.condition.holds(cx.data.db(&key), found)?;
+    let writes =
+        options.condition == SetCondition::Always || options.condition.holds(cx.data.db(&key), found)?;
     // The old value is written to the reply before it is replaced. If that fails, the reply is truncated.
     let mark = cx.reply.mark();
     if options.get {
