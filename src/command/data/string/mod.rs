@@ -38,7 +38,7 @@ pub fn require_string(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> R
 }
 
 /// Finds the key's string for a read: counts as a hit or miss, and as an access.
-#[inline]
+#[inline(always)]
 pub(in crate::command) fn get_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<Option<Found>, Error> {
     let found = cx.data.get(key);
     require_string(cx, key, found)
@@ -52,7 +52,7 @@ pub(in crate::command) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<
 }
 
 /// Writes an entry's string, or null without an entry.
-#[inline]
+#[inline(always)]
 fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
     let Some(found) = found else {
         return reply.null();
