@@ -1,7 +1,7 @@
 //! Larder side by side with other servers: one command, tables and ratios.
 //!
 //! ```text
-//! cargo bench --bench compare                                   everything (about half an hour)
+//! cargo bench --bench compare                                   everything (about an hour)
 //! cargo bench --bench compare -- --quick                        everything, small (a few minutes)
 //! cargo bench --bench compare -- throughput --rounds 3          one section: throughput, memory, missratio,
 //!                                                               growth, expiry, churn, types, pubsub
