@@ -34,9 +34,6 @@ pub struct Shard {
     pub(super) events_enabled: bool,
     /// Whether databases record modified keys ([`crate::store::observe::invalidation`]).
     pub(super) modified_keys_enabled: bool,
-    /// Whether slots record their removals ([`crate::store::transfer::removals`]). After the end of the record,
-    /// it stays true until the next write.
-    pub(super) records_removals: bool,
     /// Whether a database has a [replication log](crate::store::transfer).
     pub(super) has_log: bool,
     /// Number of the first block of the next log. No number is used twice.
@@ -69,7 +66,6 @@ impl Shard {
             removals: RemovalStats::default(),
             events_enabled: false,
             modified_keys_enabled: false,
-            records_removals: false,
             has_log: false,
             next_block: 1,
             copy_losses,

@@ -18,7 +18,6 @@ mod keyspace;
 mod keyspace_events;
 mod lists;
 mod long_scripts;
-mod missed_deletes;
 mod notifications;
 mod oracle;
 mod pubsub;

@@ -462,17 +462,6 @@ impl<'a> Data<'a> {
         found
     }
 
-    /// Records that a client wants an absent key deleted, so that an old copy on another node does not bring it back.
-    /// The dispatcher does so for the commands whose key specs say that they delete.
-    pub fn note_missed_delete(&mut self, key: &Key<'_>) {
-        let now_ms = self.now_ms;
-        self.for_each_locked(|number, shard| {
-            if number == key.shard && shard.records_removals() {
-                shard.note_missed_delete(key, now_ms);
-            }
-        });
-    }
-
     /// Finds a key to read its metadata. Counts a hit or miss, but no access.
     #[inline]
     pub fn get_untouched(&mut self, key: &Key<'_>) -> Option<Found> {

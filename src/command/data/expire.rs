@@ -244,11 +244,7 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
     let expires_at_ms =
         unit.timestamp_ms(value, cx.now_ms).ok_or_else(|| Error::invalid_expire_time(command))?;
     let key = cx.data.key(&args[1]);
-    let is_past = expires_at_ms <= cx.now_ms as i64;
     let Some(found) = cx.data.find_for_update(&key) else {
-        if is_past {
-            cx.data.note_missed_delete(&key);
-        }
         cx.reply.integer(0);
         return Ok(());
     };
@@ -257,7 +253,7 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
         cx.reply.integer(0);
         return Ok(());
     }
-    let event = if is_past {
+    let event = if expires_at_ms <= cx.now_ms as i64 {
         db.remove(key.hashed, found);
         "del"
     } else {

@@ -13,7 +13,6 @@ use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
 use crate::command::dispatch::acks;
 use crate::command::dispatch::invalidation;
-use crate::command::dispatch::missed_deletes;
 use crate::command::dispatch::prefetch::Lookahead;
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::hub::pubsub::keyspace_events::Delivery;
@@ -139,12 +138,11 @@ pub fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     }
 }
 
-/// Records the effects of a command while its shards are locked: keys read by a tracking client, missed writes, and
+/// Records the effects of a command while its shards are locked: keys read by a tracking client, and
 /// writes that replicas must acknowledge.
 #[inline]
 pub fn record_effects(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     remember_reads(cx, command, args);
-    missed_deletes::record(cx, command, args);
     acks::record(cx, command, args);
 }
 

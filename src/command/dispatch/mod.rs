@@ -6,7 +6,6 @@
 //! - `route`: slot ownership and leases.
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
-//! - `missed_deletes`: absent keys that a command would have deleted.
 //! - `acks`: writes and replies that wait for replicas.
 //! - `wait`: how a command blocks its client.
 //! - `blocking`: runs the commands of blocked clients again.
@@ -22,7 +21,6 @@ pub mod checks;
 pub mod execute;
 pub mod invalidation;
 pub mod locks;
-pub mod missed_deletes;
 pub mod prefetch;
 pub mod redact;
 pub mod restrictions;

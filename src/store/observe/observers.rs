@@ -1,10 +1,9 @@
 //! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration,
 //! replication and snapshots.
 //!
-//! Migrations record dirty keys ([`crate::store::transfer::dirty_keys`]), an interim owner records removals
-//! ([`crate::store::transfer::removals`]), and slots that are being imported stay hidden until this node owns
-//! them. All of this hangs on one pointer in [`crate::store::db::Db`]. It is null if there are no observers, so a
-//! change then costs a single test.
+//! Migrations record dirty keys ([`crate::store::transfer::dirty_keys`]), and slots that are being imported stay
+//! hidden until this node owns them. All of this hangs on one pointer in [`crate::store::db::Db`]. It is null if
+//! there are no observers, so a change then costs a single test.
 //!
 //! Entries of a hidden slot are neither counted, listed nor chosen at random. Their expirations are not counted
 //! either, because the slot's owner does that. They may be evicted, unless this node is a replica of the slot.
@@ -24,12 +23,9 @@ use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::transfer::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
 use crate::store::transfer::log::ReplicationLog;
-use crate::store::transfer::removals::Removals;
 
 /// Bit of a slot's flags: the slot is hidden.
 pub(super) const HIDDEN: u8 = 1 << 7;
-/// Bit of a slot's flags: its [removals](Removals) are recorded. No hidden slot has it.
-pub(super) const RECORDS_REMOVALS: u8 = 1 << 6;
 /// Bit of a slot's flags: this node is a replica of the slot. Only hidden slots have it.
 pub(super) const FOLLOWED: u8 = 1 << 5;
 /// Bit of a slot's flags: the slot is being handed over. An eviction would make its copies differ.
@@ -70,8 +66,6 @@ pub(in crate::store) struct Observers {
     /// One byte for each slot, see [`HIDDEN`]; empty until a slot has a flag.
     pub(super) slot_flags: Vec<u8>,
     pub(super) dirty_keys: [Option<Box<DirtyKeys>>; DIRTY_KEY_SETS_MAX],
-    /// `None` if no slot records its removals.
-    pub(super) removals: Option<Box<Removals>>,
     /// Hidden slots, each with its number of entries that have an expiration.
     pub(super) hidden: HashMap<LocalSlot, usize, RandomState>,
     pub(super) hidden_entries: usize,
@@ -93,7 +87,6 @@ impl Observers {
             && self.watched.is_empty()
             && self.blocking_keys.is_empty()
             && self.hidden.is_empty()
-            && self.removals.is_none()
             && self.log.is_none()
             && self.open_slot.is_none()
             && self.changed_keys.is_none()
@@ -119,43 +112,8 @@ impl Observers {
             .flatten()
             .map(|set| set.bytes())
             .sum::<usize>();
-        let removals = self.removals.as_ref().map_or(0, |removals| removals.bytes());
         let log = self.log.as_ref().map_or(0, |log| log.bytes());
-        self.slot_flags.capacity() + sets + removals + log + self.observed_bytes
-    }
-
-    /// Records an absent key, if its slot records removals. Without room for the key, the record ends for all
-    /// slots. Returns whether memory usage may have changed.
-    pub(super) fn record_removal(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
-        if self.flags_of(slot) & RECORDS_REMOVALS == 0 {
-            return false;
-        }
-        if self.removals.as_mut().is_some_and(|removals| !removals.record(slot, key)) {
-            self.retain_removals(|_| false);
-        }
-        true
-    }
-
-    /// Ends the record of removals for all slots for which `is_needed` returns false. A migration that completes
-    /// an old copy of them must replace the copy instead.
-    pub(super) fn retain_removals(&mut self, is_needed: impl Fn(LocalSlot) -> bool) {
-        let Self { slot_flags, removals, dirty_keys, .. } = self;
-        let mut is_recording = false;
-        for (index, flags) in slot_flags.iter_mut().enumerate() {
-            if *flags & RECORDS_REMOVALS != 0 && !is_needed(LocalSlot::from_index(index)) {
-                *flags &= !RECORDS_REMOVALS;
-                if let Some(set) = dirty_keys_of(dirty_keys, *flags) {
-                    set.mark_replaced();
-                }
-            }
-            is_recording |= *flags & RECORDS_REMOVALS != 0;
-        }
-        match removals {
-            Some(removals) if is_recording => {
-                removals.retain_slots(|slot| slot_flags[slot.index()] & RECORDS_REMOVALS != 0);
-            }
-            _ => *removals = None,
-        }
+        self.slot_flags.capacity() + sets + log + self.observed_bytes
     }
 
     /// Notifies all observers of a change. Returns whether memory usage may have changed.
@@ -199,16 +157,15 @@ impl Observers {
                 .saturating_sub(usize::from(before == KeyState::Volatile));
             self.hidden_with_ttl = self.hidden_with_ttl + *with_ttl - with_ttl_before;
         }
-        let has_removal = after == KeyState::Absent && self.record_removal(slot, key);
         let changed_keys = self.changed_keys.as_mut().filter(|_| flags & HIDDEN == 0);
         let is_followed = changed_keys.map(|keys| keys.record(key)).is_some();
-        has_event | has_removal | is_followed | self.record_dirty_key(slot, key)
+        has_event | is_followed | self.record_dirty_key(slot, key)
     }
 
     /// Records a key for the migration of its slot, if there is one. Returns whether it did.
-    pub(super) fn record_dirty_key(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
-        let flags = self.flags_of(slot);
-        let set = dirty_keys_of(&mut self.dirty_keys, flags);
+    fn record_dirty_key(&mut self, slot: LocalSlot, key: &[u8]) -> bool {
+        let number = usize::from(self.flags_of(slot) & DIRTY_KEY_SET).checked_sub(1);
+        let set = number.and_then(|number| self.dirty_keys.get_mut(number)?.as_deref_mut());
         set.map(|set| set.record(key)).is_some()
     }
 
@@ -229,9 +186,4 @@ impl Observers {
         self.events.extend(event.map(|event| (event, key.into())));
         event.is_some()
     }
-}
-
-/// The dirty-key set of a slot with these flags.
-fn dirty_keys_of(sets: &mut [Option<Box<DirtyKeys>>], flags: u8) -> Option<&mut DirtyKeys> {
-    sets.get_mut(usize::from(flags & DIRTY_KEY_SET).checked_sub(1)?)?.as_deref_mut()
 }

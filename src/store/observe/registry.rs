@@ -6,15 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::slot::{Slot, slot_of};
 use crate::store::db::Db;
-use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey, PENDING_EVENTS_MAX};
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::observe::observers::{
-    DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED, RECORDS_REMOVALS,
+    DIRTY_KEY_SET, FOLLOWED, HIDDEN, OBSERVED_KEY_BYTES, Observers, PAUSED,
 };
-use crate::store::shard::Shard;
 use crate::store::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MIGRATION_DB};
 
 impl Db {
@@ -230,8 +228,6 @@ impl Db {
                 log.drop_blocks();
             }
         }
-        // Old copies of the slots on other nodes are outdated as a whole.
-        taken.retain_removals(|_| false);
         taken.hidden_entries = 0;
         taken.hidden_with_ttl = 0;
         for (&slot, with_ttl) in &mut taken.hidden {
@@ -301,55 +297,6 @@ impl Db {
         self.release_idle_observers();
     }
 
-    /// Adds the removals of a set's slots to the set, so that the migration completes an old copy of the slots.
-    /// Returns false if some slots did not record their removals from the start.
-    pub fn add_removals(&mut self, set: DirtyKeysId) -> bool {
-        self.has_changed = true;
-        let Some(Observers { slot_flags, dirty_keys, removals, .. }) = self.observers.as_deref_mut() else {
-            return false;
-        };
-        let is_member = |flags: u8| flags & DIRTY_KEY_SET == set.0 + 1;
-        let is_complete = slot_flags.iter().all(|&flags| !is_member(flags) || flags & RECORDS_REMOVALS != 0);
-        let set = dirty_keys[usize::from(set.0)].as_deref_mut();
-        let Some(set) = set else { return false };
-        let Some(removals) = removals else { return false };
-        if !(is_complete) {
-            return false;
-        }
-        let own = removals.iter().filter(|&(_, slot)| is_member(slot_flags[slot.index()]));
-        for (key, _) in own {
-            set.record(key);
-        }
-        true
-    }
-
-    /// Records the removals of an empty slot from now on.
-    fn record_removals(&mut self, slot: LocalSlot) {
-        let slot_count = self.shard_map.slots_per_shard();
-        let observers = self.observers_mut();
-        observers.removals.get_or_insert_default();
-        *observers.flags_mut(slot, slot_count) |= RECORDS_REMOVALS;
-    }
-
-    /// Whether a slot records its removals.
-    fn records_removals(&self) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.removals.is_some())
-    }
-
-    /// Treats a key as removed if it is absent and its slot records removals.
-    fn note_missed_delete(&mut self, key: &Key<'_>, now_ms: u64) {
-        let slot = key.hashed.slot;
-        if self.has_all_removals(slot) && self.peek_live(key, now_ms).is_none() {
-            let observers = self.observers_mut();
-            observers.record_removal(slot, key.bytes);
-            observers.record_dirty_key(slot, key.bytes);
-            self.log_whole_key(key);
-        }
-        if !self.records_removals() {
-            self.release_idle_observers();
-        }
-    }
-
     fn dirty_keys_mut(&mut self, set: DirtyKeysId) -> Option<&mut DirtyKeys> {
         self.observers.as_mut()?.dirty_keys.get_mut(usize::from(set.0))?.as_deref_mut()
     }
@@ -367,8 +314,7 @@ impl Db {
         }
         let flags = observers.flags_mut(slot, slot_count);
         if *flags & HIDDEN == 0 {
-            // From now on, another node decides which keys the slot has.
-            *flags = *flags & !RECORDS_REMOVALS | HIDDEN;
+            *flags |= HIDDEN;
             observers.hidden.insert(slot, with_ttl);
             observers.hidden_entries += entries;
             observers.hidden_with_ttl += with_ttl;
@@ -453,11 +399,6 @@ impl Db {
         self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & PAUSED != 0)
     }
 
-    /// Whether a slot has recorded all its removals since this node became its interim owner.
-    pub fn has_all_removals(&self, slot: LocalSlot) -> bool {
-        self.observers.as_ref().is_some_and(|observers| observers.flags_of(slot) & RECORDS_REMOVALS != 0)
-    }
-
     /// Removes the entries of all visible slots one by one, and keeps the copies of other nodes' slots. Observers see
     /// a flush. Returns the number of removed entries.
     pub fn flush_visible_slots(&mut self) -> usize {
@@ -466,7 +407,6 @@ impl Db {
         let observers = self.observers_mut();
         let mut log = observers.log.take();
         let was_enabled = std::mem::take(&mut observers.modified_keys_enabled);
-        observers.retain_removals(|_| false);
         let mut next = LocalSlot::FIRST;
         while let Some(slot) = self.next_visible_slot(next) {
             self.purge_slot(slot, entries);
@@ -519,8 +459,6 @@ impl Db {
             assert!(flags & FOLLOWED == 0 || hidden(slot));
             let set = usize::from(flags & DIRTY_KEY_SET).checked_sub(1);
             assert!(set.is_none_or(|set| observers.dirty_keys[set].is_some()));
-            let records = flags & RECORDS_REMOVALS != 0;
-            assert!(!records || !hidden(slot) && observers.removals.is_some());
         }
         let entries = observers.hidden.keys().map(|&slot| self.index.slot_len(slot)).sum::<usize>();
         let with_ttl = observers.hidden.values().sum::<usize>();
@@ -528,63 +466,7 @@ impl Db {
     }
 }
 
-impl Shard {
-    /// Whether a command that deletes must report absent keys by [`Shard::note_missed_delete`] before it unlocks
-    /// the shard.
-    #[inline]
-    pub fn records_removals(&self) -> bool {
-        self.records_removals
-    }
-
-    /// Records a key of a command that deletes, if the key is absent. An old copy of its slot on another node must not
-    /// bring it back.
-    pub fn note_missed_delete(&mut self, key: &Key<'_>, now_ms: u64) {
-        let db = self.db(MIGRATION_DB);
-        db.note_missed_delete(key, now_ms);
-        self.records_removals = db.records_removals();
-    }
-}
-
 impl Keyspace {
-    /// Records from now on which keys of an empty slot are removed, or deleted while absent, because another node has
-    /// an old copy of the slot ([`crate::store::transfer::removals`]). Call it before the slot is served.
-    pub fn record_removals(&self, slot: Slot) {
-        let mut shard = self.lock(self.shard_map().shard_of(slot));
-        shard.db(MIGRATION_DB).record_removals(self.shard_map().slot_in_shard(slot));
-        shard.records_removals = true;
-    }
-
-    /// The slots that record their removals, and the recorded keys. A restart passes them on to the next process.
-    pub fn recorded_removals(&self) -> (Vec<Slot>, Vec<Vec<u8>>) {
-        let mut slots = Vec::new();
-        let mut keys = Vec::new();
-        for number in 0..self.shards() {
-            let mut shard = self.lock(number);
-            let db = shard.db(MIGRATION_DB);
-            let recording = self.shard_map().local_slots().filter(|slot| db.has_all_removals(*slot));
-            slots.extend(recording.filter_map(|slot| self.shard_map().slot_at(number, slot)));
-            let removals = db.observers.as_ref().and_then(|observers| observers.removals.as_ref());
-            keys.extend(removals.iter().flat_map(|removals| removals.iter()).map(|(key, _)| key.to_vec()));
-        }
-        (slots, keys)
-    }
-
-    /// Ends the record of removals for slots without an old copy. Call it for each new slot table. A hidden slot
-    /// has ended its record already.
-    pub fn retain_removals(&self, has_old_copy: impl Fn(Slot) -> bool) {
-        for number in 0..self.shards() {
-            let mut shard = self.lock(number);
-            if !shard.records_removals {
-                continue;
-            }
-            let is_needed = |slot| self.shard_map().slot_at(number, slot).is_some_and(&has_old_copy);
-            let db = shard.db(MIGRATION_DB);
-            db.observers_mut().retain_removals(is_needed);
-            db.release_idle_observers();
-            shard.records_removals = db.records_removals();
-        }
-    }
-
     /// Invalidates WATCH for the keys of slots that leave this node, since their later changes happen elsewhere.
     pub fn invalidate_watched(&self, is_lost: impl Fn(Slot) -> bool) {
         for number in 0..self.shards() {
@@ -605,7 +487,7 @@ mod tests {
     use crate::store::key::ShardMap;
     use crate::store::keyspace::Keyspace;
 
-    /// An old copy may have earlier expirations than the present keys at the slot's owner.
+    /// An outdated copy may have earlier expirations than the present keys at the slot's owner.
     #[test]
     fn hidden_entries_expire_without_an_event() {
         const NOW_MS: u64 = 1_800_000_000_000;

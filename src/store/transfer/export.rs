@@ -62,8 +62,6 @@ struct PartialSend {
 #[derive(Debug, Default)]
 pub struct SlotExport {
     dirty_keys: Vec<(usize, DirtyKeysId)>,
-    /// All slots have recorded their removals.
-    completes_copy: bool,
     unscanned: VecDeque<Slot>,
     position: ScanPosition,
     /// The dirty-key set to read next.
@@ -94,36 +92,22 @@ impl SlotExport {
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Option<Self> {
         let shard_map = keyspace.shard_map();
         let unscanned = slots.iter().copied().collect();
-        let mut export = Self { completes_copy: true, unscanned, ..Self::default() };
+        let mut export = Self { unscanned, ..Self::default() };
         for shard in 0..keyspace.shards() {
             let own = slots.iter().filter(|&&slot| shard_map.shard_of(slot) == shard);
             let local_slots = own.map(|&slot| shard_map.slot_in_shard(slot));
             if local_slots.clone().next().is_none() {
                 continue;
             }
-            let mut guard = keyspace.lock(shard);
-            let db = guard.db(MIGRATION_DB);
-            match db.open_dirty_keys(local_slots) {
-                Some(set) => {
-                    export.completes_copy &= db.add_removals(set);
-                    export.dirty_keys.push((shard, set));
-                }
-                None => {
-                    drop(guard);
-                    export.end(keyspace);
-                    return None;
-                }
-            }
+            let Some(set) = keyspace.lock(shard).db(MIGRATION_DB).open_dirty_keys(local_slots) else {
+                export.end(keyspace);
+                return None;
+            };
+            export.dirty_keys.push((shard, set));
         }
         // Keys that are created from now on are dirty.
         export.unscanned.retain(|&slot| keyspace.slot_len(slot) > 0);
         Some(export)
-    }
-
-    /// Whether the target may keep an old copy of the slots: this migration replaces or removes all keys that have
-    /// changed since.
-    pub fn completes_copy(&self) -> bool {
-        self.completes_copy
     }
 
     /// Compares a key of the target's outdated copy before the scan. The scan leaves it out if it is unchanged, and
@@ -445,7 +429,7 @@ impl SlotExport {
         self.overflows
     }
 
-    /// Stops the recording of changes. The slots keep their entries, and go on recording removals if they did.
+    /// Stops the recording of changes. The slots keep their entries.
     pub fn end(self, keyspace: &Keyspace) {
         for (name, tracker) in self.tracked {
             let key = keyspace.shard_map().key(&name);

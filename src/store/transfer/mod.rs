@@ -8,7 +8,6 @@
 //!
 //! export       the copy at the source: scan and dirty keys
 //! dirty_keys   keys that changed during a copy and must be sent again
-//! removals     absent keys that an old copy of the slots at the target may still have
 //! import       applies records to hidden slots at the target
 //! slots        hides, shows and purges whole slots
 //!
@@ -28,7 +27,6 @@ pub mod export;
 pub mod import;
 pub mod log;
 pub mod record;
-pub mod removals;
 pub mod send_buffer;
 mod shard_log;
 pub mod slots;

@@ -123,9 +123,6 @@ fn set_fields_expiry(
         EditOutcome::changed_if(changed, results)
     })?;
     let Some((results, key_outcome)) = edited else {
-        if expires_at_ms <= now_ms {
-            cx.data.note_missed_delete(&key);
-        }
         write_results(cx, &FieldResults::from_elem(NO_FIELD, fields.len()));
         return Ok(());
     };

@@ -134,9 +134,6 @@ fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         EditOutcome::changed_if(updated + deleted > 0, (updated, deleted))
     })?;
     let Some(((updated, deleted), key_outcome)) = edited else {
-        if matches!(change, ExpiryChange::ExpireAt(expires_at_ms) if expires_at_ms <= now_ms) {
-            cx.data.note_missed_delete(&key);
-        }
         write_nulls(cx.reply, fields);
         return Ok(());
     };

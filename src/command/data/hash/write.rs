@@ -185,10 +185,7 @@ fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         EditOutcome::changed_if(removed_total > 0, removed_total)
     })?;
     match edited {
-        None => {
-            cx.data.note_missed_delete(&key);
-            write_nulls(cx.reply, fields);
-        }
+        None => write_nulls(cx.reply, fields),
         Some((0, _)) => {}
         Some((removed_total, key_outcome)) => {
             cx.data.dirty += removed_total;

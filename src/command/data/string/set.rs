@@ -371,8 +371,6 @@ fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         db.remove(key.hashed, found);
         cx.data.notify(EventClass::Generic, "del", key.bytes);
         cx.data.dirty += 1;
-    } else {
-        cx.data.note_missed_delete(&key);
     }
     Ok(())
 }
@@ -399,11 +397,6 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let Some(found) = get_string(cx, &key)? else {
-        if let Expiration::Time(unit, number) = expiration
-            && parse_expires_at_ms(unit, number, now_ms, "getex").is_ok_and(|at_ms| at_ms <= now_ms)
-        {
-            cx.data.note_missed_delete(&key);
-        }
         cx.reply.null();
         return Ok(());
     };

@@ -16,7 +16,6 @@ use crate::store::eviction::s3fifo::EvictionSlice;
 use crate::store::index::ScanPosition;
 use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
-use crate::store::transfer::dirty_keys::DIRTY_KEYS_MAX;
 use crate::store::transfer::export::SlotExport;
 use crate::store::transfer::import::{ImportError, SlotImport};
 use crate::store::transfer::record::{PART_BYTES, Record, RecordError};
@@ -307,36 +306,6 @@ fn without_room_nothing_arrives_under_noeviction() {
     while target.lock(0).db(0).evict(&mut Rng::seeded(1), &mut EvictionSlice::default()).is_some() {}
     assert_eq!(entries(&target, &migrating_slots()).len(), 0);
     each_shard(&target, |db| db.validate());
-}
-
-#[test]
-fn removals_without_room_void_the_old_copy() {
-    let source = keyspace(0, Policy::AllkeysLru, 1);
-    let slots = migrating_slots();
-    let before = source.used_bytes();
-    for &slot in &slots {
-        source.record_removals(slot);
-    }
-    let delete = |number: usize| {
-        let name = format!("{}{number}", MIGRATING[0]);
-        source.lock(0).note_missed_delete(&source.shard_map().key(name.as_bytes()), START_MS);
-    };
-    for number in 0..DIRTY_KEYS_MAX {
-        delete(number);
-    }
-    assert!(source.used_bytes() > before + 16 * DIRTY_KEYS_MAX as u64, "the names take memory");
-    let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
-    assert!(export.completes_copy());
-    delete(DIRTY_KEYS_MAX);
-    assert!(!source.lock(0).records_removals());
-    // The running migration clears the target's slots and sends all keys again. The next one starts like that.
-    export.dirty_keys_step(&source, START_MS, &mut SendBuffer::default());
-    assert_eq!(export.overflows(), 1);
-    export.end(&source);
-    let export = SlotExport::begin(&source, &slots).expect("the previous export ended");
-    assert!(!export.completes_copy());
-    export.end(&source);
-    assert_eq!(source.used_bytes(), before);
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! Random writes, flushes, expiry and eviction during a migration: both sides must be equal at the end. If the
-//! target had an old copy, it must also have the old keys that no client of the source has written.
+//! Random writes, flushes, expiry and eviction during a migration: both sides must be equal at the end.
 //!
 //! Each run depends only on its seed, which the panicking thread's name contains.
 
@@ -7,13 +6,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::writes::{STAYING, any_key, change_key};
+use super::writes::{any_key, change_key};
 use super::{
-    Entries, OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove, send_all,
-    set,
+    OWN, START_MS, deliver, each_shard, entries, flush, keyspace, migrating_slots, remove, send_all, set,
 };
 use crate::base::rng::Rng;
-use crate::base::slot::slot_of;
 use crate::store::db::ExpiryUpdate;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
@@ -40,10 +37,6 @@ struct World {
     evicts: bool,
     overflows: u64,
     restarts: u64,
-    /// Keys of the target's old copy that no client has written since.
-    untouched: Entries,
-    /// The target may have dropped its old copy.
-    is_copy_lost: bool,
 }
 
 impl World {
@@ -70,52 +63,12 @@ impl World {
             rng,
             overflows: 0,
             restarts: 0,
-            untouched: Entries::new(),
-            is_copy_lost: false,
         }
     }
 
-    /// A target that was declared dead and has returned with its old keys. The source started the slots empty.
-    fn with_old_copy(seed: u64) -> Self {
-        let mut world = World::new(seed);
-        let slots = migrating_slots();
-        world.end_export();
-        for &slot in &slots {
-            world.source.record_removals(slot);
-        }
-        // Clients write to the target first.
-        std::mem::swap(&mut world.source, &mut world.target);
-        for _ in 0..1000 {
-            world.write();
-        }
-        std::mem::swap(&mut world.source, &mut world.target);
-        while !world.target.purge_slot(slot_of(STAYING.as_bytes()), usize::MAX) {}
-        world.untouched = entries(&world.target, &slots);
-        for _ in 0..world.rng.below(500) {
-            world.write();
-            world.now_ms += world.rng.below(10);
-            let World { source, rng, now_ms, .. } = &mut world;
-            each_shard(source, |db| {
-                if rng.below(20) == 0 {
-                    db.expire(*now_ms, 50);
-                    db.evict(rng, &mut EvictionSlice::default());
-                }
-            });
-        }
-        world.begin();
-        world
-    }
-
-    /// Runs a write command. Like all of them, it reports its key at the end.
     fn write(&mut self) {
         let name = any_key(&mut self.rng, self.keys);
         change_key(&self.source, &mut self.rng, self.now_ms, &name);
-        self.untouched.remove(&name);
-        let key = self.source.shard_map().key(&name);
-        let mut shard = self.source.lock(key.shard);
-        if shard.records_removals() {
-            shard.note_missed_delete(&key, self.now_ms);
-        }
     }
 
     /// Advances the clock, expires, evicts or flushes at random.
@@ -141,23 +94,16 @@ impl World {
             35..=36 => each_shard(&self.target, |db| {
                 db.defrag_slice(true);
             }),
-            37 => {
-                flush(&self.source);
-                self.untouched.clear();
-            }
+            37 => flush(&self.source),
             38 if rng.below(4) == 0 => {
-                self.untouched.clear();
                 for shard in &mut self.source.lock_set(self.source.all_shards()) {
                     shard.swap_dbs(0, 1, *now_ms);
                 }
             }
             39 if rng.below(4) == 0 => {
                 flush(&self.target);
-                self.is_copy_lost = true;
-
                 self.restart();
             }
-            39 if !self.untouched.is_empty() => self.restart(),
             _ => {}
         }
     }
@@ -169,28 +115,13 @@ impl World {
         self.send_buffer = SendBuffer::default();
         let begun = SlotExport::begin(&self.source, &migrating_slots());
         assert!(begun.is_none(), "the slots are already migrating");
-        self.end_export();
-        self.begin();
-    }
-
-    fn end_export(&mut self) {
-        let export =
-            std::mem::replace(&mut self.source_export, SlotExport::begin(&self.source, &[]).expect("none"));
+        let export = std::mem::take(&mut self.source_export);
         self.overflows += export.overflows();
         export.end(&self.source);
-    }
-
-    /// Begins a migration. The target keeps its keys only if the source knows all changes.
-    fn begin(&mut self) {
         let slots = migrating_slots();
         self.source_export = SlotExport::begin(&self.source, &slots).expect("the previous export ended");
-        self.target_import = if self.source_export.completes_copy() {
-            SlotImport::begin(&self.target, &slots)
-        } else {
-            self.is_copy_lost = true;
-            super::purge(&self.target);
-            SlotImport::begin(&self.target, &slots)
-        };
+        super::purge(&self.target);
+        self.target_import = SlotImport::begin(&self.target, &slots);
     }
 
     fn step(&mut self) {
@@ -244,8 +175,7 @@ impl World {
         each_shard(&self.source, |db| db.validate());
     }
 
-    /// Returns the number of keys that the target has from its old copy.
-    fn check_equal(&self) -> usize {
+    fn check_equal(&self) {
         let slots = migrating_slots();
         let source = entries(&self.source, &slots);
         let mut target = entries(&self.target, &slots);
@@ -274,22 +204,15 @@ impl World {
             }
         }
         target.retain(|_, (_, expires_at_ms, _)| live(*expires_at_ms));
-        for (key, entry) in &target {
-            let name = String::from_utf8_lossy(&key[..key.len().min(20)]);
-            assert!(self.untouched.get(key) == Some(entry), "{name} was removed and exists again");
-        }
-        let old_keys = self.untouched.values().filter(|(_, expires_at_ms, _)| live(*expires_at_ms)).count();
-        let may_be_fewer = self.is_copy_lost || self.evicts || self.overflows() > 0;
-        assert!(may_be_fewer || target.len() == old_keys, "{} of {old_keys} old keys", target.len());
-        target.len()
+        assert!(target.is_empty(), "{} keys were removed and exist again", target.len());
     }
 
     fn overflows(&self) -> u64 {
         self.overflows + self.source_export.overflows()
     }
 
-    /// Completes the migration. Returns the number of keys that the target has from its old copy.
-    fn finish(mut self) -> usize {
+    /// Completes the migration.
+    fn finish(mut self) {
         let frames = std::mem::take(&mut self.wire);
         for frame in frames {
             deliver(&mut self.target_import, &self.target, &frame, self.now_ms)
@@ -303,13 +226,12 @@ impl World {
             (self.source_export.changes_left(&self.source), self.source_export.is_scanning()),
             (0, false)
         );
-        let old_keys = self.check_equal();
+        self.check_equal();
         self.check_hidden();
         let Self { source, target, source_export: export, now_ms, .. } = self;
         let before = target.entries(0);
         let moved = entries(&target, &migrating_slots()).len();
         export.end(&source);
-        source.retain_removals(|_| false);
         for slot in migrating_slots() {
             target.show_slot(slot);
         }
@@ -318,7 +240,6 @@ impl World {
         each_shard(&target, |db| db.validate());
         assert!((0..source.shards()).all(|shard| source.lock(shard).db(0).observers.is_none()));
         assert!((0..target.shards()).all(|shard| target.lock(shard).db(0).observers.is_none()));
-        old_keys
     }
 }
 
@@ -349,13 +270,12 @@ fn purge(source: &Keyspace, now_ms: u64) {
 struct Summary {
     overflows: u64,
     restarts: u64,
-    old_keys: usize,
 }
 
 /// Runs `steps` random steps and the end of a migration for each of several seeds.
-fn run_seeds(new: fn(u64) -> World, steps: u64) -> Vec<Summary> {
+fn run_seeds(steps: u64) -> Vec<Summary> {
     let run = move |seed| {
-        let mut world = new(seed);
+        let mut world = World::new(seed);
         let check_every = 100 + world.rng.below(600);
         for step in 0..steps {
             world.step();
@@ -365,7 +285,8 @@ fn run_seeds(new: fn(u64) -> World, steps: u64) -> Vec<Summary> {
         }
         let overflows = world.overflows();
         let restarts = world.restarts;
-        Summary { overflows, restarts, old_keys: world.finish() }
+        world.finish();
+        Summary { overflows, restarts }
     };
     let join = |seed| {
         let thread = std::thread::Builder::new().name(format!("seed {seed}")).spawn(move || run(seed));
@@ -376,15 +297,7 @@ fn run_seeds(new: fn(u64) -> World, steps: u64) -> Vec<Summary> {
 
 #[test]
 fn both_sides_are_equal_whatever_happens_during_the_move() {
-    let seeds = run_seeds(World::new, 5_000);
+    let seeds = run_seeds(5_000);
     assert!(seeds.iter().any(|seed| seed.overflows > 0), "no dirty-key set overflowed");
     assert!(seeds.iter().any(|seed| seed.restarts > 0), "no migration restarted");
-}
-
-/// More steps would nearly always include a flush, after which the old copy is void.
-#[test]
-fn an_old_copy_keeps_only_keys_that_no_client_has_written_since() {
-    let seeds = run_seeds(World::with_old_copy, 500);
-    assert!(seeds.iter().any(|seed| seed.old_keys > 0 && seed.restarts > 0), "no old key was kept");
-    assert!(seeds.iter().any(|seed| seed.old_keys == 0), "no old copy was lost");
 }
