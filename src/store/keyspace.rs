@@ -359,7 +359,7 @@ impl Keyspace {
 
     /// Evicts entries until a write of `wanted_bytes` will exceed the limit by at most `tolerated`. `lock` returns `None`
     /// for a busy shard.
-    fn evict_to<'a>(
+    pub(super) fn evict_to<'a>(
         &'a self,
         tolerated: i64,
         shard: usize,
@@ -428,7 +428,7 @@ impl Keyspace {
         let rebuilds_queues = is_tight || !self.roles.is_table_changing(now_ms);
         for db in guard.dbs_mut() {
             if db.follows_any() {
-                let delay_ms = self.roles.note_copies();
+                let delay_ms = self.roles.note_copies(shard);
                 removals |= expire && db.expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);
                 // There are few hashes with such fields, so all of them are late.
                 let late_ms = now_ms.saturating_sub(delay_ms);

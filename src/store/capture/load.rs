@@ -44,7 +44,9 @@ impl Keyspace {
     /// Stores keys that belong to one shard, under one hold of its lock, and empties the list. Returns the number of
     /// keys for which there is no room.
     pub fn load_keys(&self, shard: usize, keys: &mut Vec<LoadedKey<'_>>, now_ms: u64) -> usize {
-        if self.evict_for(shard, keys.iter().map(LoadedKey::bytes).sum()) == Err(OutOfMemory) {
+        let wanted_bytes = keys.iter().map(LoadedKey::bytes).sum();
+        let lock = |victim| Some(self.lock(victim));
+        if self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock) == Err(OutOfMemory) {
             return keys.drain(..).count();
         }
         let mut guard = self.lock(shard);

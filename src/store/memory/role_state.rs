@@ -10,14 +10,12 @@ const SETTLE_MS: u64 = 500;
 pub(in crate::store) struct Roles {
     /// Time for which expired entries of followed slots are kept.
     pub(super) expiry_delay_ms: AtomicU64,
-    /// Whether this node follows slots. Maintenance sets it, and `Keyspace::balance_roles` resets it.
-    pub(super) has_copies: AtomicBool,
+    /// Bits of the shards with followed slots. A bit changes only under its shard's lock.
+    pub(super) shards_with_copies: AtomicU64,
     /// Whether the followed slots are fuller than the node's own.
     pub(super) spares_own: AtomicBool,
-    /// Whether the node has enough keys of its own to make room for the changes of its primaries.
-    pub(super) has_own_keys: AtomicBool,
-    /// Whether no key was evicted since the slots of the cluster last changed.
-    pub(super) is_rebalanced: AtomicBool,
+    /// See `Keyspace::begin_restore`.
+    pub(super) is_restoring: AtomicBool,
     /// Unix time of the last change of the slot table.
     pub(super) table_changed_ms: AtomicU64,
     /// Bytes that replicas ask this node to free.
@@ -35,10 +33,15 @@ impl Roles {
         changed_ms != 0 && now_ms.abs_diff(changed_ms) < SETTLE_MS
     }
 
-    /// Notes that a shard has followed slots. Returns the delay of their expiry.
-    pub(in crate::store) fn note_copies(&self) -> u64 {
-        if !self.has_copies.load(Ordering::Relaxed) {
-            self.has_copies.store(true, Ordering::Relaxed);
+    /// Whether this node follows slots.
+    pub(super) fn has_copies(&self) -> bool {
+        self.shards_with_copies.load(Ordering::Relaxed) != 0
+    }
+
+    /// Notes that a locked shard has followed slots. Returns the delay of their expiry.
+    pub(in crate::store) fn note_copies(&self, shard: usize) -> u64 {
+        if self.shards_with_copies.load(Ordering::Relaxed) >> shard & 1 == 0 {
+            self.shards_with_copies.fetch_or(1 << shard, Ordering::Relaxed);
         }
         self.expiry_delay_ms.load(Ordering::Relaxed)
     }

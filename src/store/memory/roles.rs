@@ -17,8 +17,7 @@
 //! cache are usually full, and slots must not stay without replicas for good. So a node that has refused copies
 //! for some minutes evicts its own keys for them.
 //!
-//! After a change of the slot table, writes may use the excess, too, until the first eviction. So a full cluster keeps all
-//! keys while its nodes are replaced, unless the data grows.
+//! A node that restarts may use the excess for its snapshot, too ([`Keyspace::begin_restore`]).
 
 use std::sync::atomic::Ordering;
 
@@ -28,8 +27,6 @@ use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// The excess that a node with copies tolerates: the limit divided by this.
 const TOLERATED_SHARE: i64 = 64;
-/// A node has few keys of its own if its copies have this many times more.
-const OWN_SHARE_MIN: u64 = 8;
 /// Time for which copies are refused before they displace keys.
 const CROWDED_MAX_MS: u64 = 5 * 60 * 1000;
 /// Time without a refused copy after which this time starts again.
@@ -67,7 +64,7 @@ impl Keyspace {
     /// replicas. Call it from one thread, a few times per second.
     pub fn balance_roles(&self) {
         self.roles.pressure.store(0, Ordering::Relaxed);
-        if !self.roles.has_copies.load(Ordering::Relaxed) {
+        if !self.roles.has_copies() {
             return;
         }
         let mut own = Fill::default();
@@ -78,10 +75,10 @@ impl Keyspace {
                 let followed = db.followed_slots();
                 copies.add(db.hidden_counts().0, followed);
                 own.add(db.entries(), db.index.occupied_slots().saturating_sub(followed));
+            } else {
+                self.roles.shards_with_copies.fetch_and(!(1 << number), Ordering::Relaxed);
             }
         }
-        self.roles.has_copies.store(copies.slots > 0, Ordering::Relaxed);
-        self.roles.has_own_keys.store(own.entries > copies.entries / OWN_SHARE_MIN, Ordering::Relaxed);
         self.roles.spares_own.store(own.is_below(copies), Ordering::Relaxed);
     }
 
@@ -90,13 +87,22 @@ impl Keyspace {
         self.roles.table_changed_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Begins or ends the time after a change of the slot table in which writes may use the excess.
-    pub fn set_rebalanced(&self, is_rebalanced: bool) {
-        self.roles.is_rebalanced.store(is_rebalanced, Ordering::Relaxed);
+    /// Lets the keys of a snapshot take as much memory as they may have had before the restart: the whole limit
+    /// without a reserve, and the excess of a node with copies. Neither [`Keyspace::load_keys`] nor maintenance
+    /// evicts below that until [`Keyspace::end_restore`].
+    pub fn begin_restore(&self) {
+        self.roles.is_restoring.store(true, Ordering::Relaxed);
     }
 
-    fn is_rebalanced(&self) -> bool {
-        self.roles.is_rebalanced.load(Ordering::Relaxed)
+    /// Ends a restore, if one has begun, and reduces the reserve to the memory that is still free. Call it once the
+    /// node follows its slots again: without copies, it tolerates no excess.
+    pub fn end_restore(&self) {
+        if self.roles.is_restoring.load(Ordering::Relaxed) {
+            let limit_bytes = self.limit_bytes();
+            let free_bytes = limit_bytes.saturating_sub(self.counted_bytes());
+            self.reserve_bytes(limit_bytes, self.reserved_bytes().min(free_bytes));
+            self.roles.is_restoring.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Whether this node may receive new copies of about `bytes`. They may use the tolerated excess if the whole
@@ -119,8 +125,7 @@ impl Keyspace {
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
     /// of its primaries, at least ten times per second while there are any.
     pub fn pressure_bytes(&self) -> u64 {
-        let can_evict_own = self.is_rebalanced() && self.roles.has_own_keys.load(Ordering::Relaxed);
-        let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !can_evict_own;
+        let is_asking = self.roles.spares_own.load(Ordering::Relaxed);
         if is_asking { self.excess_bytes().max(0).cast_unsigned() } else { 0 }
     }
 
@@ -136,13 +141,15 @@ impl Keyspace {
 
     /// The excess up to which clients' writes evict nothing.
     pub(in crate::store) fn tolerated_bytes(&self) -> i64 {
-        let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed) || self.is_rebalanced();
+        let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed);
         if is_tolerant && self.evicts() { self.excess_max() } else { 0 }
     }
 
-    /// The excess up to which changes from other nodes evict nothing.
+    /// The excess up to which changes from other nodes, keys of a snapshot and maintenance evict nothing.
     pub(in crate::store) fn tolerated_import_bytes(&self) -> i64 {
-        if self.roles.has_copies.load(Ordering::Relaxed) || self.is_rebalanced() {
+        if self.roles.is_restoring.load(Ordering::Relaxed) {
+            self.excess_max() + self.reserved_bytes().cast_signed()
+        } else if self.roles.has_copies() {
             self.excess_max()
         } else {
             0
@@ -181,6 +188,9 @@ fn live_bytes(shard: &Shard) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use crate::base::slot::slot_of;
+    use crate::store::capture::load::{LoadedKey, LoadedValue};
+    use crate::store::capture::records::KeyMeta;
     use crate::store::db::{ExpiryUpdate, NewString};
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
@@ -344,6 +354,39 @@ mod tests {
         fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > FULL_BYTES);
         let _command = keyspace.lock(0);
         assert!(keyspace.evict_for_import(0, LIMIT_BYTES as usize / 16).is_ok());
+    }
+
+    #[test]
+    fn the_excess_is_tolerated_as_long_as_a_slot_is_followed() {
+        let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::NoEviction, LIMIT_BYTES, 1, NOW_MS);
+        fill(&keyspace, 0..1_000_000, |_, _| true, || keyspace.counted_bytes() > FULL_BYTES);
+        let slot = slot_of(b"key");
+        keyspace.follow_slot(slot, true);
+        assert!(keyspace.evict_for_import(0, 1000).is_ok());
+        keyspace.show_slot(slot);
+        keyspace.balance_roles();
+        assert!(keyspace.evict_for_import(0, 1000).is_err());
+    }
+
+    #[test]
+    fn a_restore_keeps_all_keys_that_fitted_before() {
+        let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, LIMIT_BYTES, 1, NOW_MS);
+        keyspace.reserve_bytes(LIMIT_BYTES, LIMIT_BYTES / 16);
+        keyspace.begin_restore();
+        for number in (0..100_000u32).take_while(|_| keyspace.counted_bytes() <= FULL_BYTES) {
+            let name = number.to_string().into_bytes().into();
+            let value = LoadedValue::String(vec![b'v'; 100].into());
+            keyspace.load_keys(
+                0,
+                &mut vec![LoadedKey { db: 0, name, meta: KeyMeta::default(), value }],
+                NOW_MS,
+            );
+        }
+        maintain(&keyspace, NOW_MS);
+        keyspace.follow_slot(slot_of(b"key"), true);
+        keyspace.end_restore();
+        maintain(&keyspace, NOW_MS);
+        assert_eq!(keyspace.removals().evicted, 0);
     }
 
     #[test]

@@ -60,6 +60,9 @@ impl Keyspace {
         self.with_slot(slot, |db, local| {
             db.hide_slot(local);
             db.set_followed(local, is_followed);
+            if is_followed {
+                self.roles.note_copies(self.shard_map().shard_of(slot));
+            }
         });
     }
 
