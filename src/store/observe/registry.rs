@@ -243,15 +243,19 @@ impl Db {
         self.release_idle_observers();
     }
 
-    /// Begins to record the dirty keys of slots. `None` if a slot is already recorded,
+    /// Begins to record up to `max_bytes` of dirty keys of slots. `None` if a slot is already recorded,
     /// or if [`crate::store::transfer::dirty_keys::DIRTY_KEY_SETS_MAX`] sets are open.
-    pub fn open_dirty_keys(&mut self, slots: impl Iterator<Item = LocalSlot> + Clone) -> Option<DirtyKeysId> {
+    pub fn open_dirty_keys(
+        &mut self,
+        slots: impl Iterator<Item = LocalSlot> + Clone,
+        max_bytes: usize,
+    ) -> Option<DirtyKeysId> {
         let slot_count = self.shard_map.slots_per_shard();
         let observers = self.observers_mut();
         let taken = slots.clone().any(|slot| observers.flags_of(slot) & DIRTY_KEY_SET != 0);
         let number = observers.dirty_keys.iter().position(Option::is_none).filter(|_| !taken);
         if let Some(number) = number {
-            observers.dirty_keys[number] = Some(Box::default());
+            observers.dirty_keys[number] = Some(Box::new(DirtyKeys::with_limit(max_bytes)));
             for slot in slots {
                 *observers.flags_mut(slot, slot_count) |= number as u8 + 1;
             }

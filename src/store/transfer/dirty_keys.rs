@@ -1,19 +1,16 @@
 //! Dirty keys: the keys that changed in migrating slots and must be sent again.
 //!
 //! A set stores names, not values: the migration reads the current value when it takes a key. A key that changes
-//! often occurs once. The size is bounded by [`DIRTY_KEYS_MAX`] and [`DIRTY_KEYS_MAX_BYTES`]. Beyond that, the set
-//! drops all names and reports `overflowed` once. The target must then clear the slots, and the source scans them
-//! again.
+//! often occurs once. The size is bounded in bytes. Beyond that, the set drops all names and reports `overflowed`
+//! once. The target must then clear the slots, and the source scans them again.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, hash_set};
 
 use ahash::RandomState;
 
 /// The logical database that migrates: a cluster has no other.
 pub const MIGRATION_DB: usize = 0;
-/// Most keys of one set.
-pub const DIRTY_KEYS_MAX: usize = 16 * 1024;
-/// Largest size of one set's keys, including `KEY_OVERHEAD_BYTES` for each.
+/// Default bound of one set's keys, including `KEY_OVERHEAD_BYTES` for each.
 pub const DIRTY_KEYS_MAX_BYTES: usize = 1024 * 1024;
 /// Concurrent sets on one database of one shard.
 pub const DIRTY_KEY_SETS_MAX: usize = 8;
@@ -36,22 +33,34 @@ pub struct DirtyBatch {
 }
 
 /// The keys that changed since they were last taken.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::store) struct DirtyKeys {
     keys: HashSet<Box<[u8]>, RandomState>,
     /// Keys that [`DirtyKeys::take`] returns next. If one changes again, it is also added to `keys`.
-    taken: Vec<Box<[u8]>>,
+    taken: hash_set::IntoIter<Box<[u8]>>,
     bytes: usize,
     flushed: bool,
     overflowed: bool,
-    /// Replaces both bounds of a migration.
-    max_bytes: Option<usize>,
+    max_bytes: usize,
+}
+
+impl Default for DirtyKeys {
+    fn default() -> Self {
+        Self::with_limit(DIRTY_KEYS_MAX_BYTES)
+    }
 }
 
 impl DirtyKeys {
-    /// A set with another bound than that of a migration.
+    /// An empty set that overflows beyond `max_bytes`.
     pub(in crate::store) fn with_limit(max_bytes: usize) -> Self {
-        Self { max_bytes: Some(max_bytes), ..Self::default() }
+        Self {
+            keys: HashSet::default(),
+            taken: hash_set::IntoIter::default(),
+            bytes: 0,
+            flushed: false,
+            overflowed: false,
+            max_bytes,
+        }
     }
 
     /// Number of keys to take; at least 1 while a flush or an overflow is unreported.
@@ -75,11 +84,7 @@ impl DirtyKeys {
             return;
         }
         let bytes = self.bytes + key.len() + KEY_OVERHEAD_BYTES;
-        let is_full = match self.max_bytes {
-            Some(max_bytes) => bytes > max_bytes,
-            None => bytes > DIRTY_KEYS_MAX_BYTES || self.keys.len() + self.taken.len() == DIRTY_KEYS_MAX,
-        };
-        if is_full {
+        if bytes > self.max_bytes {
             self.clear();
             self.overflowed = true;
             return;
@@ -102,16 +107,16 @@ impl DirtyKeys {
 
     fn clear(&mut self) {
         self.keys = HashSet::default();
-        self.taken = Vec::new();
+        self.taken = hash_set::IntoIter::default();
         self.bytes = 0;
     }
 
-    /// Takes up to `max` keys.
+    /// Takes up to `max` keys. The time depends on `max`, not on the size of the set.
     pub(in crate::store) fn take(&mut self, max: usize) -> DirtyBatch {
-        if self.taken.is_empty() {
-            self.taken.extend(self.keys.drain());
+        if self.taken.len() == 0 {
+            self.taken = std::mem::take(&mut self.keys).into_iter();
         }
-        let keys = self.taken.split_off(self.taken.len().saturating_sub(max));
+        let keys: Vec<Box<[u8]>> = self.taken.by_ref().take(max).collect();
         self.bytes -= keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>();
         if self.len() == 0 {
             self.clear();
@@ -126,7 +131,7 @@ impl DirtyKeys {
 
 #[cfg(test)]
 mod tests {
-    use super::{DIRTY_KEYS_MAX, DIRTY_KEYS_MAX_BYTES, DirtyKeys};
+    use super::{DIRTY_KEYS_MAX_BYTES, DirtyKeys, KEY_OVERHEAD_BYTES};
 
     #[test]
     fn each_key_is_stored_and_taken_once() {
@@ -149,7 +154,7 @@ mod tests {
     fn an_overflow_is_reported_once() {
         for key_bytes in [8, DIRTY_KEYS_MAX_BYTES / 10] {
             let mut dirty_keys = DirtyKeys::default();
-            for number in 0..=DIRTY_KEYS_MAX as u64 {
+            for number in 0..=(DIRTY_KEYS_MAX_BYTES / (key_bytes + KEY_OVERHEAD_BYTES)) as u64 {
                 let mut key = vec![0; key_bytes];
                 key[..8].copy_from_slice(&number.to_le_bytes());
                 dirty_keys.record(&key);

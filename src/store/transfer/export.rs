@@ -10,7 +10,8 @@
 //! changes than can be tracked is sent again from the start. [`SlotExport::take_restarted_bytes`] counts the
 //! wasted bytes, so that the migration can detect that it makes no progress.
 //!
-//! A scan also sends dirty keys, so they overflow only if clients write faster than the scan sends.
+//! A scan also sends dirty keys, so they overflow only if clients write faster than the scan sends. Those of one
+//! shard may take half as much memory as the backlog, because one hash tag can have most keys of a node.
 //!
 //! A [`SendBuffer`] keeps the order of its records, and at the target the later record wins. Changes are recorded
 //! before the scan begins, so the last state of a key is always sent last. Records may be sent twice. If any is
@@ -26,7 +27,7 @@ use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
 use crate::store::transfer::digest::EntryDigest;
-use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX, DirtyKeysId, MIGRATION_DB};
+use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_DB};
 use crate::store::transfer::log::SealCost;
 use crate::store::transfer::record::Record;
 use crate::store::transfer::send_buffer::SendBuffer;
@@ -40,7 +41,7 @@ const CHANGES_PER_STEP: usize = 128;
 /// Steps by which the last dirty keys of a shard are sent under one hold of its lock.
 const LAST_STEPS_MAX: usize = 4;
 /// Dirty keys of a shard that may wait for the end of the scan. The scan sends the others.
-const DEFERRED_CHANGES_MAX: usize = DIRTY_KEYS_MAX / 8;
+const DEFERRED_CHANGES_MAX: usize = 2048;
 /// Large collections with tracked changes in one migration.
 const TRACKED_COLLECTIONS_MAX: usize = 256;
 /// Changed elements of a large collection from which they are sent during the scan. Tracking holds many more.
@@ -93,13 +94,15 @@ impl SlotExport {
         let shard_map = keyspace.shard_map();
         let unscanned = slots.iter().copied().collect();
         let mut export = Self { unscanned, ..Self::default() };
+        let max_bytes = DIRTY_KEYS_MAX_BYTES.max(keyspace.backlog_bytes_max() / 2);
         for shard in 0..keyspace.shards() {
             let own = slots.iter().filter(|&&slot| shard_map.shard_of(slot) == shard);
             let local_slots = own.map(|&slot| shard_map.slot_in_shard(slot));
             if local_slots.clone().next().is_none() {
                 continue;
             }
-            let Some(set) = keyspace.lock(shard).db(MIGRATION_DB).open_dirty_keys(local_slots) else {
+            let Some(set) = keyspace.lock(shard).db(MIGRATION_DB).open_dirty_keys(local_slots, max_bytes)
+            else {
                 export.end(keyspace);
                 return None;
             };

@@ -195,6 +195,25 @@ fn clients_on_other_threads_lose_nothing() {
     assert!(entries(&source, &slots) == entries(&target, &slots));
 }
 
+#[test]
+fn the_bound_of_dirty_keys_grows_with_the_memory_limit() {
+    for (limit_bytes, overflows) in [(1 << 30, 0), (8 << 20, 1)] {
+        let source = keyspace(1, Policy::AllkeysLru, 1);
+        let target = keyspace(0, Policy::AllkeysLru, 2);
+        source.set_limit_bytes(limit_bytes);
+        let slots = migrating_slots();
+        let mut export = SlotExport::begin(&source, &slots).expect("no migration is in progress");
+        let mut import = SlotImport::begin(&target, &slots);
+        for number in 0..100_000 {
+            let name = format!("{}{number}", MIGRATING[0]);
+            set(&source, name.as_bytes(), b"v", ExpiryUpdate::Clear, START_MS);
+        }
+        send_all(&mut export, &mut import, &source, &target, START_MS);
+        assert_eq!(export.overflows(), overflows);
+        assert!(entries(&source, &slots) == entries(&target, &slots));
+    }
+}
+
 /// A source with one entry in several parts, and the migration's records of it.
 fn parts() -> (Keyspace, Vec<Vec<u8>>) {
     let source = keyspace(0, Policy::AllkeysLru, 1);
