@@ -300,7 +300,7 @@ impl SlotImport {
         self.discard_parts(&key);
         keyspace.evict_for_import(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
         // Decoding a million members takes a third of a second, so it happens outside the lock.
-        let value = self.adjust_clock(decode_body(meta.body, value)?);
+        let value = decode_body(meta.body, value)?.with_clock_offset(self.clock_offset_ms);
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
         shard.db(MIGRATION_DB).put_imported(&key, Some((meta, ImportedValue::Decoded(value))), now_ms)
@@ -326,7 +326,7 @@ impl SlotImport {
             return Err(ImportError::OutOfSequence);
         }
         let earlier = earlier.map(|partial| partial.value);
-        let value = rdb::append_part(earlier, part, &Thresholds::default(), |part| self.adjust_clock(part));
+        let value = rdb::append_part(earlier, part, &Thresholds::default(), self.clock_offset_ms);
         let value = value.ok_or(RecordError::Unknown)?;
         // Memory of an incomplete collection is counted nowhere else.
         keyspace.evict_for_import(key.shard, key.bytes.len() + value.heap_bytes() + ENTRY_OVERHEAD_BYTES)?;
@@ -361,7 +361,7 @@ impl SlotImport {
         let room = changes.len() + ENTRY_OVERHEAD_BYTES;
         let changes = CollectionDelta::decode(changes).map_err(|_| RecordError::Unknown)?;
         let apply = |import: &Self, value: &mut Value| {
-            changes.apply(value, |part| import.adjust_clock(part)).map_err(|_| RecordError::Unknown)
+            changes.apply(value, import.clock_offset_ms).map_err(|_| RecordError::Unknown)
         };
         if let Some(mut partial) = self.partial_collection.take_if(|partial| *partial.key == *key.bytes) {
             if !apply(self, &mut partial.value)? {
@@ -453,7 +453,9 @@ impl SlotImport {
             Record::Entry { meta, key, value } if meta.body.is_whole() => {
                 let value = match meta.body {
                     BodyKind::String => ImportedValue::String(value),
-                    body => ImportedValue::Decoded(self.adjust_clock(decode_collection(body, value)?)),
+                    body => ImportedValue::Decoded(
+                        decode_collection(body, value)?.with_clock_offset(self.clock_offset_ms),
+                    ),
                 };
                 (key, ImportedChange::Entry(self.localized(meta), value))
             }
@@ -464,14 +466,6 @@ impl SlotImport {
             }
             _ => return Ok(None),
         }))
-    }
-
-    /// Converts the field expirations of a hash to this node's clock. The cost is linear in the number of fields.
-    fn adjust_clock(&self, mut value: Value) -> Value {
-        if let Value::Hash(hash) = &mut value {
-            hash.shift_expiry(self.clock_offset_ms);
-        }
-        value
     }
 
     /// Number of applied entries. An entry that was sent twice counts twice.

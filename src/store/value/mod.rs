@@ -222,6 +222,17 @@ macro_rules! types {
         }
 
         impl Value {
+    /// Converts the times within a value to a clock that is `offset_ms` ahead: the expirations of hash fields, and
+    /// the times of consumer groups. The cost is linear in their number.
+    pub fn with_clock_offset(mut self, offset_ms: i64) -> Self {
+        match &mut self {
+            Self::Hash(hash) => hash.shift_expiry(offset_ms),
+            Self::Stream(stream) => stream.shift_times(offset_ms),
+            Self::Str(_) | Self::List(_) | Self::Set(_) | Self::SortedSet(_) => {}
+        }
+        self
+    }
+
             /// Borrows the value for reading.
             #[inline]
             pub fn as_ref(&self) -> ValueRef<'_> {

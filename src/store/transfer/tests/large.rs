@@ -460,3 +460,62 @@ fn a_collection_that_the_target_lost_is_reported() {
     assert!(!entries(&target, &slots).contains_key(&name("set")), "changes alone create no collection");
     export.end(&source);
 }
+
+/// All times of a stream's consumer groups.
+fn group_times(keyspace: &Keyspace, name: &[u8]) -> Vec<u64> {
+    let key = keyspace.shard_map().key(name);
+    let mut shard = keyspace.lock(key.shard);
+    let db = shard.db(0);
+    let ValueRef::Stream(stream) = db.value(db.peek(&key).expect("it exists")) else { panic!("no stream") };
+    let mut times = Vec::new();
+    for (_, group) in stream.groups() {
+        times.extend(group.pending_from(StreamId::MIN).map(|(_, nack)| nack.delivery_ms));
+        times.extend(group.consumers().map(|consumer| consumer.seen_ms));
+        times.extend(group.consumers().filter_map(|consumer| consumer.active_ms));
+    }
+    times
+}
+
+/// Adds a group with one pending entry, an active consumer, and one that has never been active.
+fn add_busy_group(stream: &mut Stream) {
+    let mut group = ConsumerGroup::new(StreamId::new(2, 1), None);
+    group.create_consumer(b"idle", START_MS - 3).expect("new");
+    let consumer = group.create_consumer(b"busy", START_MS - 2).expect("new");
+    group.consumer_mut(consumer).expect("it exists").active_ms = Some(START_MS - 1);
+    group.assign(StreamId::new(2, 1), Nack { delivery_ms: START_MS, deliveries: 1, consumer });
+    assert!(stream.add_group(b"workers", group));
+}
+
+#[test]
+fn the_times_of_consumer_groups_are_converted_to_the_clock_of_the_target() {
+    for target_ms in [START_MS + 3_600_000, START_MS - 3_600_000] {
+        let source = source();
+        let target = keyspace(2, Policy::AllkeysLru, 2);
+        let mut small = Box::new(Stream::new());
+        add_entry(&mut small, 2);
+        add_busy_group(&mut small);
+        let small_name = name("small");
+        let key = source.shard_map().key(&small_name);
+        let value = small.into_value();
+        source
+            .lock(key.shard)
+            .db(0)
+            .set_value(&key, None, value, ExpiryUpdate::Clear, START_MS)
+            .expect("room");
+        let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+        let mut import = SlotImport::begin(&target, &migrating_slots());
+        import.set_clock_offset(START_MS, target_ms);
+        let mut send_and_compare = || {
+            send_all(&mut export, &mut import, &source, &target, START_MS.min(target_ms));
+            for name in [name("small"), name("stream")] {
+                let sent = group_times(&source, &name);
+                let expected: Vec<u64> = sent.iter().map(|ms| ms + target_ms - START_MS).collect();
+                assert!(!sent.is_empty() && group_times(&target, &name) == expected);
+            }
+            import.entries()
+        };
+        let entries = send_and_compare();
+        edit_stream(&source, add_busy_group);
+        assert_eq!(send_and_compare(), entries, "the change is sent as a delta");
+    }
+}

@@ -181,20 +181,20 @@ pub fn append_part(
     whole: Option<Value>,
     part: &[u8],
     thresholds: &Thresholds,
-    adapt: impl FnOnce(Value) -> Value,
+    clock_offset_ms: i64,
 ) -> Option<Value> {
     let first = match part.first() {
         None => return whole,
         Some(&kind::LIST_DELTA) => List::new().into_value(),
         Some(&kind::STREAM_PART) => Box::<Stream>::default().into_value(),
         Some(_) => {
-            let part = adapt(decode(part, thresholds).ok()?);
+            let part = decode(part, thresholds).ok()?.with_clock_offset(clock_offset_ms);
             let Some(mut whole) = whole else { return Some(part) };
             return merge(&mut whole, part, thresholds).then_some(whole);
         }
     };
     let mut whole = whole.unwrap_or(first);
-    apply_delta(&mut whole, part).is_ok_and(|fits| fits).then_some(whole)
+    apply_delta(&mut whole, part, clock_offset_ms).is_ok_and(|fits| fits).then_some(whole)
 }
 
 /// Applies a delta to the copy of a list or stream. Returns false if it does not match the copy, which may then be
@@ -202,12 +202,16 @@ pub fn append_part(
 ///
 /// # Errors
 /// [`MalformedValue`] if the bytes are not a delta for this type.
-pub(super) fn apply_delta(copy: &mut Value, bytes: &[u8]) -> Result<bool, MalformedValue> {
+pub(super) fn apply_delta(
+    copy: &mut Value,
+    bytes: &[u8],
+    clock_offset_ms: i64,
+) -> Result<bool, MalformedValue> {
     match (copy, bytes.first()) {
         (Value::List(list), Some(&kind::LIST_DELTA)) => list_delta::apply(list, bytes),
         (Value::List(list), Some(&kind::LIST_EDIT)) => list_delta::apply_edit(list, bytes),
         (Value::Stream(stream), Some(&kind::STREAM_PART)) => {
-            stream_delta::apply(stream, bytes).map(|()| true)
+            stream_delta::apply(stream, bytes, clock_offset_ms).map(|()| true)
         }
         _ => Err(MalformedValue),
     }
@@ -328,7 +332,7 @@ mod tests {
                 let mut bytes = Vec::new();
                 let next = encode_part(&mut value, at.take(), &mut bytes);
                 assert!(bytes.len() < 400_000, "{name}: {} bytes", bytes.len());
-                whole = append_part(whole, &bytes, &Thresholds::default(), |part| part);
+                whole = append_part(whole, &bytes, &Thresholds::default(), 0);
                 assert!(whole.is_some(), "{name}");
                 parts += 1;
                 at = next;
@@ -354,7 +358,7 @@ mod tests {
             part
         });
         let [list, set, hash]: [_; 3] = parts.take(3).collect::<Vec<_>>().try_into().expect("collections");
-        let join = |whole, part: &[u8]| append_part(whole, part, &Thresholds::default(), |part| part);
+        let join = |whole, part: &[u8]| append_part(whole, part, &Thresholds::default(), 0);
         for (one, other) in [(&list, &set), (&set, &list), (&set, &hash)] {
             let whole = join(None, one).expect("a part");
             assert!(

@@ -141,19 +141,17 @@ impl<'a> CollectionDelta<'a> {
         Ok(Self::Elements { removed, present })
     }
 
-    /// Applies the changes to `whole`; `adapt` converts new elements first. Returns false if the delta does not
+    /// Applies the changes to `whole`, with `clock_offset_ms` added to their times. Returns false if the delta does not
     /// match the collection. The collection is then inconsistent: discard it.
     ///
     /// # Errors
     /// [`MalformedValue`] if the delta is invalid or of another type. The collection may be changed partly.
-    pub fn apply(
-        self,
-        whole: &mut Value,
-        adapt: impl FnOnce(Value) -> Value,
-    ) -> Result<bool, MalformedValue> {
+    pub fn apply(self, whole: &mut Value, clock_offset_ms: i64) -> Result<bool, MalformedValue> {
         let (removed, present) = match self {
-            Self::Elements { removed, present } => (removed, present.map(adapt)),
-            Self::Chunked(bytes) => return apply_delta(whole, bytes),
+            Self::Elements { removed, present } => {
+                (removed, present.map(|present| present.with_clock_offset(clock_offset_ms)))
+            }
+            Self::Chunked(bytes) => return apply_delta(whole, bytes, clock_offset_ms),
         };
         for name in &removed {
             match whole {

@@ -255,11 +255,12 @@ impl<'o> StreamPartWriter<'o> {
     }
 }
 
-/// Applies a part to the copy of a stream, whether it is from the first pass or holds changes.
+/// Applies a part to the copy of a stream, whether it is from the first pass or holds changes. Adds
+/// `clock_offset_ms` to the times of consumers and pending entries.
 ///
 /// # Errors
 /// [`MalformedValue`] if the part is invalid. The copy may be changed partly.
-pub fn apply(copy: &mut Stream, part: &[u8]) -> Result<(), MalformedValue> {
+pub fn apply(copy: &mut Stream, part: &[u8], clock_offset_ms: i64) -> Result<(), MalformedValue> {
     let mut reader = RdbReader::new(part);
     reader.byte()?;
     let last_id = read_id(&mut reader)?;
@@ -293,7 +294,7 @@ pub fn apply(copy: &mut Stream, part: &[u8]) -> Result<(), MalformedValue> {
             item => {
                 let name = group.as_ref().ok_or(MalformedValue)?;
                 let apply = |_: &StreamEntries, group: &mut ConsumerGroup| {
-                    apply_to(group, item, &mut reader, &mut consumers)
+                    apply_to(group, item, &mut reader, &mut consumers, clock_offset_ms)
                 };
                 copy.edit_group(name, apply).ok_or(MalformedValue)??;
             }
@@ -308,21 +309,23 @@ fn apply_to(
     item: u8,
     reader: &mut RdbReader<'_>,
     consumers: &mut Vec<ConsumerId>,
+    clock_offset_ms: i64,
 ) -> Result<(), MalformedValue> {
+    let local_ms = |source_ms: u64| source_ms.saturating_add_signed(clock_offset_ms);
     match item {
         CONSUMER => {
             let name = reader.string()?;
-            let seen_ms = reader.ms()?;
+            let seen_ms = local_ms(reader.ms()?);
             let id = group.find_consumer(&name).or_else(|| group.create_consumer(&name, seen_ms));
             let consumer = id.and_then(|id| group.consumer_mut(id)).ok_or(MalformedValue)?;
             consumer.seen_ms = seen_ms;
-            consumer.active_ms = Some(reader.ms()?).filter(|&active_ms| active_ms != NONE);
+            consumer.active_ms = Some(reader.ms()?).filter(|&active_ms| active_ms != NONE).map(local_ms);
             consumers.extend(id);
         }
         CONSUMER_REMOVED => drop(group.remove_consumer(&reader.string()?)),
         PENDING => {
             let id = read_raw_id(reader)?;
-            let delivery_ms = reader.ms()?;
+            let delivery_ms = local_ms(reader.ms()?);
             let deliveries = reader.number()?;
             let consumer = usize::try_from(reader.number()?).ok().and_then(|place| consumers.get(place));
             let consumer =
@@ -368,7 +371,7 @@ mod tests {
 
     fn joined(parts: &[Vec<u8>]) -> Option<Stream> {
         let mut whole = Stream::new();
-        parts.iter().all(|part| apply(&mut whole, part).is_ok()).then_some(whole)
+        parts.iter().all(|part| apply(&mut whole, part, 0).is_ok()).then_some(whole)
     }
 
     fn random_entries(rng: &mut Rng) -> StreamEntries {
@@ -547,7 +550,7 @@ mod tests {
                         encode_delta(&mut stream, tracker, bounds, &mut bytes);
                     }
                 }
-                apply(&mut copy, &bytes).expect("a part");
+                apply(&mut copy, &bytes, 0).expect("a part");
                 copy.validate();
                 steps += 1;
                 if steps < 200 {
@@ -561,7 +564,7 @@ mod tests {
             // Every part carries the stream's metadata.
             let mut bytes = Vec::new();
             encode_delta(&mut stream, tracker, bounds, &mut bytes);
-            apply(&mut copy, &bytes).expect("a part");
+            apply(&mut copy, &bytes, 0).expect("a part");
             assert_eq!(dump(&copy), dump(&stream), "seed {seed}");
         }
     }
@@ -579,7 +582,7 @@ mod tests {
             let bounds = PartBounds { bytes: usize::MAX, elements: usize::MAX };
             let mut items = StreamPartWriter::begin(stream.entries().meta(), bounds, &mut bytes);
             put(&mut items, stream.group(b"group").expect("a group"));
-            apply(&mut Stream::new(), &bytes).is_ok()
+            apply(&mut Stream::new(), &bytes, 0).is_ok()
         };
         let enter =
             |items: &mut StreamPartWriter<'_>, group: &ConsumerGroup| items.enter_group(b"group", group);

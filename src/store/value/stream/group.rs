@@ -346,6 +346,17 @@ impl ConsumerGroup {
         }
     }
 
+    /// Adds `by_ms` to the times of all consumers and pending entries. Records no change.
+    pub(super) fn shift_times(&mut self, by_ms: i64) {
+        for nack in self.pending.values_mut() {
+            nack.delivery_ms = nack.delivery_ms.saturating_add_signed(by_ms);
+        }
+        for consumer in self.consumers.iter_mut().flatten() {
+            consumer.seen_ms = consumer.seen_ms.saturating_add_signed(by_ms);
+            consumer.active_ms = consumer.active_ms.map(|active_ms| active_ms.saturating_add_signed(by_ms));
+        }
+    }
+
     /// Removes a pending entry. Returns false if it is not pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(nack) = self.pending.remove(id) else {

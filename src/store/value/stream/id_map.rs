@@ -102,6 +102,11 @@ impl<V> IdMap<V> {
         self.at_mut(position).map(|(_, value)| value)
     }
 
+    /// All values, for writing.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.chunks.iter_mut().flatten().map(|(_, value)| value)
+    }
+
     /// The element at a position.
     pub fn at(&self, position: IdMapPosition) -> Option<(StreamId, &V)> {
         self.chunks.get(position.chunk)?.get(position.at).map(|(id, value)| (*id, value))

@@ -170,6 +170,13 @@ impl Stream {
         self.edit_nth_group(at, edit)
     }
 
+    /// Adds `by_ms` to the times of all consumer groups. IDs stay as they are.
+    pub fn shift_times(&mut self, by_ms: i64) {
+        for (_, group) in &mut self.groups {
+            group.shift_times(by_ms);
+        }
+    }
+
     fn edit_nth_group<R>(
         &mut self,
         at: usize,
