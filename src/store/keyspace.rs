@@ -1,7 +1,7 @@
 //! The keyspace: all shards with their locks, and the memory limit over them.
 //!
 //! Only [`Keyspace::lock_set`] takes several shard locks at once, in ascending order. Eviction for a write runs
-//! before the write takes its lock, so a full shard can evict from a fuller one without holding two locks.
+//! before the write takes its lock, so it can evict from another shard without holding two locks.
 //!
 //! Memory: a shard publishes its usage when its lock is released. It corrects the total over all shards only once
 //! it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom share a cache line. A write compares
@@ -25,6 +25,7 @@ use crate::base::limits::SHARDS_MAX;
 use crate::base::lock::{Mutex, MutexGuard};
 use crate::base::slot::Slot;
 use crate::store::eviction::policy::Policy;
+use crate::store::eviction::rounds::{Rounds, VictimSearch};
 use crate::store::expiry::active::EXPIRED_PER_SLICE;
 use crate::store::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::store::memory::role_state::Roles;
@@ -32,7 +33,7 @@ use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 use crate::store::observe::invalidation::{ModifiedKeys, PendingModifiedKeys};
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
-const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
+pub(super) const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
 /// Eviction slices that every write may run, and the bytes of a write that allow one more.
 const SLICES_MIN: usize = 8;
 const SLICE_BYTES: usize = 256;
@@ -93,6 +94,7 @@ pub struct Keyspace {
     peak: AtomicU64,
     pub(super) policy: Mutex<Policy>,
     evicts: AtomicBool,
+    pub(super) rounds: Rounds,
     pub(super) roles: Roles,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
     /// SET-ACTIVE-EXPIRE).
@@ -139,6 +141,7 @@ impl Keyspace {
             .collect();
         let drops_pending = Arc::new(AtomicUsize::new(0));
         let keyspace = Self {
+            rounds: Rounds::new(shard_map.shards()),
             shard_map,
             shards,
             used: AtomicI64::new(0),
@@ -378,41 +381,26 @@ impl Keyspace {
         if wanted > limit {
             return Err(OutOfMemory);
         }
-        // `busy`: shards that a script or a long command holds. `tried`: these, and those without evictable entries.
-        let mut busy = self.reserved_shards();
-        let mut tried = busy;
+        let mut search = VictimSearch::new(self, shard);
         let mut slices = SLICES_MIN + wanted_bytes / SLICE_BYTES;
-        while slices > 0 && excess_bytes() > 0 {
+        while slices > 0 {
             slices -= 1;
-            let Some(victim) = self.victim_shard(shard, tried) else {
+            let bytes = excess_bytes();
+            if bytes <= 0 {
+                break;
+            }
+            if search.run_slice(bytes, slices == 0, &lock).is_none() {
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
-                return if busy == 0 { Err(OutOfMemory) } else { Ok(()) };
-            };
-            let Some(mut guard) = lock(victim).filter(|_| self.reserved_shards() >> victim & 1 == 0) else {
-                busy |= 1 << victim;
-                tried |= busy;
-                continue;
-            };
-            guard.exact = true;
-            // Excess free cells are recovered by emptying blocks, not by evicting more.
-            let fragmented = self.reusable.load(Ordering::Relaxed) > self.room_in_blocks(limit);
-            let compacted = fragmented && guard.defrag_if_sparse();
-            if !compacted && !guard.evict_bytes(excess_bytes()) {
-                tried |= 1 << victim;
-                slices += 1;
+                return if search.has_skipped_shards() { Ok(()) } else { Err(OutOfMemory) };
             }
         }
         Ok(())
     }
 
-    /// The shard to evict from: the writer's own unless it is well below the mean, else the largest.
-    fn victim_shard(&self, own: usize, tried: u64) -> Option<usize> {
-        let used = |number: usize| self.shards[number].used.load(Ordering::Relaxed);
-        let mean = self.used.load(Ordering::Relaxed) / self.shards.len() as i64;
-        if tried >> own & 1 == 0 && used(own) >= mean - mean / 8 {
-            return Some(own);
-        }
-        (0..self.shards.len()).filter(|number| tried >> number & 1 == 0).max_by_key(|&number| used(number))
+    /// Whether there are more free cells than count as available.
+    #[inline]
+    pub(super) fn is_fragmented(&self) -> bool {
+        self.reusable.load(Ordering::Relaxed) > self.room_in_blocks(self.limit_bytes() as i64)
     }
 
     /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild and
@@ -443,6 +431,7 @@ impl Keyspace {
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);
         housekeeping |= !removals && (!in_burst || is_tight) && guard.defrag_if_sparse();
+        self.rounds.report_surplus(&guard);
         drop(guard);
         if may_remove && self.excess_bytes() > self.tolerated_import_bytes() && self.evicts() {
             removals |= self.evict_for_import(shard, 0).is_ok();

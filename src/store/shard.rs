@@ -8,6 +8,7 @@ use super::key::ShardMap;
 use crate::base::limits::DATABASES_MAX;
 use crate::base::rng::Rng;
 use crate::store::eviction::policy::Policy;
+use crate::store::eviction::rounds::Quota;
 use crate::store::eviction::s3fifo::EvictionSlice;
 use crate::store::memory::object::Object;
 use crate::store::memory::sparse_blocks::DeletionBurst;
@@ -28,7 +29,9 @@ pub struct Shard {
     shard_map: ShardMap,
     expiry_origin_ms: u64,
     pub(super) policy: Policy,
-    rng: Rng,
+    pub(super) rng: Rng,
+    /// What eviction may still take from the small and from the main queues in their present rounds.
+    pub(super) quotas: [Quota; 2],
     pub(super) removals: RemovalStats,
     /// Whether databases record keyspace events ([`crate::store::observe::events`]).
     pub(super) events_enabled: bool,
@@ -63,6 +66,7 @@ impl Shard {
             expiry_origin_ms,
             policy,
             rng: Rng::seeded(seed),
+            quotas: Default::default(),
             removals: RemovalStats::default(),
             events_enabled: false,
             modified_keys_enabled: false,
@@ -213,17 +217,14 @@ impl Shard {
         delta
     }
 
-    /// Evicts until `bytes` are freed or the slice is full. Returns false if no entry may be evicted.
-    pub(super) fn evict_bytes(&mut self, bytes: i64) -> bool {
+    /// Evicts until `bytes` are freed, the slice ends, or no entry may be evicted. Returns the freed bytes.
+    pub(super) fn evict_bytes(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
         let mut freed = 0;
-        let mut slice = EvictionSlice::default();
         while freed < bytes && slice.evicted < EVICTIONS_PER_SLICE {
-            match self.evict(&mut slice) {
-                Some(bytes) => freed += bytes as i64,
-                None => return slice.evicted > 0 || slice.is_exhausted(),
-            }
+            let Some(bytes) = self.evict(slice) else { break };
+            freed += bytes as i64;
         }
-        true
+        freed
     }
 
     /// Evicts from the largest database, or else from any. Returns the freed bytes, or `None` if no entry may be
@@ -232,7 +233,11 @@ impl Shard {
         self.touched_dbs = u16::MAX;
         let Self { dbs, rng, .. } = self;
         let fullest = dbs.iter_mut().flatten().max_by_key(|db| db.used_bytes())?;
-        fullest.evict(rng, slice).or_else(|| dbs.iter_mut().flatten().find_map(|db| db.evict(rng, slice)))
+        let freed = fullest.evict(rng, slice);
+        if freed.is_some() || slice.stop.is_some() {
+            return freed;
+        }
+        dbs.iter_mut().flatten().find_map(|db| db.evict(rng, slice))
     }
 
     /// Defragments databases whose free cells exceed their share. Returns true if work remains.

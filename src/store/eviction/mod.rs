@@ -6,11 +6,13 @@
 //! ```text
 //! policy  the maxmemory policies         fifo    one queue of entries
 //! s3fifo  the algorithm behind most      ghost   fingerprints of evicted keys
+//! rounds  the choice of the shard
 //! ```
 
 pub(super) mod fifo;
 pub mod ghost;
 pub mod policy;
+pub(super) mod rounds;
 pub mod s3fifo;
 
 use super::db::{Db, footprint};
@@ -18,7 +20,7 @@ use super::entry::{self, Queue};
 use crate::base::rng::Rng;
 use crate::base::slot::slot_of;
 use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::EvictionSlice;
+use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::observe::events::KeyEvent;
@@ -27,10 +29,14 @@ use crate::store::observe::events::KeyEvent;
 const REQUEUED_PER_SLICE: usize = 1024;
 /// Entries that a replica draws at random to find one that it may evict.
 const DRAWN_MAX: usize = 16;
+/// The part of a database's entries that `volatile-ttl` may evict ahead of those of other shards.
+const EARLY_SHARE: usize = 16;
+/// The same for a replica. It is larger, because a replica's victims are only the earliest of those drawn.
+const EARLY_DRAWN_SHARE: usize = 4;
 
 impl Db {
     /// Evicts one entry by the policy and returns the bytes of its cell and object. `None` if no entry may be
-    /// evicted or the slice is exhausted. An entry of a paused slot gets another turn instead, and frees nothing.
+    /// evicted or the slice has reached a bound. An entry of a paused slot gets another turn, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
         let handle = if self.follows_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
         let queue = entry::queue(self.arena.cell(handle));
@@ -46,7 +52,7 @@ impl Db {
         }
         self.set_removal_cause(KeyEvent::Evicted);
         self.remove(hashed, found);
-        if !matches!(self.policy, Policy::AllkeysRandom | Policy::VolatileRandom | Policy::VolatileTtl) {
+        if self.policy.uses_queues() {
             self.queues.remember_evicted(queue, hashed.hash);
         }
         self.removals.evicted += 1;
@@ -61,7 +67,9 @@ impl Db {
             Policy::AllkeysRandom => self.random_handle(rng, |_| true),
             Policy::VolatileRandom => self.expiry.sample(rng.next_u64()),
             Policy::VolatileTtl => {
-                self.expiry.next_to_expire(|handle| self.handle_expires_at_ms(handle).unwrap_or(0))
+                let handle =
+                    self.expiry.next_to_expire(|handle| self.handle_expires_at_ms(handle).unwrap_or(0))?;
+                self.within_deadline(handle, slice)
             }
             _ => self.queued_victim(slice),
         }
@@ -73,20 +81,55 @@ impl Db {
         if self.queues.entries() == 0 && self.queue_rebuild_block.is_none() {
             return None;
         }
-        let db = &*self;
-        let mut drawn = (0..DRAWN_MAX)
-            .filter_map(|_| match db.policy {
-                Policy::AllkeysRandom => db.random_handle(rng, |_| true),
-                _ => db.expiry.sample(rng.next_u64()),
-            })
-            .filter(|&handle| !db.is_handle_followed(handle));
-        let victim = match db.policy {
+        let victim = match self.policy {
             Policy::NoEviction => return None,
-            Policy::AllkeysRandom | Policy::VolatileRandom => drawn.next(),
-            Policy::VolatileTtl => drawn.min_by_key(|&handle| db.handle_expires_at_ms(handle)),
+            Policy::AllkeysRandom | Policy::VolatileRandom => self.draw_own(rng).next(),
+            Policy::VolatileTtl => {
+                match self.draw_own(rng).min_by_key(|&handle| self.handle_expires_at_ms(handle)) {
+                    Some(handle) => return self.within_deadline(handle, slice),
+                    None => None,
+                }
+            }
             _ => None,
         };
         victim.or_else(|| self.queued_victim(slice))
+    }
+
+    /// Draws some entries at random, and yields those that this node may evict.
+    fn draw_own(&self, rng: &mut Rng) -> impl Iterator<Item = Handle> {
+        (0..DRAWN_MAX)
+            .filter_map(move |_| match self.policy {
+                Policy::AllkeysRandom => self.random_handle(rng, |_| true),
+                _ => self.expiry.sample(rng.next_u64()),
+            })
+            .filter(|&handle| !self.is_handle_followed(handle))
+    }
+
+    /// Returns a victim of `volatile-ttl`, or stops the slice if it expires after the deadline.
+    fn within_deadline(&self, handle: Handle, slice: &mut EvictionSlice) -> Option<Handle> {
+        let expires_at_ms = self.handle_expires_at_ms(handle)?;
+        if expires_at_ms > slice.deadline_ms {
+            slice.stop = Some(Stop::Deadline(expires_at_ms));
+            return None;
+        }
+        Some(handle)
+    }
+
+    /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was found.
+    fn early_expiry_ms(&self, rng: &mut Rng) -> Option<u64> {
+        let expiry_of = |handle| self.handle_expires_at_ms(handle);
+        let mut times: Vec<u64> = if self.follows_any() {
+            self.draw_own(rng).filter_map(expiry_of).collect()
+        } else {
+            self.expiry.first_set(u64::MAX)?.filter_map(expiry_of).collect()
+        };
+        let rank = if self.follows_any() {
+            times.len() / EARLY_DRAWN_SHARE
+        } else {
+            self.expiry.entries() / EARLY_SHARE
+        };
+        let rank = rank.min(times.len().checked_sub(1)?);
+        Some(*times.select_nth_unstable(rank).1)
     }
 
     /// Whether this node may evict an entry with this expiration. If this
@@ -208,13 +251,20 @@ mod tests {
     use crate::store::db::{ExpiryUpdate, NewString};
     use crate::store::entry::{self, FREQUENCY_MAX};
     use crate::store::eviction::policy::Policy;
-    use crate::store::eviction::s3fifo::CANDIDATES_MAX;
+    use crate::store::eviction::s3fifo::{CANDIDATES_MAX, EvictionSlice};
     use crate::store::key::ShardMap;
     use crate::store::keyspace::Keyspace;
     use crate::store::shard::Shard;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const ENTRIES: usize = 10_000;
+
+    /// Runs one slice. Returns false if no entry may be evicted.
+    fn evict_slice(shard: &mut Shard) -> bool {
+        let mut slice = EvictionSlice::default();
+        shard.evict_bytes(i64::MAX, &mut slice);
+        slice.evicted > 0 || slice.is_exhausted()
+    }
 
     /// One shard of frequently used entries, of which only the last has an expiration.
     fn often_used() -> Keyspace {
@@ -239,7 +289,7 @@ mod tests {
     fn an_eviction_slice_examines_a_bounded_number_of_entries() {
         let keyspace = often_used();
         let mut shard = keyspace.lock(0);
-        assert!(shard.evict_bytes(i64::MAX));
+        assert!(evict_slice(&mut shard));
         let db = shard.db(0);
         assert_eq!(db.entries(), ENTRIES - 1);
         let blocks = 0..db.arena.block_count();
@@ -255,11 +305,11 @@ mod tests {
         keyspace.set_policy(Policy::VolatileLru);
         let mut shard = keyspace.lock(0);
         let slices = (1..=ENTRIES).find(|_| {
-            assert!(shard.evict_bytes(i64::MAX), "a volatile entry is left");
+            assert!(evict_slice(&mut shard), "a volatile entry is left");
             shard.db(0).entries() < ENTRIES
         });
         assert!(slices.is_some_and(|slices| slices > 1));
-        assert!((0..ENTRIES).any(|_| !shard.evict_bytes(i64::MAX)), "no volatile entry is left");
+        assert!((0..ENTRIES).any(|_| !evict_slice(&mut shard)), "no volatile entry is left");
     }
 
     /// One shard in which every second entry has an expiration.
@@ -279,7 +329,7 @@ mod tests {
 
     /// Evicts until no entry may be evicted. Returns the number of entries in followed slots.
     fn evict_all(shard: &mut Shard) -> usize {
-        assert!((0..ENTRIES).any(|_| !shard.evict_bytes(i64::MAX)), "an evictable entry is left");
+        assert!((0..ENTRIES).any(|_| !evict_slice(shard)), "an evictable entry is left");
         let db = shard.db(0);
         while db.rebuild_queues_slice() {}
         db.validate();

@@ -32,6 +32,11 @@ impl Policy {
         matches!(self, Self::AllkeysLru | Self::AllkeysLfu | Self::AllkeysRandom)
     }
 
+    /// Whether the S3-FIFO queues choose the victims.
+    pub fn uses_queues(self) -> bool {
+        !matches!(self, Self::AllkeysRandom | Self::VolatileRandom | Self::VolatileTtl)
+    }
+
     /// Whether the small queue's share is fixed.
     pub fn is_lfu(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)

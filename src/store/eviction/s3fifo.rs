@@ -7,9 +7,9 @@
 //! best of thirteen policies chosen per trace. Sampled LRU misses 18 % more.
 //!
 //! An entry costs 5.1 to 6.5 bytes for its queue position (`fifo`), half a byte for queue and frequency, and 2.3
-//! bytes of ghosts once entries were evicted. Shards evict independently. That costs at most 0.3 % more misses, or
-//! 1 to 3 % in shards of fewer than a hundred entries. `tests/bench/policy.rs` compares this code with the
-//! simulation behind these figures.
+//! bytes of ghosts once entries were evicted. Each shard has its own queues. That costs at most 0.3 % more misses,
+//! or 1 to 3 % in shards of fewer than a hundred entries. `tests/bench/policy.rs` compares this code with the
+//! simulation behind these figures. `rounds` keeps the queues of all shards in step.
 
 use super::fifo::Fifo;
 use super::ghost::GhostQueue;
@@ -22,12 +22,51 @@ const SHARE_START: f64 = 0.10;
 /// Entries that one slice of eviction examines at most, for all its victims together.
 pub(in crate::store) const CANDIDATES_MAX: usize = 1024;
 
-/// Progress of one slice of eviction, under one hold of a shard's lock.
-#[derive(Debug, Default)]
+/// Index of the small queue in arrays with a value for each queue.
+pub(super) const SMALL: usize = 0;
+/// Index of the main queue.
+pub(super) const MAIN: usize = 1;
+
+/// Bounds and progress of one slice of eviction, under one hold of a shard's lock. By default, only the number of
+/// examined entries is bounded.
+#[derive(Debug)]
 pub struct EvictionSlice {
     /// Entries examined and kept.
-    examined: usize,
+    pub(super) examined: usize,
     pub evicted: usize,
+    /// The only queue to evict from; `None` leaves the choice to the share of the small queue.
+    pub(super) queue: Option<usize>,
+    /// Bytes of entries that the slice may still examine in each queue.
+    pub(super) quota_bytes: [i64; 2],
+    /// `volatile-ttl` evicts no entry that expires later than this Unix time.
+    pub(super) deadline_ms: u64,
+    /// Whether an exhausted slice rather evicts nothing than an entry that was accessed.
+    pub(super) spares_accessed: bool,
+    /// The bound that has ended the slice.
+    pub(in crate::store) stop: Option<Stop>,
+}
+
+/// A bound that ends a slice although entries may be evicted.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) enum Stop {
+    /// The quota of this queue is spent.
+    Quota(usize),
+    /// The next victim expires at this Unix time, after the deadline.
+    Deadline(u64),
+}
+
+impl Default for EvictionSlice {
+    fn default() -> Self {
+        Self {
+            examined: 0,
+            evicted: 0,
+            queue: None,
+            quota_bytes: [i64::MAX; 2],
+            deadline_ms: u64::MAX,
+            spares_accessed: false,
+            stop: None,
+        }
+    }
 }
 
 impl EvictionSlice {
@@ -103,6 +142,16 @@ impl S3Fifo {
         self.small.fifo.entries() + self.main.fifo.entries()
     }
 
+    /// Bytes of the entries in the small and in the main queue.
+    pub(super) fn queued_bytes(&self) -> [usize; 2] {
+        [self.small.bytes, self.main.bytes]
+    }
+
+    /// Bytes by which the small queue exceeds its target share; negative if it is below.
+    pub(super) fn small_surplus_bytes(&self) -> f64 {
+        self.small.bytes as f64 - self.small_share * (self.small.bytes + self.main.bytes) as f64
+    }
+
     /// Heap memory of queues and ghosts in bytes.
     pub fn bytes(&self) -> usize {
         let queues = self.small.fifo.bytes() + self.main.fifo.bytes();
@@ -146,8 +195,8 @@ impl S3Fifo {
 
     /// Chooses the next victim. The caller must remove it, and then calls [`S3Fifo::remember_evicted`].
     ///
-    /// Returns `None` once the slice is exhausted. A slice that has evicted nothing yet takes the next entry
-    /// whatever its frequency, so every slice frees memory.
+    /// Returns `None` once the slice is exhausted or has spent its quota. An exhausted slice that has evicted nothing
+    /// takes the next entry whatever its frequency, unless it spares such entries.
     pub fn next_victim(
         &mut self,
         arena: &mut Arena,
@@ -157,16 +206,25 @@ impl S3Fifo {
         let mean = (self.small.bytes + self.main.bytes) / self.entries().max(1);
         loop {
             // This check comes before `oldest`, which consumes the entry's position.
-            if slice.is_exhausted() && slice.evicted > 0 {
+            if slice.is_exhausted() && (slice.evicted > 0 || slice.spares_accessed) {
                 return None;
             }
-            let total = self.small.bytes + self.main.bytes;
-            let from_small = self.small.fifo.entries() > 0
-                && (self.main.fifo.entries() == 0
-                    || self.small.bytes as f64 >= self.small_share * total as f64);
+            let from_small = match slice.queue {
+                Some(queue) => queue == SMALL,
+                None => {
+                    self.small.fifo.entries() > 0
+                        && (self.main.fifo.entries() == 0 || self.small_surplus_bytes() >= 0.0)
+                }
+            };
+            let index = if from_small { SMALL } else { MAIN };
             let queue = if from_small { &mut self.small } else { &mut self.main };
+            if slice.quota_bytes[index] <= 0 && queue.fifo.entries() > 0 {
+                slice.stop = Some(Stop::Quota(index));
+                return None;
+            }
             let handle = queue.fifo.oldest(arena)?;
             let bytes = footprint(arena, handle);
+            slice.quota_bytes[index] -= bytes as i64;
             let needed = self.hits_required(bytes, mean, from_small);
             let frequency = entry::frequency(arena.cell(handle));
             if frequency < needed || !slice.count_examined() {

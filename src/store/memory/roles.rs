@@ -21,8 +21,8 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::store::keyspace::Keyspace;
-use crate::store::shard::Shard;
+use crate::store::eviction::rounds::VictimSearch;
+use crate::store::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// The excess that a node with copies tolerates: the limit divided by this.
@@ -160,30 +160,19 @@ impl Keyspace {
         self.limit_bytes().cast_signed() / TOLERATED_SHARE
     }
 
-    /// Evicts some entries of a shard if replicas have asked for it. Returns whether more are to be evicted.
+    /// Evicts some entries if replicas have asked for it, preferably in this shard. Returns whether more must go.
     #[inline]
     pub(in crate::store) fn evict_for_replicas(&self, shard: usize) -> bool {
         self.roles.pressure.load(Ordering::Relaxed) > 0 && self.evicts() && self.evict_slice(shard)
     }
 
     #[cold]
-    fn evict_slice(&self, number: usize) -> bool {
-        let mut shard = self.lock(number);
-        if self.reserved_shards() >> number & 1 != 0 {
-            return false;
-        }
-        shard.exact = true;
-        let before = live_bytes(&shard);
-        let is_possible = shard.evict_bytes(self.roles.pressure.load(Ordering::Relaxed));
-        let freed = before.saturating_sub(live_bytes(&shard)) as i64;
-        drop(shard);
-        is_possible && self.roles.pressure.fetch_sub(freed, Ordering::Relaxed) > freed
+    fn evict_slice(&self, shard: usize) -> bool {
+        let bytes = self.roles.pressure.load(Ordering::Relaxed);
+        let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
+        let freed = VictimSearch::new(self, shard).run_slice(bytes.max(1), false, &lock);
+        freed.is_some_and(|freed| self.roles.pressure.fetch_sub(freed, Ordering::Relaxed) > freed)
     }
-}
-
-/// Memory of a shard without free cells, in bytes.
-fn live_bytes(shard: &Shard) -> usize {
-    shard.dbs().map(|(_, db)| db.used_bytes() - db.reusable_bytes()).sum()
 }
 
 #[cfg(test)]

@@ -175,8 +175,8 @@ fn is_full(count: u64, body: &[u8]) -> bool {
     count >= PART_ELEMENTS as u64 || body.len() >= PART_BYTES
 }
 
-/// Appends a part, converted by `adapt`, to the elements received so far. Returns `None` if the part is invalid or
-/// of another type.
+/// Appends a part to the elements received so far, with `clock_offset_ms` added to its times. Returns `None` if the
+/// part is invalid or of another type.
 pub fn append_part(
     whole: Option<Value>,
     part: &[u8],

@@ -1,0 +1,445 @@
+//! The choice of the shard to evict from. It follows the worth of keys, however unevenly hash tags spread them.
+//!
+//! The small queues of all shards advance at the same pace, and so do the main queues. An entry therefore has about
+//! the same time to be accessed in every shard, as if there were one pair of queues. No clock is needed for that: in
+//! each *round* of a queue, every shard has a *quota* of an eighth of the bytes in its queue. Each entry that
+//! eviction examines counts, whether it stays or not. So a shard of hot keys spends its quota and loses nothing. The
+//! next round begins once all shards have spent theirs. Followed slots are in no queue, and add nothing to a quota.
+//!
+//! A writer evicts in its own shard while the quota lasts, and writes no shared state. Then the share of all small
+//! queues together selects the queue, and the writer turns to a shard that has some quota left for it.
+//!
+//! The other policies use only the rounds of the small queue, with quotas for all evictable entries. Random eviction
+//! thus takes the same part of every shard. For `volatile-ttl`, a round also has a *deadline*, and only entries that
+//! expire by then are evicted. Each shard proposes one for the next round, and the earliest wins.
+//!
+//! The shared state is only a hint. A race may cost a shard one round, or grant it one more.
+
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use crate::store::eviction::policy::Policy;
+use crate::store::eviction::s3fifo::{EvictionSlice, MAIN, SMALL, Stop};
+use crate::store::keyspace::{Keyspace, ShardGuard};
+use crate::store::shard::Shard;
+
+/// Rounds in which eviction passes once through a queue. With more, writers would leave their own shard more often.
+const ROUNDS_PER_PASS: i64 = 8;
+
+/// The present rounds of both queues; see the module.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(in crate::store) struct Rounds {
+    /// Round 0 has no quotas, so all shards report before the first eviction.
+    numbers: [AtomicU64; 2],
+    /// Bits of the shards that have spent their quota.
+    spent: [AtomicU64; 2],
+    deadline_ms: AtomicU64,
+    reports: Box<[Report]>,
+}
+
+/// What a shard last published for writers that do not hold its lock.
+#[derive(Debug, Default)]
+struct Report {
+    /// Bytes by which its small queues exceed their share; negative if they are below.
+    small_surplus_bytes: AtomicI64,
+    proposed_deadline_ms: AtomicU64,
+}
+
+/// A shard's quota for one queue.
+#[derive(Debug, Default)]
+pub(in crate::store) struct Quota {
+    round: u64,
+    /// Negative if the last entry was larger than the rest of the quota.
+    bytes: i64,
+}
+
+impl Rounds {
+    pub(in crate::store) fn new(shards: usize) -> Self {
+        Self {
+            numbers: Default::default(),
+            spent: Default::default(),
+            deadline_ms: AtomicU64::new(0),
+            reports: (0..shards).map(|_| Report::default()).collect(),
+        }
+    }
+
+    /// Publishes how far a shard's small queues are from their share.
+    pub(in crate::store) fn report_surplus(&self, shard: &ShardGuard<'_>) {
+        let surplus: f64 = shard.dbs().map(|(_, db)| db.queues.small_surplus_bytes()).sum();
+        let surplus = if shard.policy.uses_queues() { surplus as i64 } else { 0 };
+        self.reports[shard.number()].small_surplus_bytes.store(surplus, Ordering::Relaxed);
+    }
+
+    /// The reports of the shards whose bits are set.
+    fn reports_of(&self, shards: u64) -> impl Iterator<Item = &Report> {
+        let selected = self.reports.iter().enumerate().filter(move |(number, _)| shards >> number & 1 != 0);
+        selected.map(|(_, report)| report)
+    }
+
+    /// Those of some shards that have quota left for a queue. Begins the next round if there are none.
+    fn unspent(&self, queue: usize, shards: u64) -> u64 {
+        let unspent = shards & !self.spent[queue].load(Ordering::Relaxed);
+        if unspent != 0 {
+            return unspent;
+        }
+        let proposals =
+            self.reports_of(shards).map(|report| report.proposed_deadline_ms.load(Ordering::Relaxed));
+        self.deadline_ms.store(proposals.min().unwrap_or(0), Ordering::Relaxed);
+        self.numbers[queue].fetch_add(1, Ordering::Relaxed);
+        self.spent[queue].store(0, Ordering::Relaxed);
+        shards
+    }
+
+    /// Evicts about `bytes` from a shard, within its quotas. Returns the freed bytes.
+    #[inline]
+    fn evict(&self, shard: &mut ShardGuard<'_>, bytes: i64, slice: &mut EvictionSlice) -> i64 {
+        for queue in [SMALL, MAIN] {
+            let round = self.numbers[queue].load(Ordering::Relaxed);
+            if shard.quotas[queue].round != round {
+                shard.renew_quota(queue, round);
+                self.report_surplus(shard);
+            }
+        }
+        let shard: &mut Shard = shard;
+        if shard.policy.uses_queues() {
+            slice.quota_bytes = [shard.quotas[SMALL].bytes, shard.quotas[MAIN].bytes];
+            let freed = shard.evict_bytes(bytes, slice);
+            shard.quotas[SMALL].bytes = slice.quota_bytes[SMALL];
+            shard.quotas[MAIN].bytes = slice.quota_bytes[MAIN];
+            return freed;
+        }
+        if shard.quotas[SMALL].bytes <= 0 {
+            slice.stop = Some(Stop::Quota(SMALL));
+            return 0;
+        }
+        // A replica that draws no entry of its own takes one from either queue.
+        slice.queue = None;
+        slice.deadline_ms = self.deadline_ms.load(Ordering::Relaxed);
+        let freed = shard.evict_bytes(bytes.min(shard.quotas[SMALL].bytes), slice);
+        shard.quotas[SMALL].bytes -= freed;
+        freed
+    }
+
+    /// Notes that a shard has nothing more to evict from a queue in this round.
+    fn mark_spent(&self, shard: &mut ShardGuard<'_>, queue: usize, stop: Option<Stop>) {
+        if shard.policy == Policy::VolatileTtl {
+            // The deadline must admit the victim that the shard has refused, or the next round would evict nothing.
+            let refused_ms = if let Some(Stop::Deadline(expires_at_ms)) = stop { expires_at_ms } else { 0 };
+            let proposed_ms = shard.early_expiry_ms().map_or(u64::MAX, |early_ms| early_ms.max(refused_ms));
+            self.reports[shard.number()].proposed_deadline_ms.store(proposed_ms, Ordering::Relaxed);
+        }
+        let bit = 1 << shard.number();
+        if self.spent[queue].load(Ordering::Relaxed) & bit == 0 {
+            self.spent[queue].fetch_or(bit, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Shard {
+    #[cold]
+    fn renew_quota(&mut self, queue: usize, round: u64) {
+        let queued = self.dbs().map(|(_, db)| db.queues.queued_bytes());
+        let uses_queues = self.policy.uses_queues();
+        let queued = queued.map(|bytes| if uses_queues { bytes[queue] } else { bytes[SMALL] + bytes[MAIN] });
+        let queued_bytes = queued.sum::<usize>() as i64;
+        // The debt of a huge entry protects the others for one pass at most.
+        let debt = self.quotas[queue].bytes.clamp(-queued_bytes, 0);
+        // The quota is never 0, because the queues may lack entries during their rebuild.
+        self.quotas[queue] = Quota { round, bytes: debt + queued_bytes / ROUNDS_PER_PASS + 1 };
+    }
+
+    /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was found.
+    fn early_expiry_ms(&mut self) -> Option<u64> {
+        self.dbs.iter().flatten().filter_map(|db| db.early_expiry_ms(&mut self.rng)).min()
+    }
+}
+
+/// The search for victims on behalf of one write.
+pub(in crate::store) struct VictimSearch<'a> {
+    keyspace: &'a Keyspace,
+    /// The writer's shard.
+    own: usize,
+    /// Whether the writer's shard has no victim within its quota.
+    is_own_spent: bool,
+    /// Bits of the shards that a script or a long command holds.
+    busy: u64,
+    /// Bits of the shards that have no evictable entry in each queue.
+    empty: [u64; 2],
+    /// Bits of the shards in which a slice found only entries that were accessed.
+    hot: u64,
+}
+
+impl<'a> VictimSearch<'a> {
+    #[inline]
+    pub(in crate::store) fn new(keyspace: &'a Keyspace, own: usize) -> Self {
+        Self { keyspace, own, is_own_spent: false, busy: keyspace.reserved_shards(), empty: [0; 2], hot: 0 }
+    }
+
+    /// Whether the search has skipped busy shards.
+    pub(in crate::store) fn has_skipped_shards(&self) -> bool {
+        self.busy != 0
+    }
+
+    /// Does one slice of work to free `bytes`. Returns the bytes of the evicted entries, or `None` if no shard has an
+    /// evictable one. `lock` returns `None` for a busy shard.
+    ///
+    /// A slice that finds only accessed entries evicts one of them if it `is_last`, or if no other shard is left.
+    #[inline]
+    pub(in crate::store) fn run_slice(
+        &mut self,
+        bytes: i64,
+        is_last: bool,
+        lock: &impl Fn(usize) -> Option<ShardGuard<'a>>,
+    ) -> Option<i64> {
+        let keyspace = self.keyspace;
+        let mut examined = 0;
+        loop {
+            let mut slice = EvictionSlice { examined, ..EvictionSlice::default() };
+            let mut number = self.own;
+            if self.is_own_spent || self.busy >> self.own & 1 != 0 {
+                let queue = self.next_queue()?;
+                number = self.next_shard(queue);
+                slice.queue = Some(queue);
+            }
+            let bit = 1 << number;
+            let Some(mut shard) = lock(number).filter(|_| keyspace.reserved_shards() & bit == 0) else {
+                self.busy |= bit;
+                continue;
+            };
+            shard.exact = true;
+            // Excess free cells are recovered by emptying blocks, not by evicting more.
+            if keyspace.is_fragmented() && shard.defrag_if_sparse() {
+                return Some(0);
+            }
+            slice.spares_accessed = !is_last && self.open_shards() & !self.hot & !bit != 0;
+            let queue = slice.queue;
+            let freed = keyspace.rounds.evict(&mut shard, bytes, &mut slice);
+            if queue.is_some() || slice.evicted == 0 {
+                self.note_outcome(&mut shard, queue, &slice);
+            }
+            if slice.evicted > 0 || slice.is_exhausted() {
+                return Some(freed);
+            }
+            examined = slice.examined;
+        }
+    }
+
+    /// Records what a slice has shown about a shard. `queue` is the one that the search had selected, if any.
+    #[cold]
+    fn note_outcome(&mut self, shard: &mut ShardGuard<'_>, queue: Option<usize>, slice: &EvictionSlice) {
+        let rounds = &self.keyspace.rounds;
+        let bit = 1 << shard.number();
+        rounds.report_surplus(shard);
+        self.is_own_spent = true;
+        if slice.evicted > 0 {
+            return;
+        }
+        if slice.is_exhausted() {
+            self.hot |= bit;
+            return;
+        }
+        let queue = match (queue, slice.stop) {
+            (Some(queue), _) | (None, Some(Stop::Quota(queue))) => queue,
+            (None, _) => SMALL,
+        };
+        rounds.mark_spent(shard, queue, slice.stop);
+        if slice.stop.is_none() {
+            self.empty[queue] |= bit;
+            // A slice that was free to choose the queue has found both empty.
+            if slice.queue.is_none() {
+                self.empty[MAIN] |= bit;
+                self.empty[SMALL] |= bit;
+            }
+        }
+    }
+
+    /// Bits of the shards that may have a victim.
+    #[inline]
+    fn open_shards(&self) -> u64 {
+        self.keyspace.all_shards() & !self.busy & !(self.empty[SMALL] & self.empty[MAIN])
+    }
+
+    /// The queue to evict from, as S3-FIFO would choose it over all shards; `None` if no shard has a victim.
+    #[cold]
+    fn next_queue(&self) -> Option<usize> {
+        let open = self.open_shards();
+        let reports = self.keyspace.rounds.reports_of(open);
+        let surplus: i64 = reports.map(|report| report.small_surplus_bytes.load(Ordering::Relaxed)).sum();
+        let order = if surplus >= 0 { [SMALL, MAIN] } else { [MAIN, SMALL] };
+        order.into_iter().find(|&queue| open & !self.empty[queue] != 0)
+    }
+
+    /// The first shard from the writer's on that has quota left for the queue of [`Self::next_queue`].
+    #[cold]
+    fn next_shard(&self, queue: usize) -> usize {
+        let open = self.open_shards() & !self.empty[queue];
+        let shards = if open & !self.hot == 0 { open } else { open & !self.hot };
+        let unspent = self.keyspace.rounds.unspent(queue, shards);
+        let from_own = unspent & u64::MAX << self.own;
+        (if from_own == 0 { unspent } else { from_own }).trailing_zeros() as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::ops::Range;
+
+    use crate::base::slot::slot_of;
+    use crate::store::db::ExpiryUpdate;
+    use crate::store::eviction::policy::Policy;
+    use crate::store::keyspace::Keyspace;
+    use crate::store::transfer::tests::{START_MS, keyspace, set};
+
+    const VALUE: [u8; 4096] = [b'v'; 4096];
+    const HOUR_MS: u64 = 3_600_000;
+    const QUEUE_POLICIES: [Policy; 4] =
+        [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::VolatileLru, Policy::VolatileLfu];
+
+    /// A keyspace with room for 6,000 to 8,000 keys.
+    fn cache(shard_bits: u32, policy: Policy) -> Keyspace {
+        let keyspace = keyspace(shard_bits, policy, 1);
+        keyspace.set_limit_bytes(32 << 20);
+        keyspace
+    }
+
+    /// Writes keys as a client does. Each expires a millisecond after the one before.
+    fn write(keyspace: &Keyspace, prefix: &str, numbers: Range<u64>, ttl_ms: u64) {
+        for number in numbers {
+            let name = format!("{prefix}{number}");
+            let shard = keyspace.shard_map().key(name.as_bytes()).shard;
+            keyspace.evict_for(shard, VALUE.len()).expect("a key can be evicted");
+            set(keyspace, name.as_bytes(), &VALUE, ExpiryUpdate::At(START_MS + ttl_ms + number), START_MS);
+        }
+    }
+
+    /// Reads keys, and returns how many exist.
+    fn read(keyspace: &Keyspace, prefix: &str, numbers: Range<u64>) -> usize {
+        let mut hits = 0;
+        for number in numbers {
+            let name = format!("{prefix}{number}");
+            let key = keyspace.shard_map().key(name.as_bytes());
+            let mut shard = keyspace.lock(key.shard);
+            if let Some(found) = shard.db(0).find(&key, START_MS) {
+                shard.db(0).touch(found, START_MS);
+                hits += 1;
+            }
+        }
+        hits
+    }
+
+    /// Reads 3,000 hot keys and adds 1,000 cold ones, twelve times. Returns the number of hot keys that are left.
+    fn hot_keys_left(keyspace: &Keyspace, hot: &str, cold: &str) -> usize {
+        write(keyspace, hot, 0..3000, HOUR_MS);
+        for step in 0..12 {
+            read(keyspace, hot, 0..3000);
+            write(keyspace, cold, step * 1000..(step + 1) * 1000, HOUR_MS);
+        }
+        assert!(keyspace.removals().evicted > 6000);
+        read(keyspace, hot, 0..3000)
+    }
+
+    #[test]
+    fn a_hot_hash_tag_outlasts_cold_keys() {
+        for shard_bits in [3, 6] {
+            for policy in QUEUE_POLICIES {
+                let keyspace = cache(shard_bits, policy);
+                assert_eq!(hot_keys_left(&keyspace, "{hot}", "cold"), 3000, "{policy:?}, {shard_bits} bits");
+            }
+        }
+    }
+
+    #[test]
+    fn a_cold_hash_tag_is_evicted_before_hot_keys() {
+        for shard_bits in [3, 6] {
+            for policy in QUEUE_POLICIES {
+                let keyspace = cache(shard_bits, policy);
+                assert_eq!(hot_keys_left(&keyspace, "hot", "{cold}"), 3000, "{policy:?}, {shard_bits} bits");
+            }
+        }
+    }
+
+    #[test]
+    fn a_hash_tag_that_has_become_cold_gives_way() {
+        let keyspace = cache(3, Policy::AllkeysLru);
+        hot_keys_left(&keyspace, "{former}", "cold");
+        // These keys fit only without most of the tag.
+        for _ in 0..20 {
+            for number in 0..6000 {
+                if read(&keyspace, "new", number..number + 1) == 0 {
+                    write(&keyspace, "new", number..number + 1, HOUR_MS);
+                }
+            }
+        }
+        let hits = read(&keyspace, "new", 0..6000);
+        assert!(hits > 5700, "{hits} hits");
+    }
+
+    #[test]
+    fn copies_do_not_displace_the_keys_of_their_shard() {
+        let keyspace = cache(3, Policy::AllkeysLru);
+        keyspace.follow_slot(slot_of(b"{copy}"), true);
+        write(&keyspace, "{copy}", 0..2000, HOUR_MS);
+        write(&keyspace, "own", 0..12_000, HOUR_MS);
+        assert_eq!(read(&keyspace, "own", 10_000..12_000), 2000);
+        assert!(keyspace.slot_len(slot_of(b"{copy}")) >= 2000);
+    }
+
+    #[test]
+    fn random_eviction_takes_the_same_part_of_a_hash_tag() {
+        for policy in [Policy::AllkeysRandom, Policy::VolatileRandom] {
+            let keyspace = cache(3, policy);
+            write(&keyspace, "{tag}", 0..3000, HOUR_MS);
+            write(&keyspace, "plain", 0..3000, HOUR_MS);
+            write(&keyspace, "new", 0..5000, HOUR_MS);
+            let tagged = read(&keyspace, "{tag}", 0..3000);
+            let plain = read(&keyspace, "plain", 0..3000);
+            assert!(plain < 2500 && tagged.abs_diff(plain) < 400, "{policy:?}: {tagged} and {plain}");
+        }
+    }
+
+    #[test]
+    fn volatile_ttl_evicts_the_earliest_keys_of_all_shards() {
+        for shard_bits in [3, 6] {
+            for (lasting, brief) in [("{lasting}", "brief"), ("lasting", "{brief}")] {
+                let keyspace = cache(shard_bits, Policy::VolatileTtl);
+                write(&keyspace, lasting, 0..3000, 2 * HOUR_MS);
+                write(&keyspace, brief, 0..12_000, HOUR_MS);
+                assert_eq!(read(&keyspace, lasting, 0..3000), 3000);
+                assert_eq!(read(&keyspace, brief, 0..6000), 0);
+            }
+        }
+    }
+
+    #[test]
+    fn a_writer_usually_evicts_in_its_own_shard() {
+        for policy in [Policy::AllkeysLru, Policy::AllkeysRandom, Policy::VolatileTtl] {
+            let keyspace = keyspace(3, policy, 1);
+            keyspace.set_limit_bytes(8 << 20);
+            let foreign_locks = Cell::new(0);
+            for number in 0..150_000 {
+                let name = number.to_string();
+                let own = keyspace.shard_map().key(name.as_bytes()).shard;
+                let lock = |shard| {
+                    foreign_locks.set(foreign_locks.get() + u64::from(shard != own));
+                    Some(keyspace.lock(shard))
+                };
+                keyspace.evict_to(0, own, 100, lock).expect("a key can be evicted");
+                set(
+                    &keyspace,
+                    name.as_bytes(),
+                    &VALUE[..100],
+                    ExpiryUpdate::At(START_MS + 1 + number),
+                    START_MS,
+                );
+            }
+            let evicted = keyspace.removals().evicted;
+            println!("{policy:?}: {} locks for {evicted}", foreign_locks.get());
+            assert!(
+                foreign_locks.get() < evicted / 4,
+                "{policy:?}: {} locks for {evicted}",
+                foreign_locks.get()
+            );
+        }
+    }
+}
