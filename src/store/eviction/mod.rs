@@ -64,7 +64,7 @@ impl Db {
     fn victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
         match self.policy {
             Policy::NoEviction => None,
-            Policy::AllkeysRandom => self.random_handle(rng, |_| true),
+            Policy::AllkeysRandom => self.draw_any(rng),
             Policy::VolatileRandom => self.expiry.sample(rng.next_u64()),
             Policy::VolatileTtl => {
                 let handle =
@@ -95,11 +95,16 @@ impl Db {
         victim.or_else(|| self.queued_victim(slice))
     }
 
+    /// A random entry. The arena comes first, because a draw by slots would spare the keys of a large hash tag.
+    fn draw_any(&self, rng: &mut Rng) -> Option<Handle> {
+        self.arena.sample(rng).or_else(|| self.random_handle(rng, |_| true))
+    }
+
     /// Draws some entries at random, and yields those that this node may evict.
     fn draw_own(&self, rng: &mut Rng) -> impl Iterator<Item = Handle> {
         (0..DRAWN_MAX)
             .filter_map(move |_| match self.policy {
-                Policy::AllkeysRandom => self.random_handle(rng, |_| true),
+                Policy::AllkeysRandom => self.draw_any(rng),
                 _ => self.expiry.sample(rng.next_u64()),
             })
             .filter(|&handle| !self.is_handle_followed(handle))

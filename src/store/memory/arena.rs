@@ -16,6 +16,8 @@
 //! counts the free cells of the blocks in that list. The first byte of a cell is 0 if and only if the cell is free
 //! (it contains the entry's kind bits).
 
+use crate::base::rng::Rng;
+
 /// Size of the largest block. Smaller blocks cost 0.7 bytes an entry of 350, in the allocator's tables and in
 /// their unusable ends.
 pub const BLOCK_BYTES: usize = 128 * 1024;
@@ -435,6 +437,24 @@ impl Arena {
         if own.is_allocated() && own.partial_index == NOT_PARTIAL && !own.is_full() {
             self.enter_partial(block as u32);
         }
+    }
+
+    /// A random used cell of one of a few random blocks, which count by their used cells. `None` if these are empty.
+    pub fn sample(&self, rng: &mut Rng) -> Option<Handle> {
+        const BLOCKS_DRAWN: usize = 8;
+        let mut chosen = None;
+        let mut seen = 0;
+        for _ in 0..BLOCKS_DRAWN.min(self.blocks.len() * 2) {
+            let block = rng.below(self.blocks.len() as u64) as usize;
+            let live = u64::from(self.blocks[block].live);
+            seen += live;
+            if live > 0 && rng.below(seen) < live {
+                chosen = Some(block);
+            }
+        }
+        let block = chosen?;
+        let from = rng.below(u64::from(self.blocks[block].bump)) as usize;
+        self.used_cells(block, from).chain(self.used_cells(block, 0)).next()
     }
 
     /// The used cells of `block` from cell number `from` on, ascending.
