@@ -1,5 +1,6 @@
 //! Starts the cluster node on its own thread and runtime, and derives its settings from the configuration.
 
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use crate::cluster::slot_table::ClientAddress;
 use crate::config::Config;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
+use crate::hub::shutdown_signal::ShutdownMode;
 use crate::peer::control::advertised_address;
 use crate::peer::gossip::metadata::is_safe_text;
 use crate::peer::gossip::seeds::{Seed, SystemResolver};
@@ -26,26 +28,36 @@ use crate::peer::node::Node;
 use crate::peer::raft::WriteMode;
 use crate::peer::start::{NodeConfig, start as start_node};
 use crate::peer::transport::net::TcpNet;
+use crate::persistence::restart::{LoadedFile, RestoredNode};
 
 /// Default `cluster-port` minus `port`, as in Redis.
 const PEER_PORT_OFFSET: u16 = 10_000;
 /// Maximum length of an announced host name, as in DNS.
 const HOST_MAX_BYTES: usize = 253;
+/// Maximum length of one label of a host name, as in DNS.
+const LABEL_MAX_BYTES: usize = 63;
 /// Weight, in MiB, of a node without a memory limit.
 const WEIGHT_UNBOUNDED: u64 = 1024;
 
 /// The thread of a running cluster node.
 pub struct NodeThread {
     has_no_clients: oneshot::Sender<()>,
-    thread: thread::JoinHandle<Option<(SavedNode, SlotSet)>>,
+    stopped: mpsc::Receiver<(SavedNode, SlotSet)>,
+    thread: thread::JoinHandle<()>,
 }
 
 impl NodeThread {
-    /// Ends the node after the last client has gone. Returns its state for the next process, and the slots with its
-    /// keys.
-    pub fn stop(self) -> Option<(SavedNode, SlotSet)> {
+    /// Waits until the node has stopped serving for a shutdown. Returns its state for the next process, and the slots
+    /// with its keys.
+    pub fn wait_until_stopped(&self) -> Option<(SavedNode, SlotSet)> {
+        self.stopped.recv().ok()
+    }
+
+    /// Ends the node after the last client has gone.
+    pub fn end(self) {
         drop(self.has_no_clients);
-        self.thread.join().ok().flatten()
+        // A panic has been printed.
+        let _ = self.thread.join();
     }
 }
 
@@ -57,10 +69,12 @@ pub fn start(
     hub: &Arc<Hub>,
     config: &Config,
     clients: &[SocketAddr],
-    saved: Option<SavedNode>,
+    restored: Option<RestoredNode>,
 ) -> anyhow::Result<NodeThread> {
+    let (saved, file) = restored.map(|restored| (restored.node, restored.file)).unzip();
     let mut settings = NodeConfig { saved, ..settings(config, clients)? };
     let (has_no_clients, clients_gone) = oneshot::channel();
+    let (report_stop, stopped) = mpsc::sync_channel(1);
     let hub = Arc::clone(hub);
     let (report, started) = mpsc::sync_channel(1);
     let run = move || {
@@ -68,7 +82,7 @@ pub fn start(
             Ok(runtime) => runtime,
             Err(error) => {
                 drop(report.send(Err(anyhow!("cannot start the cluster runtime: {error}"))));
-                return None;
+                return;
             }
         };
         runtime.block_on(async {
@@ -81,21 +95,50 @@ pub fn start(
                     follow_maxmemory(&hub, &node);
                     cluster_secret::follow_files(&node, listen);
                     drop(report.send(Ok(())));
-                    // The node serves its last connections. No task runs after that, so state and keys stay as they are.
+                    if let Some(file) = file {
+                        tokio::spawn(release_snapshot(Arc::clone(&node), file));
+                    }
+                    if let Some(state) = until_stopped(&node).await {
+                        drop(report_stop.send(state));
+                    }
+                    // The node redirects its last connections, and votes.
                     let _ = clients_gone.await;
-                    Some(node.ownership().save())
                 }
-                Err(why) => {
-                    drop(report.send(Err(why.into())));
-                    None
-                }
+                Err(why) => drop(report.send(Err(why.into()))),
             }
         })
     };
     let spawned = thread::Builder::new().name("larder-cluster".to_owned()).spawn(run);
     let thread = spawned.context("cannot start the cluster thread")?;
     started.recv().unwrap_or_else(|_| Err(anyhow!("the cluster thread ended during the start")))?;
-    Ok(NodeThread { has_no_clients, thread })
+    Ok(NodeThread { has_no_clients, stopped, thread })
+}
+
+/// Waits until the departure has stopped the node, or stops it at the end of the shutdown.
+async fn until_stopped(node: &Node) -> Option<(SavedNode, SlotSet)> {
+    tokio::select! {
+        _ = node.ownership().stopped() => {}
+        () = node.hub().shutdown_signal.wait_requested(ShutdownMode::Immediate) => node.ownership().stop(),
+    }
+    node.ownership().stopped().await
+}
+
+/// Removes the loaded snapshot once the slot table lists this process: no later process can use it, and the next one
+/// needs its room. The snapshot of another node or cluster is kept.
+async fn release_snapshot(node: Arc<Node>, file: LoadedFile) {
+    if node.ownership().predecessor().is_none() {
+        return file.keep("it belongs to another node or cluster, so its keys are discarded");
+    }
+    let mut tables = node.ownership().subscribe();
+    while node.ownership().predecessor().is_some() {
+        if tables.changed().await.is_err() {
+            return;
+        }
+    }
+    // After a stop, the file may be the next snapshot.
+    if !node.hub().cluster.router.is_stopped() {
+        file.remove();
+    }
 }
 
 /// Keeps the node's weight equal to its memory limit after CONFIG SET.
@@ -141,6 +184,7 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfi
     }
     Ok(NodeConfig {
         saved: None,
+        name: format!("{}:{client_port}", machine_name(config)),
         cluster_name: config.cluster_name.clone(),
         cluster_secret,
         accepted_secret,
@@ -163,6 +207,22 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfi
         dir: (!config.dir.is_empty()).then(|| PathBuf::from(&config.dir)),
         write_mode: WriteMode::Background,
     })
+}
+
+/// The announced host name, or else that of the machine, which is the name of the pod or the id of the container.
+fn machine_name(config: &Config) -> String {
+    let name = match config.cluster_announce_hostname.as_str() {
+        "" => fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned(),
+        announced => announced.to_owned(),
+    };
+    // The first label is short enough for gossip.
+    name.split('.')
+        .next()
+        .filter(|label| is_host(label))
+        .unwrap_or_default()
+        .chars()
+        .take(LABEL_MAX_BYTES)
+        .collect()
 }
 
 /// Rejects texts that other nodes would ignore, since they would not report the reason.

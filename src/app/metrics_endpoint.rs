@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::lock::Mutex;
-use crate::command::cluster::{misplaced_slots, owned_slot_count, reachable_member_count};
+use crate::command::cluster::{owned_slot_count, reachable_member_count};
 use crate::command::core::registry;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
@@ -53,13 +53,7 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     }
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
-        (NodeState::Serving, _) if hub.cluster.has_received_share() => Ok(()),
-        (NodeState::Serving, _)
-            if vitals.lacks_replicas && misplaced_slots(&hub.cluster.router.view()) == 0 =>
-        {
-            Err(NotReady("waiting for the replicas of all slots".to_owned()))
-        }
-        (NodeState::Serving, _) => Err(NotReady("receiving its share of the slots".to_owned())),
+        (NodeState::Serving, _) => vitals.awaited.map_or(Ok(()), |reason| Err(NotReady(reason.to_owned()))),
         (state, "") => Err(NotReady(state.name().to_owned())),
         (state, reason) => Err(NotReady(format!("{}: {reason}", state.name()))),
     }
@@ -190,13 +184,13 @@ fn cluster(hub: &Hub) -> ClusterSample {
         generation: view.table.recoveries().into(),
         slots_owned: owned_slot_count(&view.table, view.node_id).into(),
         lease_seconds: left_ns as f64 / 1e9,
-        slots_to_move: misplaced_slots(&view),
+        slots_to_move: view.table.misplaced_slots().len() as u64,
         slots_copied: view.table.in_sync_slots(view.node_id).len() as u64,
         slots_under_replicated: view.table.under_replicated() as u64,
         replicas: hub.replication.nodes() as u64,
         pressure_bytes: hub.keyspace.pressure_bytes(),
         replica_lag_seconds: vitals.replica_lag_ms as f64 / 1e3,
-        migrations_active: view.table.migrations.len() as u64,
+        migrations_active: view.table.migrations().len() as u64,
         slot_pauses: hub.cluster.pause_times(),
         counters: [
             hub.cluster.counters.samples(),

@@ -67,28 +67,34 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
         let _ = reload.try_send(());
     };
     shutdown::handle_signals(&hub, on_hangup).context("cannot install signal handlers")?;
-    let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot);
+    let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot)?;
     hub.persistence.set_primary(config.replicaof.0.clone());
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
     let server = Server::start(Arc::clone(&hub), &config, inherited.listeners)?;
     let http = metrics_endpoint::start(&hub, http_port)?;
     let node = if config.is_clustered() {
-        let saved = restart::load(&hub, snapshot);
+        let restored = restart::load(&hub, snapshot)?;
         // After a shutdown during the load, the node does not join, so its snapshot stays valid.
-        let start = || cluster::start(&hub, &config, server.local_addrs(), saved);
+        let start = || cluster::start(&hub, &config, server.local_addrs(), restored);
         let node = (!hub.shutdown_signal.commit()).then(start).transpose()?;
         node.inspect(|_| announce(&hub, server.local_addrs(), http.as_ref()))
     } else {
         announce(&hub, server.local_addrs(), http.as_ref());
-        restart::load(&hub, snapshot);
+        restart::load(&hub, snapshot)?;
         None
     };
     restart::end_load(&hub);
     let jobs = JobRunner::start(&hub, program.clone())?;
-    let listeners = server.wait();
-    jobs.stop();
-    let ended = restart::end(&hub, node.and_then(cluster::NodeThread::stop), &program, listeners);
+    let stopped = node.as_ref().and_then(cluster::NodeThread::wait_until_stopped);
+    let wait_for_clients = move || {
+        let listeners = server.wait();
+        if let Some(node) = node {
+            node.end();
+        }
+        listeners
+    };
+    let ended = restart::end(&hub, stopped, jobs, &program, wait_for_clients);
     drop(http);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());
     ended

@@ -15,8 +15,6 @@ use crate::base::clock::system_boot_ns;
 const LONG_PAUSE_NS: u64 = 1_000_000;
 /// Time without yielding after a long pause: one time slice.
 const NO_YIELD_NS: u64 = 3_000_000;
-/// Time without yielding for urgent work: the longest usual pause of a slot.
-const URGENT_NS: u64 = 20_000_000;
 
 thread_local! {
     /// End of the time without yielding.
@@ -34,9 +32,4 @@ pub fn yield_cpu() {
     if now_ns - began_ns > LONG_PAUSE_NS {
         NO_YIELD_UNTIL_NS.set(now_ns + NO_YIELD_NS);
     }
-}
-
-/// Suspends the yielding of this thread for a moment, because clients wait for one of its tasks.
-pub fn suspend_yielding() {
-    NO_YIELD_UNTIL_NS.set(system_boot_ns() + URGENT_NS);
 }

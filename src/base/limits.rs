@@ -132,13 +132,6 @@ pub const REPLICAS_MAX: usize = 3;
 /// Keys that FLUSHALL removes one by one at a node with copies of other nodes' slots, in about 10 ms. With more keys
 /// it drops the copies, too, in constant time.
 pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
-/// Concurrent slot migrations of a cluster.
-pub const MIGRATIONS_MAX: usize = 64;
-/// Concurrent migrations with the same node as source or target.
-pub const MIGRATIONS_PER_NODE: usize = 2;
-/// Slots of one migration: some eight thousand of a million keys. Commands pause only for the last changes,
-/// however many slots there are. If either node fails, everything sent so far is lost.
-pub const MIGRATION_SLOTS_MAX: usize = 128;
 /// Longest pause of a command during a migration's commit. The command then fails.
 pub const MIGRATION_PAUSE_MAX_MS: u64 = 5_000;
 /// Retry interval of a paused command that is not woken.

@@ -7,11 +7,13 @@
 //! slot     hash tag, CRC16, hash slot        glob         patterns of KEYS, SCAN and PSUBSCRIBE
 //! limits   every fixed bound                 version      versions of Redis and Larder
 //! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
+//! format   levels of the cluster's formats
 //! ```
 
 pub mod clock;
 pub mod cpu_yield;
 pub mod crc64;
+pub mod format;
 pub mod geohash;
 pub mod glob;
 pub mod limits;

@@ -41,11 +41,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Flags that are not parameters.
-const OWN_FLAGS: [&str; 8] = [
+const OWN_FLAGS: [&str; 9] = [
     "config",
     "check-config",
     "import-config",
     "print-config",
+    "print-formats",
     "print-parameters",
     "help",
     "help-all",
@@ -251,6 +252,7 @@ fn command() -> Command {
             "print-config",
             "Print the effective configuration as a file and exit",
         ))
+        .arg(print("print-formats", "Print the format levels that this release reads and exit").hide_short_help(true))
         .arg(print("print-parameters", "Print the table of parameters in Markdown").hide(true))
         .args(PARAMS.iter().map(flag))
 }
@@ -301,6 +303,9 @@ fn server(
     let config = sources::configure(&settings)?;
     if matches.get_flag("print-config") {
         return Ok(Invocation::Print(file::render(&config)));
+    }
+    if matches.get_flag("print-formats") {
+        return Ok(Invocation::Print(format!("{}\n", config.format_levels())));
     }
     let explicit = settings.iter().map(|setting| setting.param.name).collect();
     let warnings = settings.iter().filter_map(Setting::warning).collect();

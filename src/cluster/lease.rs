@@ -13,11 +13,10 @@
 //! long as its holder's timeout, not the leader's. The slot table contains that timeout from join to leave, so
 //! every leader knows how long the grants of all others last.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::id::NodeId;
-use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_table::{Member, SlotTable};
 
 /// Added to a lease, with 10 % for different clock rates, before its holder is declared dead.
@@ -32,16 +31,18 @@ pub struct LeaseTable {
     granted: BTreeMap<NodeId, LeaseGrant>,
     /// Sum of the leader's pauses during this leadership.
     paused_ns: u64,
-    /// Processes declared dead. They get no lease again, because their slots may be reassigned at any moment.
-    expired: BTreeSet<NodeProcess>,
 }
 
+/// The last grant to a member since it has joined or returned.
 #[derive(Clone, Copy, Debug)]
 struct LeaseGrant {
-    incarnation: u64,
+    /// [`Member::joined_at`].
+    joined_at: u64,
     granted_at_ns: u64,
     /// [`LeaseTable::paused_ns`] at that time.
     paused_ns: u64,
+    /// The member was declared dead. It gets no lease again, because its slots may be reassigned at any moment.
+    is_expired: bool,
 }
 
 impl LeaseTable {
@@ -49,18 +50,17 @@ impl LeaseTable {
     pub fn begin(table: &Arc<SlotTable>, lease_ns: u64, now_ns: u64) -> Self {
         let table = Arc::clone(table);
         let granted = BTreeMap::new();
-        let expired = BTreeSet::new();
-        let mut leases = Self { lease_ns, table, granted, paused_ns: 0, expired };
+        let mut leases = Self { lease_ns, table, granted, paused_ns: 0 };
         leases.sync_members(now_ns);
         leases
     }
 
     /// Resumes an interrupted leadership at `now_ns`. No member could renew its lease during the interruption,
-    /// so all timeouts start again. Processes already declared dead stay so: their removal was proposed and may
+    /// so all timeouts start again. Processes already declared dead stay so: their absence was proposed and may
     /// still be committed in this leadership.
     pub fn restart_timeouts(&mut self, now_ns: u64) {
-        for (id, grant) in &mut self.granted {
-            if !self.expired.contains(&NodeProcess { id: *id, incarnation: grant.incarnation }) {
+        for grant in self.granted.values_mut() {
+            if !grant.is_expired {
                 grant.granted_at_ns = now_ns;
                 grant.paused_ns = self.paused_ns;
             }
@@ -88,10 +88,8 @@ impl LeaseTable {
     /// get one.
     #[must_use]
     pub fn grant(&mut self, member: &Member, now_ns: u64) -> bool {
-        if self.expired.contains(&NodeProcess { id: member.id, incarnation: member.incarnation }) {
-            return false;
-        }
-        match self.granted.get_mut(&member.id).filter(|grant| grant.incarnation == member.incarnation) {
+        let is_current = |grant: &&mut LeaseGrant| grant.joined_at == member.joined_at && !grant.is_expired;
+        match self.granted.get_mut(&member.id).filter(is_current) {
             Some(grant) => {
                 grant.granted_at_ns = now_ns;
                 grant.paused_ns = self.paused_ns;
@@ -101,68 +99,54 @@ impl LeaseTable {
         }
     }
 
-    /// Whether a lease has expired at `now_ns`.
+    /// Whether [`Self::expire`] would declare a member dead at `now_ns`.
+    ///
+    /// If other members are overdue, too, it waits for up to half a timeout. Nodes that fail together are then declared
+    /// dead together, and none of them takes over the slots of another.
     pub fn has_expired(&self, now_ns: u64) -> bool {
-        self.expired_leases(now_ns).next().is_some()
+        let expired = self.without_grant(now_ns, 2).count();
+        expired > 0
+            && (self.without_grant(now_ns, 1).count() == expired || self.without_grant(now_ns, 3).count() > 0)
     }
 
-    /// Declares processes dead whose leases have expired at `now_ns`. They get no lease until the slot table
-    /// has removed them.
-    pub fn expire(&mut self, now_ns: u64) -> Vec<NodeProcess> {
-        let expired: Vec<_> = self.expired_leases(now_ns).collect();
-        self.expired.extend(&expired);
+    /// Declares the members dead whose leases have certainly expired at `now_ns`. They get no lease until the slot table
+    /// shows their absence and their return.
+    pub fn expire(&mut self, now_ns: u64) -> Vec<Member> {
+        let expired: Vec<Member> = self.without_grant(now_ns, 2).cloned().collect();
+        for member in &expired {
+            self.granted.entry(member.id).and_modify(|grant| grant.is_expired = true);
+        }
         expired
     }
 
-    /// Switches to a later table: adds new members as if granted a lease now, and forgets removed ones. Ignores
+    /// Switches to a later table: adds new members as if granted a lease now, and forgets absent ones. Ignores
     /// earlier tables.
     pub fn update_table(&mut self, table: &Arc<SlotTable>, now_ns: u64) {
         if table.full_version() > self.table.full_version() {
-            let known = std::mem::replace(&mut self.table, Arc::clone(table)).version;
-            // A removed process may be a member again before the leader sees a table without it.
-            let has_returned = |id: NodeId| {
-                table.absent.iter().any(|process| process.id == id && process.removed_at > known)
-            };
-            self.expired.retain(|process| !has_returned(process.id));
-            self.granted.retain(|id, _| !has_returned(*id));
+            self.table = Arc::clone(table);
             self.sync_members(now_ns);
         }
     }
 
     fn sync_members(&mut self, now_ns: u64) {
-        let table = Arc::clone(&self.table);
-        self.expired.retain(|process| table.current_member(process.id, process.incarnation).is_some());
-        self.granted.retain(|id, grant| table.current_member(*id, grant.incarnation).is_some());
-        for member in &table.members {
-            self.granted.entry(member.id).or_insert(LeaseGrant {
-                incarnation: member.incarnation,
-                granted_at_ns: now_ns,
-                paused_ns: self.paused_ns,
-            });
+        let known = std::mem::take(&mut self.granted);
+        for &Member { id, joined_at, .. } in self.table.present() {
+            let new =
+                LeaseGrant { joined_at, granted_at_ns: now_ns, paused_ns: self.paused_ns, is_expired: false };
+            let known = known.get(&id).filter(|grant| grant.joined_at == joined_at);
+            self.granted.insert(id, known.copied().unwrap_or(new));
         }
     }
 
-    /// Processes that have renewed no lease for half of their timeout. They may be dead, too.
-    pub fn overdue(&self, now_ns: u64) -> Vec<NodeProcess> {
-        self.without_grant(now_ns, 2).collect()
-    }
-
-    /// Processes whose leases have certainly expired.
-    fn expired_leases(&self, now_ns: u64) -> impl Iterator<Item = NodeProcess> + '_ {
-        self.without_grant(now_ns, 1)
-    }
-
-    /// Processes without a grant for their timeout divided by `parts`. Pauses of the leader at most double that
-    /// time, or a leader with too little processor time would never remove a dead node.
-    fn without_grant(&self, now_ns: u64, parts: u64) -> impl Iterator<Item = NodeProcess> + '_ {
-        self.granted
-            .iter()
-            .filter(move |(id, grant)| {
-                let timeout_ns = self.failure_timeout_ns(**id) / parts;
-                let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
-                now_ns >= grant.granted_at_ns.saturating_add(timeout_ns + paused_ns)
-            })
-            .map(|(id, grant)| NodeProcess { id: *id, incarnation: grant.incarnation })
+    /// Members without a grant for this many halves of their timeout. Pauses of the leader at most double that time, or
+    /// a leader with too little processor time would never declare a node dead.
+    fn without_grant(&self, now_ns: u64, halves: u64) -> impl Iterator<Item = &Member> {
+        let is_late = move |(id, grant): &(&NodeId, &LeaseGrant)| {
+            let timeout_ns = self.failure_timeout_ns(**id) * halves / 2;
+            let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
+            now_ns >= grant.granted_at_ns.saturating_add(timeout_ns + paused_ns)
+        };
+        self.granted.iter().filter(is_late).filter_map(|(id, _)| self.table.member(*id))
     }
 }
 

@@ -2,30 +2,32 @@
 //!
 //! They have no sockets, tasks, clock or randomness. So all nodes reach the same decision from the same input,
 //! and the models and simulations of the tests run the production code. `src/peer` executes the decisions.
-//! `README.md` explains the design and defines the rules R1 to R17, to which the code refers.
+//! `README.md` explains the design and defines the rules R1 to R16, to which the code refers.
 //!
 //! - [`id`]: ids of nodes and clusters.
 //! - [`bootstrap`]: creation of the first and only cluster by nodes that know their seeds.
-//! - [`slot_table`]: members, slot owners and running migrations, and the changes that Raft replicates.
+//! - [`slot_table`]: members, the owners and replicas of slots, and the changes that Raft replicates.
 //! - [`slot_set`]: sets of slots.
 //! - [`generation`]: numbers of recoveries after the loss of most voters.
 //! - [`placement`]: the owner that each slot should have.
 //! - [`replica_placement`]: the replicas that each slot should have.
-//! - [`rebalance`]: the migrations that lead to the placement.
+//! - [`rebalance`]: the leader's placement after a change of the members, and the hand-overs that lead to it.
 //! - [`owner_ages`]: delays the share of a new node until clients know the node.
-//! - [`migration_backoff`]: waits before failed migrations are retried.
+//! - [`absences`]: the time for which the leader waits for a member that has stopped or failed.
+//! - [`health`]: the verdict on the cluster, for operators.
 //! - [`forecast`]: the keys that will not fit into the other nodes if a node leaves.
 //! - [`lease`]: the leader's record of leases, which decides when a node is dead.
 //! - [`saved_node`]: the state that a node saves with its keys for a restart.
 //! - [`voters`]: the members that take part in Raft.
 //! - [`routing`]: the check before each command whether this node serves the slot.
 
+pub mod absences;
 pub mod bootstrap;
 pub mod forecast;
 pub mod generation;
+pub mod health;
 pub mod id;
 pub mod lease;
-pub mod migration_backoff;
 pub mod owner_ages;
 pub mod placement;
 pub mod rebalance;

@@ -8,75 +8,33 @@
 //! start, they count from there. No node waits while all owners are new: clients of a cluster that was just
 //! created, or whose nodes have all restarted, know none of them.
 //!
-//! A member that was declared dead keeps its age for `cluster-join-delay`, so its slots return at once. The
-//! ages of the removals also limit how long the others record changes for it.
+//! A member that loses all its slots keeps its age for `cluster-join-delay`, because clients still know it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::id::NodeId;
-use crate::cluster::slot_table::absent::AbsentMember;
-use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableVersion};
-
-/// Time for which the table remembers the copies of an absent member. Most pauses of a process or its network
-/// are much shorter.
-const ABSENT_KEPT_MS: u64 = 300_000;
+use crate::cluster::slot_table::{Member, SlotTable};
 
 /// Times since which members own slots, in milliseconds of any monotonic clock.
 #[derive(Debug, Default)]
 pub struct OwnerAges {
-    /// Version of the last table.
-    version: TableVersion,
-    owner_since_ms: BTreeMap<NodeId, u64>,
-    /// Removals that the last table lists, in its order.
-    removals: Vec<Removal>,
+    owners: BTreeMap<NodeId, Age>,
 }
 
-/// Removal of a member with slots.
-#[derive(Debug)]
-struct Removal {
-    process: AbsentMember,
+#[derive(Clone, Copy, Debug)]
+struct Age {
     since_ms: u64,
-    /// Whether the node is a member again.
-    has_returned: bool,
+    /// The time from which the member has no slots.
+    until_ms: Option<u64>,
 }
 
 impl OwnerAges {
-    /// Records the owners of the current table. Clients forget an absent member after `delay_ms`.
+    /// Records the owners of the current table. Clients forget a node without slots after `delay_ms`.
     pub fn update(&mut self, table: &SlotTable, delay_ms: u64, now_ms: u64) {
-        let Self { removals, owner_since_ms, .. } = self;
-        owner_since_ms.retain(|id, _| {
-            let last = removals.iter().rfind(|removal| removal.process.id == *id);
-            last.is_none_or(|last| last.has_returned || now_ms < last.since_ms.saturating_add(delay_ms))
-        });
-        if self.version == table.full_version() {
-            return;
+        self.owners.retain(|_, age| now_ms <= age.until_ms.get_or_insert(now_ms).saturating_add(delay_ms));
+        for (member, _) in table.members.iter().zip(table.slot_counts()).filter(|(_, slots)| *slots > 0) {
+            self.owners.entry(member.id).or_insert(Age { since_ms: now_ms, until_ms: None }).until_ms = None;
         }
-        self.version = table.full_version();
-        let known = std::mem::take(&mut self.removals);
-        let removal = |process: &AbsentMember| {
-            let known = known.iter().find(|known| known.process == *process);
-            Removal {
-                process: *process,
-                since_ms: known.map_or(now_ms, |known| known.since_ms),
-                has_returned: table.member(process.id).is_some(),
-            }
-        };
-        self.removals = table.absent.iter().map(removal).collect();
-        let counts = table.members.iter().zip(table.slot_counts());
-        let owners: BTreeSet<NodeId> =
-            counts.filter(|(_, slots)| *slots > 0).map(|(member, _)| member.id).collect();
-        let is_absent = |id: &NodeId| self.removals.iter().any(|removal| removal.process.id == *id);
-        self.owner_since_ms.retain(|id, _| owners.contains(id) || is_absent(id));
-        for id in owners {
-            self.owner_since_ms.entry(id).or_insert(now_ms);
-        }
-    }
-
-    /// Version of the oldest removal if its process has been absent for so long that its copies should be
-    /// dropped.
-    pub fn outdated_removal(&self, now_ms: u64) -> Option<u64> {
-        let oldest = self.removals.first()?;
-        (now_ms >= oldest.since_ms + ABSENT_KEPT_MS).then_some(oldest.process.removed_at)
     }
 
     /// Members that clients may not know yet, because they have owned slots for less than `delay_ms`. None if
@@ -85,13 +43,12 @@ impl OwnerAges {
         if delay_ms == 0 {
             return BTreeSet::new();
         }
-        let can_own = |member: &&Member| member.weight > 0 && member.state == MembershipState::Active;
         let is_new = |member: &&Member| {
-            let since_ms = self.owner_since_ms.get(&member.id);
-            since_ms.is_none_or(|since_ms| now_ms < since_ms.saturating_add(delay_ms))
+            let age = self.owners.get(&member.id);
+            age.is_none_or(|age| now_ms < age.since_ms.saturating_add(delay_ms))
         };
         let (new, known): (Vec<&Member>, Vec<&Member>) =
-            table.members.iter().filter(can_own).partition(is_new);
+            table.members.iter().filter(|member| member.accepts_slots()).partition(is_new);
         if known.is_empty() { BTreeSet::new() } else { new.iter().map(|member| member.id).collect() }
     }
 }

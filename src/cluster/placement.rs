@@ -7,8 +7,8 @@
 //! - Slots stay in long ranges: one per node in a new cluster, and at most two after one join.
 //! - The result depends on the candidates' ids, not on their order.
 //!
-//! The result depends on the arguments alone. All voters must compute the same one, so a change of this
-//! algorithm is a change of the cluster protocol. It takes O(slots × log slots): 0.1 ms for 500 nodes, 0.3 ms
+//! The result depends on the arguments alone. Only the leader computes it, so the algorithm may differ between
+//! releases. It takes O(slots × log slots): 0.1 ms for 500 nodes, 0.3 ms
 //! for a table in 16,384 pieces.
 
 use crate::base::slot::SLOT_COUNT;

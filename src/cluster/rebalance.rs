@@ -1,198 +1,185 @@
-//! Rebalance: plans the migrations that lead from the current owners to those of the placement.
+//! Rebalance: the leader's placement after a change of the members, and the hand-overs by which primaries follow it.
 //!
-//! It is a pure function of the table, and only the leader acts on it. A migration has few slots, so that the
-//! final pause is short. Few migrations run at the same time, so that they take only a part of each node's
-//! capacity.
-//!
-//! In a cluster with replicas, the target of a migration is an in-sync replica already, unless the source drains. Such
-//! a migration copies nothing, so it may have any number of slots.
-//!
-//! A returned member still has a copy of some slots and needs only their changes. A migration completes such
-//! copies or replaces all keys, so it never has slots of both kinds.
+//! Both are pure functions of the slot table. The placement starts from the earlier targets, not from the owners. So a
+//! member that restarts stays the target of its slots, and gets exactly these back.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use super::id::NodeId;
-use crate::base::limits::{MIGRATION_SLOTS_MAX, MIGRATIONS_MAX, MIGRATIONS_PER_NODE};
-use crate::cluster::migration_backoff::MigrationBackoff;
-use crate::cluster::placement::NO_OWNER;
-use crate::cluster::slot_table::{Member, MembershipState, SlotTable};
+use super::id::{NodeId, NodeProcess};
+use crate::cluster::placement::{self, Candidate, NO_OWNER};
+use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
 
-/// The work that a misplaced slot needs from a migration.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Transfer {
-    /// The primary acts without a migration: it attaches the target as a replica, or drains to a replica.
-    None,
-    HandOver,
-    CompleteCopy,
-    Copy,
-}
-
-impl Transfer {
-    fn of(table: &SlotTable, slot: u16, target: u16) -> Self {
-        let is_draining = table.owner(slot).is_some_and(|owner| owner.state == MembershipState::Draining);
-        if is_draining && table.in_sync(slot).any(Member::accepts_slots) {
-            Self::None
-        } else if table.range_containing(slot).is_some_and(|range| range.in_sync.contains(&target)) {
-            Self::HandOver
-        } else if table.completes_copy(slot, usize::from(target)) {
-            Self::CompleteCopy
-        } else if is_draining || table.replicas == 0 {
-            Self::Copy
-        } else {
-            Self::None
+/// Chooses the target of each slot, and new owners for the slots that nobody serves and that need not wait.
+pub fn place(table: &SlotTable) -> Placement {
+    let slots = table.slots();
+    // A drain must not wait for a member that restarts.
+    let has_drain = table.present().any(|member| member.state == MembershipState::Draining);
+    let has_share = |member: &Member| member.is_active() || member.is_restarting() && !has_drain;
+    let mut targets = shares(table, &slots, &table.candidates(has_share));
+    let homes_of_empty = shares(table, &slots, &table.candidates(Member::is_active));
+    let mut owners = vec![NO_OWNER; slots.len()];
+    for (number, slot) in slots.iter().enumerate() {
+        if !table.is_served(slot.owner) {
+            owners[number] = match table.has_valid_copy(slot) {
+                true => heir(table, slot, targets[number]),
+                false => homes_of_empty[number],
+            };
+        }
+        let owner = if owners[number] == NO_OWNER { slot.owner } else { owners[number] };
+        // A slot that waits for a failed member stays there after its return.
+        let waits = table
+            .members
+            .get(usize::from(owner))
+            .is_some_and(|owner| !owner.is_present() && !has_share(owner));
+        if waits || targets[number] == NO_OWNER {
+            targets[number] = owner;
         }
     }
+    Placement { targets: assignments(&targets), owners: assignments(&owners), known: table.version }
 }
 
-/// Migrations to start now as (first slot, last slot, source, target), without those that must wait after
-/// failures.
+/// The member that should own each slot; [`NO_OWNER`] if no candidate has a weight.
+fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> Vec<u16> {
+    let mut targets: Vec<u16> = slots.iter().map(|slot| slot.target).collect();
+    if table.replicas > 0 {
+        move_towards_quotas(&mut targets, slots, candidates);
+    }
+    placement::place(&targets, candidates)
+}
+
+/// The in-sync member that takes over a slot that nobody serves; [`NO_OWNER`] if the slot waits for its owner.
+fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
+    let awaited = table.members.get(usize::from(slot.owner)).filter(|owner| owner.is_awaited());
+    let is_fit = |replica: &Member| match awaited {
+        None => replica.is_present() || replica.is_awaited(),
+        // If both have stopped together, they are about to return together, and no slot needs to move.
+        Some(owner) if owner.is_restarting() => {
+            replica.is_active() && owner.absence.is_some_and(|absence| replica.joined_at < absence.version)
+        }
+        Some(_) => replica.is_present() && !replica.is_restarting(),
+    };
+    let replicas =
+        slot.in_sync.into_iter().filter_map(|index| Some((index, table.members.get(usize::from(index))?)));
+    let fit = replicas.filter(|(_, replica)| is_fit(replica));
+    let best = fit
+        .min_by_key(|(index, replica)| (!replica.is_present(), !replica.accepts_slots(), *index != target));
+    best.map_or(NO_OWNER, |(index, _)| index)
+}
+
+/// The runs of slots with the same member, except those with [`NO_OWNER`].
+fn assignments(members: &[u16]) -> Vec<Assignment> {
+    let mut assignments = Vec::new();
+    let mut start = 0;
+    for same in members.chunk_by(|left, right| left == right) {
+        let end = start + same.len() as u16 - 1;
+        if same[0] != NO_OWNER {
+            assignments.push(Assignment { start, end, member: same[0] });
+        }
+        start = end + 1;
+    }
+    assignments
+}
+
+/// Moves `targets` towards the quotas, before the placement assigns the slots without any copy.
 ///
-/// [Newcomers](crate::cluster::owner_ages::OwnerAges::newcomers) get a single slot, and their share when they are
-/// known. Only the slots of draining members do not wait.
-pub fn plan(
+/// Replicas take the slots of a member that leaves. A member above its quota then loses its most recently acquired
+/// slots, so a node that returns, or replaces another, takes over the same ranges. Rollouts do not fragment the
+/// ranges, and the other nodes need no more memory than before.
+fn move_towards_quotas(targets: &mut [u16], slots: &[SlotEntry], candidates: &[Candidate]) {
+    let has_weight =
+        |index: &u16| candidates.get(usize::from(*index)).is_some_and(|candidate| candidate.weight > 0);
+    let holders = |slot: &SlotEntry| [slot.owner].into_iter().chain(slot.in_sync).filter(has_weight);
+    let mut needs = Needs::new(targets, candidates);
+    for (target, slot) in targets.iter_mut().zip(slots).filter(|(target, _)| !has_weight(target)) {
+        let successor = needs.first_in_need(holders(slot)).or(holders(slot).next());
+        needs.transfer(target, successor);
+    }
+    let mut members = 0..candidates.len() as u16;
+    for number in slots_by_recency(targets, slots).into_iter().flatten() {
+        if needs.of(targets[number]) < 0 {
+            let Some(next) = needs.first_in_need(members.clone()) else { return };
+            members.start = next;
+            needs.transfer(&mut targets[number], Some(next));
+        }
+    }
+}
+
+/// Ranges of all slot numbers, most recently acquired first.
+fn slots_by_recency(targets: &[u16], slots: &[SlotEntry]) -> Vec<Range<usize>> {
+    let mut ranges: Vec<(u64, Range<usize>)> = Vec::new();
+    for (number, (target, slot)) in targets.iter().zip(slots).enumerate() {
+        let epoch = if *target == slot.owner { slot.epoch } else { u64::MAX };
+        match ranges.last_mut() {
+            Some((last, range)) if *last == epoch => range.end += 1,
+            _ => ranges.push((epoch, number..number + 1)),
+        }
+    }
+    ranges.sort_by_key(|(epoch, _)| Reverse(*epoch));
+    ranges.into_iter().map(|(_, range)| range).collect()
+}
+
+/// For each member, the number of slots below its quota; negative for a surplus.
+struct Needs(Vec<i64>);
+
+impl Needs {
+    fn new(owners: &[u16], candidates: &[Candidate]) -> Self {
+        let mut needs =
+            Self(placement::unit_quotas(candidates, owners.len()).into_iter().map(i64::from).collect());
+        for owner in owners {
+            needs.add(*owner, -1);
+        }
+        needs
+    }
+
+    fn of(&self, member: u16) -> i64 {
+        self.0.get(usize::from(member)).copied().unwrap_or(0)
+    }
+
+    fn add(&mut self, member: u16, slots: i64) {
+        if let Some(need) = self.0.get_mut(usize::from(member)) {
+            *need += slots;
+        }
+    }
+
+    fn first_in_need(&self, mut members: impl Iterator<Item = u16>) -> Option<u16> {
+        members.find(|member| self.of(*member) > 0)
+    }
+
+    fn transfer(&mut self, owner: &mut u16, to: Option<u16>) {
+        if let Some(to) = to {
+            self.add(std::mem::replace(owner, to), 1);
+            self.add(to, -1);
+        }
+    }
+}
+
+/// The slots that a primary can hand over now, by their next owner.
+///
+/// A slot goes to its target when that is in sync. A primary that is about to stop takes any in-sync replica.
+/// [Newcomers](crate::cluster::owner_ages::OwnerAges::newcomers) get a single slot from other primaries, and their
+/// share when clients know them.
+pub fn hand_overs(
     table: &SlotTable,
+    primary: &Member,
     newcomers: &BTreeSet<NodeId>,
-    backoff: &MigrationBackoff,
-    now_ms: u64,
-) -> Vec<(u16, u16, NodeId, NodeId)> {
-    let mut free = MIGRATIONS_MAX.saturating_sub(table.migrations.len());
-    if free == 0 {
-        return Vec::new();
-    }
-    let owners = table.owners();
-    let target_owners = table.target_owners();
-    let moving = |slot: u16| table.migrations.iter().any(|other| (other.start..=other.end).contains(&slot));
-    let mut running = vec![0; table.members.len()];
-    for migration in &table.migrations {
-        for id in [migration.source, migration.target] {
-            if let Some(index) = table.index_of(id) {
-                running[index] += 1;
-            }
+) -> BTreeMap<NodeProcess, SlotSet> {
+    let mut hand_overs = BTreeMap::<NodeProcess, SlotSet>::new();
+    for range in table.owned_ranges(primary.id) {
+        let target = table.members.get(usize::from(range.target)).map(|target| target.id);
+        let replicas = table.in_sync(range.start).filter(|replica| replica.accepts_slots());
+        let fit = replicas.filter(|replica| !primary.is_active() || Some(replica.id) == target);
+        let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else { continue };
+        let is_limited = primary.is_active() && newcomers.contains(&successor.id);
+        if !is_limited {
+            hand_overs.entry(successor.process()).or_default().insert_range(range.start, range.end);
+        } else if table.owned_ranges(successor.id).next().is_none() {
+            hand_overs
+                .entry(successor.process())
+                .or_insert_with(|| SlotSet::from_ranges(&[(range.start, range.start)]));
         }
     }
-    let slot_counts = table.slot_counts();
-    let mut planned = Vec::new();
-    let mut slot = 0;
-    while slot < owners.len() && free > 0 {
-        let owner = owners[slot];
-        let new_owner = target_owners[slot];
-        if owner == new_owner || owner == NO_OWNER || new_owner == NO_OWNER || moving(slot as u16) {
-            slot += 1;
-            continue;
-        }
-        let limit = backoff.batch_limit(slot as u16, now_ms);
-        let transfer = Transfer::of(table, slot as u16, new_owner);
-        let longest = if transfer == Transfer::HandOver { owners.len() } else { MIGRATION_SLOTS_MAX };
-        let length = (slot..owners.len())
-            .take(limit.clamp(1, longest))
-            .take_while(|next| (owners[*next], target_owners[*next]) == (owner, new_owner))
-            .take_while(|next| {
-                !moving(*next as u16) && Transfer::of(table, *next as u16, new_owner) == transfer
-            })
-            .count();
-        let start = slot as u16;
-        let end = (slot + length - 1) as u16;
-        slot += length;
-        if limit == 0 || transfer == Transfer::None {
-            continue;
-        }
-        let source = owner as usize;
-        let target = new_owner as usize;
-        let is_limited = newcomers.contains(&table.members[target].id)
-            && table.members[source].state == MembershipState::Active;
-        if is_limited && (slot_counts[target] > 0 || running[target] > 0) {
-            continue;
-        }
-        let end = if is_limited { start } else { end };
-        if backoff.is_backing_off(table.members[source].id, table.members[target].id, now_ms) {
-            continue;
-        }
-        if running[source] >= MIGRATIONS_PER_NODE || running[target] >= MIGRATIONS_PER_NODE {
-            continue;
-        }
-        running[source] += 1;
-        running[target] += 1;
-        free -= 1;
-        planned.push((start, end, table.members[source].id, table.members[target].id));
-    }
-    planned
-}
-
-/// Number of slots whose owner differs from the placement.
-pub fn misplaced(table: &SlotTable) -> usize {
-    table.owners().iter().zip(table.target_owners()).filter(|(owner, target)| **owner != *target).count()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::super::id::NodeId;
-    use super::{MigrationBackoff, misplaced};
-    use crate::base::limits::{MIGRATION_SLOTS_MAX, MIGRATIONS_PER_NODE};
-    use crate::cluster::slot_table::tests::{finish_migrations, member, table_of};
-    use crate::cluster::slot_table::{SlotTable, TableChange};
-
-    fn planned_migrations(table: &SlotTable) -> Vec<(u16, u16, NodeId, NodeId)> {
-        super::plan(table, &BTreeSet::new(), &MigrationBackoff::default(), 0)
-    }
-
-    #[test]
-    fn a_new_member_gets_its_share_in_small_migrations() {
-        let mut table = table_of(3);
-        assert!(planned_migrations(&table).is_empty() && misplaced(&table) == 0);
-        table.apply(&TableChange::Join(member(3))).expect("a new member");
-        assert_eq!(misplaced(&table), 4096);
-        let planned = planned_migrations(&table);
-        assert!(!planned.is_empty() && planned.len() <= MIGRATIONS_PER_NODE);
-        for (start, end, _, target) in planned {
-            assert!((end - start) as usize <= MIGRATION_SLOTS_MAX);
-            assert_eq!(target, member(3).id);
-        }
-        finish_migrations(&mut table);
-        assert_eq!(table.slot_counts(), [4096; 4]);
-    }
-
-    #[test]
-    fn slots_with_a_copy_at_the_target_migrate_apart_from_others() {
-        let mut table = table_of(2);
-        let source = member(0).id;
-        let target = member(1).id;
-        let other = member(2).id;
-        let migrate = |table: &mut SlotTable, (start, end, source, target)| {
-            let begin = TableChange::StartMigration { start, end, source, target };
-            let id = table.apply(&begin).expect("a possible migration");
-            table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
-        };
-        table.apply(&TableChange::Leave { id: target, incarnation: 1 }).expect("a member");
-        let has_copy = |table: &SlotTable, slot: u16| table.kept_epoch(slot, target, 1).is_some();
-        let outdated = 1 + (0..).find(|slot| has_copy(&table, *slot)).expect("a copy");
-        table.apply(&TableChange::Join(member(2))).expect("a new member");
-        migrate(&mut table, (outdated, outdated, source, other));
-        migrate(&mut table, (outdated, outdated, other, source));
-        table.apply(&TableChange::Leave { id: other, incarnation: 1 }).expect("a member");
-
-        table.apply(&TableChange::Join(member(1))).expect("the same process");
-        while let Some(&planned) = planned_migrations(&table).first() {
-            let (start, end, ..) = planned;
-            let copies = (start..=end).filter(|slot| has_copy(&table, *slot)).count();
-            assert!(copies == 0 || copies == usize::from(end - start) + 1, "{start}-{end}: {copies} copies");
-            migrate(&mut table, planned);
-        }
-        assert_eq!(table.owner(outdated).expect("an owner").id, target, "the slot is between the others");
-    }
-
-    #[test]
-    fn migrating_slots_are_not_planned_again() {
-        let mut table = table_of(2);
-        table.apply(&TableChange::Join(member(2))).expect("a new member");
-        while let Some(&(start, end, source, target)) = planned_migrations(&table).first() {
-            table
-                .apply(&TableChange::StartMigration { start, end, source, target })
-                .expect("a planned migration");
-            table.validate().expect("a valid table");
-        }
-        assert!(!table.migrations.is_empty());
-    }
+    hand_overs
 }

@@ -63,7 +63,7 @@ pub enum SlotLocation {
     Paused,
     /// Host and port of the owner.
     Remote(String, u16),
-    /// The slot has no known owner.
+    /// The slot has no owner, or its owner has stopped or failed.
     Unassigned,
 }
 
@@ -78,8 +78,9 @@ pub struct SlotRouter {
     copied: Box<[AtomicU64]>,
     /// `CLOCK_BOOTTIME`, which includes suspension; `u64::MAX` without a cluster.
     lease_until_ns: AtomicU64,
-    /// Whether a migration from this node is in its final pause.
+    /// Whether some slots of this node are paused.
     has_paused_slots: AtomicBool,
+    is_stopped: AtomicBool,
     view: RwLock<Arc<RoutingView>>,
     /// Number of installed views, starting at 1.
     view_version: AtomicU64,
@@ -104,6 +105,7 @@ impl SlotRouter {
             copied: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             lease_until_ns: AtomicU64::new(bits),
             has_paused_slots: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
             view: RwLock::new(Arc::new(RoutingView::new(Arc::default(), NodeId::default()))),
             view_version: AtomicU64::new(1),
         }
@@ -148,12 +150,23 @@ impl SlotRouter {
     /// be lost between the two owners, or affect keys of the new one. Call it under the locks of all shards.
     pub fn is_ownership_changing(&self) -> bool {
         self.has_paused_slots.load(Ordering::Acquire)
+            || self.is_stopped()
             || self.importing.iter().any(|word| word.load(Ordering::Acquire) != 0)
     }
 
     /// Records whether slots are paused. Set it before the slots [stop being served](Self::stop_serving).
     pub fn set_has_paused_slots(&self, paused: bool) {
         self.has_paused_slots.store(paused, Ordering::Release);
+    }
+
+    /// Whether this process has stopped serving for good. It still redirects clients, also without a lease.
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Acquire)
+    }
+
+    /// Records that this process will never serve again. Set it before the slots [stop being served](Self::stop_serving).
+    pub fn set_stopped(&self) {
+        self.is_stopped.store(true, Ordering::Release);
     }
 
     /// End of the lease on `CLOCK_BOOTTIME`.
@@ -196,8 +209,11 @@ impl SlotRouter {
             // The owner may already redirect here. Redirecting back would send the client in circles.
             return SlotLocation::Paused;
         }
-        match view.owner(slot) {
+        match view.owner(slot).filter(|owner| owner.is_present()) {
+            // The leader is about to name the next owner.
+            None if view.table.unplaced_since.is_some() => SlotLocation::Paused,
             None => SlotLocation::Unassigned,
+            Some(owner) if owner.id == view.node_id && self.is_stopped() => SlotLocation::Unassigned,
             Some(owner) if owner.id == view.node_id => SlotLocation::Paused,
             Some(owner) => {
                 let (host, port) = owner.client_address.endpoint_for(network);

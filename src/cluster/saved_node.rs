@@ -1,8 +1,9 @@
 //! The state that a cluster node saves with its keys at a shutdown. With it, the next process continues like one that
-//! was suspended (R17). Slots are given as inclusive ranges.
+//! was suspended (R15). Slots are given as inclusive ranges.
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::format::{FormatLevels, UnknownLevel};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::SlotTable;
 
@@ -12,30 +13,35 @@ pub struct SavedNode {
     pub id: NodeId,
     /// The last process that the cluster knows, and whose keys these are.
     pub incarnation: u64,
-    /// The last table that the process has installed. It names the slots that the process owned.
+    /// The last table that the process has followed. It names the slots that the process owned.
     pub table: SlotTable,
-    /// Slots with valid old copies, and the epochs of these.
-    pub kept: Vec<(u16, u64)>,
     /// Slots of which it was a replica with all keys.
     pub complete: Vec<(u16, u16)>,
     /// Slots with other copies. They only shorten the next copy.
     pub outdated: Vec<(u16, u16)>,
-    /// Slots of which it was the interim owner with a complete record of removals.
-    pub recording: Vec<(u16, u16)>,
-    /// The names in this record.
-    pub removals: Vec<Vec<u8>>,
 }
 
 impl SavedNode {
-    /// Hexadecimal text, because tools print the auxiliary fields of a file.
+    /// The format level, a colon and hexadecimal digits, because tools print the auxiliary fields of a file.
     pub fn encode(&self) -> String {
-        postcard::to_allocvec(self).unwrap_or_default().iter().map(|byte| format!("{byte:02x}")).collect()
+        let bytes = postcard::to_allocvec(self).unwrap_or_default();
+        let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("{}:{digits}", self.table.level)
     }
 
     /// The reverse of [`Self::encode`]; `None` for invalid text.
-    pub fn decode(text: &[u8]) -> Option<Self> {
+    ///
+    /// # Errors
+    /// The text has a level that is not among the `known` ones.
+    pub fn decode(text: &[u8], known: FormatLevels) -> Result<Option<Self>, UnknownLevel> {
+        let Some((level, digits)) = str::from_utf8(text).ok().and_then(|text| text.split_once(':')) else {
+            return Ok(None);
+        };
+        let Ok(level) = level.parse() else { return Ok(None) };
+        known.check(level)?;
         let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
-        let bytes: Vec<u8> = text.chunks(2).map(byte).collect::<Option<_>>()?;
-        postcard::from_bytes::<Self>(&bytes).ok().filter(|node| node.table.validate().is_ok())
+        let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
+        let node = bytes.and_then(|bytes| postcard::from_bytes::<Self>(&bytes).ok());
+        Ok(node.filter(|node| node.table.validate().is_ok()))
     }
 }

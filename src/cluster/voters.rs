@@ -1,5 +1,5 @@
-//! Choice of the voters: one for up to two members, three for up to six, five for more, spread over as many
-//! zones as possible.
+//! Choice of the voters: one for up to two members, three for up to four, five for more, spread over as many
+//! zones as possible. Absent members count, so a voter that stops or fails stays one until it is drained or replaced.
 //!
 //! Voters stay as long as they can. Each change costs a Raft round, and the cluster tolerates fewer failures
 //! until it is complete.
@@ -14,7 +14,7 @@ pub struct VoterCandidate {
     pub id: NodeId,
     /// Failure domain; empty for none.
     pub zone: String,
-    /// Whether the member is alive and not draining.
+    /// Whether the member is alive and not about to stop.
     pub is_eligible: bool,
 }
 
@@ -22,7 +22,7 @@ pub struct VoterCandidate {
 pub fn voter_count(members: usize) -> usize {
     match members {
         0..=2 => 1,
-        3..=6 => 3,
+        3..=4 => 3,
         _ => 5,
     }
 }
@@ -59,6 +59,10 @@ pub fn choose(current: &[NodeId], members: &[VoterCandidate]) -> Vec<NodeId> {
         && let Some(best) = least_represented(&spare, &chosen)
     {
         chosen.push(spare.remove(best));
+    }
+    // An even number of voters tolerates no more failures than one voter less, and needs one more to be up.
+    if chosen.len().is_multiple_of(2) && chosen.len() > current.len() {
+        spare.extend(chosen.pop());
     }
     // A zone with at least two voters more than another gives one of them up.
     while let Some(best) = least_represented(&spare, &chosen) {

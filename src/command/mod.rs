@@ -14,6 +14,7 @@
 
 pub mod acl;
 pub mod admin;
+pub mod agreed;
 pub mod cluster;
 pub mod core;
 pub mod data;

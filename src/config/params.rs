@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::base::format::FormatLevels;
 use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
@@ -292,9 +293,12 @@ parameters! {
         cluster_node_timeout: u64 = Param::integer("cluster-node-timeout", 500, 60_000, "2000");
         /// Maximum time, in seconds, that a shutdown spends migrating this node's slots to others; 0 to skip it.
         cluster_drain_timeout: u64 = Param::integer("cluster-drain-timeout", 0, INT_MAX, "30").mutable();
-        /// Time, in seconds, for which the others wait for a node that restarts with a snapshot, before they replace its
-        /// replicas. With 0 a node drains at each shutdown.
-        cluster_restart_grace: u64 = Param::integer("cluster-restart-grace", 0, 300, "30").mutable();
+        /// Time, in seconds, for which the slots of a failed node wait for it if they have no replica. Their commands fail
+        /// in that time, and then they start empty. So a shorter pause of the node costs no key.
+        cluster_failure_grace: u64 = Param::integer("cluster-failure-grace", 0, 3600, "10").mutable();
+        /// The same for a node that restarts with a snapshot. Its copies of other slots are not replaced in that time
+        /// either. With 0 a node drains at each shutdown.
+        cluster_restart_grace: u64 = Param::integer("cluster-restart-grace", 0, 3600, "30").mutable();
         /// Time, in seconds, for which a node that has given its slots away still redirects connected clients. It
         /// stays up to four times as long while they need redirects. 0 for none.
         cluster_linger: u64 = Param::integer("cluster-linger", 0, 3600, "5").mutable();
@@ -307,6 +311,8 @@ parameters! {
         /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
         /// those on whose reply a client relies, such as SET with NX.
         cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();
+        /// For tests of upgrades: the server acts as a release with this format level. 0 for that of this release.
+        debug_format_level: u16 = Param::integer("debug-format-level", 0, 1000, "0");
         /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
         cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();
         /// TCP port for clients without cluster support: any node serves every key there. 0 for none.
@@ -399,6 +405,14 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The format levels that this server reads.
+    pub fn format_levels(&self) -> FormatLevels {
+        match self.debug_format_level {
+            0 => FormatLevels::default(),
+            level => FormatLevels::of_release(level),
+        }
+    }
+
     /// Worker threads to start: `threads`, or the available cores.
     pub fn worker_count(&self) -> usize {
         match self.threads {

@@ -15,6 +15,12 @@ pub enum ShutdownMode {
     Immediate,
 }
 
+/// Levels of the signal, which only an abort lowers.
+const NONE: u8 = 0;
+const GRACEFUL: u8 = 1;
+const IRREVOCABLE: u8 = 2;
+const IMMEDIATE: u8 = 3;
+
 /// The requested shutdown, if any.
 #[derive(Debug, Default)]
 pub struct ShutdownSignal {
@@ -36,8 +42,8 @@ impl ShutdownSignal {
             *self.source.lock() = source.into();
         }
         let level = match mode {
-            ShutdownMode::Graceful => 1,
-            ShutdownMode::Immediate => 2,
+            ShutdownMode::Graceful => GRACEFUL,
+            ShutdownMode::Immediate => IMMEDIATE,
         };
         self.level.fetch_max(level, Ordering::AcqRel);
         self.changed.notify_waiters();
@@ -45,22 +51,34 @@ impl ShutdownSignal {
 
     /// Aborts a graceful shutdown. False if none is requested, or if it can no longer be aborted.
     pub fn abort(&self) -> bool {
-        let aborted = self.level.compare_exchange(1, 0, Ordering::AcqRel, Ordering::Relaxed).is_ok();
+        let aborted =
+            self.level.compare_exchange(GRACEFUL, NONE, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         self.changed.notify_waiters();
         aborted
     }
 
-    /// Makes the shutdown irrevocable. False if it was aborted before.
+    /// Makes the shutdown irrevocable, without making it faster. False if it was aborted before.
+    pub fn forbid_abort(&self) -> bool {
+        self.raise(IRREVOCABLE)
+    }
+
+    /// Makes the shutdown irrevocable and immediate. False if it was aborted before.
     pub fn commit(&self) -> bool {
-        let commit = |level| (level > 0).then_some(2);
-        self.level.fetch_update(Ordering::AcqRel, Ordering::Acquire, commit).is_ok()
+        self.raise(IMMEDIATE)
+    }
+
+    fn raise(&self, least: u8) -> bool {
+        let raise = |level: u8| (level != NONE).then_some(level.max(least));
+        let is_requested = self.level.fetch_update(Ordering::AcqRel, Ordering::Acquire, raise).is_ok();
+        self.changed.notify_waiters();
+        is_requested
     }
 
     /// The mode of the requested shutdown.
     pub fn requested(&self) -> Option<ShutdownMode> {
         match self.level.load(Ordering::Acquire) {
-            0 => None,
-            1 => Some(ShutdownMode::Graceful),
+            NONE => None,
+            GRACEFUL | IRREVOCABLE => Some(ShutdownMode::Graceful),
             _ => Some(ShutdownMode::Immediate),
         }
     }

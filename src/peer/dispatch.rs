@@ -12,7 +12,6 @@ use tokio::sync::mpsc;
 use super::node::Node;
 use super::pubsub_state::DedupFilter;
 use super::raft::ProposeError;
-use crate::base::cpu_yield::suspend_yielding;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{TableChange, TableVersion};
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
@@ -103,10 +102,6 @@ async fn handle_request(
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
-        RpcRequest::InstallTable => decode_table(payload).map_or(RpcResponse::Malformed, |table| {
-            node.tables().install(Arc::new(table));
-            RpcResponse::Done
-        }),
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),
         RpcRequest::Attach { table, .. }
         | RpcRequest::PrepareCopy(CopyRequest { table, .. })
@@ -160,9 +155,6 @@ async fn relay_proposal(node: &Arc<Node>, change: TableChange) -> RpcResponse {
 }
 
 async fn propose(node: &Arc<Node>, change: TableChange) -> RpcResponse {
-    if matches!(change, TableChange::HandOver { .. } | TableChange::CommitMigration { .. }) {
-        suspend_yielding();
-    }
     // Only an operator may start a recovery, and only at the node itself. Bootstrap is allowed while there is
     // no cluster: the voters of an unfinished bootstrap belong to the node that all others have promised.
     if matches!(change, TableChange::Recover { .. }) {

@@ -17,7 +17,8 @@ pub struct LocalMember {
     properties: RwLock<Member>,
     status_reason: Mutex<String>,
     has_left: AtomicBool,
-    /// Whether the node has left and another node votes in its place.
+    is_locked_out: AtomicBool,
+    /// Whether the node has left, and the others no longer need its vote.
     departed: watch::Sender<bool>,
     registration_requested: Notify,
 }
@@ -31,6 +32,7 @@ impl LocalMember {
             properties: RwLock::new(properties),
             status_reason: Mutex::default(),
             has_left: AtomicBool::new(false),
+            is_locked_out: AtomicBool::new(false),
             departed: watch::Sender::new(false),
             registration_requested: Notify::new(),
         }
@@ -92,6 +94,16 @@ impl LocalMember {
         *self.status_reason.lock() = reason;
     }
 
+    /// Whether the node takes no slots, because the gateways of the others cannot log in at it.
+    pub fn is_locked_out(&self) -> bool {
+        self.is_locked_out.load(Ordering::Relaxed)
+    }
+
+    /// Sets the result of [`Self::is_locked_out`].
+    pub fn set_locked_out(&self, is_locked_out: bool) {
+        self.is_locked_out.store(is_locked_out, Ordering::Relaxed);
+    }
+
     /// Asks for a registration of the current properties.
     pub fn request_registration(&self) {
         self.registration_requested.notify_one();
@@ -102,17 +114,17 @@ impl LocalMember {
         self.registration_requested.notified().await;
     }
 
-    /// Whether the node has left the cluster on request, and must not register.
+    /// Whether the node has left the cluster or stopped on request, and must not register.
     pub fn has_left(&self) -> bool {
         self.has_left.load(Ordering::Acquire)
     }
 
-    /// Marks the node as having left.
-    pub fn set_left(&self) {
-        self.has_left.store(true, Ordering::Release);
+    /// Sets whether the node has left or stopped.
+    pub fn set_left(&self, has_left: bool) {
+        self.has_left.store(has_left, Ordering::Release);
     }
 
-    /// Becomes true after the node has left and another node votes in its place.
+    /// Becomes true after the node has left, and the others no longer need its vote.
     pub fn departed(&self) -> watch::Receiver<bool> {
         self.departed.subscribe()
     }
@@ -126,7 +138,7 @@ impl LocalMember {
     pub fn rejoin(&self) {
         self.set_state(MembershipState::Active);
         self.set_status_reason(String::new());
-        self.has_left.store(false, Ordering::Release);
+        self.set_left(false);
         self.departed.send_replace(false);
         self.request_registration();
     }

@@ -11,8 +11,7 @@
 //! - `gossip`: discovery of nodes and their metadata
 //! - `raft`: consensus on the slot table
 //! - `slots`: the current slot table, and the slots that this node serves
-//! - `migration`: slot migration, source and target side
-//! - `replication`: changes of slots, from their primary to their replicas
+//! - `replication`: changes of slots, from their primary to their replicas, and the hand-over of slots
 //! - `lease`: grants and renewals of leases
 //! - `control`: bootstrap, recovery, the decisions of the leader, and this node's membership
 //!
@@ -32,7 +31,6 @@ pub mod gossip;
 pub mod leader_hint;
 pub mod lease;
 pub mod local_member;
-pub mod migration;
 pub mod node;
 pub mod pubsub;
 pub mod pubsub_state;

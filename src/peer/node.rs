@@ -18,7 +18,6 @@ use crate::peer::gossip::membership::Gossip;
 use crate::peer::leader_hint::LeaderHint;
 use crate::peer::lease::grantor::LeaseGrantor;
 use crate::peer::local_member::LocalMember;
-use crate::peer::migration::progress::ProgressRegistry;
 use crate::peer::raft::Consensus;
 use crate::peer::replication::receiver::ReplicaReceiver;
 use crate::peer::replication::streams::ReplicaStreams;
@@ -53,7 +52,6 @@ pub struct Node {
     lease_grantor: Arc<LeaseGrantor>,
     ownership: Arc<SlotOwnership>,
     tables: TableClient,
-    exports: ProgressRegistry,
     streams: ReplicaStreams,
     receiver: Arc<ReplicaReceiver>,
 }
@@ -84,7 +82,6 @@ impl Node {
             lease_grantor,
             ownership,
             tables,
-            exports: ProgressRegistry::default(),
             streams,
             receiver: Arc::new(receiver),
         })
@@ -155,11 +152,6 @@ impl Node {
         &self.tables
     }
 
-    /// Slot migrations from this node.
-    pub fn exports(&self) -> &ProgressRegistry {
-        &self.exports
-    }
-
     /// Streams of changes to the replicas of this node's slots.
     pub fn streams(&self) -> &ReplicaStreams {
         &self.streams
@@ -170,13 +162,19 @@ impl Node {
         &self.receiver
     }
 
-    /// The properties to register. The state comes from the slot table, so that a node that drains goes on
-    /// draining after it was removed and has joined again.
-    pub fn member(&self) -> Member {
-        let own = self.local.properties();
-        let table = self.ownership.table();
-        let state = table.current_member(own.id, own.incarnation).map_or(own.state, |known| known.state);
-        Member { state, ..own }
+    /// This process as a present member of the current slot table.
+    pub fn listed(&self) -> Option<Member> {
+        self.ownership.table().current_member(self.id(), self.incarnation()).cloned()
+    }
+
+    /// Whether this node has a valid lease.
+    pub fn is_leased(&self) -> bool {
+        self.hub.cluster.router.is_leased(self.clock().boot_ns())
+    }
+
+    /// Monotonic time that includes suspension, in ms.
+    pub fn now_ms(&self) -> u64 {
+        self.clock().boot_ns() / 1_000_000
     }
 
     /// Changes the share of the slots relative to other nodes.

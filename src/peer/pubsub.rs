@@ -74,7 +74,9 @@ fn sync_queues(node: &Arc<Node>, queues: &mut BTreeMap<NodeId, PeerQueue>) {
     let table = node.ownership().table();
     // Other nodes refuse messages of a process that is not a member.
     let is_member = table.current_member(node.id(), node.incarnation()).is_some();
-    let is_receiver = |id: NodeId| is_member && id != node.id() && table.member(id).is_some();
+    let is_receiver = |id: NodeId| {
+        is_member && id != node.id() && table.member(id).is_some_and(|member| member.is_present())
+    };
     queues.retain(|id, _| is_receiver(*id));
     for member in table.members.iter().filter(|member| is_receiver(member.id)) {
         let queue = queues.entry(member.id).or_insert_with(|| PeerQueue::open(node, member.id));

@@ -12,18 +12,19 @@ use super::node::{Node, NodeParts};
 use super::raft::{
     Consensus, ConsensusError, RaftTransport, StateFileError, Timing, TransportFuture, WriteMode,
 };
+use crate::base::format::FormatLevels;
 use crate::base::limits::BOOTSTRAP_MESSAGES_MAX;
 use crate::base::rng::Rng;
 use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
 use crate::cluster::saved_node::SavedNode;
-use crate::cluster::slot_table::{ClientAddress, Member, MembershipState};
+use crate::cluster::slot_table::{ClientAddress, Member};
 use crate::hub::Hub;
 use crate::hub::cluster::PendingAdminRequest;
 use crate::hub::shutdown_signal::ShutdownMode;
 use crate::peer::control::bootstrap::{self, BootstrapContext};
 use crate::peer::control::bootstrap_files::{self, BootstrapFileError};
 use crate::peer::control::{
-    admin, advertised_address, cleanup, controller, drain, reconnect, recovery, registration, status,
+    admin, advertised_address, cleanup, controller, departure, reconnect, recovery, registration, status,
 };
 use crate::peer::dispatch::RpcServer;
 use crate::peer::gossip::membership::{Gossip, GossipConfig};
@@ -31,11 +32,10 @@ use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
 use crate::peer::lease::grantor::LeaseGrantor;
 use crate::peer::lease::{expiry, holder};
-use crate::peer::migration::source;
 use crate::peer::pubsub;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::node_identity;
-use crate::peer::replication::{anti_entropy, handover, in_sync, sender};
+use crate::peer::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::RpcRequest;
 use crate::peer::slots::client_notices;
@@ -47,6 +47,8 @@ use crate::peer::transport::pool::{ConnectionPool, Identity};
 /// Settings of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
+    /// See [`Member::name`].
+    pub name: String,
     pub cluster_name: String,
     /// Shared by all nodes of the cluster.
     pub cluster_secret: Vec<u8>,
@@ -91,24 +93,25 @@ impl NodeConfig {
     }
 
     /// The properties that the node registers in the slot table.
-    fn member(&self, id: NodeId, incarnation: u64) -> Member {
+    fn member(&self, id: NodeId, incarnation: u64, levels: FormatLevels) -> Member {
         Member {
-            id,
-            incarnation,
+            name: self.name.clone(),
             client_address: self.client_address.clone(),
-            peer_address: self.peer_address,
             zone: self.zone.clone(),
             weight: self.weight,
-            state: MembershipState::Active,
             lease_ms: u32::try_from(self.node_timeout_ms).unwrap_or(u32::MAX),
+            has_dir: self.dir.is_some(),
+            levels,
+            ..Member::new(NodeProcess { id, incarnation }, self.peer_address)
         }
     }
 
-    fn identity(&self, node_id: NodeId, incarnation: u64, cluster: ClusterId) -> Identity {
+    fn identity(&self, member: &Member, cluster: ClusterId) -> Identity {
         Identity {
             cluster_name: self.cluster_name.clone(),
-            node_id,
-            incarnation,
+            node_id: member.id,
+            incarnation: member.incarnation,
+            levels: member.levels,
             cluster,
             peer_addr: self.peer_address,
         }
@@ -160,6 +163,9 @@ fn metadata_of(member: &Member) -> NodeMetadata {
         zone: member.zone.clone(),
         weight: member.weight,
         lease_ms: member.lease_ms,
+        name: member.name.clone(),
+        has_dir: member.has_dir,
+        levels: member.levels,
         ..Default::default()
     }
 }
@@ -175,13 +181,15 @@ pub async fn start(
     mut rng: Rng,
 ) -> Result<Arc<Node>, StartError> {
     let dir = config.dir.as_deref();
-    let storage = node_identity::open(dir, config.write_mode, &mut rng).map_err(StartError::StateFile)?;
+    let levels = hub.config.load().format_levels();
+    let storage =
+        node_identity::open(dir, config.write_mode, levels, &mut rng).map_err(StartError::StateFile)?;
     let (id, incarnation) = storage.identity();
     let listeners = listen(&*net, &config.listen).await?;
-    let member = config.member(id, incarnation);
+    let member = config.member(id, incarnation, levels);
     let known_cluster = bootstrap_files::load_cluster_id(dir).map_err(StartError::BootstrapFile)?;
     let cluster = known_cluster.unwrap_or_default();
-    let (identity, identity_changes) = watch::channel(config.identity(id, incarnation, cluster));
+    let (identity, identity_changes) = watch::channel(config.identity(&member, cluster));
     let secrets = Secrets { own: &config.cluster_secret, accepted: config.accepted_secret.as_deref() };
     let pool = ConnectionPool::new(Arc::clone(&net), identity_changes, secrets, hub.clock.clone());
     let rpc = Arc::new(RpcClient::new(pool.clone()));
@@ -195,8 +203,8 @@ pub async fn start(
     let consensus = consensus.map_err(StartError::Consensus)?;
     let lease_grantor = LeaseGrantor::start(Arc::clone(&hub), consensus.clone(), member.lease_ns());
     let ownership = Arc::new(SlotOwnership::new(Arc::clone(&hub), NodeProcess { id, incarnation }, cluster));
-    if config.saved.as_ref().is_some_and(|saved| !ownership.restore(saved)) {
-        tracing::warn!("the snapshot belongs to another node or cluster; its keys are discarded");
+    if let Some(saved) = &config.saved {
+        ownership.restore(saved);
     }
     let requests = hub.cluster.take_requests().ok_or(StartError::AlreadyStarted)?;
     let node = Node::new(NodeParts {
@@ -232,7 +240,7 @@ pub async fn start(
     if config.detects_address {
         tokio::spawn(advertised_address::track_changes(Arc::clone(&node), net));
     }
-    tokio::spawn(publish_cluster_id(Arc::clone(&node), joined));
+    tokio::spawn(follow_cluster(Arc::clone(&node), joined));
     spawn_tasks(&node, requests);
     Ok(node)
 }
@@ -260,7 +268,7 @@ async fn listen(net: &dyn Net, addresses: &[SocketAddr]) -> Result<Vec<Box<dyn P
 fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) {
     let hub = Arc::clone(node.hub());
     let ownership = Arc::clone(node.ownership());
-    hub.keyspace.set_expiry_delay_ms(u64::from(node.member().lease_ms));
+    hub.keyspace.set_expiry_delay_ms(node.local().lease_ns() / 1_000_000);
     let queues = Arc::new(PeerQueues::default());
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
@@ -268,16 +276,16 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(recovery::fence_old_generation(node.consensus().clone(), Arc::clone(&ownership)));
     tokio::spawn(holder::renew_forever(Arc::clone(node)));
     tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), node.process()));
-    tokio::spawn(source::run(Arc::clone(node)));
     tokio::spawn(sender::seal_blocks(Arc::clone(node)));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
+    tokio::spawn(clock_steps::run(Arc::clone(node)));
     tokio::spawn(anti_entropy::run(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
     tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(client_notices::run(hub, Arc::clone(ownership.loss_notifier())));
     tokio::spawn(cleanup::purge_dirty_slots(ownership));
-    tokio::spawn(drain::leave_when_drained(Arc::clone(node)));
+    tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
     tokio::spawn(status::publish_status(Arc::clone(node), Arc::clone(&queues)));
     tokio::spawn(publish_vote_failure(node.consensus().clone(), node.gossip().clone()));
     tokio::spawn(pubsub::forward(Arc::clone(node), queues));
@@ -292,25 +300,28 @@ async fn run_bootstrap(hub: Arc<Hub>, context: BootstrapContext) {
     }
 }
 
-/// Adds the cluster id to the identity for peers once it is known.
-async fn publish_cluster_id(node: Arc<Node>, joined: watch::Sender<bool>) {
+/// Adds the cluster's id and format level to the identity for peers, and the level to the state file.
+async fn follow_cluster(node: Arc<Node>, joined: watch::Sender<bool>) {
     let mut tables = node.ownership().subscribe();
-    while let Ok(cluster) =
-        tables.wait_for(|table| table.cluster.is_bootstrapped()).await.map(|table| table.cluster)
+    while let Ok(table) =
+        tables.wait_for(|table| table.cluster.is_bootstrapped()).await.map(|table| table.clone())
     {
         joined.send_replace(true);
         node.identity().send_if_modified(|identity| {
-            let differs = identity.cluster != cluster;
-            identity.cluster = cluster;
+            let levels = FormatLevels { oldest: identity.levels.oldest.max(table.level), ..identity.levels };
+            let differs = identity.cluster != table.cluster || identity.levels != levels;
+            identity.cluster = table.cluster;
+            identity.levels = levels;
             differs
         });
+        node.consensus().raise_level(table.level).await;
         if tables.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// Announces that this node cannot vote any more. It still looks alive, so the leader would keep it as a
+/// Announces that this node cannot vote at present. It still looks alive, so the leader would keep it as a
 /// voter.
 async fn publish_vote_failure(consensus: Consensus, gossip: Gossip) {
     let mut status = consensus.status();

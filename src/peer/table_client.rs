@@ -73,7 +73,7 @@ impl TableClient {
     }
 
     fn member_ids(&self) -> Vec<NodeId> {
-        self.ownership.table().members.iter().map(|member| member.id).collect()
+        self.ownership.table().present().map(|member| member.id).collect()
     }
 
     fn remote_leader(&self) -> Option<NodeId> {

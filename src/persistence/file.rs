@@ -119,6 +119,13 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<
     let result = (1..ATTEMPTS).fold(attempt(), |result, _| {
         if result.as_ref().is_err_and(is_interrupted) { attempt() } else { result }
     });
+    // A node never loads an earlier snapshot, so that must not take the room of the one of its shutdown.
+    let result = match result {
+        Err(error) if options.node.is_some() && error.kind() == io::ErrorKind::StorageFull => {
+            fs::remove_file(path).map_err(|_| error).and_then(|()| attempt())
+        }
+        result => result,
+    };
     let ended_ms = hub.clock.wall_ms();
     let shown = path.display();
     let result = result.with_context(|| format!("cannot save the snapshot {shown}"));

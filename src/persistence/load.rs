@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::thread;
 
 use crate::base::crc64::continue_crc64;
+use crate::base::format::UnknownLevel;
 use crate::base::lock::Mutex;
 use crate::base::slot::{SLOT_COUNT, slot_of};
 use crate::cluster::saved_node::SavedNode;
@@ -45,6 +46,8 @@ pub struct Loaded {
     pub error: Option<String>,
     /// The file is older than the last writes of its cluster, as far as this node can tell. No key was loaded.
     pub is_outdated: bool,
+    /// A node has written the file in a format that this release does not read. No key was loaded.
+    pub unknown_level: Option<UnknownLevel>,
     functions: Vec<Vec<u8>>,
 }
 
@@ -113,8 +116,7 @@ pub fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
     };
     loader.load_next();
     if hub.cluster.is_enabled() && loader.loaded.lock().node.is_none() {
-        let loaded = Loaded { is_outdated: true, ..loader.loaded.into_inner() };
-        return load_functions(hub, loaded);
+        return Loaded { is_outdated: true, ..loader.loaded.into_inner() };
     }
     thread::scope(|scope| {
         for number in 1..config.worker_count() {
@@ -165,7 +167,8 @@ fn verify_whole(file: &File, bytes: u64, start: &[u8], end: &[u8]) -> Result<(),
 
 fn load_functions(hub: &Arc<Hub>, mut loaded: Loaded) -> Loaded {
     let mut client = ImportClient::new(Arc::clone(hub));
-    for source in std::mem::take(&mut loaded.functions) {
+    // The libraries of a cluster come with the slot table. Those of the file may have been deleted since.
+    for source in std::mem::take(&mut loaded.functions).into_iter().filter(|_| !hub.cluster.is_enabled()) {
         let command = OwnedArgs::from_slices(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source]);
         if client.run(0, command.as_args()).starts_with(b"-") {
             loaded.skipped.add("invalid function library", 1);
@@ -226,11 +229,7 @@ impl Loader<'_> {
         for item in batch.items() {
             match item {
                 Ok((db, Item::Key(_))) if db >= self.databases => skip(&format!("database {db}"), 1),
-                // A cluster node removes expired keys later, when it records that for other nodes.
-                Ok((_, Item::Key(key)))
-                    if key.meta.expires_at_ms.is_some_and(|ms| ms <= now_ms)
-                        && !self.hub.cluster.is_enabled() =>
-                {
+                Ok((_, Item::Key(key))) if key.meta.expires_at_ms.is_some_and(|ms| ms <= now_ms) => {
                     counts.expired_keys += 1;
                 }
                 Ok((db, Item::Key(key))) => {
@@ -249,8 +248,13 @@ impl Loader<'_> {
                 }
                 Ok((_, Item::Unsupported(name))) => skip(&format!("type {name}"), 1),
                 Ok((_, Item::Function(source))) => self.loaded.lock().functions.push(source.into_owned()),
-                Ok((_, Item::Aux(name, value))) if *name == *NODE_FIELD.as_bytes() => {
-                    self.loaded.lock().node = SavedNode::decode(&value);
+                Ok((_, Item::Aux(name, value)))
+                    if *name == *NODE_FIELD.as_bytes() && self.hub.cluster.is_enabled() =>
+                {
+                    match SavedNode::decode(&value, self.hub.config.load().format_levels()) {
+                        Ok(node) => self.loaded.lock().node = node,
+                        Err(level) => self.loaded.lock().unknown_level = Some(level),
+                    }
                 }
                 Ok(_) => {}
                 Err(error) => self.loaded.lock().error = Some(error.to_string()),

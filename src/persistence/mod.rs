@@ -3,8 +3,9 @@
 //!
 //! A module uses only modules of the rows below it.
 //! ```text
-//! jobs     starts snapshots, replication with Redis and upgrades when they are requested
 //! restart  loads the snapshot at the start, and saves it at the end
+//!
+//! jobs     starts snapshots, replication with Redis and upgrades when they are requested
 //!
 //! upgrade  replaces the program, and passes sockets and keys on
 //! redis/   follows a Redis as its replica, and serves a Redis as its primary

@@ -3,10 +3,11 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow, bail};
 use tracing::{error, info, warn};
 
 use crate::cluster::saved_node::SavedNode;
@@ -15,7 +16,8 @@ use crate::config::Config;
 use crate::config::types::human_memory;
 use crate::hub::Hub;
 use crate::hub::persistence::{Ending, Restriction, SavePace};
-use crate::persistence::file::{self, with_suffix};
+use crate::persistence::file::{self, ReplacingFile, with_suffix};
+use crate::persistence::jobs::JobRunner;
 use crate::persistence::load::{self, Loaded};
 use crate::persistence::save::SaveOptions;
 use crate::persistence::upgrade::{self, Program};
@@ -28,106 +30,188 @@ pub struct Snapshot {
     path: Option<PathBuf>,
 }
 
+/// The state that an earlier process of this node has saved with the keys that are loaded now.
+pub struct RestoredNode {
+    pub node: SavedNode,
+    pub file: LoadedFile,
+}
+
+/// The file of a snapshot that was read at the start.
+pub struct LoadedFile {
+    /// `None` if it is in memory.
+    path: Option<PathBuf>,
+}
+
+impl LoadedFile {
+    fn name(&self) -> String {
+        self.path
+            .as_ref()
+            .map_or_else(|| "the snapshot in memory".to_owned(), |path| path.display().to_string())
+    }
+
+    /// Warns that keys of the file were not loaded. It gets a second name, so that the next snapshot does not destroy them.
+    pub fn keep(&self, problem: &str) {
+        match self.path.as_deref().map(keep_original) {
+            None => warn!("{}: {problem}", self.name()),
+            Some(Ok(original)) => {
+                warn!("{}: {problem}; the file stays as {}", self.name(), original.display())
+            }
+            Some(Err(error)) => warn!(
+                "{}: {problem}; the next snapshot replaces it, because no copy can be kept: {error}",
+                self.name()
+            ),
+        }
+    }
+
+    /// Removes a file that no process can use any more.
+    pub fn remove(self) {
+        if let Some(Err(error)) = self.path.as_ref().map(fs::remove_file) {
+            warn!("cannot remove {}: {error}", self.name());
+        }
+    }
+}
+
+/// Gives a file a second name, and returns that. The first kept file stays until an operator removes it. Later ones
+/// replace each other, so that repeated crashes cannot fill the disk.
+fn keep_original(path: &Path) -> io::Result<PathBuf> {
+    let inode = fs::metadata(path)?.ino();
+    let first = with_suffix(path, ".original");
+    let original = match fs::metadata(&first) {
+        Ok(kept) if kept.ino() != inode => with_suffix(path, ".original.2"),
+        _ => first,
+    };
+    // The link fails if an earlier one cannot be removed.
+    let _ = fs::remove_file(&original);
+    // Some file systems have no hard links.
+    fs::hard_link(path, &original).or_else(|_| fs::copy(path, &original).map(drop))?;
+    Ok(original)
+}
+
 /// Opens the snapshot that an upgrade has passed on, or else the one in `dir`. Commands get LOADING from now on.
-pub fn find_snapshot(hub: &Hub, config: &Config, inherited: Option<File>) -> Option<Snapshot> {
+///
+/// # Errors
+/// No snapshot could be saved in `dir`.
+pub fn find_snapshot(
+    hub: &Hub,
+    config: &Config,
+    inherited: Option<File>,
+) -> anyhow::Result<Option<Snapshot>> {
     if config.dir.is_empty() && !config.save.0.is_empty() {
         warn!("save is ignored, because there is no directory for snapshots; set --dir");
+    } else if config.is_clustered() && !config.save.0.is_empty() {
+        warn!(
+            "save does not protect a cluster against crashes, because a node loads only the snapshot of its shutdown; \
+            its other snapshots are backups for `larder import`"
+        );
     }
-    // A failure shows at the first snapshot, with its reason. A cluster node creates the directory with its state.
-    if config.snapshot_path().is_some() && !config.is_clustered() {
-        let _ = fs::create_dir_all(&config.dir);
+    // A cluster node creates and checks the directory with its state.
+    if let Some(path) = config.snapshot_path().filter(|_| !config.is_clustered()) {
+        check_writable(&path).with_context(|| format!("dir: cannot write to {}", config.dir))?;
     }
     let (file, path) = match (inherited, config.snapshot_path()) {
         (Some(file), _) => (file, None),
-        (None, path) => match File::open(path.as_ref()?) {
-            Ok(file) => (file, path),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        (None, None) => return Ok(None),
+        (None, Some(path)) => match File::open(&path) {
+            Ok(file) => (file, Some(path)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => {
-                error!("cannot open the snapshot {}: {error}; starting without its keys", path?.display());
-                return None;
+                LoadedFile { path: Some(path) }
+                    .keep(&format!("cannot open the snapshot: {error}; starting without its keys"));
+                return Ok(None);
             }
         },
     };
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     hub.persistence.begin_load(bytes.max(1), hub.clock.wall_ms());
-    Some(Snapshot { file, bytes, path })
+    Ok(Some(Snapshot { file, bytes, path }))
+}
+
+/// Checks that a file can be created beside `path`. A full disk passes, because it may have room again later.
+fn check_writable(path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    match ReplacingFile::create(&with_suffix(path, &format!(".{}", std::process::id())), SavePace::Full) {
+        Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Loads the snapshot and logs the result. Returns the state of the cluster node that has saved it.
-pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> Option<SavedNode> {
-    let Snapshot { file, bytes, path } = snapshot?;
-    let name =
-        path.as_ref().map_or_else(|| "the snapshot in memory".to_owned(), |path| path.display().to_string());
-    info!("loading {name} ({})", human_memory(bytes));
-    // A cluster node must not remove a key before it has restored its record of removals.
-    hub.keyspace.set_active_expire(!hub.cluster.is_enabled());
-    let Loaded { node, skipped, error, is_outdated, .. } = load::load(hub, &file, bytes);
+///
+/// # Errors
+/// A node has saved it at a format level that this release does not read.
+pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option<RestoredNode>> {
+    let Some(Snapshot { file, bytes, path }) = snapshot else { return Ok(None) };
+    let loaded = LoadedFile { path };
+    info!("loading {} ({})", loaded.name(), human_memory(bytes));
+    let Loaded { node, skipped, error, is_outdated, unknown_level, .. } = load::load(hub, &file, bytes);
+    if let Some(level) = unknown_level {
+        bail!("{}: {level}", loaded.name());
+    }
     let status = hub.persistence.status().load;
-    let seconds = hub.clock.wall_ms().saturating_sub(status.started_ms) as f64 / 1e3;
-    let evicted = hub.keyspace.removals().evicted;
-    if is_outdated {
-        warn!(
-            "{name} is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same"
-        );
-    } else {
+    if !is_outdated {
+        let seconds = hub.clock.wall_ms().saturating_sub(status.started_ms) as f64 / 1e3;
+        let evicted = hub.keyspace.removals().evicted;
         info!(
             "loaded {} keys in {seconds:.2} s; {} had expired, {evicted} were evicted",
             status.keys, status.expired_keys
         );
     }
-    let problems: Vec<String> = [
+    let outdated = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";
+    let problems = [
+        is_outdated.then(|| outdated.to_owned()),
         error.map(|reason| format!("cannot read all of it: {reason}")),
         (status.damaged_sections > 0).then(|| format!("damaged sections: {}", status.damaged_sections)),
         (skipped.total() > 0).then(|| format!("skipped keys: {skipped}")),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
+    ];
+    let problems: Vec<String> = problems.into_iter().flatten().collect();
     if !problems.is_empty() {
-        warn!("{name}: {}{}", problems.join("; "), path.and_then(keep_original).unwrap_or_default());
+        loaded.keep(&problems.join("; "));
     }
-    // The old value of a key that is missing here must not return from another node.
-    let has_all_keys = problems.is_empty() && evicted == 0;
-    node.map(|node| if has_all_keys { node } else { SavedNode { recording: Vec::new(), ..node } })
-}
-
-/// Gives a file a second name, so that the next snapshot does not destroy the keys that were not loaded. Returns the end
-/// of the sentence for the log.
-fn keep_original(path: PathBuf) -> Option<String> {
-    let original = with_suffix(&path, ".original");
-    // The link fails if an earlier one cannot be removed.
-    let _ = fs::remove_file(&original);
-    fs::hard_link(path, &original).ok()?;
-    Some(format!("; the file stays as {}", original.display()))
+    Ok(node.map(|node| RestoredNode { node, file: loaded }))
 }
 
 /// Serves all keys.
 pub fn end_load(hub: &Hub) {
-    hub.keyspace.set_active_expire(true);
     hub.persistence.set(Restriction::Loading, false);
 }
 
-/// Saves the snapshot of a server that has stopped, if one is wanted. An upgrade then replaces this process.
+/// Saves the snapshot of a server that shuts down, if one is wanted. An upgrade then replaces this process.
+///
+/// `node` is the state of a cluster node that has stopped serving. `wait_for_clients` returns the listeners when the last
+/// connection has ended.
 ///
 /// # Errors
 /// One line for the operator.
 pub fn end(
     hub: &Hub,
     node: Option<(SavedNode, SlotSet)>,
+    jobs: JobRunner,
     program: &Program,
-    listeners: Vec<TcpListener>,
+    wait_for_clients: impl FnOnce() -> Vec<TcpListener>,
 ) -> anyhow::Result<()> {
-    let has_keys = !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
     let options = SaveOptions { pace: SavePace::Full, node: node.as_ref(), progress: &|_| Ok(()) };
-    let saves = has_keys && hub.keeps_keys_at_shutdown();
-    let ending = hub.persistence.status().ending;
-    let save_file = || match hub.config.load().snapshot_path().filter(|_| saves) {
+    let saves = || {
+        let has_keys =
+            !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
+        has_keys && hub.keeps_keys_at_shutdown()
+    };
+    let save_file = || match hub.config.load().snapshot_path().filter(|_| saves()) {
         Some(path) => file::save(hub, &path, options),
         None => Ok(()),
     };
+    // A node saves while it still redirects clients, because its supervisor may not wait for both.
+    if node.is_some() && !matches!(hub.persistence.status().ending, Ending::Upgrade { .. }) {
+        jobs.stop();
+        let saved = save_file();
+        wait_for_clients();
+        return saved;
+    }
+    let listeners = wait_for_clients();
+    jobs.stop();
+    let ending = hub.persistence.status().ending;
     let Ending::Upgrade { through_memory } = ending else { return save_file() };
     let in_memory =
-        (saves && through_memory).then(|| upgrade::save_in_memory(hub, options)).and_then(|saved| {
+        (saves() && through_memory).then(|| upgrade::save_in_memory(hub, options)).and_then(|saved| {
             saved
                 .inspect_err(|error| {
                     error!("cannot save the snapshot in memory: {error}; restarting instead")

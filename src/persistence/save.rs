@@ -15,7 +15,7 @@ use crate::hub::Hub;
 use crate::hub::persistence::{Restriction, SavePace};
 use crate::rdb::writer::SnapshotWriter;
 use crate::store::capture::records::RecordBuffer;
-use crate::store::capture::walk::{SnapshotWalk, WalkStep, WalkTime};
+use crate::store::capture::walk::{SnapshotWalk, WalkStep};
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub const NODE_FIELD: &str = "larder-node";
@@ -94,8 +94,6 @@ fn write_keys(
     let mut longest_step_ns = 0;
     loop {
         let now_ms = hub.clock.wall_ms();
-        // The removal of an expired key may have to be recorded for another node's old copy, so a node keeps them.
-        let time = WalkTime { now_ms, expired_ms: if options.node.is_some() { 0 } else { now_ms } };
         let is_wanted = |slot| {
             let is_served = || router.serves(slot) && router.is_leased(hub.clock.boot_ns());
             let is_wanted = options.node.map_or_else(is_served, |(_, wanted)| wanted.contains(slot));
@@ -103,7 +101,7 @@ fn write_keys(
         };
         // The system call is too slow for a snapshot at full speed.
         let began_ns = (options.pace == SavePace::Background).then(thread_cpu_ns);
-        let step = walk.step(time, is_wanted, records).map_err(|_| {
+        let step = walk.step(now_ms, is_wanted, records).map_err(|_| {
             let reason = "clients flushed or rewrote the keys of a slot while it was saved";
             io::Error::new(io::ErrorKind::Interrupted, reason)
         })?;

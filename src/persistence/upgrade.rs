@@ -23,6 +23,7 @@ use rustix::net::{
     SendFlags, recvmsg, sendmsg,
 };
 
+use crate::base::format::FormatLevels;
 use crate::base::version::LARDER_VERSION;
 use crate::config::container;
 use crate::config::sources::UPGRADE_VARIABLE;
@@ -70,7 +71,7 @@ impl Program {
         }
     }
 
-    /// Checks that the installed program runs and accepts the configuration. Returns the ending of this process, and the
+    /// Checks that the installed program runs, accepts the configuration and reads the formats. Returns the ending of this process, and the
     /// plan in words.
     ///
     /// # Errors
@@ -81,6 +82,9 @@ impl Program {
         }
         let version = self.output(&["--version".into()])?;
         self.output(&[&["--print-config".into()], self.flags()].concat())?;
+        if hub.cluster.is_enabled() {
+            self.check_format_level(hub)?;
+        }
         let needed = hub.keyspace.used_bytes();
         let has_dir = !hub.config.load().dir.is_empty();
         let free = container::free_memory_bytes(process::resident_bytes()).unwrap_or(u64::MAX);
@@ -105,6 +109,21 @@ impl Program {
             Ending::Upgrade { through_memory: needed <= free },
             format!("upgrading to {}: {way}{changed}", version.trim()),
         ))
+    }
+
+    /// Checks that the installed program reads what the cluster writes, and so this node's files.
+    fn check_format_level(&self, hub: &Hub) -> anyhow::Result<()> {
+        let printed = self.output(&[&["--print-formats".into()], self.flags()].concat())?;
+        let path = self.path.display();
+        let levels: FormatLevels =
+            printed.trim().parse().with_context(|| format!("{path} names no format levels"))?;
+        let level = hub.cluster.router.view().table.level.max(hub.config.load().format_levels().oldest);
+        if !levels.contains(level) {
+            bail!(
+                "the cluster has format level {level}, but {path} reads levels {levels}; upgrade by one release at a time"
+            );
+        }
+        Ok(())
     }
 
     /// The arguments without the name of Redis's program, which is valid only as the first word.

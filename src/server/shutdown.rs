@@ -7,7 +7,9 @@
 //! A second signal ends the process at once, unless it arrives within `SAME_SIGNAL_NS`: `timeout` and terminals
 //! signal both the process and its group.
 
+use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::process;
 use std::sync::Arc;
 use std::thread;
@@ -21,10 +23,10 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::cluster::forecast::{Shortfall, SlotCounts};
-use crate::cluster::slot_table::MembershipState;
+use crate::cluster::slot_table::{Member, MembershipState};
 use crate::hub::Hub;
 use crate::hub::clients;
-use crate::hub::cluster::{AdminError, AdminRequest, node_memory};
+use crate::hub::cluster::{AdminRequest, node_memory};
 use crate::hub::persistence::{Ending, Restriction};
 use crate::hub::shutdown_signal::ShutdownMode;
 
@@ -95,29 +97,21 @@ pub async fn leave_cluster(hub: &Hub) {
     if let Some(shortfall) = drain_shortfall(hub).filter(|_| !restarts) {
         warn!("draining: {shortfall}");
     }
-    let request = if restarts { AdminRequest::Restart } else { AdminRequest::Drain(None) };
-    let outcome = match hub.cluster.request(request) {
+    let state = if restarts { MembershipState::Restarting } else { MembershipState::Draining };
+    let outcome = match hub.cluster.request(AdminRequest::ShutDown(state)) {
         Ok(outcome) => outcome,
         Err(reason) => return warn!("shutting down without migrating the slots: {reason}"),
     };
     tokio::select! {
         biased;
-        result = timeout(time_limit, outcome) => match result {
-            Ok(Ok(Ok(()))) => {}
-            // Also the case for the last node of a cluster, and for one that has already left.
-            Ok(Ok(Err(error @ (AdminError::NotAMember | AdminError::NoDrainTarget)))) => {
-                info!("no slots are handed over: {error}");
-            }
-            Ok(Ok(Err(error))) if restarts => info!("this node stops as a member, with its slots: {error}"),
-            Ok(Ok(Err(error))) => warn!("shutting down without migrating the slots: {error}"),
-            Ok(Err(_)) | Err(_) => warn!("cluster-drain-timeout expired; keys of the remaining slots are lost"),
-        },
         () = hub.shutdown_signal.wait_requested(ShutdownMode::Immediate) => {}
         () = hub.shutdown_signal.wait_aborted() => match hub.cluster.request(AdminRequest::Undrain(None)) {
             // The node logs the result.
             Ok(_) => {}
             Err(reason) => warn!("cannot cancel the drain: {reason}"),
-        }
+        },
+        // The node logs the result.
+        _ = timeout(time_limit, outcome) => {}
     }
 }
 
@@ -125,13 +119,20 @@ pub async fn leave_cluster(hub: &Hub) {
 fn will_restart(hub: &Hub) -> bool {
     let config = hub.config.load();
     let view = hub.cluster.router.view();
-    let is_active = view.table.member(view.node_id).is_some_and(|own| own.state == MembershipState::Active);
-    if !is_active || config.cluster_restart_grace == 0 || !hub.keeps_keys_at_shutdown() {
+    let is_draining = |own: &Member| own.state == MembershipState::Draining;
+    if view.table.member(view.node_id).is_none_or(is_draining)
+        || config.cluster_restart_grace == 0
+        || !hub.keeps_keys_at_shutdown()
+    {
         return false;
     }
     let free_bytes =
         statvfs(config.dir.as_str()).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
     let is_in_memory = hub.persistence.status().ending == Ending::Upgrade { through_memory: true };
+    // The new snapshot takes the place of an earlier one, which a node would never load.
+    let earlier =
+        config.snapshot_path().and_then(|path| fs::metadata(path).ok()).filter(|file| file.nlink() == 1);
+    let free_bytes = free_bytes.saturating_add(earlier.map_or(0, |file| file.len()));
     let has_room = is_in_memory || free_bytes >= hub.keyspace.used_bytes();
     if !has_room {
         warn!("{} has no room for a snapshot; draining instead", config.dir);

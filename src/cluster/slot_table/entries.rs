@@ -1,6 +1,5 @@
 //! Slots during a change of the table: one entry for each, or only the ranges that the change affects.
 
-use super::absent::OldCopy;
 use super::in_sync::NO_REPLICAS;
 use super::{SlotRange, SlotTable};
 use crate::base::limits::REPLICAS_MAX;
@@ -9,50 +8,52 @@ use crate::cluster::placement::NO_OWNER;
 
 /// Slot with the fields of its [`SlotRange`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct SlotEntry {
+pub(in crate::cluster) struct SlotEntry {
     pub owner: u16,
+    pub target: u16,
     pub epoch: u64,
     pub continues: u64,
     pub in_sync: [u16; REPLICAS_MAX],
     pub decided_at: u64,
-    pub old_copy: Option<OldCopy>,
 }
 
-pub(super) const UNOWNED: SlotEntry = SlotEntry {
+const UNOWNED: SlotEntry = SlotEntry {
     owner: NO_OWNER,
+    target: NO_OWNER,
     epoch: 0,
     continues: 0,
     in_sync: NO_REPLICAS,
     decided_at: 0,
-    old_copy: None,
 };
 
 impl From<&SlotRange> for SlotEntry {
     fn from(range: &SlotRange) -> Self {
-        let SlotRange { owner, epoch, continues, in_sync, decided_at, old_copy, .. } = *range;
-        Self { owner, epoch, continues, in_sync, decided_at, old_copy }
+        let SlotRange { owner, target, epoch, continues, in_sync, decided_at, .. } = *range;
+        Self { owner, target, epoch, continues, in_sync, decided_at }
     }
 }
 
 impl SlotEntry {
-    /// Slot that a member receives, empty, at a table version.
-    pub fn assigned_to(owner: u16, version: u64) -> Self {
-        Self { owner, epoch: version, decided_at: version, ..UNOWNED }
+    /// Slot after a failover to `owner`. It keeps its keys if that member is in sync, and starts empty otherwise.
+    pub fn assigned_to(self, owner: u16, version: u64) -> Self {
+        let continues = if self.in_sync.contains(&owner) { self.epoch } else { 0 };
+        Self {
+            owner,
+            target: self.target,
+            epoch: version,
+            continues,
+            in_sync: NO_REPLICAS,
+            decided_at: version,
+        }
     }
 
-    /// Slot after the loss of its owner. Its in-sync members stay, and one of them will own it.
-    pub fn without_owner(self) -> Self {
-        let continues = if self.has_replicas() { self.epoch } else { 0 };
-        Self { continues, in_sync: self.in_sync, ..UNOWNED }
-    }
-
-    /// Slot after a hand-over to `target`. All copies are equal then, so with `keeps_copies` the former owner and
-    /// the other replicas are in sync.
-    pub fn handed_to(mut self, target: u16, keeps_copies: bool, version: u64) -> Self {
-        self.remove_replica(usize::from(target), version);
+    /// Slot after a hand-over to an in-sync member. All copies are equal then, so with `keeps_copies` the former owner
+    /// and the other replicas are in sync.
+    pub fn handed_to(mut self, owner: u16, keeps_copies: bool, version: u64) -> Self {
+        let assigned = self.assigned_to(owner, version);
+        self.remove_replica(usize::from(owner), version);
         self.add_replica(self.owner);
-        let in_sync = if keeps_copies { self.in_sync } else { NO_REPLICAS };
-        Self { continues: self.epoch, in_sync, ..Self::assigned_to(target, version) }
+        if keeps_copies { Self { in_sync: self.in_sync, ..assigned } } else { assigned }
     }
 
     /// Adds an in-sync member, unless all places are taken.
@@ -77,17 +78,8 @@ impl SlotEntry {
     }
 
     pub fn to_range(self, start: u16, end: u16) -> SlotRange {
-        let Self { owner, epoch, continues, in_sync, decided_at, old_copy } = self;
-        SlotRange { start, end, owner, epoch, continues, in_sync, decided_at, old_copy }
-    }
-}
-
-/// Changes the indices of members after one was inserted or removed. `number` must keep their order.
-pub(super) fn renumber_members(slots: &mut [SlotEntry], number: impl Fn(u16) -> u16) {
-    for slot in slots {
-        for index in slot.in_sync.iter_mut().chain([&mut slot.owner]).filter(|index| **index != NO_OWNER) {
-            *index = number(*index);
-        }
+        let Self { owner, target, epoch, continues, in_sync, decided_at } = self;
+        SlotRange { start, end, owner, target, epoch, continues, in_sync, decided_at }
     }
 }
 
@@ -97,7 +89,7 @@ impl SlotTable {
         self.ranges.last().map_or(0, |last| usize::from(last.end) + 1).max(SLOT_COUNT)
     }
 
-    pub(super) fn slots(&self) -> Vec<SlotEntry> {
+    pub(in crate::cluster) fn slots(&self) -> Vec<SlotEntry> {
         let mut slots = Vec::with_capacity(self.unit_count());
         for range in &self.ranges {
             slots.extend((range.start..=range.end).map(|_| SlotEntry::from(range)));
@@ -116,10 +108,30 @@ impl SlotTable {
         self.set_ranges(ranges.collect());
     }
 
-    /// Replaces the ranges, forgets outdated copies of absent members, and merges adjacent ranges.
+    /// Changes the slots of each range in the same way.
+    pub(super) fn edit_all(&mut self, change: impl Fn(&mut SlotEntry)) {
+        let edited = |range: &SlotRange| {
+            let mut slot = SlotEntry::from(range);
+            change(&mut slot);
+            slot.to_range(range.start, range.end)
+        };
+        self.set_ranges(self.ranges.iter().map(edited).collect());
+    }
+
+    /// Changes the indices of members after one was inserted or removed. `number` must keep their order.
+    pub(super) fn renumber_members(&mut self, number: impl Fn(u16) -> u16) {
+        self.edit_all(|slot| {
+            for index in slot.in_sync.iter_mut().chain([&mut slot.owner, &mut slot.target]) {
+                if *index != NO_OWNER {
+                    *index = number(*index);
+                }
+            }
+        });
+    }
+
+    /// Replaces the ranges, and merges adjacent ones.
     pub(super) fn set_ranges(&mut self, ranges: Vec<SlotRange>) {
         self.ranges = ranges;
-        self.forget_outdated_copies();
         self.ranges.dedup_by(|next, last| {
             let is_same = SlotEntry::from(&*next) == SlotEntry::from(&*last);
             if is_same {
@@ -129,27 +141,27 @@ impl SlotTable {
         });
     }
 
-    /// Changes the slots of `parts`, which are ascending, without a look at all others. `change` gets the index
-    /// of the part and slots of it with the same state, and returns whether it has changed them. The result is
+    /// Changes the slots of `parts`, which are ascending, without a look at all others. `change` gets slots
+    /// of a part with the same state, and returns whether it has changed them. The result is
     /// `None` if it has changed none.
     pub(super) fn edited_ranges(
         &self,
         parts: &[(u16, u16)],
-        mut change: impl FnMut(usize, &mut SlotRange) -> bool,
+        mut change: impl FnMut(&mut SlotRange) -> bool,
     ) -> Option<Vec<SlotRange>> {
         let mut ranges = Vec::with_capacity(self.ranges.len() + 2 * parts.len());
         let mut is_changed = false;
         for range in &self.ranges {
             let mut rest = *range;
             let first = parts.partition_point(|(_, end)| *end < range.start);
-            let affected = parts.iter().enumerate().skip(first).take_while(|(_, part)| part.0 <= range.end);
-            for (index, &(start, end)) in affected {
+            let affected = parts[first..].iter().take_while(|part| part.0 <= range.end);
+            for &(start, end) in affected {
                 if rest.start < start {
                     ranges.push(SlotRange { end: start - 1, ..rest });
                 }
                 let mut piece = SlotRange { start: start.max(rest.start), end: end.min(range.end), ..rest };
                 rest.start = piece.end + 1;
-                is_changed |= change(index, &mut piece);
+                is_changed |= change(&mut piece);
                 ranges.push(piece);
             }
             if rest.start <= range.end {

@@ -3,8 +3,8 @@
 //! The primary acknowledges a write when all of them have it. So each of them can take the slot over with its
 //! keys: at once if the primary dies or restarts, and after a pause if the primary hands the slot over.
 //!
-//! The primary proposes which replicas join (R7) and leave (R6) the in-sync members, and the leader removes dead
-//! processes. A proposal names the table version on which it is based. The table ignores it for slots with a
+//! The primary proposes which replicas join (R7) and leave (R6) the in-sync members, and an absent member leaves
+//! them if the owner is present. A proposal names the table version on which it is based. The table ignores it for slots with a
 //! later decision. Otherwise, a delayed proposal could add a replica that has missed writes since.
 //!
 //! After a failover the new owner starts without in-sync members, because the other replicas may have writes that
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entries::SlotEntry;
 use super::validate::InvalidTable;
-use super::{ChangeError, Member, SlotRange, SlotTable, TableChange};
+use super::{ChangeError, Member, SlotRange, SlotTable};
 use crate::base::limits::REPLICAS_MAX;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::placement::NO_OWNER;
@@ -54,14 +54,14 @@ impl SlotTable {
         self.slots_where(|range| index.is_some_and(|index| range.in_sync.contains(&(index as u16))))
     }
 
-    /// Slots with an in-sync replica that can take them over from a draining owner.
+    /// Slots with an in-sync replica that can take them over from an owner that is about to stop.
     pub fn slots_with_successor(&self) -> SlotSet {
         self.slots_where(|range| self.in_sync(range.start).any(Member::accepts_slots))
     }
 
     /// Number of slots that have fewer in-sync members than they should have and the cluster can provide.
     pub fn under_replicated(&self) -> usize {
-        let candidates = self.candidates();
+        let candidates = self.replica_candidates();
         let can_follow = candidates.iter().filter(|candidate| candidate.weight > 0).count();
         let is_lacking = |range: &&SlotRange| {
             let Some(owner) = candidates.get(usize::from(range.owner)) else {
@@ -72,33 +72,6 @@ impl SlotTable {
             in_sync < others.min(usize::from(self.replicas))
         };
         self.ranges.iter().filter(is_lacking).map(|range| usize::from(range.end - range.start) + 1).sum()
-    }
-
-    /// Change by which the processes in `silent`, which may be dead, leave the in-sync members of a dead
-    /// primary's slots. Otherwise one of them could take a slot over although another replica is alive. If all
-    /// replicas of a slot are silent, they stay.
-    pub fn silent_replicas(&self, primary: NodeProcess, silent: &[NodeProcess]) -> Option<TableChange> {
-        let silent: Vec<&Member> = silent
-            .iter()
-            .filter_map(|process| self.current_member(process.id, process.incarnation))
-            .collect();
-        let is_silent =
-            |index: u16| self.members.get(usize::from(index)).is_none_or(|member| silent.contains(&member));
-        let removal = |replica: &&Member| {
-            let index = self.index_of(replica.id)? as u16;
-            let is_affected = |range: &&SlotRange| {
-                range.in_sync.contains(&index) && !range.in_sync.iter().all(|other| is_silent(*other))
-            };
-            let affected = self.owned_ranges(primary.id).filter(is_affected);
-            let slots: Vec<(u16, u16)> = affected.map(|range| (range.start, range.end)).collect();
-            let replica_incarnation = replica.incarnation;
-            let replica = replica.id;
-            (!slots.is_empty()).then_some(ReplicaChange { replica, replica_incarnation, joins: false, slots })
-        };
-        let changes: Vec<ReplicaChange> = silent.iter().filter_map(removal).collect();
-        let NodeProcess { id, incarnation } = primary;
-        // A replica may leave whatever was decided since.
-        (!changes.is_empty()).then_some(TableChange::SetInSync { id, incarnation, changes, known: u64::MAX })
     }
 
     pub(super) fn set_replicas(&mut self, replicas: u8) -> Result<(), ChangeError> {
@@ -120,25 +93,25 @@ impl SlotTable {
         for change in changes {
             check_ranges(&change.slots, self.unit_count())?;
         }
-        let owner = self.current_index(primary.id, primary.incarnation)?;
+        let owner = self.current_index(primary)?;
         let decided_at = self.version + 1;
         let mut result = Err(ChangeError::NoChange);
-        for ReplicaChange { replica, replica_incarnation, joins, slots } in changes {
-            let Ok(index) = self.current_index(*replica, *replica_incarnation) else { continue };
-            let change = |_, range: &mut SlotRange| {
+        for replica in changes {
+            let Ok(index) = self.current_index(replica.process()) else { continue };
+            let change = |range: &mut SlotRange| {
                 let is_outdated = range.decided_at > known && range.decided_at != decided_at;
                 if usize::from(range.owner) != owner || is_outdated || index == owner {
                     return false;
                 }
                 let mut slot = SlotEntry { decided_at, ..SlotEntry::from(&*range) };
-                match joins {
+                match replica.joins {
                     true => slot.add_replica(index as u16),
                     false => slot.remove_replica(index, decided_at),
                 }
                 *range = slot.to_range(range.start, range.end);
                 true
             };
-            if let Some(ranges) = self.edited_ranges(slots, change) {
+            if let Some(ranges) = self.edited_ranges(&replica.slots, change) {
                 self.set_ranges(ranges);
                 result = Ok(());
             }
@@ -150,46 +123,24 @@ impl SlotTable {
     pub(super) fn hand_over(
         &mut self,
         primary: NodeProcess,
-        slots: &[(u16, u16, NodeId)],
+        to: NodeId,
+        slots: &[(u16, u16)],
         known: u64,
     ) -> Result<(), ChangeError> {
-        let parts: Vec<(u16, u16)> = slots.iter().map(|(start, end, _)| (*start, *end)).collect();
-        check_ranges(&parts, self.unit_count())?;
-        let owner = self.current_index(primary.id, primary.incarnation)? as u16;
-        let targets: Vec<Option<usize>> = slots.iter().map(|(.., target)| self.index_of(*target)).collect();
-        let change = |part: usize, range: &mut SlotRange| {
-            let is_target = |index: &&u16| Some(usize::from(**index)) == targets[part];
-            let target = range.in_sync.iter().find(is_target).copied();
-            let Some(target) = target.filter(|_| range.owner == owner && range.decided_at <= known) else {
+        check_ranges(slots, self.unit_count())?;
+        let owner = self.current_index(primary)? as u16;
+        let successor = self.index_of(to).ok_or(ChangeError::Stale)? as u16;
+        let change = |range: &mut SlotRange| {
+            if range.owner != owner || range.decided_at > known || !range.in_sync.contains(&successor) {
                 return false;
-            };
-            let slot = SlotEntry::from(&*range).handed_to(target, self.replicas > 0, self.version + 1);
+            }
+            let slot = SlotEntry::from(&*range).handed_to(successor, self.replicas > 0, self.version + 1);
             *range = slot.to_range(range.start, range.end);
             true
         };
-        let ranges = self.edited_ranges(&parts, change).ok_or(ChangeError::NoChange)?;
+        let ranges = self.edited_ranges(slots, change).ok_or(ChangeError::NoChange)?;
         self.set_ranges(ranges);
-        // Migrations of slots that the primary no longer owns have ended.
-        let mut migrations = std::mem::take(&mut self.migrations);
-        migrations.retain(|migration| {
-            let mut slots = migration.start..=migration.end;
-            slots.all(|slot| self.owner(slot).is_some_and(|owner| owner.id == migration.source))
-        });
-        self.migrations = migrations;
         Ok(())
-    }
-
-    /// Gives slots without an owner to their in-sync members. It prefers the owner in `target_owners`, then a member
-    /// that does not drain.
-    pub(super) fn promote_replicas(&self, slots: &mut [SlotEntry], target_owners: &[u16]) {
-        for (slot, target) in slots.iter_mut().zip(target_owners).filter(|(slot, _)| slot.owner == NO_OWNER) {
-            let replicas = slot.in_sync.into_iter().filter(|index| *index != NO_OWNER);
-            let rank = |index: &u16| (index != target, !self.members[usize::from(*index)].accepts_slots());
-            if let Some(owner) = replicas.min_by_key(rank) {
-                let entry = SlotEntry::assigned_to(owner, self.version + 1);
-                *slot = SlotEntry { continues: slot.continues, old_copy: slot.old_copy, ..entry };
-            }
-        }
     }
 
     pub(super) fn validate_in_sync(&self) -> Result<(), InvalidTable> {
@@ -202,7 +153,6 @@ impl SlotTable {
             members.clone().is_sorted_by(|left, right| left < right)
                 && range.in_sync[count..].iter().all(|index| *index == NO_OWNER)
                 && !range.in_sync[..count].contains(&range.owner)
-                && (range.owner != NO_OWNER || count == 0)
         };
         match self.ranges.iter().find(|range| !is_valid(range)) {
             Some(range) => Err(InvalidTable(format!(

@@ -1,135 +1,45 @@
-//! Slot table: the members, the owner of each slot, and the running migrations. The voters replicate it by
-//! Raft, and every other node holds a copy of some version.
+//! Slot table: the members, and the owner and the replicas of each slot. The voters replicate it by Raft, and every
+//! other node holds a copy of some version.
 //!
 //! [`SlotTable::apply`] alone changes it. That is a pure function of the table and the change, so every voter
 //! computes the same table. The version counts the changes: two tables of one generation and version are
-//! identical byte for byte.
+//! identical byte for byte. It never chooses an owner: the leader proposes a [`Placement`] after each change of the
+//! members, and the table only checks it. So two releases may place slots differently.
 //!
-//! A change that does not fit is refused and leaves the table as it was, for example one for a replaced process
-//! or a cancelled migration. So a change with an unknown result can be proposed again.
+//! A change that does not fit is refused and leaves the table as it was, for example one for a replaced process.
+//! So a change with an unknown result can be proposed again.
 //!
 //! Invariants ([`SlotTable::validate`]):
 //! - Ranges are ascending, disjoint and cover all slots.
-//! - Owners are members, and no member is listed twice.
-//! - The slots of a migration belong to its source, and no slot is in two migrations.
-//! - Each copy of an absent member names a removal that the table lists: see [`absent`].
+//! - Owners and targets are members, and no member is listed twice.
 //! - The in-sync members of a slot are members other than its owner: see [`in_sync`].
 
-pub mod absent;
 mod entries;
 pub mod in_sync;
-mod migrations;
+mod member;
+mod membership;
+mod placed;
 pub mod replica_plan;
-mod restart;
 pub mod settings;
 pub mod validate;
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
 use super::generation::Generation;
 use super::id::{ClusterId, NodeId, NodeProcess};
-use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
-use crate::cluster::placement::{self, Candidate, NO_OWNER};
+use crate::base::limits::REPLICAS_MAX;
+use crate::cluster::placement::{Candidate, NO_OWNER};
 use crate::cluster::slot_set::SlotSet;
-use absent::{AbsentMember, OldCopy};
-use entries::{SlotEntry, UNOWNED};
 use in_sync::ReplicaChange;
+use settings::{AgreedSettings, SettingChanges};
 
-/// Network from which a client sees the cluster. It decides which addresses the client is given.
-///
-/// It follows from the port to which the client connected, not from the client's address, which NAT may have
-/// changed. A client that reaches the external port of one node reaches those of all, if the port mappings are
-/// set up alike.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ClientNetwork {
-    /// The network of the nodes themselves.
-    #[default]
-    Internal,
-    /// Another network, which reaches the nodes by mapped ports or translated addresses.
-    External,
-}
-
-/// Addresses at which clients reach a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClientAddress {
-    /// IP address, or the announced name if `hostname` is preferred; never empty.
-    pub host: String,
-    pub port: u16,
-    /// Announced host name; empty for none.
-    pub hostname: String,
-    /// 0 without a gateway.
-    pub gateway_port: u16,
-    /// Address or name for external clients; empty if they use `host` and `port`.
-    pub external_host: String,
-    /// Valid only with an `external_host`.
-    pub external_port: u16,
-}
-
-impl ClientAddress {
-    /// Host and port for clients on that network.
-    pub fn endpoint_for(&self, network: ClientNetwork) -> (&str, u16) {
-        match network {
-            ClientNetwork::External if !self.external_host.is_empty() => {
-                (&self.external_host, self.external_port)
-            }
-            ClientNetwork::Internal | ClientNetwork::External => (&self.host, self.port),
-        }
-    }
-
-    /// Announced host name, if it is valid on that network and differs from the host.
-    pub fn hostname_for(&self, network: ClientNetwork) -> Option<&str> {
-        let uses_host = self.endpoint_for(network).0 == self.host;
-        let differs = uses_host && !self.hostname.is_empty() && self.hostname != self.host;
-        differs.then_some(self.hostname.as_str())
-    }
-}
-
-/// Whether a member receives slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MembershipState {
-    /// Owns its share of the slots.
-    Active,
-    /// Gives its slots away and will leave.
-    Draining,
-}
-
-/// Node in the slot table.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    pub id: NodeId,
-    /// Number of this process of the node; a restart increases it.
-    pub incarnation: u64,
-    pub client_address: ClientAddress,
-    /// Address for other nodes.
-    pub peer_address: SocketAddr,
-    /// Failure domain; empty for none.
-    pub zone: String,
-    /// Share of slots relative to the other members; 0 for none.
-    pub weight: u64,
-    pub state: MembershipState,
-    /// Duration of its leases, under every leader: its `cluster-node-timeout`.
-    pub lease_ms: u32,
-}
-
-impl Member {
-    /// The process of the node that is the member.
-    pub fn process(&self) -> NodeProcess {
-        NodeProcess { id: self.id, incarnation: self.incarnation }
-    }
-
-    /// Duration of its leases, in ns.
-    pub fn lease_ns(&self) -> u64 {
-        u64::from(self.lease_ms) * 1_000_000
-    }
-
-    /// Whether it receives slots of other members, as their owner or replica.
-    pub fn accepts_slots(&self) -> bool {
-        self.state == MembershipState::Active && self.weight > 0
-    }
-}
+pub(super) use entries::SlotEntry;
+pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState};
+pub use membership::NewAbsence;
+pub use placed::{Assignment, Placement, SlotMigration};
 
 /// Consecutive slots with the same state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,8 +47,10 @@ pub struct SlotRange {
     pub start: u16,
     /// Last slot, inclusive.
     pub end: u16,
-    /// Index into [`SlotTable::members`]; [`NO_OWNER`] if no member can own slots.
+    /// Index into [`SlotTable::members`]; [`NO_OWNER`] if the slots wait for one. An absent owner does not serve them.
     pub owner: u16,
+    /// The member that should own the slots. They migrate while it is not the owner.
+    pub target: u16,
     /// Table version at which the owner received the slots.
     pub epoch: u64,
     /// Epoch whose keys the owner took over, in a hand-over or a failover; 0 if the slots started empty.
@@ -149,8 +61,6 @@ pub struct SlotRange {
     pub in_sync: [u16; REPLICAS_MAX],
     /// Table version of the last decision on the owner or the in-sync members.
     pub decided_at: u64,
-    /// Copy of the absent member that owned the slots before, while it is valid.
-    pub old_copy: Option<OldCopy>,
 }
 
 impl SlotRange {
@@ -161,60 +71,40 @@ impl SlotRange {
 }
 
 /// Increase of the version at each recovery. The node that recovers may not know the last changes of the old
-/// generation. Migrations and epochs are named after versions, so a smaller step could give two of them the
-/// same name.
+/// generation. Epochs are named after versions, so a smaller step could give two of them the same name.
 const VERSIONS_PER_GENERATION: u64 = 1 << 32;
-
-/// Running migration of consecutive slots from one member to another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotMigration {
-    /// Table version that started it, so no id is used twice.
-    pub id: u64,
-    pub start: u16,
-    /// Last slot, inclusive.
-    pub end: u16,
-    pub source: NodeId,
-    /// Another process of the source has none of the keys.
-    pub source_incarnation: u64,
-    /// Target, which owns the slots after the commit.
-    pub target: NodeId,
-    pub target_incarnation: u64,
-    /// The target has an [old copy](absent) with keys that the source lacks, and keeps them.
-    pub completes_copy: bool,
-}
 
 /// Change of the slot table, as an entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TableChange {
-    /// First change: names the cluster and distributes the slots.
+    /// First change: names the cluster and its members.
     Bootstrap {
         cluster: ClusterId,
         members: Vec<Member>,
         /// Number of replicas of each slot.
         replicas: u8,
     },
-    /// Adds a member, replaces its process after a restart, or updates its metadata.
+    /// Adds a member, ends its absence, replaces its process by one without keys, or updates its properties.
     Join(Member),
-    /// Removes a dead or drained process. Its in-sync replicas take over its slots with their keys. The others
-    /// get the remaining slots, empty.
+    /// As `Join`, for a process with the last snapshot of its `predecessor`. It inherits the slots and copies of that
+    /// incarnation (R15).
+    Resume { member: Member, predecessor: u64 },
+    /// Removes a drained member.
     Leave { id: NodeId, incarnation: u64 },
-    /// Starts or cancels a drain.
+    /// Announces or cancels a drain or a restart.
     SetMemberState { id: NodeId, incarnation: u64, state: MembershipState },
-    /// Starts to migrate slots with their keys.
-    StartMigration {
-        start: u16,
-        /// Last slot, inclusive.
-        end: u16,
-        source: NodeId,
-        /// Target of the migration.
-        target: NodeId,
+    /// Records that processes serve no more: their leases have expired, or they have stopped for good.
+    SetAbsent(Vec<NewAbsence>),
+    /// Ends the wait for an absent member, so that its slots may start empty.
+    EndWait {
+        id: NodeId,
+        /// [`Absence::version`], because the member may have returned since.
+        absence: u64,
+        /// Whether the table forgets the member, too.
+        forgets: bool,
     },
-    /// Makes the target the owner. The source has paused the slots, and the target and all replicas have every write.
-    CommitMigration { id: u64 },
-    /// Ends a failed migration. The source keeps the slots.
-    CancelMigration { id: u64 },
-    /// Drops the copies of an [`AbsentMember`] that has not returned in time.
-    ForgetAbsent { removed_at: u64 },
+    /// Sets the targets of all slots, and new owners for those whose owner is absent or gone.
+    Place(Placement),
     /// Sets the number of replicas of each slot, at most [`REPLICAS_MAX`].
     SetReplicas(u8),
     /// Adds replicas to the in-sync members of a primary's slots, or removes them.
@@ -230,14 +120,16 @@ pub enum TableChange {
         /// Version of the table on which the primary based the proposal.
         known: u64,
     },
-    /// Makes in-sync replicas the owners of slots. The primary has paused the slots, and the replicas have all
+    /// Makes an in-sync replica the owner of slots. The primary has paused the slots, and the replicas have all
     /// writes. Slots are left out as by [`Self::SetInSync`].
     HandOver {
         /// Primary.
         id: NodeId,
         incarnation: u64,
-        /// First and last slots of ascending ranges, with their new owners.
-        slots: Vec<(u16, u16, NodeId)>,
+        /// The new owner.
+        to: NodeId,
+        /// First and last slots of ascending ranges.
+        slots: Vec<(u16, u16)>,
         /// Version of the table on which the primary based the proposal.
         known: u64,
     },
@@ -248,14 +140,10 @@ pub enum TableChange {
         /// Table of the surviving node.
         table: Box<SlotTable>,
     },
-    /// As `Leave`, for a process that has paused all its slots and will return with a snapshot. It is refused unless
-    /// the table still has the version `known`.
-    Restart { id: NodeId, incarnation: u64, grace_ms: u32, known: u64 },
-    /// As `Join`, for a process with the last snapshot of its `predecessor`. It inherits the slots and old copies of
-    /// that incarnation.
-    Resume { member: Member, predecessor: u64 },
-    /// Changes ACL users.
-    SetUsers(settings::SettingChanges),
+    /// Changes users, function libraries or parameters.
+    SetSettings(SettingChanges),
+    /// Raises the format level to one that all members read.
+    RaiseLevel(u16),
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -270,25 +158,24 @@ pub enum ChangeError {
     Stale,
     #[error("the cluster has its maximum number of nodes")]
     TooManyNodes,
-    #[error("too many slot migrations are running")]
-    TooManyMigrations,
-    /// The slots do not belong to the source or are migrating, or the target is draining.
-    #[error("the slots cannot be migrated between these nodes")]
-    NotMigratable,
-    /// The migration has ended, or never existed.
-    #[error("the slot migration has ended")]
-    UnknownMigration,
+    /// A member that leaves has received slots since it has checked.
+    #[error("the node still owns slots")]
+    OwnsSlots,
+    /// A placement names a member that does not exist, or takes slots from one that may serve them.
+    #[error("the placement does not fit the slot table")]
+    InvalidPlacement,
     /// The ranges of slots are not ascending.
     #[error("the slot ranges are not ascending")]
     InvalidSlots,
     /// The table has changed since the proposal was made.
     #[error("the slot table has changed")]
     Outdated,
-    /// No other member can take the slots, or the change would end the old copy of another member.
-    #[error("no other node is active, or this one stands in for an absent node")]
-    Indispensable,
-    #[error("the settings of this kind would exceed 64 KB")]
+    #[error("users, function libraries and parameters would exceed {} KB", settings::SETTINGS_MAX_BYTES / 1024)]
     SettingsTooLarge,
+    #[error(
+        "the cluster has format level {0}, which the node does not read; run the release of the other nodes"
+    )]
+    FormatLevel(u16),
 }
 
 /// Version of a slot table across recoveries. Later tables compare greater.
@@ -302,26 +189,26 @@ pub struct TableVersion {
 /// Version that a change made, or the reason for its refusal.
 pub type ChangeResult = Result<u64, ChangeError>;
 
-/// Members, slot owners and migrations. The module documentation has the invariants.
+/// Members, and the owners and replicas of slots. The module documentation has the invariants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotTable {
+    /// The [format level](crate::base::format) that the nodes write. It only rises.
+    pub level: u16,
     /// Changes at each recovery and outranks the version. See [`generation`](super::generation).
     pub generation: Generation,
     /// Number of changes, plus the jumps at recoveries.
     pub version: u64,
     pub cluster: ClusterId,
-    /// Sorted by id.
+    /// Present and absent ones, sorted by id.
     pub members: Vec<Member>,
-    /// Ascending; empty until a member can own slots.
+    /// Ascending; empty before the bootstrap.
     pub ranges: Vec<SlotRange>,
-    /// Sorted by id.
-    pub migrations: Vec<SlotMigration>,
-    /// Ascending by removal; at most [`absent::ABSENT_MAX`].
-    pub absent: Vec<AbsentMember>,
+    /// Version of the last change of the members, until a placement has followed it.
+    pub unplaced_since: Option<u64>,
     /// Number of replicas that each slot should have; 0 for none.
     pub replicas: u8,
-    /// Rules of ACL users, with hashes in place of passwords.
-    pub users: settings::AgreedSettings,
+    /// By the name of their kind. A node keeps the kinds that it does not know.
+    pub settings: BTreeMap<String, AgreedSettings>,
 }
 
 impl SlotTable {
@@ -335,35 +222,29 @@ impl SlotTable {
         {
             return Err(ChangeError::Stale);
         }
+        let process = |id: &NodeId, incarnation: &u64| NodeProcess { id: *id, incarnation: *incarnation };
         match change {
             TableChange::Bootstrap { cluster, members, replicas } => {
                 self.bootstrap(*cluster, members, *replicas)?
             }
-            TableChange::Join(member) => self.join(member)?,
-            TableChange::Leave { id, incarnation } => self.leave(*id, *incarnation)?,
+            TableChange::Join(member) => self.join(member, None)?,
+            TableChange::Resume { member, predecessor } => self.join(member, Some(*predecessor))?,
+            TableChange::Leave { id, incarnation } => self.leave(process(id, incarnation))?,
             TableChange::SetMemberState { id, incarnation, state } => {
-                self.set_member_state(*id, *incarnation, *state)?
+                self.set_member_state(process(id, incarnation), *state)?
             }
-            TableChange::StartMigration { start, end, source, target } => {
-                self.start_migration(*start, *end, *source, *target)?
-            }
-            TableChange::CommitMigration { id } => self.commit_migration(*id)?,
-            TableChange::CancelMigration { id } => {
-                self.take_migration(*id)?;
-            }
-            TableChange::ForgetAbsent { removed_at } => self.forget_absent(*removed_at)?,
+            TableChange::SetAbsent(absences) => self.set_absent(absences)?,
+            TableChange::EndWait { id, absence, forgets } => self.end_wait(*id, *absence, *forgets)?,
+            TableChange::Place(placement) => self.place(placement)?,
             TableChange::SetReplicas(replicas) => self.set_replicas(*replicas)?,
             TableChange::SetInSync { id, incarnation, changes, known } => {
-                self.set_in_sync(NodeProcess { id: *id, incarnation: *incarnation }, changes, *known)?
+                self.set_in_sync(process(id, incarnation), changes, *known)?
             }
-            TableChange::HandOver { id, incarnation, slots, known } => {
-                self.hand_over(NodeProcess { id: *id, incarnation: *incarnation }, slots, *known)?
+            TableChange::HandOver { id, incarnation, to, slots, known } => {
+                self.hand_over(process(id, incarnation), *to, slots, *known)?
             }
-            TableChange::Restart { id, incarnation, grace_ms, known } => {
-                self.restart(NodeProcess { id: *id, incarnation: *incarnation }, *grace_ms, *known)?
-            }
-            TableChange::Resume { member, predecessor } => self.resume(member, *predecessor)?,
-            TableChange::SetUsers(changes) => self.users.apply(changes, self.version + 1)?,
+            TableChange::SetSettings(changes) => self.set_settings(changes)?,
+            TableChange::RaiseLevel(level) => self.raise_level(*level)?,
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
         self.version += 1;
@@ -380,14 +261,24 @@ impl SlotTable {
         self.generation.recoveries()
     }
 
-    /// Finds a member by id in O(log n).
+    /// Finds a present or absent member by id in O(log n).
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.index_of(id).map(|at| &self.members[at])
     }
 
-    /// Finds a member, unless another process of that node has replaced this one.
+    /// Finds a member, unless it is absent or another process of that node has replaced this one.
     pub fn current_member(&self, id: NodeId, incarnation: u64) -> Option<&Member> {
-        self.member(id).filter(|member| member.incarnation == incarnation)
+        self.member(id).filter(|member| member.incarnation == incarnation && member.is_present())
+    }
+
+    /// The members that get leases.
+    pub fn present(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.is_present())
+    }
+
+    /// Whether another member than this one accepts slots.
+    pub fn has_successor_for(&self, id: NodeId) -> bool {
+        self.members.iter().any(|other| other.id != id && other.accepts_slots())
     }
 
     /// Index of a member in [`Self::members`].
@@ -395,7 +286,7 @@ impl SlotTable {
         self.members.binary_search_by_key(&id, |member| member.id).ok()
     }
 
-    /// Finds the owner of a slot; `None` if no member can own it.
+    /// Finds the owner of a slot; `None` if it waits for one.
     pub fn owner(&self, slot: u16) -> Option<&Member> {
         self.members.get(self.range_containing(slot)?.owner as usize)
     }
@@ -458,138 +349,21 @@ impl SlotTable {
         counts
     }
 
-    /// Owner of each slot after a complete rebalance, as [`placement::place`] computes it. The owners stay if no
-    /// member accepts slots, because all are draining.
-    pub fn target_owners(&self) -> Vec<u16> {
-        if !self.can_migrate() {
-            return self.owners();
-        }
-        let mut targets = self.place(&self.slots());
-        self.reserve_for_restarts(&mut targets);
-        targets
-    }
-
-    fn place(&self, slots: &[SlotEntry]) -> Vec<u16> {
-        let candidates = self.candidates();
-        let mut owners = self.owners_with_returned(slots, &candidates);
-        if self.replicas > 0 {
-            self.move_towards_quotas(&mut owners, slots, &candidates);
-        }
-        placement::place(&owners, &candidates)
-    }
-
-    /// Whether some member accepts slots of others.
-    fn can_migrate(&self) -> bool {
-        self.members.iter().any(Member::accepts_slots)
-    }
-
     /// FNV-1a hash of the encoded table, to compare the tables of two nodes.
     pub fn digest(&self) -> u64 {
         fnv1a(&postcard::to_allocvec(self).unwrap_or_default())
     }
 
-    fn bootstrap(&mut self, cluster: ClusterId, members: &[Member], replicas: u8) -> Result<(), ChangeError> {
-        if self.cluster.is_bootstrapped() {
-            return Err(ChangeError::AlreadyBootstrapped);
-        }
-        if members.len() > CLUSTER_NODES_MAX {
-            return Err(ChangeError::TooManyNodes);
-        }
-        self.cluster = cluster;
-        self.replicas = replicas.min(REPLICAS_MAX as u8);
-        self.members = members.to_vec();
-        self.members.sort_by_key(|member| member.id);
-        self.members.dedup_by_key(|member| member.id);
-        let mut slots = self.slots();
-        self.assign_unowned_slots(&mut slots);
-        self.set_slots(&slots);
-        Ok(())
+    /// The highest format level that all members read, also the absent ones.
+    pub fn common_level(&self) -> u16 {
+        self.members.iter().map(|member| member.levels.newest).min().unwrap_or(self.level)
     }
 
-    fn join(&mut self, member: &Member) -> Result<(), ChangeError> {
-        match self.members.binary_search_by_key(&member.id, |member| member.id) {
-            Ok(at) => self.rejoin(at, member),
-            Err(_) if self.members.len() >= CLUSTER_NODES_MAX => Err(ChangeError::TooManyNodes),
-            Err(at) => {
-                let mut slots = self.slots();
-                entries::renumber_members(&mut slots, |index| index + u16::from(usize::from(index) >= at));
-                self.members.insert(at, member.clone());
-                self.assign_unowned_slots(&mut slots);
-                self.set_slots(&slots);
-                Ok(())
-            }
+    fn raise_level(&mut self, level: u16) -> Result<(), ChangeError> {
+        if level <= self.level || level > self.common_level() {
+            return Err(ChangeError::Outdated);
         }
-    }
-
-    /// A new process has none of the old keys. In-sync replicas take over its slots, and it keeps the others,
-    /// empty, in a new epoch. The same process keeps its state: its metadata may have been sent before its drain
-    /// began.
-    fn rejoin(&mut self, at: usize, member: &Member) -> Result<(), ChangeError> {
-        let known = &self.members[at];
-        if member.incarnation < known.incarnation {
-            return Err(ChangeError::Stale);
-        }
-        let is_new = member.incarnation > known.incarnation;
-        let state = if is_new { member.state } else { known.state };
-        let member = Member { state, ..member.clone() };
-        if member == *known {
-            return Err(ChangeError::NoChange);
-        }
-        let id = member.id;
-        self.members[at] = member;
-        let mut slots = self.slots();
-        if is_new {
-            self.cancel_migrations_of(id);
-            let version = self.version + 1;
-            for slot in &mut slots {
-                slot.remove_replica(at, version);
-                if usize::from(slot.owner) == at {
-                    *slot = match slot.has_replicas() {
-                        true => slot.without_owner(),
-                        false => SlotEntry::assigned_to(slot.owner, version),
-                    };
-                }
-            }
-        }
-        self.assign_unowned_slots(&mut slots);
-        self.set_slots(&slots);
-        Ok(())
-    }
-
-    fn leave(&mut self, id: NodeId, incarnation: u64) -> Result<(), ChangeError> {
-        let at = self.current_index(id, incarnation)?;
-        let removed_at = self.version + 1;
-        let mut slots = self.slots();
-        for slot in &mut slots {
-            slot.remove_replica(at, removed_at);
-            if usize::from(slot.owner) == at {
-                let old_copy = Some(OldCopy { removed_at, epoch: slot.epoch });
-                *slot = SlotEntry { old_copy, ..slot.without_owner() };
-            }
-        }
-        entries::renumber_members(&mut slots, |index| index - u16::from(usize::from(index) > at));
-        self.cancel_migrations_of(id);
-        self.members.remove(at);
-        self.absent.push(AbsentMember { id, incarnation, removed_at, grace_ms: 0 });
-        self.assign_unowned_slots(&mut slots);
-        self.set_slots(&slots);
-        Ok(())
-    }
-
-    fn set_member_state(
-        &mut self,
-        id: NodeId,
-        incarnation: u64,
-        state: MembershipState,
-    ) -> Result<(), ChangeError> {
-        let at = self.current_index(id, incarnation)?;
-        if self.members[at].state == state {
-            return Err(ChangeError::NoChange);
-        }
-        self.members[at].state = state;
-        let mut slots = self.slots();
-        self.assign_unowned_slots(&mut slots);
-        self.set_slots(&slots);
+        self.level = level;
         Ok(())
     }
 
@@ -601,49 +375,25 @@ impl SlotTable {
         *self = table.clone();
         self.generation = generation;
         self.version = version;
-        self.migrations.clear();
-        // The lost voters may have agreed on later owners and in-sync members.
-        let forget = |slot: SlotEntry| SlotEntry {
-            owner: slot.owner,
-            epoch: slot.epoch,
-
-            decided_at: version,
-            ..UNOWNED
-        };
-        self.set_slots(&self.slots().into_iter().map(forget).collect::<Vec<_>>());
+        // The in-sync members stay, so that they take over the slots of the lost nodes. The lost voters may have
+        // removed some of them since, and the operator has accepted to lose such changes.
+        self.set_ranges(
+            self.ranges.iter().map(|range| SlotRange { decided_at: version, ..*range }).collect(),
+        );
         Ok(version)
     }
 
-    fn current_index(&self, id: NodeId, incarnation: u64) -> Result<usize, ChangeError> {
-        let at = self.index_of(id).ok_or(ChangeError::Stale)?;
-        if self.members[at].incarnation == incarnation { Ok(at) } else { Err(ChangeError::Stale) }
+    fn current_index(&self, process: NodeProcess) -> Result<usize, ChangeError> {
+        let is_current =
+            |at: &usize| self.members[*at].process() == process && self.members[*at].is_present();
+        self.index_of(process.id).filter(is_current).ok_or(ChangeError::Stale)
     }
 
-    /// Assigns slots without an owner to their in-sync members, and all others to members that can own slots. The
-    /// others start empty, unless their last owner has returned.
-    fn assign_unowned_slots(&self, slots: &mut [SlotEntry]) {
-        if slots.iter().all(|slot| slot.owner != NO_OWNER) {
-            return;
-        }
-        let target_owners = self.place(slots);
-        self.promote_replicas(slots, &target_owners);
-        for (slot, owner) in slots.iter_mut().zip(target_owners) {
-            if slot.owner == NO_OWNER && owner != NO_OWNER {
-                *slot = self.assigned(*slot, owner);
-            }
-        }
-    }
-
-    /// Members as input of the placement. If all are draining, they keep their weights.
-    fn candidates(&self) -> Vec<Candidate> {
-        let has_active = self.can_migrate();
-        let weight = |member: &Member| match member.state {
-            MembershipState::Draining if has_active => 0,
-            _ => member.weight,
-        };
+    /// Members as input of a placement. Those for which `has_share` is false have no weight.
+    pub(super) fn candidates(&self, has_share: impl Fn(&Member) -> bool) -> Vec<Candidate> {
         let candidate = |member: &Member| Candidate {
             id: member.id.0,
-            weight: weight(member),
+            weight: if has_share(member) { member.weight } else { 0 },
             zone: fnv1a(member.zone.as_bytes()),
         };
         self.members.iter().map(candidate).collect()

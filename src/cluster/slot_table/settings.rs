@@ -1,59 +1,77 @@
-//! Settings that all nodes share: texts by name, which Raft replicates and stores with the slot table.
+//! Settings that all nodes share: values by kind and name, which Raft replicates and stores with the slot table.
 //!
-//! Each kind of setting is one field of the table with one [`TableChange`](super::TableChange). A change is a
-//! compare-and-set on the version of its kind.
+//! A change is a compare-and-set on the version of its kind. The table does not interpret kinds or values, so a new
+//! kind needs no new format.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::ChangeError;
+use super::{ChangeError, SlotTable};
 
-/// Names and texts of one kind. Each version of the table carries them to each node.
-pub const SETTINGS_MAX_BYTES: usize = 64 * 1024;
+/// Names and values of all kinds. Each version of the table carries them to each node, in one message.
+pub const SETTINGS_MAX_BYTES: usize = 640 * 1024;
 
-/// One group of replicated settings, such as the ACL users.
+/// The settings of one kind, such as the ACL users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgreedSettings {
     /// Version of the table that has changed them last.
     pub version: u64,
-    /// Texts by name.
-    pub entries: BTreeMap<String, String>,
+    /// Values by name. All versions of the table share them.
+    pub entries: BTreeMap<String, Arc<[u8]>>,
 }
 
-/// A compare-and-set update of some entries in one group of settings.
+/// A compare-and-set update of some settings of one kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChanges {
-    /// `None` removes the entry.
-    pub entries: Vec<(String, Option<String>)>,
-    /// Version of the settings from which these texts were derived.
+    pub kind: String,
+    /// `None` removes the entry. Without entries, the change only checks the version.
+    pub entries: Vec<(String, Option<Arc<[u8]>>)>,
+    /// Version of the settings from which these values were derived.
     pub known: u64,
 }
 
-impl AgreedSettings {
-    /// Applies changes as part of the table's `version`.
-    pub(super) fn apply(&mut self, changes: &SettingChanges, version: u64) -> Result<(), ChangeError> {
-        let mut entries = self.entries.clone();
-        for (name, text) in &changes.entries {
-            match text {
-                Some(text) => entries.insert(name.clone(), text.clone()),
-                None => entries.remove(name),
+impl SlotTable {
+    /// The settings of a kind; empty and of version 0 if they were never changed.
+    pub fn settings_of(&self, kind: &str) -> &AgreedSettings {
+        static NONE: AgreedSettings = AgreedSettings { version: 0, entries: BTreeMap::new() };
+        self.settings.get(kind).unwrap_or(&NONE)
+    }
+
+    /// The settings of a kind after a change, without a check of its version.
+    ///
+    /// # Errors
+    /// They would be too large.
+    pub fn changed_settings(&self, changes: &SettingChanges) -> Result<AgreedSettings, ChangeError> {
+        let mut changed = self.settings_of(&changes.kind).clone();
+        for (name, value) in &changes.entries {
+            match value {
+                Some(value) => changed.entries.insert(name.clone(), Arc::clone(value)),
+                None => changed.entries.remove(name),
             };
         }
-        // A proposal is repeated if its outcome is unknown.
-        if entries == self.entries && !changes.entries.is_empty() {
-            return Err(ChangeError::NoChange);
-        }
-        if changes.known != self.version {
-            return Err(ChangeError::Outdated);
-        }
-        if changes.entries.is_empty() {
-            return Err(ChangeError::NoChange);
-        }
-        if entries.iter().map(|(name, text)| name.len() + text.len()).sum::<usize>() > SETTINGS_MAX_BYTES {
+        let others = self.settings.iter().filter(|(kind, _)| **kind != changes.kind).map(|(_, other)| other);
+        let entries = others.chain([&changed]).flat_map(|settings| &settings.entries);
+        if entries.map(|(name, value)| name.len() + value.len()).sum::<usize>() > SETTINGS_MAX_BYTES {
             return Err(ChangeError::SettingsTooLarge);
         }
-        *self = Self { version, entries };
+        Ok(changed)
+    }
+
+    /// Executes [`SetSettings`](super::TableChange::SetSettings).
+    pub(super) fn set_settings(&mut self, changes: &SettingChanges) -> Result<(), ChangeError> {
+        let present = self.settings_of(&changes.kind);
+        let changed = self.changed_settings(changes)?;
+        // A proposal is repeated if its outcome is unknown.
+        let is_repeated = changed == *present && !changes.entries.is_empty();
+        if changes.known != present.version && !is_repeated {
+            return Err(ChangeError::Outdated);
+        }
+        if changed == *present {
+            return Err(ChangeError::NoChange);
+        }
+        self.settings.insert(changes.kind.clone(), AgreedSettings { version: self.version + 1, ..changed });
         Ok(())
     }
 }

@@ -30,9 +30,10 @@ impl SlotTable {
                     range.start, range.end
                 )));
             }
-            if range.owner != NO_OWNER && range.owner as usize >= self.members.len() {
+            let is_unknown = |index: u16| index != NO_OWNER && usize::from(index) >= self.members.len();
+            if is_unknown(range.owner) || is_unknown(range.target) {
                 return Err(InvalidTable(format!(
-                    "the owner of the slot range {}-{} is not a member",
+                    "the owner or target of the slot range {}-{} is not a member",
                     range.start, range.end
                 )));
             }
@@ -41,8 +42,6 @@ impl SlotTable {
         if next != units && !self.ranges.is_empty() {
             return Err(InvalidTable(format!("the slots from {next} on are missing")));
         }
-        self.validate_absent()?;
-        self.validate_in_sync()?;
-        self.validate_migrations()
+        self.validate_in_sync()
     }
 }

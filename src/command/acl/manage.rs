@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::cluster::slot_table::ChangeError;
 use crate::cluster::slot_table::settings::SettingChanges;
 use crate::command::acl::{rules, sources};
+use crate::command::agreed::USERS;
 use crate::command::core::context::Cx;
 use crate::command::core::session::Closing;
 use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
@@ -104,14 +105,15 @@ fn propose(
             users.agreed_version.ok_or(Error::Fixed("CLUSTERDOWN This node has not joined a cluster yet"))?;
         let text = |(name, user): (String, Option<User>)| {
             let hidden = users.local.contains_key(&name).then(String::new);
-            (name, user.map(|user| user.to_string()).or(hidden))
+            (name, user.map(|user| user.to_string()).or(hidden).map(|text| text.into_bytes().into()))
         };
         let rules: Vec<_> = plan(&users)?.into_iter().map(text).collect();
         let count = rules.len();
-        let outcome = cx
-            .hub
-            .cluster
-            .request(AdminRequest::SetUsers(Arc::new(SettingChanges { entries: rules, known })));
+        let outcome = cx.hub.cluster.request(AdminRequest::SetSettings(Arc::new(SettingChanges {
+            kind: USERS.to_owned(),
+            entries: rules,
+            known,
+        })));
         cx.session.login.proposal = Some(Box::new((AdminOutcome(outcome.map_err(Error::err)?), count)));
     }
     cx.must_retry = true;

@@ -136,7 +136,8 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
     if known == Some(agreed.version) {
         return;
     }
-    let user = |(name, text): (&String, &String)| {
+    let user = |(name, text): (&String, &Arc<[u8]>)| {
+        let text = &String::from_utf8_lossy(text);
         // A later version may know more commands. The user must not get more permissions than intended.
         let report = |why: &AclError| error!("the user {name} cannot log in at this node: {why}");
         let parsed = (!text.is_empty())

@@ -14,7 +14,7 @@ mod state;
 mod topology;
 
 pub use state::{owned_slot_count, reachable_member_count};
-pub use topology::{misplaced_slots, own_replicas};
+pub use topology::own_replicas;
 
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
@@ -35,10 +35,10 @@ fn require_cluster(cx: &Cx<'_>) -> Result<(), Error> {
     if cx.shows_cluster() { Ok(()) } else { Err(Error::ClusterDisabled) }
 }
 
-/// Returns an error unless this node holds a valid lease.
+/// Returns an error unless this node holds a valid lease, or has stopped and redirects its clients.
 fn require_lease(cx: &Cx<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
-    if is_leased(cx) { Ok(()) } else { Err(Error::ClusterDown) }
+    if is_leased(cx) || cx.hub.cluster.router.is_stopped() { Ok(()) } else { Err(Error::ClusterDown) }
 }
 
 fn is_leased(cx: &Cx<'_>) -> bool {

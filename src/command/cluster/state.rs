@@ -4,14 +4,13 @@
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
 
-use super::topology::{
-    digest, epoch_of, is_fully_assigned, misplaced_slots, replica_lines, unreachable_members,
-};
+use super::topology::{digest, epoch_of, is_fully_assigned, replica_lines, unreachable_members};
 use super::{is_leased, my_id as id_of, require_cluster};
 use crate::cluster::forecast::{SlotCounts, free_bytes};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
-use crate::cluster::slot_table::SlotTable;
+use crate::cluster::slot_set::SlotSet;
+use crate::cluster::slot_table::{Member, SlotTable};
 use crate::command::core::context::Cx;
 use crate::hub::cluster::NodeStatus;
 use crate::metrics::counters::CounterSample;
@@ -59,9 +58,11 @@ fn write_redis_fields(cx: &Cx<'_>, view: &RoutingView, lines: &mut FieldLines) {
     let serves = is_leased(cx) && is_fully_assigned(table);
     lines.field("cluster_state", if serves { "ok" } else { "fail" });
     lines.field("cluster_slots_assigned", assigned);
-    lines.field("cluster_slots_ok", assigned - pending);
+    let failed: u32 =
+        table.members.iter().filter(|member| !member.is_present()).map(|member| slots_of(&member.id)).sum();
+    lines.field("cluster_slots_ok", assigned - pending - failed);
     lines.field("cluster_slots_pfail", pending);
-    lines.field("cluster_slots_fail", 0);
+    lines.field("cluster_slots_fail", failed);
     lines.field("cluster_known_nodes", table.members.len().max(1));
     lines.field("cluster_size", counts.iter().filter(|count| **count > 0).count());
     lines.field("cluster_current_epoch", table.version);
@@ -94,7 +95,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_lease_ms", left_ns / 1_000_000);
     lines.field("cluster_slots_owned", owned_slot_count(table, id_of(cx.hub, view)));
     lines.field("cluster_slots_served", routes.served().len());
-    lines.field("cluster_slots_misplaced", misplaced_slots(view));
+    lines.field("cluster_slots_misplaced", table.misplaced_slots().len());
     lines.field("cluster_replicas", table.replicas);
     let slots = SlotCounts::of(table, id_of(cx.hub, view));
     lines.field("cluster_slots_replicated", slots.owned - slots.unreplicated);
@@ -106,7 +107,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
         "cluster_rebalance_eta_ms",
         rebalance_eta_ms(cx, view).map_or_else(String::new, |ms| ms.to_string()),
     );
-    lines.field("cluster_migrations_active", table.migrations.len());
+    lines.field("cluster_migrations_active", table.migrations().len());
     for CounterSample { name, count, .. } in cx.hub.cluster.counters.samples() {
         lines.field(&format!("cluster_stats_{name}"), count);
     }
@@ -120,18 +121,18 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
 /// joined yet or have left, do not count.
 pub fn reachable_member_count(table: &SlotTable, status: &NodeStatus) -> usize {
     let reachable = status.peers.iter().filter(|peer| peer.alive).map(|peer| peer.id);
-    reachable.chain([status.node_id]).filter(|id| table.member(*id).is_some()).count()
+    reachable.chain([status.node_id]).filter(|id| table.member(*id).is_some_and(Member::is_present)).count()
 }
 
 /// Estimates the time until all slots are at their place, from the rate since the rebalance started. `None` until
 /// some slots have moved. The single slot that a new node gets first does not count.
 fn rebalance_eta_ms(cx: &Cx<'_>, view: &RoutingView) -> Option<u64> {
-    let remaining = misplaced_slots(view);
+    let remaining = view.table.misplaced_slots().len() as u64;
     if remaining == 0 {
         return Some(0);
     }
     let (first, since_ms) = cx.hub.cluster.rebalance_start()?;
-    let moved = misplaced_slots(&first).saturating_sub(remaining);
+    let moved = (first.table.misplaced_slots().len() as u64).saturating_sub(remaining);
     let has_rate = moved > view.table.members.len() as u64;
     has_rate.then(|| cx.now_ms.saturating_sub(since_ms).saturating_mul(remaining) / moved)
 }
@@ -205,30 +206,35 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     require_cluster(cx)?;
     let view = cx.hub.cluster.router.view();
     let me = id_of(cx.hub, &view);
-    let status = cx.hub.cluster.status();
-    let mine: Vec<_> =
-        view.table.migrations.iter().filter(|other| other.source == me || other.target == me).collect();
-    cx.reply.array(mine.len());
-    for migration in mine {
-        let outgoing = migration.source == me;
-        let progress = status.migrations.iter().find(|known| known.id == migration.id);
-        let started_ms = progress.map_or(cx.now_ms, |known| known.started_ms);
-        let (keys, bytes) = progress.map_or((0, 0), |known| (known.keys, known.bytes));
-        // Only the source knows the total. The target reports the keys received so far.
-        let all =
-            if outgoing { super::keys::count_entries(cx, migration.start..=migration.end) } else { keys };
-        cx.reply.map(11);
-        write_text_field(cx, "name", migration.id);
-        write_text_field(cx, "operation", if outgoing { "EXPORT" } else { "IMPORT" });
-        write_text_field(cx, "slot_ranges", format_args!("{}-{}", migration.start, migration.end));
+    let started_ms = cx.hub.cluster.rebalance_start().map_or(cx.now_ms, |(_, since_ms)| since_ms);
+    let mut own = view.table.migrations();
+    own.retain(|migration| migration.source == me || migration.target == me);
+    cx.reply.array(own.len());
+    for migration in own {
+        let slots = SlotSet::from_ranges(&[(migration.start, migration.end)]);
+        let arrived = slots.intersection(&view.table.in_sync_slots(migration.target));
+        let ranges = format!("{}-{}", migration.start, migration.end);
+        let mut count = |slots: &SlotSet| -> u64 {
+            slots
+                .to_ranges()
+                .into_iter()
+                .map(|(start, end)| super::keys::count_entries(cx, start..=end))
+                .sum()
+        };
+        // Only the source shows its keys.
+        let keys = count(&arrived);
+        let keys_total = count(&slots);
+        cx.reply.map(10);
+        write_text_field(cx, "name", format_args!("{}:{ranges}", migration.target.short()));
+        write_text_field(cx, "operation", if migration.source == me { "EXPORT" } else { "IMPORT" });
+        write_text_field(cx, "slot_ranges", ranges);
         write_text_field(cx, "source_node", migration.source);
         write_text_field(cx, "target_node", migration.target);
         write_integer_field(cx, "create_time", started_ms / 1000);
-        write_text_field(cx, "state", if progress.is_some() { "in_progress" } else { "waiting" });
+        write_text_field(cx, "state", if arrived == slots { "waiting" } else { "in_progress" });
         write_integer_field(cx, "elapsed_ms", cx.now_ms.saturating_sub(started_ms));
         write_integer_field(cx, "keys", keys);
-        write_integer_field(cx, "keys_total", all.max(keys));
-        write_integer_field(cx, "bytes", bytes);
+        write_integer_field(cx, "keys_total", keys_total);
     }
     Ok(())
 }

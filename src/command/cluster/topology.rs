@@ -6,6 +6,7 @@
 //!
 //! - Each node is the master of its slots. SLOTS also lists the replicas in sync, if `cluster-announce-replicas`
 //!   is set.
+//! - An absent member stays listed as failed, as in Redis, also with the slots that wait for it.
 //! - Slots are in ascending order, and adjacent ranges with the same owner are merged.
 //! - A host is never empty.
 //! - The map is always complete, because a client would keep a partial one.
@@ -19,7 +20,6 @@ use bytes::Bytes;
 use super::{is_leased, my_id, require_lease};
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::NO_OWNER;
-use crate::cluster::rebalance;
 use crate::cluster::routing::{CACHED_REPLY_KINDS, RoutingView};
 use crate::cluster::slot_table::{ClientNetwork, Member, SlotTable};
 use crate::command::core::context::Cx;
@@ -34,9 +34,8 @@ const SLOTS: usize = 0;
 const SLOTS_WITH_REPLICAS: usize = 2;
 const SHARDS: usize = 4;
 const NODES: usize = 6;
-const MISPLACED: usize = 7;
-const DIGEST: usize = 8;
-const EXTERNAL: usize = 9;
+const DIGEST: usize = 7;
+const EXTERNAL: usize = 8;
 const _: () = assert!(DIGEST < EXTERNAL && NODES + EXTERNAL < CACHED_REPLY_KINDS);
 
 /// Default of cluster-port, as an offset from the clients' port.
@@ -102,30 +101,20 @@ pub(super) fn nodes(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Counts the slots that the placement rule assigns to another node. Computed once per table, because the
-/// rule visits all slots.
-pub fn misplaced_slots(view: &RoutingView) -> u64 {
-    let count =
-        |table: &SlotTable| if table.ranges.is_empty() { 0 } else { rebalance::misplaced(table) as u64 };
-    cached_number(view, MISPLACED, count)
-}
-
-/// Returns the table's digest, which is equal on nodes with the same table.
+/// Returns the table's digest, which is equal on nodes with the same table. It is computed once per table.
 pub(super) fn digest(view: &RoutingView) -> u64 {
-    cached_number(view, DIGEST, SlotTable::digest)
-}
-
-/// Returns a number that is computed once per table.
-fn cached_number(view: &RoutingView, kind: usize, find: impl FnOnce(&SlotTable) -> u64) -> u64 {
-    let cached =
-        view.cached_replies[kind].get_or_init(|| Bytes::copy_from_slice(&find(&view.table).to_le_bytes()));
+    let cached = view.cached_replies[DIGEST]
+        .get_or_init(|| Bytes::copy_from_slice(&view.table.digest().to_le_bytes()));
     cached.as_ref().try_into().map_or(0, u64::from_le_bytes)
 }
 
-/// Returns the members that this node cannot reach, in the table's order.
+/// Returns the present members that this node cannot reach, in the table's order.
 pub(super) fn unreachable_members(hub: &Hub, table: &SlotTable) -> Vec<NodeId> {
     let status = hub.cluster.status();
-    let unreachable = status.peers.iter().filter(|peer| !peer.alive && table.member(peer.id).is_some());
+    let unreachable = status
+        .peers
+        .iter()
+        .filter(|peer| !peer.alive && table.member(peer.id).is_some_and(Member::is_present));
     unreachable.map(|peer| peer.id).collect()
 }
 
@@ -244,7 +233,11 @@ fn write_shards(reply: &mut Reply, table: &SlotTable, network: ClientNetwork, un
         reply.bulk_str("replication-offset");
         reply.integer(0);
         reply.bulk_str("health");
-        reply.bulk_str(if unreachable.contains(&member.id) { "fail" } else { "online" });
+        reply.bulk_str(if unreachable.contains(&member.id) || !member.is_present() {
+            "fail"
+        } else {
+            "online"
+        });
     }
 }
 
@@ -286,7 +279,11 @@ fn node_line(
 ) -> String {
     let Member { id, client_address: client, peer_address: peer, .. } = member;
     let myself = if *id == me { "myself," } else { "" };
-    let link = if *id != me && unreachable.contains(id) { "disconnected" } else { "connected" };
+    let link = if *id != me && (unreachable.contains(id) || !member.is_present()) {
+        "disconnected"
+    } else {
+        "connected"
+    };
     let (host, port) = client.endpoint_for(network);
     let hostname = client.hostname_for(network).map_or(String::new(), |name| format!(",{name}"));
     let epoch = table.index_of(*id).map_or(0, |place| epoch_of(table, place));
@@ -297,7 +294,11 @@ fn node_line(
 fn node_lines(table: &SlotTable, network: ClientNetwork, me: NodeId, unreachable: &[NodeId]) -> String {
     let mut text = String::new();
     for member in &table.members {
-        let role = if unreachable.contains(&member.id) { "master,fail? -" } else { "master -" };
+        let role = match member.absence {
+            Some(_) => "master,fail -",
+            None if unreachable.contains(&member.id) => "master,fail? -",
+            None => "master -",
+        };
         text.push_str(&node_line(table, member, network, me, role, unreachable));
         for (start, end) in table.merged_ranges(member.id) {
             // Writing to a string cannot fail.

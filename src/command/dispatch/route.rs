@@ -61,8 +61,9 @@ pub fn admit(
     {
         return Err(error.into());
     }
-    if !worker.state.has_lease {
-        if let Some(slot) = slot.filter(|_| is_restarting(&worker.hub)) {
+    // A node that has stopped for good serves no slot, but knows the new owners.
+    if !worker.state.has_lease || slot.is_none() && worker.hub.cluster.router.is_stopped() {
+        if let Some(slot) = slot.filter(|_| worker.hub.cluster.router.is_stopped()) {
             return Err(not_served_here(&worker.hub, session, slot, worker.state.now_ms));
         }
         increment(&worker.hub.cluster.counters.clusterdown_errors);
@@ -82,13 +83,6 @@ pub fn admit(
         }
         _ => Ok(slot),
     }
-}
-
-/// Returns whether this node has left the slot table for a restart. It has no lease then, but knows the new owners.
-#[cold]
-fn is_restarting(hub: &Hub) -> bool {
-    let view = hub.cluster.router.view();
-    view.table.restarting().any(|process| process.id == view.node_id)
 }
 
 /// Returns whether a command may read from this node's copy of a slot that another node serves: after READONLY,

@@ -27,9 +27,9 @@ counters! {
         clusterdown_errors = CLUSTER_ERRORS ["CLUSTERDOWN"];
         /// Commands delayed by the final pause of a slot migration.
         commands_paused = CLUSTER_PAUSED [];
-        /// Committed migrations with this node as source.
+        /// Hand-overs of slots from this node.
         migrations_committed = CLUSTER_MIGRATIONS ["committed"];
-        /// Cancelled migrations with this node as source.
+        /// Hand-overs from this node that have failed, and are repeated.
         migrations_cancelled = CLUSTER_MIGRATIONS ["cancelled"];
         /// Keys sent by migrations and to new replicas.
         migrated_keys = CLUSTER_MIGRATED_KEYS [];

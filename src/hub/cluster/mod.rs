@@ -8,18 +8,18 @@ pub mod counters;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{mpsc, oneshot};
 
 use crate::base::limits::ADMIN_REQUESTS_MAX;
 use crate::base::lock::{Mutex, RwLock};
 use crate::cluster::forecast::NodeMemory;
+use crate::cluster::health::Health;
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::cluster::routing::{RoutingView, SlotRouter};
-use crate::cluster::slot_table::absent::AbsentMember;
 use crate::cluster::slot_table::settings::SettingChanges;
-use crate::cluster::slot_table::{ChangeError, ClientAddress, SlotTable};
+use crate::cluster::slot_table::{ChangeError, MembershipState};
 use crate::hub::clients::{Client, signal};
 use crate::hub::cluster::counters::{ClusterCounters, GatewayCounters};
 use crate::metrics::histogram::{Distribution, Histogram};
@@ -39,9 +39,11 @@ pub enum NodeState {
     Serving,
     /// Member without a lease; rejects commands on keys.
     LeaseExpired,
-    /// Migrates its slots away, then leaves.
+    /// Gives its slots away, before it leaves or restarts.
     Draining,
     Left,
+    /// Serves no more, and is about to end. It is still a member.
+    Stopped,
 }
 
 impl NodeState {
@@ -55,6 +57,7 @@ impl NodeState {
             Self::LeaseExpired => "lease_expired",
             Self::Draining => "draining",
             Self::Left => "left",
+            Self::Stopped => "stopped",
         }
     }
 }
@@ -84,24 +87,6 @@ pub struct PeerConnectionStatus {
     pub allocated_bytes: u64,
 }
 
-/// A slot migration with this node as source or target.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MigrationStatus {
-    pub id: u64,
-    /// First and last slot.
-    pub slots: (u16, u16),
-    /// The other node.
-    pub peer: NodeId,
-    /// Whether this node is the source.
-    pub is_source: bool,
-    /// Sent or received so far.
-    pub keys: u64,
-    /// Sent or received so far.
-    pub bytes: u64,
-    /// Unix time.
-    pub started_ms: u64,
-}
-
 /// Status of this node. Its tasks always replace it as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
@@ -121,9 +106,10 @@ pub struct NodeStatus {
     /// Memory of the nodes that would receive this node's slots if it drained.
     pub drain_targets: Vec<NodeMemory>,
     pub connections: Vec<PeerConnectionStatus>,
-    pub migrations: Vec<MigrationStatus>,
-    /// Whether some slots of the cluster wait for replicas.
-    pub lacks_replicas: bool,
+    /// The reason why the node is not ready although it may serve: it lacks its first share of the slots.
+    pub awaited: Option<&'static str>,
+    /// The verdict on the whole cluster.
+    pub health: Health,
     /// Longest time for which a replica of this node has made no progress although there are changes.
     pub replica_lag_ms: u64,
     /// Rejected connections and messages of other nodes, by reason; the list of reasons is constant.
@@ -151,14 +137,14 @@ pub enum AdminRequest {
     Drain(Option<NodeId>),
     /// Cancels a drain; a node that has left joins again. `None` for this node.
     Undrain(Option<NodeId>),
-    /// Gives this node's slots up until it returns with its snapshot.
-    Restart,
+    /// Gives this node's slots away for the requested shutdown, by a drain or for a restart.
+    ShutDown(MembershipState),
     /// Continues with this node's slot table after quorum loss.
     Recover,
     /// Sets the number of replicas of each slot.
     SetReplicas(u8),
-    /// Changes ACL users. The node has the result when the request ends.
-    SetUsers(Arc<SettingChanges>),
+    /// Changes agreed settings. The node has the result when the request ends.
+    SetSettings(Arc<SettingChanges>),
 }
 
 impl fmt::Display for AdminRequest {
@@ -166,8 +152,8 @@ impl fmt::Display for AdminRequest {
         f.write_str(match self {
             Self::Drain(_) => "CLUSTER DRAIN",
             Self::Undrain(_) => "CLUSTER UNDRAIN",
-            Self::Restart => "SHUTDOWN",
-            Self::SetUsers(_) => "ACL",
+            Self::ShutDown(_) => "SHUTDOWN",
+            Self::SetSettings(_) => "a change of the agreed settings",
             Self::Recover => "CLUSTER RECOVER",
             Self::SetReplicas(_) => "CLUSTER SET-REPLICAS",
         })
@@ -222,9 +208,9 @@ impl fmt::Display for AdminError {
 /// A request and the channel for its result.
 pub type PendingAdminRequest = (AdminRequest, oneshot::Sender<Result<(), AdminError>>);
 
-/// Time without a migration after which the next one starts another rebalance. A new node waits for
+/// Time without a new slot table after which the next one starts another rebalance. A new node waits for
 /// `cluster-join-delay` between its first slot and its share.
-const REBALANCE_IDLE_MS: u64 = 1_000;
+const REBALANCE_IDLE_MS: u64 = 3_000;
 
 /// The current or last rebalance, for an estimate of its end.
 #[derive(Debug)]
@@ -233,18 +219,8 @@ struct Rebalance {
     first: Arc<RoutingView>,
     /// Unix time.
     started_ms: u64,
-    /// Unix time since which no migration runs.
-    idle_since_ms: Option<u64>,
-}
-
-/// A node that has announced a restart and has not returned.
-#[derive(Clone, Debug)]
-pub struct RestartingNode {
-    pub id: NodeId,
-    /// Its address before the restart.
-    pub address: ClientAddress,
-    /// Unix time at which its `cluster-restart-grace` ends.
-    until_ms: u64,
+    /// Unix time of the last table.
+    changed_ms: u64,
 }
 
 /// The cluster, as the layers above see it.
@@ -261,9 +237,7 @@ pub struct ClusterHandle {
     /// Durations of the final pauses of migrations.
     pause_times: Histogram,
     status: RwLock<Arc<NodeStatus>>,
-    has_received_share: AtomicBool,
     rebalance: Mutex<Option<Rebalance>>,
-    restarting: Mutex<Vec<RestartingNode>>,
     /// Clients whose command waits for a paused slot, by id.
     clients_awaiting_slots: Mutex<HashMap<u64, Arc<Client>>>,
     request_sender: mpsc::Sender<PendingAdminRequest>,
@@ -282,9 +256,7 @@ impl ClusterHandle {
             gateway_refusal_acks: AtomicU64::new(0),
             pause_times: Histogram::default(),
             status: RwLock::default(),
-            has_received_share: AtomicBool::new(false),
             rebalance: Mutex::default(),
-            restarting: Mutex::default(),
             clients_awaiting_slots: Mutex::default(),
             request_sender,
             request_receiver: Mutex::new(Some(request_receiver)),
@@ -302,59 +274,28 @@ impl ClusterHandle {
         Arc::clone(&self.status.read())
     }
 
-    /// Whether this process has ever owned its whole share of the slots, while all slots had their replicas.
-    ///
-    /// It stays true. When a node leaves, all others are about to receive some of its slots, and they must not become
-    /// unready together.
-    pub fn has_received_share(&self) -> bool {
-        self.has_received_share.load(Ordering::Relaxed)
-    }
-
     /// Replaces the status of this node.
     pub fn set_status(&self, status: NodeStatus) {
-        let is_settled = status.state == NodeState::Serving && !status.lacks_replicas;
-        if is_settled && !self.has_received_share() && has_share(&self.router.view()) {
-            self.has_received_share.store(true, Ordering::Relaxed);
-        }
         *self.status.write() = Arc::new(status);
     }
 
-    /// Records a slot table installed at `now_ms`. A rebalance starts when the members change, and with the first
-    /// migration after `REBALANCE_IDLE_MS`.
+    /// Records a slot table installed at `now_ms`. A rebalance starts with each placement, and when slots move again
+    /// after `REBALANCE_IDLE_MS` without a new table.
     pub fn record_table(&self, view: &Arc<RoutingView>, now_ms: u64) {
-        let is_idle = view.table.migrations.is_empty();
         let continues = |known: &&mut Rebalance| {
-            let was_idle = |since_ms| now_ms >= since_ms + REBALANCE_IDLE_MS;
-            known.first.table.members == view.table.members
-                && (is_idle || !known.idle_since_ms.is_some_and(was_idle))
+            let first = &known.first.table;
+            first.is_placed()
+                && first.members == view.table.members
+                && now_ms < known.changed_ms + REBALANCE_IDLE_MS
         };
         let mut rebalance = self.rebalance.lock();
         match rebalance.as_mut().filter(continues) {
-            Some(known) => known.idle_since_ms = is_idle.then_some(known.idle_since_ms.unwrap_or(now_ms)),
+            Some(known) => known.changed_ms = now_ms,
             None => {
-                let idle_since_ms = is_idle.then_some(now_ms);
-                *rebalance = Some(Rebalance { first: Arc::clone(view), started_ms: now_ms, idle_since_ms });
+                *rebalance =
+                    Some(Rebalance { first: Arc::clone(view), started_ms: now_ms, changed_ms: now_ms })
             }
         }
-    }
-
-    /// Remembers the addresses of members that have left for a restart, because the new slot table omits them.
-    pub fn record_restarts(&self, before: &SlotTable, table: &SlotTable, now_ms: u64) {
-        let mut restarting = self.restarting.lock();
-        let with_address = |&AbsentMember { id, grace_ms, .. }: &AbsentMember| match before.member(id) {
-            Some(member) => Some(RestartingNode {
-                id,
-                address: member.client_address.clone(),
-                until_ms: now_ms + u64::from(grace_ms),
-            }),
-            None => restarting.iter().find(|node| node.id == id).cloned(),
-        };
-        *restarting = table.restarting().filter_map(with_address).collect();
-    }
-
-    /// Nodes within their `cluster-restart-grace`. Later, another program may have the address.
-    pub fn restarting(&self, now_ms: u64) -> Vec<RestartingNode> {
-        self.restarting.lock().iter().filter(|node| now_ms < node.until_ms).cloned().collect()
     }
 
     /// Slot table at the start of the current or last rebalance, and the Unix time of the start in ms.
@@ -418,76 +359,5 @@ pub fn node_memory(keyspace: &Keyspace) -> NodeMemory {
     NodeMemory {
         used_bytes: keyspace.used_bytes().saturating_sub(keyspace.reusable_bytes()),
         limit_bytes: keyspace.limit_bytes().saturating_sub(keyspace.reserved_bytes()),
-    }
-}
-
-/// Whether the viewing node owns all slots that the placement assigns to it.
-fn has_share(view: &RoutingView) -> bool {
-    let Some(own) = view.table.index_of(view.node_id) else { return false };
-    let owners = view.table.owners();
-    let targets = view.table.target_owners();
-    let mut pairs = owners.iter().zip(&targets);
-    pairs.all(|(owner, target)| usize::from(*target) != own || owner == target)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-    use std::sync::Arc;
-
-    use super::{ClusterHandle, NodeState, NodeStatus, REBALANCE_IDLE_MS};
-    use crate::cluster::migration_backoff::MigrationBackoff;
-    use crate::cluster::rebalance::plan;
-    use crate::cluster::routing::{RoutingView, SlotRouter};
-    use crate::cluster::slot_table::tests::{member, table_of};
-    use crate::cluster::slot_table::{MembershipState, TableChange};
-
-    #[test]
-    fn a_rebalance_starts_with_new_members_and_after_an_idle_time() {
-        let handle = ClusterHandle::new(SlotRouter::clustered());
-        let mut table = table_of(2);
-        let source = member(0).id;
-        let target = member(2).id;
-        let (start, _) = table.merged_ranges(source)[0];
-        let begin = |slot| TableChange::StartMigration { start: slot, end: slot, source, target };
-        let mut started_ms = |change: &TableChange, now_ms: u64| {
-            let version = table.apply(change).expect("a change");
-            handle.record_table(&Arc::new(RoutingView::new(Arc::new(table.clone()), source)), now_ms);
-            (version, handle.rebalance_start().map(|(_, started_ms)| started_ms))
-        };
-        assert_eq!(started_ms(&TableChange::Join(member(2)), 10).1, Some(10));
-        let (id, since_ms) = started_ms(&begin(start), 20);
-        assert_eq!(since_ms, Some(10));
-        assert_eq!(started_ms(&TableChange::CommitMigration { id }, 30).1, Some(10));
-        let next_ms = 30 + REBALANCE_IDLE_MS;
-        assert_eq!(started_ms(&begin(start + 1), next_ms).1, Some(next_ms));
-    }
-
-    #[test]
-    fn a_node_has_had_its_share_from_the_last_migration_on() {
-        let handle = ClusterHandle::new(SlotRouter::clustered());
-        let joining = member(2).id;
-        let mut table = table_of(2);
-        let mut apply = |change: &TableChange| {
-            let id = table.apply(change).expect("a change");
-            handle.router.install_view(Arc::new(RoutingView::new(Arc::new(table.clone()), joining)));
-            handle.set_status(NodeStatus { state: NodeState::Serving, ..NodeStatus::default() });
-            (id, table.clone(), handle.has_received_share())
-        };
-        let (_, mut known, mut has_received_share) = apply(&TableChange::Join(member(2)));
-        while let Some(&(start, end, source, target)) =
-            plan(&known, &BTreeSet::new(), &MigrationBackoff::default(), 0).first()
-        {
-            assert!(!has_received_share, "slots are missing");
-            let (id, ..) = apply(&TableChange::StartMigration { start, end, source, target });
-            (_, known, has_received_share) = apply(&TableChange::CommitMigration { id });
-        }
-        assert!(has_received_share);
-        let leaving = TableChange::SetMemberState {
-            id: member(0).id,
-            incarnation: 1,
-            state: MembershipState::Draining,
-        };
-        assert!(apply(&leaving).2, "slots of another node are about to arrive");
     }
 }

@@ -1,4 +1,5 @@
-//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN`, `RECOVER`, `SET-REPLICAS` and changes of users.
+//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN`, `RECOVER`, `SET-REPLICAS` shutdowns
+//! and changes of settings.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use tokio::sync::mpsc;
 use crate::cluster::slot_table::settings::SettingChanges;
 use crate::cluster::slot_table::{ChangeError, TableChange};
 use crate::hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
-use crate::peer::control::{drain, recovery, restart};
+use crate::peer::control::{departure, recovery};
 use crate::peer::node::Node;
 use crate::peer::table_client::SubmitError;
 
@@ -17,12 +18,15 @@ pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingA
         let node = Arc::clone(&node);
         tokio::spawn(async move {
             let result = match request.clone() {
-                AdminRequest::Drain(id) => drain::drain(&node, id.unwrap_or(node.id())).await,
-                AdminRequest::Undrain(id) => drain::undrain(&node, id.unwrap_or(node.id())).await,
-                AdminRequest::Restart => restart::announce(&node).await,
+                AdminRequest::Drain(id) => departure::drain(&node, id.unwrap_or(node.id())).await,
+                AdminRequest::Undrain(id) => departure::undrain(&node, id.unwrap_or(node.id())).await,
+                AdminRequest::ShutDown(state) => {
+                    departure::shut_down(&node, state).await;
+                    Ok(())
+                }
                 AdminRequest::Recover => recovery::recover(&node).await,
                 AdminRequest::SetReplicas(replicas) => set_replicas(&node, replicas).await,
-                AdminRequest::SetUsers(changes) => set_users(&node, &changes).await,
+                AdminRequest::SetSettings(changes) => set_settings(&node, &changes).await,
             };
             // A command does not wait for the outcome. The log and CLUSTER INFO report a failure in its
             // place.
@@ -38,14 +42,13 @@ pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingA
 async fn set_replicas(node: &Node, replicas: u8) -> Result<(), AdminError> {
     match node.tables().submit(TableChange::SetReplicas(replicas)).await {
         Ok(_) | Err(SubmitError::Rejected(ChangeError::NoChange)) => Ok(()),
-        Err(SubmitError::Rejected(error)) => Err(AdminError::Rejected(error)),
-        Err(SubmitError::NoLeader) => Err(AdminError::NoLeader),
+        Err(error) => Err(error.into()),
     }
 }
 
-/// Changes users. Unless no leader answers, this node then has a table from after the decision.
-async fn set_users(node: &Node, changes: &SettingChanges) -> Result<(), AdminError> {
-    match node.tables().submit(TableChange::SetUsers(changes.clone())).await {
+/// Changes agreed settings. Unless no leader answers, this node then has a table from after the decision.
+async fn set_settings(node: &Node, changes: &SettingChanges) -> Result<(), AdminError> {
+    match node.tables().submit(TableChange::SetSettings(changes.clone())).await {
         Ok(version) => node.tables().wait_for_version(version).await,
         Err(SubmitError::NoLeader) => return Err(AdminError::NoLeader),
         Err(SubmitError::Rejected(error)) => {
@@ -56,4 +59,13 @@ async fn set_users(node: &Node, changes: &SettingChanges) -> Result<(), AdminErr
         }
     }
     Ok(())
+}
+
+impl From<SubmitError> for AdminError {
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::Rejected(error) => Self::Rejected(error),
+            SubmitError::NoLeader => Self::NoLeader,
+        }
+    }
 }

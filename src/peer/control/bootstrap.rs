@@ -17,10 +17,8 @@ use crate::cluster::bootstrap::{
     self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY_MS,
     MISSING_NODES_TIMEOUT_MS, RETRY_MS, SenderIdentity, find_cluster,
 };
-use crate::cluster::id::{ClusterId, NodeId};
-use crate::cluster::slot_table::{
-    ChangeError, ClientAddress, Member, MembershipState, TableChange, TableVersion,
-};
+use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
+use crate::cluster::slot_table::{ChangeError, ClientAddress, Member, TableChange, TableVersion};
 use crate::peer::control::bootstrap_files::{self, BootstrapFileError};
 use crate::peer::gossip::metadata::PeerMetadata;
 use crate::peer::gossip::seeds::Seeds;
@@ -81,7 +79,7 @@ impl From<ConsensusError> for BootstrapError {
 /// A file in the data directory cannot be read or written.
 pub async fn run(mut context: BootstrapContext) -> Result<(), BootstrapError> {
     let node = Arc::clone(&context.node);
-    let member = node.member();
+    let member = node.local().properties();
     let settings = bootstrap::BootstrapConfig {
         id: node.id(),
         incarnation: node.incarnation(),
@@ -200,7 +198,7 @@ async fn create_cluster(
         let known = |id: &NodeId| view.peers.get(id).map(to_member);
         let mut new_members: Vec<Member> =
             members.iter().filter(|id| **id != node.id()).filter_map(known).collect();
-        new_members.push(node.member());
+        new_members.push(node.local().properties());
         match propose_cluster(node, voters, cluster, new_members).await {
             Ok(()) => return Ok(Vec::new()),
             Err(reason) => {
@@ -279,8 +277,7 @@ async fn join_cluster(context: &BootstrapContext, cluster: ClusterId) {
 /// Converts gossip metadata to a member of the slot table.
 pub fn to_member(peer: &PeerMetadata) -> Member {
     Member {
-        id: peer.id,
-        incarnation: peer.incarnation,
+        name: peer.metadata.name.clone(),
         client_address: ClientAddress {
             host: peer.client_addr().ip().to_string(),
             port: peer.metadata.client_port,
@@ -289,11 +286,12 @@ pub fn to_member(peer: &PeerMetadata) -> Member {
             external_host: peer.metadata.external_host.clone(),
             external_port: peer.metadata.external_port,
         },
-        peer_address: peer.peer_addr,
         zone: peer.metadata.zone.clone(),
         weight: peer.metadata.weight,
-        state: MembershipState::Active,
         lease_ms: peer.metadata.lease_ms,
+        has_dir: peer.metadata.has_dir,
+        levels: peer.metadata.levels,
+        ..Member::new(NodeProcess { id: peer.id, incarnation: peer.incarnation }, peer.peer_addr)
     }
 }
 

@@ -1,25 +1,20 @@
-//! Control loop of the Raft leader: removes dead members, starts slot migrations, replaces voters and sends
-//! each new slot table to all members.
+//! Control loop of the Raft leader: records absent members, places the slots, raises the format level, replaces
+//! voters and sends each new slot table to all members.
 //!
 //! Every decision is proposed through Raft, so a former leader does no harm. A failed step is repeated in the
 //! next round. Rounds run every `TICK_MS` and after each change of the slot table.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::cluster::id::{NodeId, NodeProcess};
-use crate::cluster::migration_backoff::MigrationBackoff;
-use crate::cluster::owner_ages::OwnerAges;
+use crate::cluster::absences::{Absences, Grace};
+use crate::cluster::id::NodeId;
 use crate::cluster::rebalance;
-use crate::cluster::slot_table::{
-    ChangeResult, Member, MembershipState, SlotMigration, SlotTable, TableChange,
-};
+use crate::cluster::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
 use crate::cluster::voters::{self, VoterCandidate};
 use crate::hub::cluster::counters::increment;
-use crate::peer::control::late_nodes::LateNodes;
 use crate::peer::control::recovery;
 use crate::peer::lease::grantor;
 use crate::peer::node::Node;
@@ -38,18 +33,12 @@ pub async fn run(node: Arc<Node>) {
     let mut table = node.consensus().table();
     let mut voters_at_ns = 0;
     let mut was_leader = false;
-    // The last table without misplaced slots. It avoids a check of all slots in each round.
-    let mut settled = None;
-    let mut backoff = MigrationBackoff::default();
-    let mut ages = OwnerAges::default();
-    let mut late_nodes = LateNodes::new(&node);
+    let mut absences = Absences::new(node.local().lease_ns() / 1_000_000);
     loop {
-        late_nodes.update(&node);
         let status = node.consensus().status().borrow().clone();
         let present = Arc::clone(&table.borrow_and_update());
         // Unlike Raft's table, this one is current on nodes without a vote, which may lead later.
-        let delay_ms = node.hub().config.load().cluster_join_delay * 1_000;
-        ages.update(&node.ownership().table(), delay_ms, now_ms(&node));
+        absences.update(&node.ownership().table(), node.is_leased(), node.now_ms());
         let leadership = grantor::generation_and_term(node.consensus());
         let is_open = node.lease_grantor().is_active(leadership);
         if status.is_leader
@@ -68,20 +57,10 @@ pub async fn run(node: Arc<Node>) {
             }
             was_leader = true;
             node.lease_grantor().confirm_leadership().await;
-            expire_nodes(&node, &present, &mut late_nodes).await;
-            if let Some(removed_at) = ages.outdated_removal(now_ms(&node)) {
+            record_failures(&node, &present, &absences).await;
+            if let Some(change) = next_change(&node, &absences) {
                 // Repeated in the next round if it fails.
-                let _ = node.consensus().propose(TableChange::ForgetAbsent { removed_at }).await;
-            }
-            backoff.update(&present, now_ms(&node));
-            let newcomers = ages.newcomers(&present, delay_ms, now_ms(&node));
-            if settled != Some(present.full_version())
-                && start_migrations(&node, &present, &newcomers, &mut backoff).await
-                    == MigrationDemand::Nothing
-                && !backoff.has_pending()
-                && newcomers.is_empty()
-            {
-                settled = Some(present.full_version());
+                let _ = node.consensus().propose(change).await;
             }
             if node.clock().boot_ns() >= voters_at_ns {
                 update_voters(&node, &status, &present);
@@ -95,13 +74,13 @@ pub async fn run(node: Arc<Node>) {
         drop(timeout(Duration::from_millis(TICK_MS), table.changed()).await);
         // The yield lets `broadcast_table` run first, because paused slots resume only when the new table arrives.
         tokio::task::yield_now().await;
-        node.ownership().wait_for_hand_overs().await;
     }
 }
 
-/// Monotonic time that includes suspension.
-fn now_ms(node: &Node) -> u64 {
-    node.clock().boot_ns() / 1_000_000
+/// The waits for absent members, by the configuration of this node.
+pub(super) fn grace(node: &Node) -> Grace {
+    let config = node.hub().config.load();
+    Grace { failure_s: config.cluster_failure_grace as u32, restart_s: config.cluster_restart_grace as u32 }
 }
 
 /// Installs each committed slot table. The leader also sends it to all members, and for `DEPARTED_INFORMED_MS` to
@@ -113,16 +92,16 @@ pub async fn broadcast_table(node: Arc<Node>) {
     loop {
         let table = Arc::clone(&agreed.borrow_and_update());
         node.tables().install(Arc::clone(&table));
-        departed.extend(draining.drain(..).map(|id| (id, now_ms(&node) + DEPARTED_INFORMED_MS)));
-        departed.retain(|(id, until_ms)| table.member(*id).is_none() && now_ms(&node) < *until_ms);
-        let is_new = |id: &NodeId| departed.iter().all(|(known, _)| known != id);
-        let restarting: Vec<NodeId> = table.restarting().map(|process| process.id).filter(is_new).collect();
+        departed.extend(draining.drain(..).map(|id| (id, node.now_ms() + DEPARTED_INFORMED_MS)));
+        departed.retain(|(id, until_ms)| table.member(*id).is_none() && node.now_ms() < *until_ms);
         let is_draining = |member: &&Member| member.state == MembershipState::Draining;
         draining.extend(table.members.iter().filter(is_draining).map(|member| member.id));
         if node.consensus().status().borrow().is_leader
             && let Ok(encoded) = postcard::to_allocvec(&*table)
         {
-            let members = table.members.iter().map(|member| member.id).chain(restarting);
+            // A member that has stopped still redirects clients.
+            let members = table.members.iter().filter(|member| member.is_present() || member.is_awaited());
+            let members = members.map(|member| member.id);
             for id in members.chain(departed.iter().map(|(id, _)| *id)).filter(|id| *id != node.id()) {
                 node.rpc().notify(id, &RpcRequest::TableUpdate, &encoded);
             }
@@ -133,71 +112,53 @@ pub async fn broadcast_table(node: Arc<Node>) {
     }
 }
 
-async fn expire_nodes(node: &Arc<Node>, table: &Arc<SlotTable>, late_nodes: &mut LateNodes) {
-    // A leader that has left for a restart may outlive the last member. Removing that one would void all snapshots.
-    let is_restarting =
-        node.hub().shutdown_signal.requested().is_some() && node.hub().keeps_keys_at_shutdown();
-    if is_restarting && table.member(node.id()).is_none() {
+/// Records the absence of the members whose leases have expired.
+async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absences) {
+    let expired = node.lease_grantor().expire(table).await;
+    let begin = |member: &Member| absences.begin(member, grace(node), node.now_ms(), node.clock().wall_ms());
+    let begun: Vec<NewAbsence> = expired.iter().map(begin).collect();
+    if begun.is_empty()
+        || !matches!(node.consensus().propose(TableChange::SetAbsent(begun.clone())).await, Ok(Ok(_)))
+    {
         return;
     }
-    let mut expired = node.lease_grantor().expire(table).await;
-    expired.retain(|process| !late_nodes.is_awaited(node, table, *process));
-    let silent = if expired.is_empty() { Vec::new() } else { node.lease_grantor().overdue() };
-    let removals: Vec<TableChange> =
-        expired.iter().filter_map(|primary| table.silent_replicas(*primary, &silent)).collect();
-    for removal in removals {
-        // Without it, the slots may go to a dead replica, and then lose their keys.
-        let _ = node.consensus().propose(removal).await;
+    for (member, absence) in expired.iter().zip(begun) {
+        increment(&node.hub().cluster.counters.nodes_failed);
+        tracing::warn!(
+            "node {} is down; replicas take its slots over, and slots without one wait {} s for it",
+            member.label(),
+            absence.wait_s
+        );
     }
-    for NodeProcess { id, incarnation } in expired {
-        tracing::warn!("node {} is down (lease expired); reassigning its slots", id.short());
-        if let Ok(Ok(version)) = node.consensus().propose(TableChange::Leave { id, incarnation }).await {
-            increment(&node.hub().cluster.counters.nodes_failed);
-            tracing::warn!("removed node {} at slot table version {version}", id.short());
+}
+
+/// The change that the latest table calls for, if any.
+fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
+    let table = Arc::clone(&node.consensus().table().borrow());
+    if !table.is_placed() {
+        let placement = rebalance::place(&table);
+        let empty = placement
+            .owners
+            .iter()
+            .flat_map(|owner| (owner.start..=owner.end).map(|slot| (slot, owner.member)));
+        let loses_keys = |(slot, owner): &(u16, u16)| {
+            table
+                .range_containing(*slot)
+                .is_some_and(|range| range.epoch != 0 && !range.in_sync.contains(owner))
+        };
+        if let slots @ 1.. = empty.filter(loses_keys).count() {
+            tracing::warn!("{slots} slots start empty, because no node has their keys any more");
         }
+        return Some(TableChange::Place(placement));
     }
-}
-
-/// Whether the slot table has misplaced slots.
-#[derive(PartialEq, Eq)]
-enum MigrationDemand {
-    /// None, or all of them are migrating.
-    Nothing,
-    /// Some. Their migrations were started as far as possible.
-    Pending,
-}
-
-async fn start_migrations(
-    node: &Arc<Node>,
-    table: &SlotTable,
-    newcomers: &BTreeSet<NodeId>,
-    backoff: &mut MigrationBackoff,
-) -> MigrationDemand {
-    let moves = rebalance::plan(table, newcomers, backoff, now_ms(node));
-    if moves.is_empty() {
-        return MigrationDemand::Nothing;
+    if table.common_level() > table.level {
+        tracing::info!(
+            "all nodes read format level {}; the cluster writes it from now on",
+            table.common_level()
+        );
+        return Some(TableChange::RaiseLevel(table.common_level()));
     }
-    for (start, end, from, to) in moves {
-        let begun: Result<ChangeResult, _> = node
-            .consensus()
-            .propose(TableChange::StartMigration { start, end, source: from, target: to })
-            .await;
-        let Ok(Ok(id)) = begun else { break };
-        let incarnation = |id| table.member(id).map_or(0, |member| member.incarnation);
-        let from_incarnation = incarnation(from);
-        let to_incarnation = incarnation(to);
-        backoff.record_started(SlotMigration {
-            id,
-            start,
-            end,
-            source: from,
-            source_incarnation: from_incarnation,
-            target: to,
-            target_incarnation: to_incarnation,
-            completes_copy: false,
-        });
-    }
-    MigrationDemand::Pending
+    absences.ended_wait(&table, node.now_ms())
 }
 
 /// The members as candidates for a vote. A member is eligible if it is active, reachable and able to write
@@ -212,7 +173,7 @@ fn voter_candidates(node: &Node, table: &SlotTable) -> Vec<VoterCandidate> {
     let candidate = |member: &Member| VoterCandidate {
         id: member.id,
         zone: member.zone.clone(),
-        is_eligible: member.state == MembershipState::Active && can_vote(member.id),
+        is_eligible: member.is_active() && can_vote(member.id),
     };
     table.members.iter().map(candidate).collect()
 }
@@ -220,12 +181,21 @@ fn voter_candidates(node: &Node, table: &SlotTable) -> Vec<VoterCandidate> {
 /// Replaces voters in a separate task. It may take several node timeouts, during which leases must be
 /// granted.
 fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
-    let wanted =
-        voters::choose(&status.voters, &node.consensus().exclude_unreachable(voter_candidates(node, table)));
+    let candidates = node.consensus().exclude_unreachable(voter_candidates(node, table));
+    let wanted = voters::choose(&status.voters, &candidates);
     // The previous leader may have died during a change of the voters. Until the change is finished it needs
     // a majority of the old voters as well, and one more death may block it.
     let is_settled = status.learners.is_empty() && !status.is_joint;
     if wanted.is_empty() || wanted == status.voters && is_settled {
+        let eligible = candidates.iter().filter(|voter| voter.is_eligible && wanted.contains(&voter.id));
+        let eligible: Vec<NodeId> = eligible.map(|voter| voter.id).collect();
+        // A leader that is about to stop spares the others an election.
+        let is_stopping = node.local().properties().state != MembershipState::Active;
+        if is_stopping && !eligible.is_empty() {
+            let consensus = node.consensus().clone();
+            // The next check repeats it.
+            tokio::spawn(async move { drop(consensus.resign(&eligible).await) });
+        }
         return;
     }
     let node = Arc::clone(node);

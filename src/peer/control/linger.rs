@@ -15,7 +15,7 @@ const QUIET_MS: u64 = 1_000;
 /// Longest linger, as a multiple of the shortest. Valkey GLIDE reads the slot table at most every 15 s, and until then
 /// learns one slot per MOVED. The limit is needed because a client without cluster support ignores MOVED.
 const MAX_FACTOR: u64 = 4;
-/// Time before a deadline in which redirects no longer extend the linger. The node needs it to leave or to restart.
+/// Time before a deadline in which redirects no longer extend the linger. The node needs it to leave.
 const RESERVE_MS: u64 = 10_000;
 
 /// Decides when a node without slots may close its connections. Times are monotonic milliseconds that include suspension.
@@ -36,9 +36,10 @@ impl Linger {
     /// Call it several times within `QUIET_MS`.
     pub(super) fn is_over(&mut self, node: &Node, deadline_ms: Option<u64>) -> bool {
         let redirects = node.hub().cluster.counters.redirects.load(Ordering::Relaxed);
-        let now_ms = node.clock().boot_ns() / 1_000_000;
         let min_ms = node.hub().config.load().cluster_linger * 1_000;
-        node.hub().clients.connected() == 0 || self.is_over_at(now_ms, min_ms, redirects, deadline_ms)
+        let is_useful =
+            node.hub().clients.connected() > 0 && node.ownership().table().has_successor_for(node.id());
+        !is_useful || self.is_over_at(node.now_ms(), min_ms, redirects, deadline_ms)
     }
 
     fn is_over_at(&mut self, now_ms: u64, min_ms: u64, redirects: u64, deadline_ms: Option<u64>) -> bool {

@@ -9,9 +9,8 @@
 //!   nodes
 //! - `reconnect`: contacts members that gossip has lost
 //! - `advertised_address`: detects this node's address and its changes
-//! - `drain`: migrates all slots to other nodes and leaves the cluster
-//! - `restart`: leaves the slots to other nodes until this one returns with its snapshot
-//! - `late_nodes`: the leader's wait for such nodes after a restart of all
+//! - `logins`: checks that the gateways of other nodes can log in at this one
+//! - `departure`: hands the slots over for a drain or a restart, and leaves or stops
 //! - `linger`: the time for which a node without slots still redirects clients
 //! - `admin`: performs the requests of operators
 //! - `cleanup`: purges the keys of lost slots
@@ -23,11 +22,10 @@ pub mod bootstrap;
 pub(super) mod bootstrap_files;
 pub(super) mod cleanup;
 pub mod controller;
-pub(super) mod drain;
-mod late_nodes;
+pub(super) mod departure;
 mod linger;
+mod logins;
 pub(super) mod reconnect;
 pub mod recovery;
 pub(super) mod registration;
-pub(super) mod restart;
 pub(super) mod status;

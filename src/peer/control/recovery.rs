@@ -88,7 +88,7 @@ async fn announce_table(node: &Arc<Node>, table: &SlotTable) {
     let encoded: Arc<[u8]> = postcard::to_allocvec(table).unwrap_or_default().into();
     let limit = response_timeout(node);
     let mut requests = JoinSet::new();
-    for id in table.members.iter().map(|member| member.id).filter(|id| *id != node.id()) {
+    for id in table.present().map(|member| member.id).filter(|id| *id != node.id()) {
         let rpc = Arc::clone(node.rpc());
         let encoded = Arc::clone(&encoded);
         requests.spawn(timeout(limit, async move {

@@ -11,14 +11,16 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::base::limits::GOSSIP_FULL_NODES;
 use crate::cluster::forecast::NodeMemory;
+use crate::cluster::health::{self, Health, Observations};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableVersion};
-use crate::hub::cluster::{
-    MigrationStatus, NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory,
-};
+use crate::hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use crate::peer::control::bootstrap::no_leader_reason;
+use crate::peer::control::registration::LOCKED_OUT;
 use crate::peer::gossip::membership::MembershipView;
+use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::node::Node;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::RaftStatus;
@@ -28,8 +30,8 @@ use crate::peer::transport::peer_error::PeerError;
 
 /// Time between two updates of the status.
 const PERIOD_MS: u64 = 100;
-/// Time without a new replica after which missing ones no longer keep nodes unready: the cluster may be full.
-const REPLICATION_STALL_MS: u64 = 30_000;
+/// Time without progress after which missing slots and replicas no longer keep a node unready: the cluster may be full.
+const STALL_MS: u64 = 30_000;
 /// Minimum time between two announcements of this node's memory.
 const MEMORY_PERIOD_MS: u64 = 1_000;
 
@@ -37,10 +39,10 @@ const MEMORY_PERIOD_MS: u64 = 1_000;
 pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     let mut before = NodeState::Discovering;
     let mut memory_at_ns = 0;
-    let mut replicas = MissingReplicas::default();
+    let mut first_share = FirstShare::default();
     loop {
-        let lacking = node.ownership().table().under_replicated();
-        let status = node_status(&node, &queues, replicas.are_coming(lacking, node.clock().boot_ns()));
+        let mut status = node_status(&node, &queues);
+        status.awaited = first_share.awaited(&node, status.state);
         if status.state == NodeState::Serving {
             // The reason is outdated, and must not explain a later state.
             node.local().set_status_reason(String::new());
@@ -60,20 +62,40 @@ pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
     }
 }
 
-/// Number of slots without enough replicas, and the time of its last change.
+/// Progress of this process towards its first share of the slots, with replicas of all slots.
 #[derive(Default)]
-struct MissingReplicas {
-    slots: usize,
-    changed_ns: u64,
+struct FirstShare {
+    /// It stays true. When a node leaves, all others are about to receive slots, and must not become unready together.
+    is_complete: bool,
+    /// Numbers of the slots that this node lacks and of those that lack replicas, and the time of their last change.
+    missing: [usize; 2],
+    changed_ms: u64,
 }
 
-impl MissingReplicas {
-    /// Records the present number. Returns whether replicas are missing that are probably about to arrive.
-    fn are_coming(&mut self, slots: usize, now_ns: u64) -> bool {
-        if slots != self.slots {
-            *self = Self { slots, changed_ns: now_ns };
+impl FirstShare {
+    /// The reason why a node that serves is not ready yet.
+    fn awaited(&mut self, node: &Node, state: NodeState) -> Option<&'static str> {
+        if self.is_complete {
+            return None;
         }
-        slots > 0 && now_ns < self.changed_ns + REPLICATION_STALL_MS * 1_000_000
+        if node.local().is_locked_out() {
+            return Some(LOCKED_OUT);
+        }
+        let table = node.ownership().table();
+        let missing = [table.slots_due_to(node.id()).len(), table.under_replicated()];
+        if state != NodeState::Serving || !table.is_placed() || missing != self.missing {
+            self.missing = missing;
+            self.changed_ms = node.now_ms();
+        }
+        let is_stalled =
+            node.now_ms() >= self.changed_ms + STALL_MS + node.hub().config.load().cluster_join_delay * 1_000;
+        self.is_complete =
+            state == NodeState::Serving && table.is_placed() && (missing == [0, 0] || is_stalled);
+        match missing {
+            _ if self.is_complete => None,
+            [0, lacking] if lacking > 0 => Some("waiting for the replicas of all slots"),
+            _ => Some("receiving its share of the slots"),
+        }
     }
 }
 
@@ -127,17 +149,17 @@ fn announce_memory(node: &Arc<Node>) {
     });
 }
 
-fn node_status(node: &Arc<Node>, queues: &PeerQueues, lacks_replicas: bool) -> NodeStatus {
+fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
     let table = node.ownership().table();
     let raft = node.consensus().status().borrow().clone();
     let view = node.gossip().view().borrow().clone();
-    let is_leased = node.hub().cluster.router.is_leased(node.clock().boot_ns());
     let state = match table.current_member(node.id(), node.incarnation()) {
+        _ if node.hub().cluster.router.is_stopped() => NodeState::Stopped,
         _ if node.local().has_left() => NodeState::Left,
         None if table.cluster.is_bootstrapped() => NodeState::Joining,
         None => NodeState::Discovering,
-        Some(_) if !is_leased => NodeState::LeaseExpired,
-        Some(member) if member.state == MembershipState::Draining => NodeState::Draining,
+        Some(_) if !node.is_leased() => NodeState::LeaseExpired,
+        Some(member) if member.state != MembershipState::Active => NodeState::Draining,
         Some(_) => NodeState::Serving,
     };
     let now_ms = node.clock().wall_ms();
@@ -147,7 +169,7 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, lacks_replicas: bool) -> N
         last_heard_ms: if peer.alive { now_ms } else { 0 },
         table_version: peer.metadata.table_version,
     });
-    NodeStatus {
+    let status = NodeStatus {
         node_id: node.id(),
         incarnation: node.incarnation(),
         cluster_id: table.cluster,
@@ -159,11 +181,35 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues, lacks_replicas: bool) -> N
         peers: peers.collect(),
         drain_targets: drain_targets(node.id(), &table, &view),
         connections: connection_status(node, queues),
-        migrations: migration_status(node),
-        lacks_replicas,
         replica_lag_ms: node.streams().lag_ns() / 1_000_000,
         dropped: peer_error_counts(node),
-    }
+        ..NodeStatus::default()
+    };
+    NodeStatus { health: assess(node, &table, &status, &view), ..status }
+}
+
+/// The verdict on the cluster, from what this node sees.
+fn assess(node: &Node, table: &SlotTable, status: &NodeStatus, view: &MembershipView) -> Health {
+    // In a small cluster each node gossips with all others. A lost connection shows a crash seconds before gossip does.
+    let is_connected = |id: NodeId| {
+        table.members.len() as u64 > GOSSIP_FULL_NODES
+            || status.connections.iter().any(|connection| connection.node == id)
+    };
+    let is_heard = |id: NodeId| view.peers.get(&id).is_some_and(|peer| peer.alive) && is_connected(id);
+    let members = table.members.iter().map(|member| member.id);
+    let unreachable: Vec<NodeId> = members.filter(|id| *id != node.id() && !is_heard(*id)).collect();
+    let announcing = |has_problem: fn(&NodeMetadata) -> bool| -> Vec<NodeId> {
+        view.alive().filter(|peer| has_problem(&peer.metadata)).map(|peer| peer.id).collect()
+    };
+    let reason = if status.reason.is_empty() { status.state.name() } else { &status.reason };
+    health::assess(&Observations {
+        table,
+        voters: &status.voters,
+        unreachable: &unreachable,
+        unable_to_vote: &announcing(|metadata| metadata.cannot_vote),
+        refusing_logins: &announcing(|metadata| metadata.refuses_logins),
+        missing_lease: (!matches!(status.state, NodeState::Serving | NodeState::Draining)).then_some(reason),
+    })
 }
 
 /// Memory of the members that would receive the slots of `leaving`.
@@ -188,6 +234,7 @@ fn known_voters(node: &Arc<Node>, raft: &RaftStatus) -> Vec<NodeId> {
 /// The reason that the node does not serve, and a failure of Raft, which does not keep it from serving.
 fn status_reason(node: &Arc<Node>, state: NodeState, raft: &RaftStatus, view: &MembershipView) -> String {
     let reason = match state {
+        NodeState::Serving if node.local().is_locked_out() => LOCKED_OUT.to_owned(),
         NodeState::Serving => String::new(),
         NodeState::LeaseExpired => missing_lease_reason(node, raft, view),
         NodeState::Discovering | NodeState::Joining => not_joined_reason(node),
@@ -241,43 +288,4 @@ fn connection_status(node: &Arc<Node>, queues: &PeerQueues) -> Vec<PeerConnectio
         }
     };
     node.rpc().pool().connections().into_iter().map(to_status).collect()
-}
-
-fn migration_status(node: &Arc<Node>) -> Vec<MigrationStatus> {
-    let table = node.ownership().table();
-    let exports = node.exports().progress();
-    let imports = node.receiver().imports().progress();
-    let is_own = |source: NodeId, target: NodeId| source == node.id() || target == node.id();
-    let own = table.migrations.iter().filter(|migration| is_own(migration.source, migration.target));
-    own.map(|migration| {
-        let is_source = migration.source == node.id();
-        let progress = exports.get(&migration.id).or(imports.get(&migration.id));
-        let (keys, bytes, started_ms) =
-            progress.map(|progress| (progress.keys, progress.bytes, progress.began_ms)).unwrap_or_default();
-        MigrationStatus {
-            id: migration.id,
-            slots: (migration.start, migration.end),
-            peer: if is_source { migration.target } else { migration.source },
-            is_source,
-            keys,
-            bytes,
-            started_ms,
-        }
-    })
-    .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{MissingReplicas, REPLICATION_STALL_MS};
-
-    #[test]
-    fn replicas_without_room_keep_no_node_unready() {
-        let mut replicas = MissingReplicas::default();
-        let stall_ns = REPLICATION_STALL_MS * 1_000_000;
-        assert!(!replicas.are_coming(0, stall_ns));
-        assert!(replicas.are_coming(9, 2 * stall_ns) && replicas.are_coming(9, 3 * stall_ns - 1));
-        assert!(replicas.are_coming(8, 3 * stall_ns) && replicas.are_coming(8, 4 * stall_ns - 1));
-        assert!(!replicas.are_coming(8, 4 * stall_ns) && !replicas.are_coming(0, 5 * stall_ns));
-    }
 }

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use crate::base::format::FormatLevels;
 use crate::base::limits::GOSSIP_VALUE_MAX_BYTES;
 use crate::cluster::forecast::NodeMemory;
 use crate::cluster::id::{ClusterId, NodeId};
@@ -27,6 +28,14 @@ pub struct NodeMetadata {
     /// Share of the slots relative to other nodes; 0 for none.
     pub weight: u64,
     pub lease_ms: u32,
+    /// See [`Member::name`](crate::cluster::slot_table::Member::name).
+    pub name: String,
+    pub has_dir: bool,
+    pub levels: FormatLevels,
+    /// Digest of the login that its gateway uses at other nodes; empty without a gateway.
+    pub login: String,
+    /// The node refuses the logins of most gateways.
+    pub refuses_logins: bool,
     pub table_generation: u64,
     pub table_version: u64,
     /// Not bootstrapped while the node belongs to no cluster.
@@ -46,6 +55,7 @@ impl NodeMetadata {
     /// version. The identity is last: once it has arrived, the others have, too.
     pub fn encode(&self, id: NodeId, incarnation: u64) -> Vec<(String, String)> {
         let text = |key: &str, value: String| (key.to_owned(), value);
+        let flag = |key: &str, is_set: bool| text(key, if is_set { "yes".to_owned() } else { String::new() });
         vec![
             text("ip", self.client_ip.map(|ip| ip.to_string()).unwrap_or_default()),
             text("port", self.client_port.to_string()),
@@ -56,12 +66,17 @@ impl NodeMetadata {
             text("zone", self.zone.clone()),
             text("weight", self.weight.to_string()),
             text("lease", self.lease_ms.to_string()),
+            text("name", self.name.clone()),
+            flag("dir", self.has_dir),
+            text("levels", self.levels.to_string()),
+            text("login", self.login.clone()),
+            flag("locked", self.refuses_logins),
             text("table", format!("{}:{}", self.table_generation, self.table_version)),
             text(
                 "cluster",
                 if self.cluster.is_bootstrapped() { self.cluster.to_string() } else { String::new() },
             ),
-            text("voteless", if self.cannot_vote { "yes".to_owned() } else { String::new() }),
+            flag("voteless", self.cannot_vote),
             text("memory", format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes)),
             text(INCARNATION, incarnation.to_string()),
             text(ID, id.to_string()),
@@ -114,6 +129,11 @@ impl NodeMetadata {
             "zone" => self.zone = value.to_owned(),
             "weight" => self.weight = value.parse().ok()?,
             "lease" => self.lease_ms = value.parse().ok()?,
+            "name" => self.name = value.to_owned(),
+            "dir" => self.has_dir = !value.is_empty(),
+            "levels" => self.levels = value.parse().ok()?,
+            "login" => self.login = value.to_owned(),
+            "locked" => self.refuses_logins = !value.is_empty(),
             "table" => {
                 let (generation, version) = value.split_once(':')?;
                 self.table_generation = generation.parse().ok()?;

@@ -24,7 +24,8 @@ pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodePr
     loop {
         let now_ns = hub.clock.boot_ns();
         let expiry = lease.check(hub.cluster.router.is_leased(now_ns), now_ns);
-        let is_member = || ownership.table().current_member(process.id, process.incarnation).is_some();
+        let is_listed = || ownership.table().member(process.id).is_some_and(|own| own.process() == process);
+        let is_member = || is_listed() && !hub.cluster.router.is_stopped();
         if expiry.is_new && is_member() {
             increment(&hub.cluster.counters.leases_expired);
         }

@@ -31,7 +31,6 @@ use crate::base::clock::Clock;
 use crate::base::limits::CLUSTER_NODES_MAX;
 use crate::base::lock::Mutex;
 use crate::cluster::generation::{Generation, Term};
-use crate::cluster::id::NodeProcess;
 use crate::cluster::lease::LeaseTable;
 use crate::cluster::slot_table::{Member, SlotTable};
 use crate::hub::Hub;
@@ -170,9 +169,9 @@ impl LeaseGrantor {
         }
     }
 
-    /// Returns the processes whose leases have certainly expired although they could have renewed them. They
+    /// Returns the members whose leases have certainly expired although they could have renewed them. They
     /// get no further lease.
-    pub async fn expire(&self, table: &Arc<SlotTable>) -> Vec<NodeProcess> {
+    pub async fn expire(&self, table: &Arc<SlotTable>) -> Vec<Member> {
         let checked_ns = self.clock.boot_ns();
         let has_expired = |current: &mut Leadership| {
             current.leases.update_table(table, checked_ns);
@@ -200,12 +199,6 @@ impl LeaseGrantor {
         } else {
             Vec::new()
         }
-    }
-
-    /// Returns the processes that have missed several renewals of their lease, and may be dead.
-    pub fn overdue(&self) -> Vec<NodeProcess> {
-        let now_ns = self.clock.boot_ns();
-        self.leadership.lock().as_ref().map_or_else(Vec::new, |current| current.leases.overdue(now_ns))
     }
 
     /// Grants or refuses a lease. The response includes the current table if the requester has another one.
@@ -281,7 +274,7 @@ async fn run_confirmations(
     while requests.recv_many(&mut round, CLUSTER_NODES_MAX).await > 0 {
         let (members, shortest_ns) = {
             let table = table.borrow();
-            let shortest_ns = table.members.iter().map(Member::lease_ns).fold(lease_ns, u64::min);
+            let shortest_ns = table.present().map(Member::lease_ns).fold(lease_ns, u64::min);
             (table.members.len(), shortest_ns)
         };
         let rounds = if members < LARGE_CLUSTER_NODES {

@@ -43,9 +43,6 @@ pub enum ConsensusError {
     /// This node did not take over the leadership in time.
     #[error("{0} did not take over the leadership")]
     NotTakenOver(NodeId),
-    /// The Raft state cannot be written.
-    #[error("cannot write the raft state: {0}")]
-    Storage(String),
     /// An error of openraft.
     #[error("raft failed: {0}")]
     Raft(String),

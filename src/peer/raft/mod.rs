@@ -280,18 +280,22 @@ impl Consensus {
         }
     }
 
-    /// Transfers leadership to the most up-to-date voter, and waits until another node leads. Does nothing on
-    /// a follower.
+    /// Transfers leadership to the most up-to-date of these voters, and waits until another node leads. Does
+    /// nothing on a follower.
     ///
     /// # Errors
     /// No other voter is up to date, or the transfer timed out.
-    pub async fn resign(&self) -> Result<(), ConsensusError> {
-        let status = self.status().borrow().clone();
-        if !status.is_leader {
+    pub async fn resign(&self, voters: &[NodeId]) -> Result<(), ConsensusError> {
+        if !self.status().borrow().is_leader {
             return Ok(());
         }
-        let to = self.successor(&status.voters).ok_or(ConsensusError::NoSuccessor)?;
+        let to = self.successor(voters).ok_or(ConsensusError::NoSuccessor)?;
         self.transfer_leadership(to).await
+    }
+
+    /// Writes the state file at this format level from now on, unless it has a higher one.
+    pub async fn raise_level(&self, level: u16) {
+        self.shared.storage.raise_level(level).await;
     }
 
     /// Stops Raft on this node, which sends, answers and writes nothing after that.
@@ -375,8 +379,7 @@ impl Consensus {
             shared.status.send_modify(|status| status.failure = Some(error.to_string()));
             error
         };
-        let begun = shared.storage.begin_generation(generation, table).await;
-        begun.map_err(|error| failed(ConsensusError::Storage(error.to_string())))?;
+        shared.storage.begin_generation(generation, table).await;
         let parts = CoreParts {
             id: shared.id,
             storage: &shared.storage,

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use crate::base::format::FormatLevels;
 use crate::base::rng::Rng;
 use crate::cluster::id::NodeId;
 
@@ -17,10 +18,15 @@ use super::storage::{RaftStorage, WriteMode};
 ///
 /// # Errors
 /// The directory is in use, not writable, or has an invalid state file. The text says what to do.
-pub fn open(dir: Option<&Path>, mode: WriteMode, rng: &mut Rng) -> Result<RaftStorage, StateFileError> {
+pub fn open(
+    dir: Option<&Path>,
+    mode: WriteMode,
+    known: FormatLevels,
+    rng: &mut Rng,
+) -> Result<RaftStorage, StateFileError> {
     let new_id = NodeId::random(rng);
     match dir {
-        Some(dir) => RaftStorage::open_directory(dir, mode, new_id),
+        Some(dir) => RaftStorage::open_directory(dir, mode, known, new_id),
         None => Ok(RaftStorage::in_memory(new_id)),
     }
 }

@@ -1,11 +1,11 @@
 //! State file `cluster.state`: the node id and the Raft state of a voter, in one small file.
 //!
 //! The file is replaced as a whole: new file, fsync, rename, fsync of the directory. So a crash leaves either
-//! the old or the new version. With a damaged file, another format or a foreign file, the node refuses to
+//! the old or the new version. With a damaged file, an unknown format level or a foreign file, the node refuses to
 //! start and reports the reason. The directory is locked while the file is open, so two processes never share
-//! a node id.
+//! a node id. A second file reserves some space, which the node uses when the disk is full.
 //!
-//! Format: magic, format version (u32, little endian), the state in postcard, FNV-1a of all that (u64, little
+//! Format: magic, [format level](crate::base::format) (u16, little endian), the state in postcard, FNV-1a of all that (u64, little
 //! endian).
 
 use std::collections::BTreeSet;
@@ -14,8 +14,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use openraft::EntryPayload;
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use serde::{Deserialize, Serialize};
 
+use crate::base::format::{FormatLevels, UnknownLevel};
 use crate::base::limits::{RAFT_LOG_MAX, RAFT_STATE_MAX_BYTES};
 use crate::cluster::generation::Generation;
 use crate::cluster::id::NodeId;
@@ -29,9 +31,11 @@ pub const STATE_FILE: &str = "cluster.state";
 const STATE_FILE_NEW: &str = "cluster.state.new";
 /// First bytes of the file.
 const MAGIC: [u8; 8] = *b"LARDERCS";
-/// The only format that is written and read.
-const FORMAT: u32 = 6;
-const HEAD_BYTES: usize = MAGIC.len() + 4;
+/// Name of the file that reserves space for the new version.
+const RESERVE_FILE: &str = "cluster.reserve";
+/// Space that it reserves beyond the size of the state file.
+const RESERVE_BYTES: u64 = 256 * 1024;
+const HEAD_BYTES: usize = MAGIC.len() + 2;
 const TAIL_BYTES: usize = 8;
 
 /// Highest valid index and term.
@@ -49,6 +53,8 @@ pub enum StateFileError {
     File(PathBuf, io::Error),
     #[error("{0}: {1}; remove the file to join as a new node")]
     Invalid(PathBuf, InvalidState),
+    #[error("{0}: {1}")]
+    Level(PathBuf, UnknownLevel),
     #[error("cannot encode the raft state: {0}")]
     Encoding(postcard::Error),
 }
@@ -59,11 +65,8 @@ pub enum InvalidState {
     /// The file is too large, or does not start like a state file.
     #[error("it is not a Larder state file")]
     NotStateFile,
-    #[error(
-        "its format is {0}, but this version reads format {FORMAT} (after an upgrade of all nodes, \
-        empty all their data directories)"
-    )]
-    Format(u32),
+    #[error(transparent)]
+    Level(UnknownLevel),
     #[error("it is damaged: the checksum is wrong")]
     Checksum,
     #[error("it cannot be decoded: {0}")]
@@ -83,6 +86,9 @@ pub(super) struct StoredSnapshot {
 /// Persistent state of a node. The entries of `log` are contiguous and start after `purged`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct StoredState {
+    /// The format level of the file, which is in its head.
+    #[serde(skip)]
+    pub level: u16,
     pub node: NodeId,
     /// Incarnation of the last process.
     pub incarnation: u64,
@@ -172,7 +178,7 @@ pub(super) fn is_valid_entry(entry: &Entry) -> bool {
 pub(super) fn encode(state: &StoredState) -> Result<Vec<u8>, StateFileError> {
     let mut bytes = Vec::with_capacity(4096);
     bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&FORMAT.to_le_bytes());
+    bytes.extend_from_slice(&state.level.to_le_bytes());
     let mut bytes = postcard::to_extend(state, bytes).map_err(StateFileError::Encoding)?;
     let sum = checksum(&bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
@@ -180,25 +186,19 @@ pub(super) fn encode(state: &StoredState) -> Result<Vec<u8>, StateFileError> {
 }
 
 /// Decodes the content of the file.
-fn decode(bytes: &[u8]) -> Result<StoredState, InvalidState> {
+fn decode(bytes: &[u8], known: FormatLevels) -> Result<StoredState, InvalidState> {
     if bytes.len() < HEAD_BYTES + TAIL_BYTES || bytes[..MAGIC.len()] != MAGIC {
         return Err(InvalidState::NotStateFile);
     }
     let (body, sum_bytes) = bytes.split_at(bytes.len() - TAIL_BYTES);
-    let mut format = [0; 4];
-    format.copy_from_slice(&body[MAGIC.len()..HEAD_BYTES]);
-    let format = u32::from_le_bytes(format);
-    if format != FORMAT {
-        // Nodes of both formats reject each other, and keys are only in memory: a deleted state loses no
-        // data.
-        return Err(InvalidState::Format(format));
-    }
+    let level = u16::from_le_bytes([body[MAGIC.len()], body[MAGIC.len() + 1]]);
+    known.check(level).map_err(InvalidState::Level)?;
     if checksum(body).to_le_bytes() != sum_bytes {
         return Err(InvalidState::Checksum);
     }
     let state: StoredState = postcard::from_bytes(&body[HEAD_BYTES..]).map_err(InvalidState::Undecodable)?;
     state.validate().map_err(InvalidState::Inconsistent)?;
-    Ok(state)
+    Ok(StoredState { level, ..state })
 }
 
 /// Checks whether a node would start with this state file. Never panics, whatever the bytes.
@@ -206,17 +206,17 @@ fn decode(bytes: &[u8]) -> Result<StoredState, InvalidState> {
 /// # Errors
 /// The reason to refuse the file.
 pub fn check(bytes: &[u8]) -> Result<(), InvalidState> {
-    decode(bytes).map(|_| ())
+    decode(bytes, FormatLevels::default()).map(|_| ())
 }
 
-/// Like [`check`], for a state without magic, format and checksum.
+/// Like [`check`], for a state without magic, level and checksum.
 ///
 /// # Errors
 /// The reason to refuse the state.
 pub fn check_body(body: &[u8]) -> Result<(), InvalidState> {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len() + TAIL_BYTES);
     bytes.extend_from_slice(&MAGIC);
-    bytes.extend_from_slice(&FORMAT.to_le_bytes());
+    bytes.extend_from_slice(&FormatLevels::default().newest.to_le_bytes());
     bytes.extend_from_slice(body);
     let sum = checksum(&bytes);
     bytes.extend_from_slice(&sum.to_le_bytes());
@@ -233,6 +233,7 @@ fn checksum(bytes: &[u8]) -> u64 {
 pub(super) struct StateFile {
     path: PathBuf,
     new_path: PathBuf,
+    reserve_path: PathBuf,
     /// Holds the lock, and makes renames durable.
     dir: File,
 }
@@ -243,7 +244,7 @@ impl StateFile {
     /// # Errors
     /// Another process holds the lock, the directory cannot be used, or the file is invalid. The text names
     /// the path.
-    pub fn open(dir: &Path) -> Result<(Self, Option<StoredState>), StateFileError> {
+    pub fn open(dir: &Path, known: FormatLevels) -> Result<(Self, Option<StoredState>), StateFileError> {
         let failed = |error: io::Error| StateFileError::Directory(dir.to_owned(), error);
         if !dir.is_dir() {
             fs::create_dir_all(dir).map_err(failed)?;
@@ -260,8 +261,16 @@ impl StateFile {
             },
         )?;
         let path = dir.join(STATE_FILE);
-        let state = read_state(&path)?;
-        Ok((Self { path, new_path: dir.join(STATE_FILE_NEW), dir: handle }, state))
+        let state = read_state(&path, known)?;
+        Ok((
+            Self {
+                path,
+                new_path: dir.join(STATE_FILE_NEW),
+                reserve_path: dir.join(RESERVE_FILE),
+                dir: handle,
+            },
+            state,
+        ))
     }
 
     /// Replaces the file. The new version then survives a power failure. Blocks.
@@ -276,20 +285,46 @@ impl StateFile {
             fs::rename(&self.new_path, &self.path)?;
             self.dir.sync_all()
         };
-        write().map_err(|error| StateFileError::File(self.path.clone(), error))
+        let is_full = |error: &io::Error| {
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        };
+        let result = match write() {
+            Err(error) if is_full(&error) && fs::remove_file(&self.reserve_path).is_ok() => write(),
+            result => result,
+        };
+        result.map_err(|error| StateFileError::File(self.path.clone(), error))?;
+        // Without a reserve, only a full disk is worse.
+        let _ = self.reserve(bytes.len() as u64 + RESERVE_BYTES);
+        Ok(())
+    }
+
+    /// Reserves at least this much space, if that leaves as much free.
+    fn reserve(&self, bytes: u64) -> io::Result<()> {
+        if fs::metadata(&self.reserve_path).is_ok_and(|reserve| reserve.len() >= bytes) {
+            return Ok(());
+        }
+        let bytes = bytes.next_multiple_of(RESERVE_BYTES);
+        let disk = fstatvfs(&self.dir)?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= 2 * bytes {
+            fallocate(File::create(&self.reserve_path)?, FallocateFlags::empty(), 0, bytes)?;
+        }
+        Ok(())
     }
 }
 
 /// Reads a state file. Returns `None` if there is none.
-fn read_state(path: &Path) -> Result<Option<StoredState>, StateFileError> {
+fn read_state(path: &Path, known: FormatLevels) -> Result<Option<StoredState>, StateFileError> {
     let failed = |error| StateFileError::File(path.to_owned(), error);
-    let invalid = |error| StateFileError::Invalid(path.to_owned(), error);
+    let invalid = |error| match error {
+        InvalidState::Level(level) => StateFileError::Level(path.to_owned(), level),
+        error => StateFileError::Invalid(path.to_owned(), error),
+    };
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed(error)),
         Ok(metadata) if metadata.len() > RAFT_STATE_MAX_BYTES as u64 => {
             Err(invalid(InvalidState::NotStateFile))
         }
-        Ok(_) => decode(&fs::read(path).map_err(failed)?).map(Some).map_err(invalid),
+        Ok(_) => decode(&fs::read(path).map_err(failed)?, known).map(Some).map_err(invalid),
     }
 }

@@ -39,7 +39,7 @@ pub struct RaftStatus {
     pub is_joint: bool,
     /// Index of the last entry applied on this node.
     pub applied_index: u64,
-    /// Reason that Raft stopped on this node.
+    /// Reason that this node cannot vote: Raft has stopped, or its state file cannot be written at present.
     pub failure: Option<String>,
 }
 
@@ -66,7 +66,7 @@ pub(super) fn watch_metrics(
         loop {
             let latest = metrics.borrow_watched().clone();
             let next = summarize(&latest, id, generation, timing, &storage, liveness.is_alive());
-            let failed = next.failure.is_some();
+            let failed = latest.running_state.is_err();
             status.send_if_modified(|status| {
                 let differs = *status != next;
                 log_changes(status, &next, &storage);
@@ -145,10 +145,7 @@ fn summarize(
     let alone = voters.len() == 1 && voters.contains(&id);
     let answered = metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() <= timing.node_timeout());
     let is_leader = running && metrics.state == ServerState::Leader && (alone || answered);
-    let failure = match &metrics.running_state {
-        Ok(()) => None,
-        Err(error) => Some(storage.failure().unwrap_or_else(|| error.to_string())),
-    };
+    let failure = metrics.running_state.as_ref().err().map(ToString::to_string).or_else(|| storage.failure());
     RaftStatus {
         generation,
         term: Term(metrics.current_term),

@@ -5,18 +5,21 @@
 //! with the next of them. One task at a time writes the file, outside the runtime's thread. The file always
 //! holds the state of one moment, and concurrent writers share a write.
 //!
-//! The first write error is final. It is logged once, all later writes fail, and openraft stops the voter. A
-//! restarted process can use the file as it is.
+//! A write that fails is repeated until it succeeds, because a full disk gets free space again. The voter
+//! acknowledges nothing in that time.
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 
+use crate::base::format::FormatLevels;
+use crate::base::limits::RAFT_MESSAGE_MAX_BYTES;
 use crate::base::lock::Mutex;
 use crate::cluster::generation::Generation;
 use crate::cluster::id::NodeId;
@@ -24,6 +27,10 @@ use crate::cluster::slot_table::SlotTable;
 
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::peer::raft::state_file::{StateFile, StateFileError, StoredSnapshot, StoredState, encode};
+use crate::peer::task_yield::run_blocking;
+
+/// Pause before a failed write is repeated.
+const RETRY: Duration = Duration::from_millis(200);
 
 /// Raft storage of a node; clones share it. Like a disk, it outlives the [`super::Consensus`] that uses it.
 #[derive(Clone)]
@@ -65,10 +72,15 @@ impl RaftStorage {
     pub(super) fn open_directory(
         dir: &Path,
         writing: WriteMode,
+        known: FormatLevels,
         new_id: NodeId,
     ) -> Result<Self, StateFileError> {
-        let (file, stored) = StateFile::open(dir)?;
-        let mut state = stored.unwrap_or_else(|| StoredState { node: new_id, ..StoredState::default() });
+        let (file, stored) = StateFile::open(dir, known)?;
+        let mut state = stored.unwrap_or_else(|| StoredState {
+            level: known.oldest,
+            node: new_id,
+            ..StoredState::default()
+        });
         state.incarnation += 1;
         file.write(&encode(&state)?)?;
         Ok(Self::new(state, Some((Arc::new(file), writing))))
@@ -117,15 +129,12 @@ impl RaftStorage {
     /// Discards log, vote and snapshot, and starts `generation` without them. With a table, this node becomes
     /// the only voter and the table is committed. The file keeps the old state until the new state is
     /// complete.
-    pub(super) async fn begin_generation(
-        &self,
-        generation: Generation,
-        table: Option<SlotTable>,
-    ) -> io::Result<()> {
+    pub(super) async fn begin_generation(&self, generation: Generation, table: Option<SlotTable>) {
         let count = {
             let mut guard = self.shared.state.lock();
             let (state, count) = &mut *guard;
             let mut next = StoredState {
+                level: state.level,
                 node: state.node,
                 incarnation: state.incarnation,
                 generation,
@@ -141,50 +150,42 @@ impl RaftStorage {
         self.flush(count).await
     }
 
+    /// Writes the file at this format level from now on, unless it has a higher one.
+    pub(super) async fn raise_level(&self, level: u16) {
+        if self.read(|state| state.level < level)
+            && let Ok(count) = self.modify(self.generation(), |state| state.level = level)
+        {
+            self.flush(count).await;
+        }
+    }
+
     /// Waits until the file contains change `count`. Returns at once if there is no file.
-    async fn flush(&self, count: u64) -> io::Result<()> {
-        let Some((file, writing)) = &self.shared.file else { return Ok(()) };
+    async fn flush(&self, count: u64) {
+        let Some((file, writing)) = &self.shared.file else { return };
         let mut written = self.shared.flushed_change.lock().await;
-        if *written >= count {
-            return Ok(());
-        }
-        if let Some(failure) = &*self.shared.failure.lock() {
-            return Err(io::Error::other(failure.clone()));
-        }
-        let (bytes, holds) = {
-            let guard = self.shared.state.lock();
-            (encode(&guard.0), guard.1)
-        };
-        let file = Arc::clone(file);
-        let result = match bytes {
-            Ok(bytes) if *writing == WriteMode::Blocking => {
-                file.write(&bytes).map_err(|error| error.to_string())
+        while *written < count {
+            let (bytes, holds) = {
+                let guard = self.shared.state.lock();
+                (encode(&guard.0), guard.1)
+            };
+            let file = Arc::clone(file);
+            let write = move || file.write(&bytes?);
+            let result = if *writing == WriteMode::Blocking { write() } else { run_blocking(write).await };
+            let failure = result.err().map(|error| error.to_string());
+            let earlier = std::mem::replace(&mut *self.shared.failure.lock(), failure.clone());
+            match (earlier, &failure) {
+                (None, Some(error)) => tracing::error!("this node cannot vote until it can write {error}"),
+                (Some(_), None) => tracing::info!("this node can write its state file and vote again"),
+                _ => {}
             }
-            Ok(bytes) => match tokio::task::spawn_blocking(move || file.write(&bytes)).await {
-                Ok(written) => written.map_err(|error| error.to_string()),
-                Err(error) => Err(error.to_string()),
-            },
-            Err(error) => Err(error.to_string()),
-        };
-        match result {
-            Ok(()) => {
-                *written = holds;
-                Ok(())
+            match failure {
+                Some(_) => tokio::time::sleep(RETRY).await,
+                None => *written = holds,
             }
-            Err(error) => Err(self.set_failure(error)),
         }
     }
 
-    fn set_failure(&self, error: String) -> io::Error {
-        let mut failure = self.shared.failure.lock();
-        if failure.is_none() {
-            tracing::error!("cannot write the raft state, this node stops voting: {error}");
-            *failure = Some(error.clone());
-        }
-        io::Error::other(error)
-    }
-
-    /// The first write error, after which all writes fail.
+    /// The error of the last write, if it has failed.
     pub(super) fn failure(&self) -> Option<String> {
         self.shared.failure.lock().clone()
     }
@@ -206,7 +207,8 @@ impl RaftStorage {
         snapshot: StoredSnapshot,
     ) -> io::Result<()> {
         let count = self.store_snapshot(generation, snapshot)?;
-        self.flush(count).await
+        self.flush(count).await;
+        Ok(())
     }
 }
 
@@ -234,6 +236,19 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         }))
     }
 
+    /// The entries of one message. A change of settings may fill half of it.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let mut entries = self.try_get_log_entries(start..end).await?;
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            bytes += postcard::to_allocvec(entry).map_or(0, |encoded| encoded.len());
+            bytes <= RAFT_MESSAGE_MAX_BYTES / 2
+        };
+        let count = entries.iter().take_while(fits).count();
+        entries.truncate(count.max(1));
+        Ok(entries)
+    }
+
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         Ok(self.storage.read(|state| state.vote))
     }
@@ -254,7 +269,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let count = self.storage.modify(self.generation, |state| state.vote = Some(*vote))?;
-        self.storage.flush(count).await
+        self.storage.flush(count).await;
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -288,7 +304,10 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         }
         // A separate task: the leader replicates the entries while its own disk writes.
         let storage = self.storage.clone();
-        tokio::spawn(async move { callback.io_completed(storage.flush(count).await) });
+        tokio::spawn(async move {
+            storage.flush(count).await;
+            callback.io_completed(Ok(()));
+        });
         Ok(())
     }
 

@@ -110,7 +110,7 @@ async fn differences(node: &Node, replica: NodeProcess, slots: &SlotSet) -> BTre
     let Ok(RpcResponse::Checksums(theirs)) = reply.map(|reply| reply.response) else {
         return BTreeMap::new();
     };
-    let own = checksums(node.hub(), node.ownership(), slots, seed).await;
+    let own = checksums(node.hub(), slots, seed).await;
     let valid = at_rest().intersection(&streams.slots(replica));
     let difference = |(slot, (own, theirs)): (Slot, (u64, u64))| {
         (valid.contains(slot) && own != theirs).then(|| (slot, own.wrapping_sub(theirs)))

@@ -6,7 +6,6 @@ use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
-use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{LOCK_WAIT, yield_to_others};
 use crate::store::transfer::digest::SlotChecksum;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
@@ -18,10 +17,9 @@ pub fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
 }
 
 /// The checksum of each slot. It is meaningless for a slot that changes during the call.
-pub async fn checksums(hub: &Hub, ownership: &SlotOwnership, slots: &SlotSet, seed: u64) -> Vec<u64> {
+pub async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
     let mut sums = Vec::new();
     for slot in slots.iter().collect::<Vec<Slot>>() {
-        ownership.wait_for_hand_overs().await;
         sums.push(checksum(hub, slot, seed).await);
     }
     sums

@@ -2,24 +2,30 @@
 //!
 //! The node first lists the keys that it still has in these slots, with digests, and receives only the difference.
 //! Clients go on writing, and their changes follow in rounds. After a small round the log takes over, shard by shard.
-//! The stream holds the blocks behind that point until the node has the copy. No command waits.
+//! The stream holds the blocks behind that point until the node has the copy.
+//!
+//! Commands on the slots wait only if clients write faster than the changes can be sent. The copy would never end.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
+use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
 use crate::base::slot::Slot;
 use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{SlotMigration, SlotTable};
+use crate::cluster::slot_table::{Member, SlotTable};
 use crate::peer::node::Node;
 use crate::peer::replication::checksum::digest_seed;
 use crate::peer::replication::error::TransferError;
+use crate::peer::replication::handover::PAUSE_MAX_MS;
 use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
+use crate::peer::slots::pause::Pause;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::transfer::export::SlotExport;
 use crate::store::transfer::send_buffer::SendBuffer;
@@ -34,6 +40,12 @@ const LAST_ROUND_MAX_BYTES: u64 = 512 * 1024;
 const STALLED_ROUNDS_MAX: u32 = 4;
 /// Time limit for the last step. The stream holds the changes of other slots for as long.
 const JOIN_TIMEOUT_MS: u64 = 1_000;
+/// Changes from which the scan pauses the slots and sends them. The set of dirty keys has room for many more.
+const WAITING_CHANGES_MAX: usize = 8_192;
+/// Longest pause for the rest of a migration whose rounds do not shrink.
+const LONG_PAUSE_MAX_MS: u64 = 4_000;
+// Paused clients wait no longer than this.
+const _: () = assert!(LONG_PAUSE_MAX_MS + 2 * PAUSE_MAX_MS < MIGRATION_PAUSE_MAX_MS);
 /// Part of the backlog that changed long strings may take when the log takes over.
 const DEFERRED_SHARE: usize = 4;
 /// Old keys that are compared without a pause.
@@ -48,7 +60,8 @@ pub struct FirstCopy<'a> {
     node: &'a Node,
     to: NodeProcess,
     slots: SlotSet,
-    migration: Option<SlotMigration>,
+    /// Shards of the slots, as bits.
+    shards: u64,
     /// The slot table at the begin.
     table: Arc<SlotTable>,
     number: u64,
@@ -67,12 +80,7 @@ impl<'a> FirstCopy<'a> {
     ///
     /// # Errors
     /// The node is unreachable or full, or the slots have another owner.
-    pub async fn begin(
-        node: &'a Node,
-        to: NodeProcess,
-        slots: SlotSet,
-        migration: Option<SlotMigration>,
-    ) -> Result<Self, TransferError> {
+    pub async fn begin(node: &'a Node, to: NodeProcess, slots: SlotSet) -> Result<Self, TransferError> {
         let streams = node.streams();
         let table = node.ownership().table();
         let turn = streams.copy_turn(to.id).lock_owned().await;
@@ -85,7 +93,7 @@ impl<'a> FirstCopy<'a> {
             let is_ready = is_open && slots.is_subset(&node.hub().cluster.router.served());
             match is_ready.then(|| SlotExport::begin(&node.hub().keyspace, &list)).flatten() {
                 Some(export) => break export,
-                None if !is_current(node, to, &slots, migration, &table) => {
+                None if !is_current(node, to, &slots, &table) => {
                     return Err(TransferError::Outdated);
                 }
                 None if node.clock().boot_ns() < deadline_ns => sleep(Duration::from_millis(RETRY_MS)).await,
@@ -96,8 +104,8 @@ impl<'a> FirstCopy<'a> {
         let mut copy = Self {
             node,
             to,
+            shards: node.hub().keyspace.shard_map().shards_of(slots.iter()),
             slots,
-            migration,
             table,
             number: streams.begin_copy(to),
             export,
@@ -114,9 +122,25 @@ impl<'a> FirstCopy<'a> {
         Ok(copy)
     }
 
-    /// Whether the other node may keep an old copy with keys that this node lacks.
-    pub fn completes_copy(&self) -> bool {
-        self.migration.is_some_and(|migration| migration.completes_copy) && self.export.completes_copy()
+    /// Sends the copy, and adds the slots to the stream.
+    ///
+    /// # Errors
+    /// A message failed, or clients write too fast.
+    pub async fn send(mut self) -> Result<(), TransferError> {
+        let Some(round) = self.send_rounds().await? else { return self.join().await };
+        // A slot that must move is worth a long pause. A replica is not, and its log may keep up without one.
+        let is_migration = self.slots.is_subset(&self.table.slots_due_to(self.to.id));
+        let longest = Duration::from_millis(if is_migration { LONG_PAUSE_MAX_MS } else { PAUSE_MAX_MS });
+        if 2 * round > longest {
+            return self.join().await;
+        }
+        let slots = self.slots.clone();
+        let _pause = Pause::begin(self.node.ownership(), &slots).ok_or(TransferError::SlotsInUse)?;
+        let rest = async {
+            self.send_rounds().await?;
+            self.join().await
+        };
+        timeout(longest, rest).await.map_err(|_| TransferError::ChangesTooFast)?
     }
 
     async fn prepare(&mut self) -> Result<(), TransferError> {
@@ -126,8 +150,6 @@ impl<'a> FirstCopy<'a> {
             copy: self.number,
             slots: self.slots.to_ranges(),
             bytes: self.slots.iter().map(|slot| keyspace.slot_bytes(slot)).sum(),
-            migration: self.migration.map(|migration| migration.id),
-            completes_copy: self.completes_copy(),
             table: self.node.ownership().table().full_version(),
         });
         loop {
@@ -155,7 +177,7 @@ impl<'a> FirstCopy<'a> {
     ///
     /// # Errors
     /// A message failed.
-    pub async fn send_rounds(&mut self) -> Result<Option<Duration>, TransferError> {
+    async fn send_rounds(&mut self) -> Result<Option<Duration>, TransferError> {
         let began_ns = self.node.clock().mono_ns();
         let bytes_before = self.sent_bytes;
         let mut smallest = u64::MAX;
@@ -182,26 +204,61 @@ impl<'a> FirstCopy<'a> {
     /// Sends the rest of the scan, and the keys that changed before this round.
     async fn send_round(&mut self) -> Result<(), TransferError> {
         let keyspace = &self.node.hub().keyspace;
-        let clock = self.node.clock();
-        let shards = keyspace.shard_map().shards_of(self.slots.iter());
-        wait_for_shards(keyspace, shards).await;
-        let mut left = self.export.changes_left(keyspace);
-        while self.export.is_scanning() || left > 0 {
-            if self.export.is_scanning() && self.migration.is_none() {
-                self.node.ownership().wait_for_hand_overs().await;
+        wait_for_shards(keyspace, self.shards).await;
+        let changes = self.export.changes_left(keyspace);
+        self.scan().await?;
+        self.send_changes(changes).await?;
+        // The changes may include large collections, which are sent in parts.
+        self.scan().await?;
+        self.send_messages(1).await
+    }
+
+    async fn scan(&mut self) -> Result<(), TransferError> {
+        let keyspace = &self.node.hub().keyspace;
+        while self.export.is_scanning() {
+            wait_for_shards(keyspace, self.shards).await;
+            self.export.scan_step(keyspace, self.node.clock().wall_ms(), &mut self.send_buffer);
+            yield_to_others().await;
+            let before = self.sent_messages;
+            self.send_messages(MESSAGE_BYTES).await?;
+            if self.sent_messages > before {
+                self.hold_back_writers().await?;
             }
-            wait_for_shards(keyspace, shards).await;
-            let now_ms = clock.wall_ms();
-            if self.export.is_scanning() {
-                self.export.scan_step(keyspace, now_ms, &mut self.send_buffer);
-            } else {
-                let taken = self.export.dirty_keys_step(keyspace, now_ms, &mut self.send_buffer);
-                left = if taken == 0 { 0 } else { left.saturating_sub(taken) };
-            }
+        }
+        Ok(())
+    }
+
+    /// Sends the changes in a short pause if they pile up. An overflow would start the scan again.
+    async fn hold_back_writers(&mut self) -> Result<(), TransferError> {
+        let node = self.node;
+        wait_for_shards(&node.hub().keyspace, self.shards).await;
+        let changes = self.export.changes_left(&node.hub().keyspace);
+        if changes < WAITING_CHANGES_MAX {
+            return Ok(());
+        }
+        let slots = self.slots.clone();
+        let pause = Pause::begin(node.ownership(), &slots);
+        let mut sending = pin!(self.send_changes(changes));
+        let in_pause = timeout(Duration::from_millis(PAUSE_MAX_MS), &mut sending).await;
+        drop(pause);
+        match in_pause {
+            Ok(result) => result,
+            Err(_) => sending.await,
+        }
+    }
+
+    /// Sends about this many changes, or all if there are fewer.
+    async fn send_changes(&mut self, mut left: usize) -> Result<(), TransferError> {
+        let keyspace = &self.node.hub().keyspace;
+        while left > 0 {
+            wait_for_shards(keyspace, self.shards).await;
+            let taken =
+                self.export.dirty_keys_step(keyspace, self.node.clock().wall_ms(), &mut self.send_buffer);
+            left = if taken == 0 { 0 } else { left.saturating_sub(taken) };
             yield_to_others().await;
             self.send_messages(MESSAGE_BYTES).await?;
         }
-        self.send_messages(1).await
+        Ok(())
     }
 
     /// Sends messages while at least `least` bytes are buffered.
@@ -231,24 +288,21 @@ impl<'a> FirstCopy<'a> {
         let counters = &self.node.hub().cluster.counters;
         counters.migrated_keys.fetch_add(keys, Relaxed);
         counters.migrated_bytes.fetch_add(bytes, Relaxed);
-        if let Some(migration) = self.migration {
-            self.node.exports().record(migration.id, keys, bytes);
-        }
     }
 
     /// Sends the last changes, and adds the slots to the stream.
     ///
     /// # Errors
     /// A message failed, or the step took too long.
-    pub async fn join(&mut self) -> Result<(), TransferError> {
-        let joined = tokio::time::timeout(Duration::from_millis(JOIN_TIMEOUT_MS), self.switch_to_log()).await;
+    async fn join(&mut self) -> Result<(), TransferError> {
+        let joined = timeout(Duration::from_millis(JOIN_TIMEOUT_MS), self.switch_to_log()).await;
         joined.unwrap_or(Err(TransferError::ReplicaBehind))
     }
 
     async fn switch_to_log(&mut self) -> Result<(), TransferError> {
         let hub = self.node.hub();
         let streams = self.node.streams();
-        let shards = hub.keyspace.shard_map().shards_of(self.slots.iter());
+        let shards = self.shards;
         for shard in (0..hub.keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
             loop {
                 wait_for_shards(&hub.keyspace, 1 << shard).await;
@@ -295,9 +349,7 @@ impl<'a> FirstCopy<'a> {
     }
 
     fn check_current(&self) -> Result<(), TransferError> {
-        is_current(self.node, self.to, &self.slots, self.migration, &self.table)
-            .then_some(())
-            .ok_or(TransferError::Outdated)
+        is_current(self.node, self.to, &self.slots, &self.table).then_some(()).ok_or(TransferError::Outdated)
     }
 }
 
@@ -308,20 +360,10 @@ impl Drop for FirstCopy<'_> {
     }
 }
 
-/// Whether a copy that began with the table `began` may go on. A copy for a replica gives way to a migration.
-fn is_current(
-    node: &Node,
-    to: NodeProcess,
-    slots: &SlotSet,
-    migration: Option<SlotMigration>,
-    began: &SlotTable,
-) -> bool {
+/// Whether a copy that began with the table `began` may go on.
+fn is_current(node: &Node, to: NodeProcess, slots: &SlotSet, began: &SlotTable) -> bool {
     let table = node.ownership().table();
-    if let Some(migration) = migration {
-        return table.has_migration(migration.id);
-    }
-    let changed =
-        table.slots_where(|range| range.epoch > began.version).union(&table.migrating_slots(|_| true));
-    table.current_member(to.id, to.incarnation).is_some()
+    let changed = table.slots_where(|range| range.epoch > began.version);
+    table.current_member(to.id, to.incarnation).is_some_and(Member::accepts_slots)
         && slots.is_subset(&table.owned_slots(node.id()).without(&changed))
 }

@@ -44,7 +44,7 @@ impl IncomingCopy {
         request: CopyRequest,
     ) -> Result<Self, RequestRefused> {
         let slots = SlotSet::from_ranges(&request.slots);
-        let unlisted = ownership.begin_copies(primary, &slots, request.completes_copy);
+        let unlisted = ownership.begin_copies(primary, &slots);
         let unlisted = unlisted.ok_or("the other node has another slot table")?.iter().collect();
         let import = SlotImport::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
         let position = ScanPosition::default();
@@ -86,19 +86,13 @@ impl IncomingCopy {
         Ok(RpcResponse::OldKeys { keys, has_more: self.has_old_keys() })
     }
 
-    /// Applies the next message, which the primary sent at `sent_ms` by its clock. Returns the number of its keys.
-    pub async fn apply(
-        &mut self,
-        sequence: u64,
-        sent_ms: u64,
-        records: &[u8],
-    ) -> Result<u64, RequestRefused> {
+    /// Applies the next message, which the primary sent at `sent_ms` by its clock.
+    pub async fn apply(&mut self, sequence: u64, sent_ms: u64, records: &[u8]) -> Result<(), RequestRefused> {
         if sequence != self.messages {
             return Err("records of the copy are missing".into());
         }
         self.import.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
         let mut rest = records;
-        let before = self.import.entries();
         while !rest.is_empty() {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
@@ -111,7 +105,7 @@ impl IncomingCopy {
             yield_to_others().await;
         }
         self.messages += 1;
-        Ok(self.import.entries() - before)
+        Ok(())
     }
 
     /// Ends the copy after this number of messages. Returns the keys that the primary must send again.

@@ -10,8 +10,6 @@ pub enum TransferError {
     SlotsInUse,
     #[error("clients change the slots faster than they can be sent")]
     ChangesTooFast,
-    #[error("too many keys were removed to keep the old copy of the target")]
-    TooManyRemovals,
     /// The slot table has changed.
     #[error("the slot table has changed")]
     Outdated,

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::ReplicaChange;
-use crate::cluster::slot_table::{MembershipState, SlotTable, TableChange};
+use crate::cluster::slot_table::{SlotTable, TableChange};
 use crate::peer::node::Node;
 use crate::peer::replication::copy_batches::CopyBatches;
 use crate::peer::replication::copy_source::FirstCopy;
@@ -72,8 +72,6 @@ struct InSyncSets {
     proposed_on: u64,
     /// Time of the last proposal, on the monotonic clock.
     proposed_ns: u64,
-    /// The last removal for a restart, and the end of its `cluster-restart-grace` on the monotonic clock.
-    grace: (u64, u64),
 }
 
 /// A node that replicates own slots, or should.
@@ -81,8 +79,6 @@ struct InSyncSets {
 struct Replica {
     /// Slots of which it is an in-sync member.
     in_sync: SlotSet,
-    /// Slots that migrate to it.
-    migrating: SlotSet,
     /// Slots whose in-sync members it should join, and leave.
     joins: SlotSet,
     leaves: SlotSet,
@@ -102,7 +98,7 @@ struct Replica {
 impl Replica {
     /// Slots that its stream should have.
     fn used(&self) -> SlotSet {
-        self.in_sync.union(&self.migrating).union(&self.joins).union(&self.proposed)
+        self.in_sync.union(&self.joins).union(&self.proposed)
     }
 }
 
@@ -119,17 +115,15 @@ impl InSyncSets {
             proposal: JoinSet::new(),
             proposed_on: 0,
             proposed_ns: 0,
-            grace: (0, 0),
         }
     }
 
-    /// Applies new slot tables until none has arrived for `SETTLE_MS` and no hand-over is expected, or `PERIOD_MS` has passed.
+    /// Applies new slot tables until none has arrived for `SETTLE_MS`, or `PERIOD_MS` has passed.
     async fn follow_tables(&mut self, tables: &mut watch::Receiver<Arc<SlotTable>>) {
         let deadline_ns = self.node.clock().mono_ns() + PERIOD_MS * 1_000_000;
         loop {
             let table = tables.borrow_and_update().clone();
-            let is_busy = self.follow_table(table) || self.node.ownership().hand_over_wait_ns() > 0;
-            if !is_busy || self.node.clock().mono_ns() >= deadline_ns {
+            if !self.follow_table(table) || self.node.clock().mono_ns() >= deadline_ns {
                 return;
             }
             // The next round sees whether the table has changed.
@@ -158,13 +152,7 @@ impl InSyncSets {
         for slot in changed.iter() {
             self.node.hub().replication.record_new_owner(slot);
         }
-        let in_sync = table.owned_ranges(id).flat_map(|range| table.in_sync(range.start));
-        let targets = table
-            .migrations
-            .iter()
-            .filter(|other| other.source == id)
-            .filter_map(|other| table.member(other.target));
-        for member in in_sync.chain(targets) {
+        for member in table.owned_ranges(id).flat_map(|range| table.in_sync(range.start)) {
             self.replicas.entry(member.process()).or_default();
         }
         let undecided =
@@ -175,14 +163,9 @@ impl InSyncSets {
                 .map(|_| owned.clone())
                 .unwrap_or_default();
             replica.in_sync = table.in_sync_slots(process.id).intersection(&own);
-            replica.migrating = table.migrating_slots(|other| other.target == process.id).intersection(&own);
             replica.proposed = replica.proposed.intersection(&undecided).intersection(&own);
             replica.joins = replica.joins.intersection(&unchanged).intersection(&own);
-            // A completed old copy has keys that this node lacks, so it is no replica after a cancelled migration.
-            let cancelled = before.migrating_slots(|other| {
-                other.completes_copy && other.target == process.id && !table.has_migration(other.id)
-            });
-            self.node.streams().remove_slots(*process, &changed.union(&cancelled));
+            self.node.streams().remove_slots(*process, &changed);
         }
         self.owned = owned;
         self.planned = None;
@@ -209,7 +192,7 @@ impl InSyncSets {
         self.out_of_memory.retain(|_, until_ns| now_ns < *until_ns);
         self.planned.take_if(|_| self.out_of_memory.len() < avoided);
         let planned = self.planned.take().unwrap_or_else(|| self.plan());
-        self.node.ownership().set_planned_copies(self.planned.insert(planned));
+        self.node.ownership().set_planned_copies(&self.table, self.planned.insert(planned));
         self.update_streams();
         for (process, replica) in &mut self.replicas {
             self.node.streams().remove_slots(*process, &SlotSet::all().without(&replica.used()));
@@ -278,7 +261,7 @@ impl InSyncSets {
             replica.counted = counted;
         }
         replication
-            .set_active(!awaited.is_empty() || self.table.replicas > 0 && self.table.members.len() > 1);
+            .set_active(!awaited.is_empty() || self.table.replicas > 0 && self.table.present().count() > 1);
         let mut nodes: Vec<NodeId> = Vec::new();
         for slot in changed.iter() {
             nodes.clear();
@@ -360,23 +343,9 @@ impl InSyncSets {
         }
     }
 
-    /// Whether a node is expected back with its copies, so that new ones would be needless.
-    fn awaits_restart(&mut self) -> bool {
-        let now_ns = self.node.clock().mono_ns();
-        let Some(last) = self.table.restarting().last() else {
-            return false;
-        };
-        if self.grace.0 != last.removed_at {
-            self.grace = (last.removed_at, now_ns + u64::from(last.grace_ms) * 1_000_000);
-        }
-        now_ns < self.grace.1
-    }
-
-    /// Copies slots to replicas that should have them. A draining node copies its slots by migrations.
+    /// Copies slots to replicas that should have them.
     fn start_copies(&mut self) {
-        if self.awaits_restart()
-            || self.table.member(self.node.id()).is_none_or(|own| own.state == MembershipState::Draining)
-        {
+        if !self.table.is_placed() {
             return;
         }
         let hub = self.node.hub();
@@ -389,9 +358,11 @@ impl InSyncSets {
             }
             // A copy replaces the keys of a replica, which may be about to become an in-sync member with them.
             let missing = replica.joins.without(&streams.slots(process)).without(&replica.proposed);
-            let Some(slots) =
-                replica.batches.begin(&hub.keyspace, &missing.intersection(&free), hub.clock.mono_ns())
-            else {
+            let missing = missing.intersection(&free);
+            // A full node may refuse other copies, and each refusal delays the next one.
+            let due = missing.intersection(&self.table.slots_due_to(process.id));
+            let missing = if due.is_empty() { missing } else { due };
+            let Some(slots) = replica.batches.begin(&hub.keyspace, &missing, hub.clock.mono_ns()) else {
                 continue;
             };
             free = free.without(&slots);
@@ -414,12 +385,7 @@ impl InSyncSets {
 }
 
 async fn copy_slots(node: &Node, to: NodeProcess, slots: SlotSet) -> Result<(), TransferError> {
-    let mut copy = FirstCopy::begin(node, to, slots, None).await?;
-    // The log may keep up even if the rounds do not shrink.
-    copy.send_rounds().await?;
-    // The stream holds the changes of all slots during the join, and a hand-over needs them.
-    node.ownership().wait_for_hand_overs().await;
-    copy.join().await
+    FirstCopy::begin(node, to, slots).await?.send().await
 }
 
 /// Finds the counted slots of which a replica has every acknowledged write. These are the writes from before it was

@@ -1,11 +1,12 @@
-//! Replication between nodes: the first copy of a slot, and the changes from its primary to its replicas.
+//! Replication between nodes: the first copy of a slot, and the changes from its primary to its replicas. A slot
+//! migrates in the same way, also in a cluster without replicas: its target becomes a replica, and takes it over.
 //!
 //! Primary:
 //! - `in_sync`: decides which slots to copy to which replicas, and proposes replicas as in sync
 //! - `copy_batches`: the size and time of the next first copy
 //! - `copy_source`: the first copy of some slots, after which they join a stream of changes
 //! - `sender`: seals the logs of changed shards, and sends their blocks to each replica
-//! - `handover`: makes replicas the owners of slots, in a migration or a drain
+//! - `handover`: makes replicas the owners of slots, in a migration or before a stop
 //! - `anti_entropy`: finds replicas whose copies have diverged
 //! - `error`: reasons why a copy or a hand-over fails
 //! - `streams`, `stream`: the slots and blocks that each replica has
@@ -16,6 +17,7 @@
 //!
 //! Both:
 //! - `blocks`: format of the changes in a message
+//! - `clock_steps`: has all copies compared again after a step of the wall clock
 //! - `checksum`: checksums of slots
 //!
 //! | Step | Primary | Replica |
@@ -30,6 +32,7 @@
 pub mod anti_entropy;
 pub mod blocks;
 pub mod checksum;
+pub mod clock_steps;
 mod copy_batches;
 pub mod copy_source;
 pub mod copy_target;

@@ -21,7 +21,6 @@ use crate::base::slot::slot_of;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
-use crate::peer::migration::progress::ProgressRegistry;
 use crate::peer::replication::blocks::{self, BlockPart, PartialUnit};
 use crate::peer::replication::checksum::checksums;
 use crate::peer::replication::copy_target::IncomingCopy;
@@ -59,7 +58,6 @@ pub struct ReplicaReceiver {
     ownership: Arc<SlotOwnership>,
     rpc: Arc<RpcClient>,
     primaries: Mutex<BTreeMap<NodeId, Arc<Primary>>>,
-    imports: ProgressRegistry,
 }
 
 /// A node whose slots this one replicates.
@@ -120,12 +118,7 @@ type Refusal = Option<PeerError>;
 impl ReplicaReceiver {
     /// Creates the state of a node that replicates no slots.
     pub fn new(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, rpc: Arc<RpcClient>) -> Self {
-        Self { hub, ownership, rpc, primaries: Mutex::default(), imports: ProgressRegistry::default() }
-    }
-
-    /// Progress of the migrations to this node.
-    pub fn imports(&self) -> &ProgressRegistry {
-        &self.imports
+        Self { hub, ownership, rpc, primaries: Mutex::default() }
     }
 
     /// The state of a primary. `None` if the process is no member.
@@ -175,7 +168,7 @@ impl ReplicaReceiver {
             RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.id, slots),
             RpcRequest::Checksums { slots, seed } => {
                 let slots = SlotSet::from_ranges(slots);
-                Ok(RpcResponse::Checksums(checksums(&self.hub, &self.ownership, &slots, *seed).await))
+                Ok(RpcResponse::Checksums(checksums(&self.hub, &slots, *seed).await))
             }
             _ => return RpcResponse::Malformed,
         };
@@ -189,6 +182,10 @@ impl ReplicaReceiver {
     ) -> Result<RpcResponse, RequestRefused> {
         if !self.hub.cluster.router.is_leased(self.hub.clock.boot_ns()) {
             return Err("the new owner has no lease".into());
+        }
+        // Its own announcement may still be on its way. Nodes that stop together keep their slots.
+        if self.hub.shutdown_signal.requested().is_some() {
+            return Err("the new owner is shutting down".into());
         }
         match self.ownership.expect_hand_over(primary, &SlotSet::from_ranges(slots)) {
             true => Ok(RpcResponse::Done),
@@ -211,9 +208,7 @@ impl ReplicaReceiver {
         self.release_copies(primary, &self.ownership.copies_of(from).complete);
         let slots = SlotSet::from_ranges(&request.slots);
         let growth_bytes = self.ownership.copy_growth_bytes(&slots, request.bytes);
-        if let Some(id) = request.migration {
-            self.imports.begin(id, self.hub.clock.wall_ms());
-        } else if growth_bytes > 0
+        if growth_bytes > 0
             && !self.ownership.admits_copies(&slots, growth_bytes.saturating_add(self.expected_bytes()))
         {
             return Ok(RpcResponse::NoRoom);
@@ -255,10 +250,7 @@ impl ReplicaReceiver {
         match *request {
             RpcRequest::ListOldKeys { seed, .. } => copy.list_old_keys(seed).await,
             RpcRequest::CopyRecords { sequence, now_ms, .. } => {
-                let keys = copy.apply(sequence, now_ms, records).await?;
-                if let Some(id) = copy.request.migration {
-                    self.imports.record(id, keys, records.len() as u64);
-                }
+                copy.apply(sequence, now_ms, records).await?;
                 Ok(RpcResponse::Done)
             }
             _ => Ok(RpcResponse::Malformed),

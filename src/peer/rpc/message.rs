@@ -44,10 +44,6 @@ pub struct CopyRequest {
     pub slots: Vec<(u16, u16)>,
     /// Expected memory of the keys.
     pub bytes: u64,
-    /// The migration that needs the copy. The receiver then evicts keys for it.
-    pub migration: Option<u64>,
-    /// The sender has recorded all removals as the interim owner, so the receiver may keep its old copy.
-    pub completes_copy: bool,
     /// Version of the sender's slot table.
     pub table: TableVersion,
 }
@@ -143,8 +139,6 @@ pub enum RpcRequest {
     },
     /// A change from a node that cannot reach the leader. The receiver proposes it there (R11).
     RelayProposal(TableChange),
-    /// The payload is a slot table. The receiver responds when it has installed this one or a later one.
-    InstallTable,
 }
 
 /// Response to a [`RpcRequest`].

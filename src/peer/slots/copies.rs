@@ -12,6 +12,9 @@ pub(super) struct Copies {
     pub complete: SlotSet,
     /// Complete copies that their primary is handing over to this node.
     pub arriving: SlotSet,
+    /// Followed slots whose expirations may be wrong after a step of the clock. Their primaries must compare them again,
+    /// but until then they are better than no copy.
+    pub suspect: SlotSet,
     /// Copies that have missed changes. A later copy needs only their difference.
     pub outdated: SlotSet,
     /// Slots in which a unit of changes was applied in part. They are neither served nor purged before its end.
@@ -28,7 +31,7 @@ impl Copies {
     /// Turns the copy of a slot into the node's own keys. Returns whether there was one.
     pub fn take(&mut self, slot: Slot) -> bool {
         let is_complete = self.complete.contains(slot);
-        for set in [&mut self.followed, &mut self.complete, &mut self.arriving] {
+        for set in [&mut self.followed, &mut self.complete, &mut self.arriving, &mut self.suspect] {
             set.remove(slot);
         }
         is_complete

@@ -7,17 +7,10 @@
 
 use std::sync::Arc;
 
-use crate::base::cpu_yield::suspend_yielding;
-use crate::cluster::id::NodeId;
+use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{MembershipState, SlotTable};
+use crate::cluster::slot_table::SlotTable;
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
-
-/// Primary and replica estimate the size of a slot independently, so a difference of up to 1/128 is treated as noise.
-/// This margin must be smaller than the 1/64 by which a replica may exceed `maxmemory`.
-const ESTIMATE_ERROR_DIVISOR: u64 = 128;
-/// Each refusal purges 1/64 of the planned outdated copies. The primary retries up to a dozen times in quick succession.
-const PURGED_DIVISOR: usize = 64;
 
 /// The copies that this node has of one primary's slots.
 #[derive(Default)]
@@ -29,21 +22,13 @@ pub struct CopiesOf {
 }
 
 impl SlotOwnership {
-    /// Adjusts the copies to a new slot table. This node has owned the `lost` slots, and the keys of the `stale` ones
-    /// belong to no ownership any more.
-    pub(super) fn carry_copies_over(
-        &self,
-        state: &mut OwnershipState,
-        before: &SlotTable,
-        lost: &SlotSet,
-        stale: &SlotSet,
-    ) {
+    /// Adjusts the copies to a new slot table. This node has owned the `lost` slots.
+    pub(super) fn carry_copies_over(&self, state: &mut OwnershipState, before: &SlotTable, lost: &SlotSet) {
         let table = Arc::clone(&state.view.table);
         let id = self.process.id;
         let mut unchanged = SlotSet::default();
         let mut continued = SlotSet::default();
-        // A recovery may continue from an older table, which does not know all later owners.
-        for range in table.ranges.iter().filter(|_| table.generation == before.generation) {
+        for range in &table.ranges {
             let earlier = &before.ranges[before.ranges.partition_point(|old| old.end < range.start)..];
             for old in earlier.iter().take_while(|old| old.start <= range.end) {
                 let start = old.start.max(range.start);
@@ -58,6 +43,12 @@ impl SlotOwnership {
         }
         let owned = table.owned_slots(id);
         let in_sync = table.in_sync_slots(id);
+        // A recovery may continue from an older table, which does not know all later owners and replicas.
+        if table.generation != before.generation {
+            let is_agreed = in_sync.union(&owned).intersection(&before.in_sync_slots(id));
+            unchanged = unchanged.intersection(&is_agreed);
+            continued = continued.intersection(&is_agreed);
+        }
         let copies = &mut state.copies;
         let continued = continued.intersection(&owned.union(&in_sync));
         let demoted = lost.intersection(&continued);
@@ -70,19 +61,16 @@ impl SlotOwnership {
         let valid = copies.followed.intersection(&unchanged).union(&carried);
         let expected = expected_slots(&table, id).intersection(&unchanged);
         copies.arriving = copies.arriving.intersection(&expected);
-        let ended = copies.followed.union(stale).without(&valid);
+        let ended = copies.followed.union(lost).without(&valid);
         self.retire(state, &ended);
         self.purge_outdated(state, &owned);
     }
 
-    /// Ends copies. They become outdated, unless they are valid old copies.
+    /// Ends copies. They become outdated.
     pub(super) fn retire(&self, state: &mut OwnershipState, slots: &SlotSet) {
         for slot in slots.iter() {
             state.copies.take(slot);
-            match state.kept[usize::from(slot.number())] {
-                0 => state.copies.outdated.insert(slot),
-                _ => self.hub.keyspace.follow_slot(slot, false),
-            }
+            state.copies.outdated.insert(slot);
         }
         if state.view.table.replicas == 0 {
             self.purge_outdated(state, &SlotSet::all());
@@ -105,9 +93,11 @@ impl SlotOwnership {
         let copies = &mut state.copies;
         copies.revision += 1;
         let in_sync = state.view.table.in_sync_slots(self.process.id);
-        router.set_copies(&copies.complete.intersection(&in_sync).without(&copies.in_unit));
+        router.set_copies(
+            &copies.complete.intersection(&in_sync).without(&copies.in_unit.union(&copies.suspect)),
+        );
         // FLUSHALL waits for these slots: their replicas would miss it.
-        let arriving = copies.arriving.union(&state.unlogged.all).union(&state.announcing);
+        let arriving = copies.arriving.union(&state.unlogged.all);
         router.set_importing(&arriving, true);
         router.set_importing(&SlotSet::all().without(&arriving), false);
     }
@@ -127,65 +117,75 @@ impl SlotOwnership {
         self.publish_copies(state);
     }
 
-    /// Sets the slots of which this node should be a replica, and purges the outdated copies of others. A node that
-    /// was declared dead keeps them all until its slots are back, because the plan has no replicas for it before.
-    pub fn set_planned_copies(&self, planned: &SlotSet) {
+    /// Sets the slots of which this node should be a replica by the plan for `table`, and purges the outdated copies of
+    /// others. A node that returns keeps them all until its slots are back, because the plan changes until then.
+    pub fn set_planned_copies(&self, table: &SlotTable, planned: &SlotSet) {
         let mut state = self.state.lock();
         state.copies.planned = planned.clone();
-        let is_absent = state.view.table.absent.iter().any(|absent| absent.process() == self.process);
-        if !is_absent && state.predecessor.is_none() {
+        let NodeProcess { id, incarnation } = self.process;
+        if table.is_placed()
+            && table.current_member(id, incarnation).is_some()
+            && table.slots_due_to(id).is_empty()
+        {
             self.purge_outdated(&mut state, &SlotSet::all().without(planned));
         }
     }
 
     /// Additional memory for copies of slots with about `bytes`. They replace the keys that this node has there.
     pub fn copy_growth_bytes(&self, slots: &SlotSet, bytes: u64) -> u64 {
-        let present: u64 = slots.iter().map(|slot| self.hub.keyspace.slot_bytes(slot)).sum();
-        bytes.saturating_sub(present + present / ESTIMATE_ERROR_DIVISOR)
+        bytes.saturating_sub(slots.iter().map(|slot| self.hub.keyspace.slot_bytes(slot)).sum())
     }
 
-    /// Whether there is room for copies of slots that need `growth_bytes`. If not, some outdated copies of other slots
-    /// are purged. Outdated copies only speed up a later transfer, so they must not block this one.
+    /// Whether this node takes copies of slots that need `growth_bytes`. If they do not fit, it purges the outdated
+    /// copies that it will not need, and the primary tries again.
+    ///
+    /// Only slots that this node should own, or has had before, may displace keys. The latter have fitted then, so a
+    /// full node that restarts gets all its copies back.
     pub fn admits_copies(&self, slots: &SlotSet, growth_bytes: u64) -> bool {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
         let copies = &state.copies;
-        let stored = copies.followed.union(&copies.outdated).len() as u64;
-        let missing = (copies.planned.len() as u64).saturating_sub(stored);
-        let owned = state.view.table.owned_slots(self.process.id).len() as u64;
-        let planned_bytes = keyspace.counted_bytes() / (stored + owned).max(1) * missing;
-        let has_room = keyspace.admits_copies(growth_bytes, planned_bytes, self.hub.clock.wall_ms());
-        if !has_room {
-            let others = copies.outdated.without(slots);
-            let mut purged = others.without(&copies.planned);
-            if purged.is_empty() {
-                purged = others.iter().take(others.len().div_ceil(PURGED_DIVISOR)).collect();
-            }
-            self.purge_outdated(&mut state, &purged);
+        let stored = copies.followed.union(&copies.outdated);
+        let missing = copies.planned.len().saturating_sub(stored.len()) as u64;
+        let owned = state.view.table.owned_slots(self.process.id);
+        let planned_bytes = keyspace.counted_bytes() / (stored.len() + owned.len()).max(1) as u64 * missing;
+        if keyspace.admits_copies(growth_bytes, planned_bytes, self.hub.clock.wall_ms()) {
+            return true;
         }
-        has_room
+        let needless = copies.outdated.without(slots).without(&copies.planned);
+        self.purge_outdated(&mut state, &needless);
+        let due = stored.union(&state.view.table.slots_due_to(self.process.id));
+        state.dirty.is_empty() && slots.is_subset(&due)
     }
 
-    /// Begins copies of a primary's slots. Returns the slots whose present keys the primary must check. With
-    /// `completes_copy`, the keys of valid old copies stay unchecked.
+    /// Makes the primaries compare all copies again.
+    pub fn suspect_copies(&self) {
+        let mut state = self.state.lock();
+        state.copies.suspect = state.copies.followed.clone();
+        self.publish_copies(&mut state);
+    }
+
+    /// Begins copies of a primary's slots. Returns the slots whose present keys the primary must check.
     ///
-    /// `None` if the current table names another primary for a slot, or lists this node as in sync.
-    pub fn begin_copies(&self, primary: NodeId, slots: &SlotSet, completes_copy: bool) -> Option<SlotSet> {
+    /// `None` if the current table names another primary for a slot or lists this node as in sync, or if this node has
+    /// stopped.
+    pub fn begin_copies(&self, primary: NodeId, slots: &SlotSet) -> Option<SlotSet> {
         let mut state = self.state.lock();
         self.drop_flushed_copies(&mut state);
         let table = &state.view.table;
         let keyspace = &self.hub.keyspace;
         let busy = table.in_sync_slots(self.process.id).union(&state.copies.in_unit);
-        if primary == self.process.id || !slots.is_subset(&table.owned_slots(primary).without(&busy)) {
+        if primary == self.process.id
+            || self.hub.cluster.router.is_stopped()
+            || !slots.is_subset(&table.owned_slots(primary).without(&busy))
+        {
             return None;
         }
         let mut unchecked = SlotSet::default();
         for slot in slots.iter() {
             keyspace.follow_slot(slot, true);
             state.copies.take(slot);
-            let kept = &mut state.kept[usize::from(slot.number())];
-            *kept = if completes_copy { *kept } else { 0 };
-            if *kept == 0 && keyspace.slot_len(slot) > 0 {
+            if keyspace.slot_len(slot) > 0 {
                 unchecked.insert(slot);
             }
         }
@@ -208,7 +208,11 @@ impl SlotOwnership {
         let revision = self.copies_revision();
         let state = self.state.lock();
         let followed = state.copies.followed.intersection(&state.view.table.owned_slots(primary));
-        CopiesOf { revision, complete: state.copies.complete.intersection(&followed), followed }
+        CopiesOf {
+            revision,
+            complete: state.copies.complete.intersection(&followed).without(&state.copies.suspect),
+            followed,
+        }
     }
 
     /// Marks copies as complete: from now on, this node can take the slots over with these keys.
@@ -242,7 +246,6 @@ impl SlotOwnership {
         if !has_copies() || !slots.is_subset(&expected_slots(&self.table(), self.process.id)) {
             return false;
         }
-        suspend_yielding();
         let mut state = self.state.lock();
         state.copies.arriving = state.copies.arriving.union(slots);
         self.publish_copies(&mut state);
@@ -277,9 +280,13 @@ impl SlotOwnership {
     }
 }
 
-/// Slots that may be handed over to a node: those that migrate to it, and those of draining members.
+/// Slots that may be handed over to a node: its copies of slots that it should own, or whose owner is about to stop.
 fn expected_slots(table: &SlotTable, id: NodeId) -> SlotSet {
-    let drains = |slot: u16| table.owner(slot).is_some_and(|owner| owner.state == MembershipState::Draining);
-    let draining = table.slots_where(|range| drains(range.start)).intersection(&table.in_sync_slots(id));
-    table.migrating_slots(|migration| migration.target == id).union(&draining)
+    let slots_of = |is_active: bool| {
+        table.slots_where(|range| {
+            table.owner(range.start).is_some_and(|owner| owner.is_present() && owner.is_active() == is_active)
+        })
+    };
+    let due = slots_of(true).intersection(&table.slots_due_to(id));
+    due.union(&slots_of(false)).intersection(&table.in_sync_slots(id))
 }

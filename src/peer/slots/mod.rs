@@ -3,7 +3,7 @@
 //! - `ownership`: holds the current slot table and decides which slots this node serves
 //! - `copies`, `followed`: the copies that this node has as a replica, and their life cycle
 //! - `pause`: the pause of slots during a hand-over
-//! - `restore`: saves the state of the slots at a shutdown, and restores it
+//! - `restore`: stops serving for a snapshot, and restores the state of the slots from it
 //! - `client_notices`: notifies clients of slots that this node has lost
 
 pub mod client_notices;

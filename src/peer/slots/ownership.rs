@@ -5,9 +5,8 @@
 //! node has owned it in the same epoch. All other keys in a slot are stale. They are purged in small steps, and
 //! the slot is not served before that.
 //!
-//! A node that was declared dead while it lived keeps the keys of its slots, hidden, as long as the table names
-//! this [copy](crate::cluster::slot_table::absent). A migration completes the copy when the slot returns. For
-//! that, the interim owner records from its first command on which keys it removes.
+//! An absent node keeps the slots that wait for it, and lacks only the lease to serve them (R13). The keys of a slot
+//! that it has lost never become its own again: they only shorten the next copy (R14).
 //!
 //! A replica of a slot has a hidden copy, too, which [`followed`](super::followed) keeps. It serves the slot with
 //! these keys if the table says that the new owner continues with them.
@@ -18,7 +17,6 @@
 //! One lock guards all changes. It is never held across an await, and is taken before the lock of any shard.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use tokio::sync::{Notify, watch};
 
@@ -26,6 +24,7 @@ use crate::base::lock::Mutex;
 use crate::base::slot::{SLOT_COUNT, Slot};
 use crate::cluster::id::{ClusterId, NodeProcess};
 use crate::cluster::routing::RoutingView;
+use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::NO_REPLICAS;
 use crate::cluster::slot_table::{SlotRange, SlotTable};
@@ -48,8 +47,8 @@ pub struct SlotOwnership {
     table: watch::Sender<Arc<SlotTable>>,
     pub(super) has_dirty_slots: Notify,
     loss_notifier: Arc<SlotLossNotifier>,
-    /// Time until which background work waits for hand-overs, on the monotonic clock.
-    pub(super) hand_over_until_ns: AtomicU64,
+    /// The state and the slots for the snapshot, once this node has stopped.
+    pub(super) stopped: watch::Sender<Option<(SavedNode, SlotSet)>>,
 }
 
 /// Conditions of the slots. Each is a set of its own, not a state per slot. A migration pauses, resumes and ends
@@ -58,24 +57,17 @@ pub(super) struct OwnershipState {
     pub(super) view: Arc<RoutingView>,
     /// For each slot the epoch of the ownership that its keys belong to; 0 for none.
     pub(super) epochs: Vec<u64>,
-    /// For each lost slot the epoch to which its old copy belongs; 0 for none. An import may have replaced some of
-    /// the keys by later ones.
-    pub(super) kept: Vec<u64>,
     pub(super) copies: Copies,
     /// Slots that may have stale keys.
     pub(super) dirty: SlotSet,
-    /// Slots in the final pause of a migration or hand-over from this node.
+    /// Slots in the pause of a copy or hand-over from this node.
     paused: SlotSet,
     /// Paused slots of which all in-sync members have every write.
     replicated: SlotSet,
     /// Slots that arrived with in-sync replicas. They are served when their changes reach these replicas.
     pub(super) unlogged: UnloggedSlots,
-    /// Whether slots record their removals, for an old copy on another node.
-    records_removals: bool,
     /// The incarnation whose snapshot this process has restored, until a table lists this process.
     pub(super) predecessor: Option<u64>,
-    /// Lost slots whose commands wait until the other nodes know the new owners.
-    pub(super) announcing: SlotSet,
 }
 
 /// Slots that arrived with in-sync replicas, and whose log has not begun.
@@ -94,15 +86,12 @@ impl SlotOwnership {
         let state = OwnershipState {
             view: Arc::new(RoutingView::new(Arc::default(), process.id)),
             epochs: vec![0; SLOT_COUNT],
-            kept: vec![0; SLOT_COUNT],
             copies: Copies::default(),
             dirty: SlotSet::default(),
             paused: SlotSet::default(),
             replicated: SlotSet::default(),
             unlogged: UnloggedSlots::default(),
-            records_removals: false,
             predecessor: None,
-            announcing: SlotSet::default(),
         };
         Self {
             hub,
@@ -112,7 +101,7 @@ impl SlotOwnership {
             table: watch::Sender::new(Arc::default()),
             has_dirty_slots: Notify::new(),
             loss_notifier: Arc::default(),
-            hand_over_until_ns: AtomicU64::new(0),
+            stopped: watch::Sender::new(None),
         }
     }
 
@@ -138,16 +127,23 @@ impl SlotOwnership {
         if !is_successor(&table, &state.view.table, self.known_cluster) {
             return false;
         }
-        crate::command::acl::sources::install_agreed(&self.hub, &table.users);
+        crate::command::agreed::install(&self.hub, &state.view.table, &table);
         let router = &self.hub.cluster.router;
         if table.generation > state.view.table.generation {
             router.end_lease();
         }
         let view = Arc::new(RoutingView::new(Arc::clone(&table), self.process.id));
-        self.hub.keyspace.set_rebalanced(table.replicas > 0);
+        // The keys of a stopped node stay as they are, because its snapshot is being saved. It only redirects clients.
+        if router.is_stopped() {
+            router.install_view(Arc::clone(&view));
+            state.view = view;
+            self.table.send_replace(table);
+            self.hub.cluster.wake_waiting_clients();
+            return true;
+        }
         self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
         self.drop_flushed_copies(&mut state);
-        let (lost, stale) = self.revoke(&mut state, &view);
+        let lost = self.revoke(&mut state, &table);
         self.stop_serving(&lost);
         if !lost.is_subset(&state.replicated) {
             self.hub.replication.record_failover();
@@ -163,16 +159,13 @@ impl SlotOwnership {
         router.install_view(Arc::clone(&view));
         self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
         let before = std::mem::replace(&mut state.view, view);
-        self.hub.cluster.record_restarts(&before.table, &table, self.hub.clock.wall_ms());
-        self.carry_copies_over(&mut state, &before.table, &lost, &stale);
-        self.end_needless_records(&mut state);
+        self.carry_copies_over(&mut state, &before.table, &lost);
         router.serve(&self.acquire(&mut state));
         self.end_restore(&mut state);
         self.publish_copies(&mut state);
         if !state.dirty.is_empty() {
             self.has_dirty_slots.notify_one();
         }
-        self.note_hand_overs(&table);
         self.table.send_replace(table);
         drop(state);
         self.hub.cluster.wake_waiting_clients();
@@ -182,60 +175,32 @@ impl SlotOwnership {
         true
     }
 
-    /// Returns the slots that this node has lost, and those whose keys are stale from now on. The keys of a lost slot
-    /// are not stale while the table names them as the old copy of this process.
-    fn revoke(&self, state: &mut OwnershipState, view: &RoutingView) -> (SlotSet, SlotSet) {
-        let NodeProcess { id, incarnation } = self.process;
+    /// Returns the slots that this node has lost, also if it owns them again in another epoch.
+    fn revoke(&self, state: &mut OwnershipState, table: &SlotTable) -> SlotSet {
         let mut lost = SlotSet::default();
-        let mut stale = SlotSet::default();
         let mut present = vec![0; SLOT_COUNT];
-        for range in view.table.owned_ranges(id) {
+        for range in table.owned_ranges(self.process.id) {
             present[range.numbers()].fill(range.epoch);
         }
-        // A recovery may continue from an older table, which does not know all later owners.
-        let is_recovery = view.table.generation != state.view.table.generation;
         for (slot, epoch) in all_slots().zip(present) {
-            let number = slot.number() as usize;
-            if state.epochs[number] != 0 && state.epochs[number] != epoch {
-                state.kept[number] = std::mem::take(&mut state.epochs[number]);
+            let own = &mut state.epochs[usize::from(slot.number())];
+            if *own != 0 && *own != epoch {
+                *own = 0;
                 state.paused.remove(slot);
                 state.unlogged.all.remove(slot);
                 state.unlogged.continued.remove(slot);
                 lost.insert(slot);
             }
-            let kept = state.kept[number];
-            if kept == 0 {
-                continue;
-            }
-            let valid = match epoch {
-                0 => {
-                    let mut processes = state.predecessor.into_iter().chain([incarnation]);
-                    processes.find_map(|process| view.table.kept_epoch(slot.number(), id, process))
-                }
-                // No other process has served the slot since.
-                epoch => Some(epoch),
-            };
-            if is_recovery || valid != Some(kept) {
-                state.kept[number] = 0;
-                stale.insert(slot);
-            }
         }
-        (lost, stale)
+        lost
     }
 
-    /// Ends the record of removals in slots of which no other process has an old copy any more.
-    fn end_needless_records(&self, state: &mut OwnershipState) {
-        let view = &state.view;
-        if state.records_removals {
-            let has_copy = |slot: Slot| view.is_local(slot) && view.table.has_old_copy(slot.number());
-            self.hub.keyspace.retain_removals(has_copy);
-            state.records_removals = !view.table.absent.is_empty();
-        }
-    }
-
-    /// Takes over slots whose keys are in place: empty ones, those that no process has served since this one, and
-    /// those of which this node has a complete copy. Returns all slots that this node may serve.
+    /// Takes over slots whose keys are in place: empty ones, and those of which this node has a complete copy. Returns
+    /// all slots that this node may serve.
     pub(super) fn acquire(&self, state: &mut OwnershipState) -> SlotSet {
+        if self.hub.cluster.router.is_stopped() {
+            return SlotSet::default();
+        }
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
         let busy = state.dirty.union(&state.copies.in_unit);
@@ -254,16 +219,10 @@ impl SlotOwnership {
     }
 
     fn take_over(&self, state: &mut OwnershipState, slot: Slot, range: &SlotRange) {
-        let keyspace = &self.hub.keyspace;
-        let number = usize::from(slot.number());
-        state.epochs[number] = range.epoch;
+        state.epochs[usize::from(slot.number())] = range.epoch;
         let has_copy = state.copies.take(slot);
-        let is_kept = std::mem::take(&mut state.kept[number]) != 0;
-        if is_kept || has_copy {
-            keyspace.show_slot(slot);
-        } else if range.old_copy.is_some() && range.continues == 0 {
-            keyspace.record_removals(slot);
-            state.records_removals = true;
+        if has_copy {
+            self.hub.keyspace.show_slot(slot);
         }
         if range.in_sync != NO_REPLICAS {
             state.unlogged.all.insert(slot);

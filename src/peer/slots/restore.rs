@@ -1,4 +1,4 @@
-//! Saves the state of the slots at a shutdown, and restores it in the next process (R17).
+//! Stops serving at a shutdown, and restores the state of the slots in the next process (R15).
 //!
 //! The restored process installs the saved table first, and later ones as its predecessor would have. It gets no lease
 //! before a table lists it, and that table says which of its keys are still valid.
@@ -6,45 +6,55 @@
 use std::sync::Arc;
 
 use crate::base::slot::Slot;
-use crate::cluster::id::NodeProcess;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
+use crate::peer::slots::copies::Copies;
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership, all_slots};
 
 impl SlotOwnership {
-    /// The state for the next process, and the slots whose keys belong to it. Call it when no task of the node will
-    /// run again, and no client is connected any more.
-    pub fn save(&self) -> (SavedNode, SlotSet) {
+    /// Stops serving and replicating for good, so that no command or primary changes a key any more. The state for the
+    /// next process goes to [`Self::stopped`]. A second call does nothing.
+    pub fn stop(&self) {
         let mut state = self.state.lock();
+        let router = &self.hub.cluster.router;
+        if router.is_stopped() {
+            return;
+        }
+        router.set_stopped();
+        self.stop_serving(&SlotSet::all());
         self.drop_flushed_copies(&mut state);
-        let table = &state.view.table;
+        let table = Arc::clone(&state.view.table);
+        let owned = table.owned_slots(self.process.id);
         let copies = &state.copies;
-        let is_owned = |slot: &Slot| state.epochs[usize::from(slot.number())] != 0;
-        let kept: Vec<(u16, u64)> =
-            (0..).zip(state.kept.iter().copied()).filter(|(_, epoch)| *epoch != 0).collect();
-        let kept_slots: SlotSet = kept.iter().filter_map(|(number, _)| Slot::new(*number)).collect();
+        let is_taken_over = |slot: &Slot| state.epochs[usize::from(slot.number())] != 0;
         // A copy with half of a unit is like one that has missed changes.
-        let complete = copies.complete.without(&copies.in_unit).without(&table.owned_slots(self.process.id));
-        let others = copies.followed.union(&copies.outdated).without(&table.owned_slots(self.process.id));
-        let outdated = others.without(&complete).without(&kept_slots);
-        let slots = all_slots().filter(is_owned).collect::<SlotSet>().union(&kept_slots).union(&others);
-        let (recording, removals) = self.hub.keyspace.recorded_removals();
+        let complete = copies.complete.without(&copies.in_unit).without(&owned);
+        let others = copies.followed.union(&copies.outdated).without(&owned);
+        let slots = all_slots().filter(is_taken_over).collect::<SlotSet>().union(&others);
         let node = SavedNode {
             id: self.process.id,
             incarnation: state.predecessor.unwrap_or(self.process.incarnation),
-            table: (**table).clone(),
-            kept,
+            table: (*table).clone(),
             complete: complete.to_ranges(),
-            outdated: outdated.to_ranges(),
-            recording: SlotSet::from_iter(recording).to_ranges(),
-            removals,
+            outdated: others.without(&complete).to_ranges(),
         };
-        (node, slots)
+        state.copies = Copies { revision: copies.revision, losses: copies.losses, ..Copies::default() };
+        state.unlogged = Default::default();
+        self.publish_copies(&mut state);
+        drop(state);
+        self.hub.cluster.wake_waiting_clients();
+        self.loss_notifier().notify_lost(&SlotSet::all());
+        self.stopped.send_replace(Some((node, slots)));
+    }
+
+    /// Waits for [`Self::stop`]. Returns the state for the next process, and the slots whose keys belong to it.
+    pub async fn stopped(&self) -> Option<(SavedNode, SlotSet)> {
+        self.stopped.subscribe().wait_for(Option::is_some).await.ok()?.clone()
     }
 
     /// Takes over the state of an earlier process whose keys are loaded. Call it before any other table is installed.
-    /// If the state is that of another node or cluster, it purges the keys and returns false.
-    pub fn restore(&self, saved: &SavedNode) -> bool {
+    /// If the state is that of another node or cluster, it purges the keys, and there is no [`Self::predecessor`].
+    pub fn restore(&self, saved: &SavedNode) {
         let keyspace = &self.hub.keyspace;
         let owned = saved.table.owned_slots(saved.id);
         let is_own = saved.id == self.process.id && saved.incarnation < self.process.incarnation;
@@ -57,18 +67,9 @@ impl SlotOwnership {
         }
         self.has_dirty_slots.notify_one();
         if !is_restored {
-            return false;
+            return;
         }
         state.predecessor = Some(saved.incarnation);
-        for (slot, epoch) in
-            saved.kept.iter().filter_map(|(number, epoch)| Some((Slot::new(*number)?, *epoch)))
-        {
-            if others.contains(slot) {
-                keyspace.hide_slot(slot);
-                state.kept[usize::from(slot.number())] = epoch;
-                state.dirty.remove(slot);
-            }
-        }
         let [complete, outdated] =
             [&saved.complete, &saved.outdated].map(|slots| SlotSet::from_ranges(slots).intersection(&others));
         let copies = complete.union(&outdated);
@@ -80,18 +81,6 @@ impl SlotOwnership {
         state.copies.complete = complete;
         state.copies.outdated = outdated;
         self.publish_copies(&mut state);
-        self.restore_removals(saved);
-        true
-    }
-
-    /// The saved table has begun a new record in each slot with an old copy. Only a saved record is complete.
-    fn restore_removals(&self, saved: &SavedNode) {
-        let keyspace = &self.hub.keyspace;
-        let recording = SlotSet::from_ranges(&saved.recording);
-        keyspace.retain_removals(|slot| recording.contains(slot));
-        for key in saved.removals.iter().map(|name| keyspace.shard_map().key(name)) {
-            keyspace.lock(key.shard).note_missed_delete(&key, 0);
-        }
     }
 
     /// The incarnation whose snapshot this process has restored; `None` once the slot table lists this process.
@@ -99,23 +88,14 @@ impl SlotOwnership {
         self.state.lock().predecessor
     }
 
-    /// Ends the restored copies when a table lists this process. No primary sends their changes.
+    /// Ends the restored copies when a table lists this process, because no primary sends their changes. Those that are
+    /// still in sync stay, for the case that their primary does not return.
     pub(super) fn end_restore(&self, state: &mut OwnershipState) {
-        let NodeProcess { id, incarnation } = self.process;
-        let table = &state.view.table;
-        let is_listed = table.current_member(id, incarnation).is_some()
-            || table.absent.iter().any(|absent| absent.process() == self.process);
+        let table = Arc::clone(&state.view.table);
+        let is_listed = table.member(self.process.id).is_some_and(|own| own.process() == self.process);
         if state.predecessor.take_if(|_| is_listed).is_some() {
-            let followed = state.copies.followed.clone();
-            self.retire(state, &followed);
+            let ended = state.copies.followed.without(&table.in_sync_slots(self.process.id));
+            self.retire(state, &ended);
         }
-    }
-
-    /// Makes commands on these slots wait even after the slots are lost, or ends that with an empty set. The new owners
-    /// would otherwise redirect the clients back until they get the table.
-    pub fn set_announcing(&self, slots: SlotSet) {
-        let mut state = self.state.lock();
-        state.announcing = slots;
-        self.publish_copies(&mut state);
     }
 }

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use blake2::{Blake2s256, Digest};
 use serde::{Deserialize, Serialize};
 
+use crate::base::format::FormatLevels;
 use crate::base::limits::{
     PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_HELLO_MAX_BYTES, PEER_PUBLISH_MAX_BYTES,
     PEER_REPLICATION_MAX_BYTES,
@@ -20,10 +21,8 @@ use crate::base::limits::{
 use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
 use crate::peer::transport::peer_error::PeerError;
 
-/// Major version of the protocol. Nodes with different ones reject each other.
-pub const PROTOCOL_MAJOR: u16 = 7;
-/// Minor version of the protocol, for additions that older nodes ignore.
-pub const PROTOCOL_MINOR: u16 = 0;
+/// Version of the greeting and the handshake. All later messages have [format levels](crate::base::format).
+const HANDSHAKE_VERSION: u16 = 8;
 /// Length of the greeting before encryption.
 pub const GREETING_BYTES: usize = 16;
 /// Length of a message header: kind, id and body length.
@@ -67,7 +66,7 @@ impl LinkClass {
 /// Identity of a node, sent after the Noise handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHello {
-    pub minor: u16,
+    pub levels: FormatLevels,
     /// Both ends send the same class.
     pub class: LinkClass,
     pub node_id: NodeId,
@@ -95,7 +94,7 @@ impl PeerHello {
         postcard::to_allocvec(self).unwrap_or_default()
     }
 
-    /// Decodes a message body. Bytes after the known fields belong to later minor versions.
+    /// Decodes a message body. Bytes after the known fields belong to later format levels.
     pub fn decode(body: &[u8]) -> Result<Self, PeerError> {
         if body.len() > PEER_HELLO_MAX_BYTES {
             return Err(PeerError::Oversized);
@@ -105,7 +104,7 @@ impl PeerHello {
     }
 }
 
-/// Builds the greeting: the protocol's name, its major version and a short hash of the cluster name.
+/// Builds the greeting: the protocol's name, the version of the handshake and a short hash of the cluster name.
 ///
 /// With it a peer can tell a wrong name from a wrong secret. It is sent in plain text, and the handshake
 /// authenticates it.
@@ -113,7 +112,7 @@ pub fn greeting(cluster_name: &str) -> [u8; GREETING_BYTES] {
     let hash = Blake2s256::new_with_prefix(b"larder cluster-name\0").chain_update(cluster_name).finalize();
     let mut greeting = [0; GREETING_BYTES];
     greeting[..6].copy_from_slice(MAGIC);
-    greeting[6..8].copy_from_slice(&PROTOCOL_MAJOR.to_be_bytes());
+    greeting[6..8].copy_from_slice(&HANDSHAKE_VERSION.to_be_bytes());
     greeting[8..].copy_from_slice(&hash[..8]);
     greeting
 }

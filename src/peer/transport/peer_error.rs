@@ -145,7 +145,7 @@ impl fmt::Display for PeerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::UnknownProtocol => "not a Larder node",
-            Self::WrongVersion => "different protocol version",
+            Self::WrongVersion => "no format level in common; upgrade by one release at a time",
             Self::WrongClusterName => "different cluster-name",
             Self::WrongSecret => "different cluster-secret",
             Self::WrongClusterId => "different cluster with the same name",

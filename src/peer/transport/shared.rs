@@ -8,11 +8,12 @@ use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::connections::ConnectionRegistry;
-use super::frame::{LinkClass, MessageKind, PROTOCOL_MINOR, PeerHello};
+use super::frame::{LinkClass, MessageKind, PeerHello};
 use super::net::{BoxFuture, Net};
 use super::noise::{ClusterSecret, DisconnectReason, Traffic};
 use super::peer_error::{PeerError, PeerErrorCounters};
 use crate::base::clock::Clock;
+use crate::base::format::FormatLevels;
 use crate::base::lock::Mutex;
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::peer::transport::noise::Secrets;
@@ -27,13 +28,15 @@ pub struct Identity {
     /// Not bootstrapped while the node belongs to no cluster.
     pub cluster: ClusterId,
     pub peer_addr: SocketAddr,
+    /// The format levels at which this node can talk: those that it reads, from the level of its cluster on.
+    pub levels: FormatLevels,
 }
 
 impl Identity {
     /// The hello for a connection of `class` to the address `dialled`.
     pub fn hello(&self, class: LinkClass, dialed_addr: SocketAddr) -> PeerHello {
         PeerHello {
-            minor: PROTOCOL_MINOR,
+            levels: self.levels,
             class,
             node_id: self.node_id,
             incarnation: self.incarnation,
@@ -55,6 +58,8 @@ impl Identity {
             && theirs.cluster != self.cluster
         {
             Err(PeerError::WrongClusterId)
+        } else if !theirs.levels.overlaps(self.levels) {
+            Err(PeerError::WrongVersion)
         } else {
             Ok(())
         }

@@ -53,7 +53,7 @@ pub async fn maintain_feeds(hub: Arc<Hub>) {
 /// Client ports of the other nodes.
 fn other_nodes(hub: &Hub) -> Vec<SocketAddr> {
     let view = hub.cluster.router.view();
-    view.table.members.iter().filter(|member| member.id != view.node_id).map(client_address).collect()
+    view.table.present().filter(|member| member.id != view.node_id).map(client_address).collect()
 }
 
 async fn run(mut feed: Feed) {

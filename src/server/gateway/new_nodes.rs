@@ -35,7 +35,7 @@ impl NewNodes {
     /// Finds nodes that have joined since the last call and sends them scripts and libraries.
     pub fn sync_new(&mut self, hub: &Hub, pool: &UpstreamPool) {
         let view = hub.cluster.router.view();
-        let members: HashSet<NodeId> = view.table.members.iter().map(|member| member.id).collect();
+        let members: HashSet<NodeId> = view.table.present().map(|member| member.id).collect();
         if members != self.known {
             // A node that sees the cluster for the first time has nothing to send.
             let oldest = members.intersection(&self.known).min();

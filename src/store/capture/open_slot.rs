@@ -14,19 +14,12 @@ pub(super) const PRESERVED_WAIT_BYTES: usize = 4 << 20;
 /// exceed it.
 pub(super) const OPEN_SLOT_MAX_BYTES: usize = 64 << 20;
 
-/// The times of a walk, in Unix ms.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct WalkTime {
-    pub now_ms: u64,
-    /// Keys that have expired by this time are left out.
-    pub expired_ms: u64,
-}
-
 /// One slot of one database; see the module.
 #[derive(Debug, Default)]
 pub(in crate::store) struct OpenSlot {
     pub(super) slot: LocalSlot,
-    pub(super) time: WalkTime,
+    /// Unix time at which the slot was opened. Keys that had expired by then are left out.
+    pub(super) now_ms: u64,
     /// The walk has passed all keys with a lower hash; `None` if it has passed all.
     pub(super) next_hash: Option<u64>,
     /// Hashes of further keys that are saved already, or did not exist when the slot was opened.
@@ -44,8 +37,8 @@ pub(in crate::store) struct OpenSlot {
 }
 
 impl OpenSlot {
-    pub(super) fn new(slot: LocalSlot, time: WalkTime) -> Self {
-        Self { slot, time, next_hash: Some(0), ..Self::default() }
+    pub(super) fn new(slot: LocalSlot, now_ms: u64) -> Self {
+        Self { slot, now_ms, next_hash: Some(0), ..Self::default() }
     }
 
     /// Whether the snapshot still needs the present state of the key with this hash.

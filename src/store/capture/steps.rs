@@ -4,7 +4,7 @@
 //! steps, in which it must not change. Commands that write it [wait](Db::delays_write). A write that cannot wait, as
 //! in a script, encodes the rest itself.
 
-use crate::store::capture::open_slot::{OPEN_SLOT_MAX_BYTES, OpenSlot, PRESERVED_WAIT_BYTES, WalkTime};
+use crate::store::capture::open_slot::{OPEN_SLOT_MAX_BYTES, OpenSlot, PRESERVED_WAIT_BYTES};
 use crate::store::capture::records::{KeyMeta, RecordBuffer};
 use crate::store::cpu;
 use crate::store::db::Db;
@@ -57,7 +57,8 @@ impl Db {
             } else if open.needs(hashed.hash) {
                 open.is_broken = open.bytes() > OPEN_SLOT_MAX_BYTES;
                 open.handled.insert(hashed.hash);
-                let begun = handle.and_then(|handle| db.begin_record(handle, open.time, &mut open.preserved));
+                let begun =
+                    handle.and_then(|handle| db.begin_record(handle, open.now_ms, &mut open.preserved));
                 let mut next = begun;
                 let value = handle.and_then(|handle| db.large_value(handle));
                 while let (Some(from), Some(value)) = (next, value) {
@@ -124,7 +125,8 @@ impl Db {
         let key = self.shard_map.key(&name);
         let Some(found) = self.peek(&key).filter(|_| open.needs(key.hashed.hash)) else { return false };
         open.handled.insert(key.hashed.hash);
-        open.current = self.begin_record(self.handle(found), open.time, out).map(|next| (name.clone(), next));
+        open.current =
+            self.begin_record(self.handle(found), open.now_ms, out).map(|next| (name.clone(), next));
         true
     }
 
@@ -144,7 +146,7 @@ impl Db {
                 if !open.needs(hash_of(handle)) {
                     return false;
                 }
-                let next = self.begin_record(*handle, open.time, out);
+                let next = self.begin_record(*handle, open.now_ms, out);
                 open.current = next.map(|next| (self.key_of(*handle).into(), next));
                 open.current.is_some() || out.bytes() >= end_bytes
             });
@@ -166,13 +168,13 @@ impl Db {
 
     /// Appends the record of an entry, unless it has expired. Returns the start of the next step if the value is a
     /// large collection.
-    fn begin_record(&self, handle: Handle, time: WalkTime, out: &mut RecordBuffer) -> Option<StepStart> {
+    fn begin_record(&self, handle: Handle, now_ms: u64, out: &mut RecordBuffer) -> Option<StepStart> {
         let cell = self.arena.cell(handle);
         let expires_at_ms = self.handle_expires_at_ms(handle);
-        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= time.expired_ms) {
+        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
             return None;
         }
-        let idle_seconds = self.idle_seconds_at(handle, time.now_ms);
+        let idle_seconds = self.idle_seconds_at(handle, now_ms);
         let counter = KeyMeta::counter_of(entry::queue(cell), entry::frequency(cell));
         let meta = KeyMeta { expires_at_ms, idle_seconds, counter };
         let key = self.key_of(handle);

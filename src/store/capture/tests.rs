@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::base::rng::Rng;
 use crate::store::capture::changed_keys::{ChangedKeys, ChangesLost};
 use crate::store::capture::records::RecordBuffer;
-use crate::store::capture::walk::{SnapshotWalk, WalkInterrupted, WalkStep, WalkTime};
+use crate::store::capture::walk::{SnapshotWalk, WalkInterrupted, WalkStep};
 use crate::store::collections::EditOutcome;
 use crate::store::db::{Db, ExpiryUpdate, NewString};
 use crate::store::eviction::policy::Policy;
@@ -20,7 +20,7 @@ use crate::store::value::set::Set;
 const KEYS: u64 = 6_000;
 /// The first keys are sets that need several steps each.
 const LARGE_SETS: u64 = 3;
-const TIME: WalkTime = WalkTime { now_ms: 0, expired_ms: 0 };
+const NOW_MS: u64 = 0;
 
 /// Digests of the values by database and key.
 type Contents = BTreeMap<(usize, Vec<u8>), u64>;
@@ -120,7 +120,7 @@ fn decode(records: &mut RecordBuffer) -> Contents {
 /// Steps until the slot of the keys is open.
 fn open<'a>(keyspace: &'a Keyspace, records: &mut RecordBuffer) -> SnapshotWalk<'a> {
     let mut walk = SnapshotWalk::new(keyspace);
-    while walk.step(TIME, |_| true, records) == Ok(WalkStep::AfterSlot) {}
+    while walk.step(NOW_MS, |_| true, records) == Ok(WalkStep::AfterSlot) {}
     walk
 }
 
@@ -136,7 +136,7 @@ fn a_slot_is_saved_as_it_was_at_its_first_step() {
             for _ in 0..rng.below(10 << seed) {
                 write(&keyspace, &mut rng);
             }
-            walk.step(TIME, |_| true, &mut records).expect("no interruption");
+            walk.step(NOW_MS, |_| true, &mut records).expect("no interruption");
         }
         assert!(decode(&mut records) == expected, "seed {seed}");
         assert!(contents(&keyspace) != expected);
@@ -159,7 +159,7 @@ fn a_large_collection_is_saved_next_if_a_writer_waits_for_it() {
     assert!((0..LARGE_SETS).any(delays));
     while (0..LARGE_SETS).any(delays) {
         let before = records.bytes();
-        walk.step(TIME, |_| true, &mut records).expect("no interruption");
+        walk.step(NOW_MS, |_| true, &mut records).expect("no interruption");
         assert!(records.bytes() - before < 100_000);
     }
     assert!(records.keys < KEYS / 2, "the writers have not waited for the whole slot");
@@ -171,7 +171,7 @@ fn a_flush_interrupts_an_open_slot() {
     let mut records = RecordBuffer::default();
     let mut walk = open(&keyspace, &mut records);
     drop(keyspace.lock(0).take_db(0));
-    assert_eq!(walk.step(TIME, |_| true, &mut records), Err(WalkInterrupted));
+    assert_eq!(walk.step(NOW_MS, |_| true, &mut records), Err(WalkInterrupted));
     drop(walk);
     assert!(keyspace.open_slot().is_none() && keyspace.lock(0).dbs().all(|(_, db)| db.observers.is_none()));
 }

@@ -2,7 +2,6 @@
 
 use crate::base::slot::Slot;
 use crate::store::capture::open_slot::OpenSlot;
-pub use crate::store::capture::open_slot::WalkTime;
 use crate::store::capture::records::RecordBuffer;
 use crate::store::capture::steps::SlotProgress;
 use crate::store::keyspace::Keyspace;
@@ -55,7 +54,7 @@ impl<'a> SnapshotWalk<'a> {
     /// See [`WalkInterrupted`].
     pub fn step(
         &mut self,
-        time: WalkTime,
+        now_ms: u64,
         is_wanted: impl FnOnce(Slot) -> bool,
         out: &mut RecordBuffer,
     ) -> Result<WalkStep, WalkInterrupted> {
@@ -68,7 +67,7 @@ impl<'a> SnapshotWalk<'a> {
         } else if keyspace.reserved_shards() >> shard.number() & 1 != 0 {
             return Ok(WalkStep::Reserved);
         } else if is_wanted(slot) {
-            self.begin_slot(&mut shard, shard_map.slot_in_shard(slot), time, out)
+            self.begin_slot(&mut shard, shard_map.slot_in_shard(slot), now_ms, out)
         } else {
             SlotProgress::Done
         };
@@ -85,7 +84,7 @@ impl<'a> SnapshotWalk<'a> {
         &mut self,
         shard: &mut Shard,
         slot: LocalSlot,
-        time: WalkTime,
+        now_ms: u64,
         out: &mut RecordBuffer,
     ) -> SlotProgress {
         let used: Vec<usize> =
@@ -93,7 +92,7 @@ impl<'a> SnapshotWalk<'a> {
         let mut progress = SlotProgress::Done;
         for &number in &used {
             let db = shard.db(number);
-            let mut open = OpenSlot::new(slot, time);
+            let mut open = OpenSlot::new(slot, now_ms);
             if number == used[0] {
                 out.select(number);
                 progress = db.capture_step(&mut open, out);

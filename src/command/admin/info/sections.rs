@@ -298,11 +298,6 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     // The complete text, whereas CLUSTER INFO must omit the colons.
     let loading = context.cx.hub.persistence.load_progress(context.cx.now_ms);
     text.field("cluster_node_state_reason", loading.as_deref().unwrap_or(reason));
-    let restarting = cluster.restarting(context.cx.now_ms).into_iter().map(|node| {
-        let (host, port) = node.address.endpoint_for(context.cx.session.network);
-        format!("{}@{host}:{port}", node.id)
-    });
-    text.field("cluster_restarting_nodes", restarting.collect::<Vec<_>>().join(" "));
     text.field("cluster_members", view.table.members.len());
     text.field("cluster_members_alive", reachable_member_count(&view.table, &vitals));
     text.field("cluster_table_version", view.table.version);
@@ -310,7 +305,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("cluster_slots_owned", owned_slot_count(&view.table, view.node_id));
     text.field("cluster_lease_ms", left_ns / 1_000_000);
     text.field("cluster_leads", u8::from(vitals.leader == Some(vitals.node_id)));
-    text.field("cluster_migrations_active", view.table.migrations.len());
+    text.field("cluster_migrations_active", view.table.migrations().len());
     for CounterSample { name, count, .. } in cluster.counters.samples() {
         text.field(&format!("cluster_{name}"), count);
     }

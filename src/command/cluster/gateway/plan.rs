@@ -162,7 +162,7 @@ fn plan_all_nodes(
     args: Args<'_>,
     writes: bool,
 ) -> GatewayPlan {
-    let mut nodes: Vec<NodeId> = view.table.members.iter().map(|member| member.id).collect();
+    let mut nodes: Vec<NodeId> = view.table.present().map(|member| member.id).collect();
     if matches!(merge, NodeMerge::FewestReplicas) {
         nodes.retain(|id| view.table.owned_ranges(*id).next().is_some());
     }

@@ -1,0 +1,78 @@
+//! Format levels: the versions of all that nodes send to each other and keep in their directories.
+//!
+//! Each release has a level, and also reads the level before it. A cluster writes the highest level that all its
+//! members read, so a release runs beside the previous one. Code that changes a format raises [`RELEASE_LEVEL`], and
+//! writes the new form only if the slot table has that level.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The newest level of this release.
+pub const RELEASE_LEVEL: u16 = 1;
+
+/// The levels that a program reads. The text form is `1-2`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormatLevels {
+    pub oldest: u16,
+    /// Inclusive.
+    pub newest: u16,
+}
+
+impl Default for FormatLevels {
+    /// The levels of this release.
+    fn default() -> Self {
+        Self::of_release(RELEASE_LEVEL)
+    }
+}
+
+impl FormatLevels {
+    /// The levels of a release with this newest level.
+    pub fn of_release(newest: u16) -> Self {
+        Self { oldest: newest.saturating_sub(1).max(1), newest }
+    }
+
+    /// Whether the program reads this level.
+    pub fn contains(self, level: u16) -> bool {
+        (self.oldest..=self.newest).contains(&level)
+    }
+
+    /// Whether two programs have a level in common.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.oldest <= other.newest && other.oldest <= self.newest
+    }
+
+    /// Checks that the program reads a level.
+    ///
+    /// # Errors
+    /// It does not.
+    pub fn check(self, level: u16) -> Result<(), UnknownLevel> {
+        if self.contains(level) { Ok(()) } else { Err(UnknownLevel { level, known: self }) }
+    }
+}
+
+impl fmt::Display for FormatLevels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.oldest, self.newest)
+    }
+}
+
+impl FromStr for FormatLevels {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (oldest, newest) = text.split_once('-').unwrap_or((text, text));
+        Ok(Self { oldest: oldest.parse()?, newest: newest.parse()? })
+    }
+}
+
+/// A file has a level that this program does not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "it has format level {level}, but this release reads levels {known}; start a release that reads level {level}"
+)]
+pub struct UnknownLevel {
+    pub level: u16,
+    pub known: FormatLevels,
+}

@@ -1,0 +1,175 @@
+//! Health: one verdict on the whole cluster, with its reason and the next step. The command line, `INFO` and the
+//! metrics all show this one.
+
+use super::id::NodeId;
+use crate::base::slot::SLOT_COUNT;
+use crate::cluster::slot_table::{Member, SlotTable};
+
+/// Members that a reason names. It gives the number of the others.
+const NAMED_MAX: usize = 3;
+
+/// The state of a server or cluster. Later variants are worse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// All slots are served, and have their replicas.
+    Ok,
+    /// All slots are served, but something needs attention.
+    Degraded,
+    /// Commands on some or all slots fail.
+    #[default]
+    Down,
+}
+
+impl Verdict {
+    pub const ALL: [Self; 3] = [Self::Ok, Self::Degraded, Self::Down];
+
+    /// The word in reports and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::Down => "down",
+        }
+    }
+}
+
+/// A verdict and its explanation. The texts are single lines without a final period.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    pub verdict: Verdict,
+    pub reason: String,
+    /// Empty if there is nothing to do.
+    pub next_step: String,
+    /// Number of further nodes, whichever they are, that may fail before the cluster has no quorum.
+    pub survivable_failures: usize,
+}
+
+impl Health {
+    /// A verdict on something that survives no failure.
+    pub fn new(verdict: Verdict, reason: impl Into<String>, next_step: impl Into<String>) -> Self {
+        Self { verdict, reason: reason.into(), next_step: next_step.into(), survivable_failures: 0 }
+    }
+}
+
+/// The cluster as one node sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Observations<'a> {
+    pub table: &'a SlotTable,
+    /// Empty if they are unknown.
+    pub voters: &'a [NodeId],
+    /// Members that this node cannot reach, although the table may list them as present.
+    pub unreachable: &'a [NodeId],
+    /// Members that cannot write their state file.
+    pub unable_to_vote: &'a [NodeId],
+    /// Members at which the gateways of others cannot log in.
+    pub refusing_logins: &'a [NodeId],
+    /// The reason why this node has no lease; `None` if it has one.
+    pub missing_lease: Option<&'a str>,
+}
+
+/// Finds the worst problem of a cluster.
+pub fn assess(seen: &Observations<'_>) -> Health {
+    let can_vote = |id: &&NodeId| {
+        seen.table.member(**id).is_some()
+            && !seen.unreachable.contains(id)
+            && !seen.unable_to_vote.contains(id)
+    };
+    let working = seen.voters.iter().filter(can_vote).count();
+    let quorum = seen.voters.len() / 2 + 1;
+    let health = outage(seen, working).or_else(|| weakness(seen)).unwrap_or_else(|| {
+        Health::new(Verdict::Ok, format!("{} nodes serve all slots", seen.table.members.len()), "")
+    });
+    let staying = seen
+        .voters
+        .iter()
+        .filter(can_vote)
+        .filter(|id| seen.table.member(**id).is_some_and(Member::is_present));
+    Health { survivable_failures: staying.count().saturating_sub(quorum), ..health }
+}
+
+/// The reason why commands fail, if they do. `working` voters can vote.
+fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
+    let table = seen.table;
+    let down = |reason: String, next_step: String| Some(Health::new(Verdict::Down, reason, next_step));
+    if let Some(reason) = seen.missing_lease {
+        if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
+            return down(format!("{names} cannot write to dir"), "free some space there".to_owned());
+        }
+        let lost =
+            names(seen, |member| seen.voters.contains(&member.id) && seen.unreachable.contains(&member.id));
+        return match lost.filter(|_| 2 * working <= seen.voters.len()) {
+            Some(names) => down(
+                format!("{working} of {} voters are reachable, too few for a leader", seen.voters.len()),
+                format!("start {names}; if they are lost for good, run `larder cluster recover --force`"),
+            ),
+            None => down(
+                format!("this node does not serve: {reason}"),
+                "ask another node, and read this node's log".to_owned(),
+            ),
+        };
+    }
+    let is_serving =
+        |owner: u16| table.members.get(usize::from(owner)).is_some_and(|owner| is_up(seen, owner));
+    let served = table.slots_where(|range| is_serving(range.owner)).len();
+    let unserved = SLOT_COUNT.saturating_sub(served);
+    if unserved == 0 {
+        return None;
+    }
+    match names(seen, |member| !is_up(seen, member) && table.owned_ranges(member.id).next().is_some()) {
+        Some(names) => down(
+            format!("{unserved} slots are not served, because {names} went down"),
+            "start the node, or wait: replicas take over in seconds, and other slots start empty after the grace period".to_owned(),
+        ),
+        None => down(format!("{unserved} slots have no owner"), "start a node whose cluster-weight is not 0".to_owned()),
+    }
+}
+
+/// The reason why a cluster that serves all slots needs attention, if it does.
+fn weakness(seen: &Observations<'_>) -> Option<Health> {
+    let table = seen.table;
+    let degraded = |reason: String, next_step: &str| Some(Health::new(Verdict::Degraded, reason, next_step));
+    let up = table.members.iter().filter(|member| is_up(seen, member)).count();
+    let count = format!("{up} of {} nodes serve", table.members.len());
+    if let Some(names) = names(seen, |member| !is_up(seen, member) && !member.is_restarting()) {
+        return degraded(
+            format!("{count}; {names} went down"),
+            "start the node or a new one; to shrink the cluster instead, run `larder cluster drain` for it",
+        );
+    }
+    if let Some(names) = names(seen, Member::is_restarting) {
+        return degraded(
+            format!("{count}; {names} stopped for a restart"),
+            "wait for its return before you stop another node",
+        );
+    }
+    if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
+        return degraded(format!("{names} cannot write to dir"), "free some space there");
+    }
+    if let Some(names) = names(seen, |member| seen.refusing_logins.contains(&member.id)) {
+        return degraded(
+            format!("other nodes cannot log in at {names}"),
+            "give all nodes the same requirepass, or the same masteruser and masterauth",
+        );
+    }
+    match table.under_replicated() {
+        0 => None,
+        slots => degraded(
+            format!("{slots} slots have too few replicas"),
+            "wait for the copies; if the number stays, add a node or raise maxmemory",
+        ),
+    }
+}
+
+fn is_up(seen: &Observations<'_>, member: &Member) -> bool {
+    member.is_present() && !seen.unreachable.contains(&member.id)
+}
+
+/// The labels of the selected members; `None` if there are none.
+fn names(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
+    let selected: Vec<&Member> = seen.table.members.iter().filter(|member| is_selected(member)).collect();
+    let mut names: Vec<String> = selected.iter().take(NAMED_MAX).map(|member| member.label()).collect();
+    if selected.len() > NAMED_MAX {
+        names.push(format!("{} more", selected.len() - NAMED_MAX));
+    }
+    (!names.is_empty()).then(|| names.join(" and "))
+}

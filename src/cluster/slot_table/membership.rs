@@ -1,0 +1,255 @@
+//! Changes of the members: joins, absences and returns. None of them gives a slot a new owner.
+//!
+//! A member that stops or fails stays in the table as an absent one. It keeps its vote, and the slots that no replica
+//! takes over. It is forgotten when a new node or an operator replaces it.
+
+use serde::{Deserialize, Serialize};
+
+use super::in_sync::NO_REPLICAS;
+use super::{Absence, ChangeError, Member, MembershipState, SlotTable};
+use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
+use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
+use crate::cluster::placement::NO_OWNER;
+
+/// Absent members that the table lists after their wait. It forgets the oldest first.
+const ABSENT_MAX: usize = 32;
+
+/// The begin of an absence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewAbsence {
+    pub id: NodeId,
+    /// [`Member::joined_at`], because the member may have returned from an absence or restarted since.
+    pub joined_at: u64,
+    /// Its state from now on.
+    pub state: MembershipState,
+    /// Unix time.
+    pub since_ms: u64,
+    /// See [`Absence::wait_s`].
+    pub wait_s: u32,
+}
+
+impl SlotTable {
+    pub(super) fn bootstrap(
+        &mut self,
+        cluster: ClusterId,
+        members: &[Member],
+        replicas: u8,
+    ) -> Result<(), ChangeError> {
+        if self.cluster.is_bootstrapped() {
+            return Err(ChangeError::AlreadyBootstrapped);
+        }
+        if members.len() > CLUSTER_NODES_MAX {
+            return Err(ChangeError::TooManyNodes);
+        }
+        self.cluster = cluster;
+        self.replicas = replicas.min(REPLICAS_MAX as u8);
+        self.members = members.iter().map(|member| self.joining(member)).collect();
+        self.members.sort_by_key(|member| member.id);
+        self.members.dedup_by_key(|member| member.id);
+        self.level = self.common_level();
+        self.set_slots(&self.slots());
+        self.note_changed_members();
+        Ok(())
+    }
+
+    /// A member as the next version lists it after its join or return.
+    fn joining(&self, member: &Member) -> Member {
+        Member { joined_at: self.version + 1, absence: None, ..member.clone() }
+    }
+
+    /// Executes [`Join`](super::TableChange::Join) and [`Resume`](super::TableChange::Resume).
+    pub(super) fn join(&mut self, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
+        if !member.levels.contains(self.level) {
+            return Err(ChangeError::FormatLevel(self.level));
+        }
+        match self.members.binary_search_by_key(&member.id, |member| member.id) {
+            Ok(at) => self.rejoin(at, member, predecessor)?,
+            Err(_) if self.members.len() >= CLUSTER_NODES_MAX => return Err(ChangeError::TooManyNodes),
+            Err(at) => {
+                self.renumber_members(|index| index + u16::from(usize::from(index) >= at));
+                self.members.insert(at, self.joining(member));
+                // The new node replaces its own former self if there is one, or else the node that is absent longest.
+                let is_open = |other: &&mut Member| other.absence.is_some_and(|absence| !absence.is_replaced);
+                let absent = self.members.iter_mut().filter(is_open);
+                let rank = |other: &&mut Member| {
+                    (!has_place_of(member, other), other.absence.map(|absence| absence.version))
+                };
+                if let Some(replaced) = absent.min_by_key(rank) {
+                    replace(replaced, member);
+                }
+            }
+        }
+        self.note_changed_members();
+        Ok(())
+    }
+
+    fn rejoin(&mut self, at: usize, member: &Member, predecessor: Option<u64>) -> Result<(), ChangeError> {
+        let known = &self.members[at];
+        if member.incarnation < known.incarnation {
+            return Err(ChangeError::Stale);
+        }
+        if member.incarnation == known.incarnation && known.is_present() {
+            // The properties may have been sent before a drain began.
+            let member =
+                Member { state: known.state, joined_at: known.joined_at, absence: None, ..member.clone() };
+            if member == *known {
+                return Err(ChangeError::NoChange);
+            }
+            self.members[at] = member;
+            return Ok(());
+        }
+        let has_keys = member.incarnation == known.incarnation || predecessor == Some(known.incarnation);
+        self.members[at] = self.joining(member);
+        if !has_keys {
+            self.drop_keys_of(at);
+            return Ok(());
+        }
+        // Its streams have ended, so its copies and those of its slots must be compared again.
+        self.leave_present_primaries(at);
+        let version = self.version + 1;
+        self.edit_all(|slot| {
+            if usize::from(slot.owner) == at {
+                slot.in_sync = NO_REPLICAS;
+                slot.decided_at = version;
+            }
+        });
+        Ok(())
+    }
+
+    pub(super) fn leave(&mut self, process: NodeProcess) -> Result<(), ChangeError> {
+        let at = self.current_index(process)?;
+        // It has a lease, so no other member may get its slots.
+        if self.owned_ranges(process.id).next().is_some() {
+            return Err(ChangeError::OwnsSlots);
+        }
+        self.remove(at);
+        self.note_changed_members();
+        Ok(())
+    }
+
+    pub(super) fn set_member_state(
+        &mut self,
+        process: NodeProcess,
+        state: MembershipState,
+    ) -> Result<(), ChangeError> {
+        let at = self.current_index(process)?;
+        if self.members[at].state == state {
+            return Err(ChangeError::NoChange);
+        }
+        self.members[at].state = state;
+        self.note_changed_members();
+        Ok(())
+    }
+
+    /// Executes [`SetAbsent`](super::TableChange::SetAbsent).
+    pub(super) fn set_absent(&mut self, absences: &[NewAbsence]) -> Result<(), ChangeError> {
+        let mut changed = Vec::new();
+        for &NewAbsence { id, joined_at, state, since_ms, wait_s } in absences {
+            let is_meant =
+                |at: &usize| self.members[*at].joined_at == joined_at && self.members[*at].is_present();
+            let Some(at) = self.index_of(id).filter(is_meant) else { continue };
+            let is_replaced = state == MembershipState::Draining;
+            self.members[at].state = state;
+            self.members[at].absence =
+                Some(Absence { version: self.version + 1, since_ms, wait_s, is_replaced });
+            // A node without a directory restarts as a new one, which may have joined already.
+            let is_successor =
+                |other: &&Member| other.joined_at > joined_at && has_place_of(other, &self.members[at]);
+            let successor = self.present().find(is_successor).cloned();
+            if let Some(successor) = successor {
+                replace(&mut self.members[at], &successor);
+            }
+            changed.push(at);
+        }
+        if changed.is_empty() {
+            return Err(ChangeError::Stale);
+        }
+        for at in changed {
+            self.leave_present_primaries(at);
+        }
+        self.note_changed_members();
+        Ok(())
+    }
+
+    /// Executes [`EndWait`](super::TableChange::EndWait).
+    pub(super) fn end_wait(&mut self, id: NodeId, version: u64, forgets: bool) -> Result<(), ChangeError> {
+        let absence = self.index_of(id).and_then(|at| self.members[at].absence.as_mut());
+        let absence = absence.filter(|absence| absence.version == version).ok_or(ChangeError::Stale)?;
+        if absence.wait_s == 0 && !forgets {
+            return Err(ChangeError::NoChange);
+        }
+        absence.wait_s = 0;
+        absence.is_replaced |= forgets;
+        self.note_changed_members();
+        Ok(())
+    }
+
+    /// Removes a member from the in-sync members of the slots that are served, because it misses their next writes. A
+    /// slot with an absent owner gets no writes, so the copy stays valid.
+    fn leave_present_primaries(&mut self, at: usize) {
+        let version = self.version + 1;
+        let is_present: Vec<bool> = self.members.iter().map(Member::is_present).collect();
+        self.edit_all(|slot| {
+            if is_present.get(usize::from(slot.owner)) == Some(&true) {
+                slot.remove_replica(at, version);
+            }
+        });
+    }
+
+    /// Records that the keys of a member are gone. Its slots keep their epochs, which their replicas continue.
+    fn drop_keys_of(&mut self, at: usize) {
+        let version = self.version + 1;
+        self.edit_all(|slot| {
+            slot.remove_replica(at, version);
+            if usize::from(slot.owner) == at {
+                slot.owner = NO_OWNER;
+                slot.decided_at = version;
+            }
+        });
+    }
+
+    fn remove(&mut self, at: usize) {
+        self.drop_keys_of(at);
+        self.edit_all(|slot| {
+            if usize::from(slot.target) == at {
+                slot.target = slot.owner;
+            }
+        });
+        self.renumber_members(|index| index - u16::from(usize::from(index) > at));
+        self.members.remove(at);
+    }
+
+    /// Forgets the absent members that will not return, and asks the leader for a placement.
+    fn note_changed_members(&mut self) {
+        let mut lost: Vec<(Absence, NodeId)> = Vec::new();
+        for member in self.members.iter().filter(|member| !member.is_awaited()) {
+            lost.extend(member.absence.map(|absence| (absence, member.id)));
+        }
+        lost.sort_by_key(|(absence, _)| (!absence.is_replaced, absence.version));
+        let replaced = lost.iter().filter(|(absence, _)| absence.is_replaced).count();
+        for (_, id) in lost.iter().take(replaced.max(lost.len().saturating_sub(ABSENT_MAX))) {
+            if let Some(at) = self.index_of(*id) {
+                self.remove(at);
+            }
+        }
+        self.unplaced_since = Some(self.version + 1);
+    }
+}
+
+/// Whether a node runs where another one has run.
+fn has_place_of(new: &Member, old: &Member) -> bool {
+    new.peer_address == old.peer_address || new.name == old.name
+}
+
+/// Records that a new node takes the place of an absent one.
+fn replace(absent: &mut Member, new: &Member) {
+    // The old process has given up its port. A node with a directory may still return at another address, unless the
+    // new one has its name, too: then it has lost its directory.
+    let is_gone = new.peer_address == absent.peer_address && (!absent.has_dir || new.name == absent.name);
+    if let Some(absence) = &mut absent.absence {
+        absence.is_replaced = true;
+        if is_gone {
+            absence.wait_s = 0;
+        }
+    }
+}

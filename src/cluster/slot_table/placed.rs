@@ -1,0 +1,145 @@
+//! The placement in the slot table: the target of each slot, and the check of the leader's new owners.
+
+use serde::{Deserialize, Serialize};
+
+use super::entries::SlotEntry;
+use super::{ChangeError, Member, SlotTable};
+use crate::cluster::id::NodeId;
+use crate::cluster::placement::NO_OWNER;
+use crate::cluster::slot_set::SlotSet;
+
+/// The leader's answer to a change of the members. [`rebalance`](crate::cluster::rebalance) computes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    /// New targets. Other slots keep theirs.
+    pub targets: Vec<Assignment>,
+    /// New owners of slots that nobody serves.
+    pub owners: Vec<Assignment>,
+    /// Version of the table on which it is based.
+    pub known: u64,
+}
+
+/// Consecutive slots, and a member for them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    pub start: u16,
+    /// Last slot, inclusive.
+    pub end: u16,
+    /// Index into [`SlotTable::members`].
+    pub member: u16,
+}
+
+/// Consecutive slots on their way from one present member to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotMigration {
+    pub start: u16,
+    /// Last slot, inclusive.
+    pub end: u16,
+    pub source: NodeId,
+    pub target: NodeId,
+}
+
+impl SlotTable {
+    /// Whether the targets and owners reflect the present members.
+    pub fn is_placed(&self) -> bool {
+        self.cluster.is_bootstrapped() && self.unplaced_since.is_none()
+    }
+
+    /// Target of each slot as an index into [`Self::members`], or [`NO_OWNER`].
+    pub fn target_owners(&self) -> Vec<u16> {
+        let mut targets = vec![NO_OWNER; self.unit_count()];
+        for range in &self.ranges {
+            targets[range.numbers()].fill(range.target);
+        }
+        targets
+    }
+
+    /// Slots whose target is not their owner.
+    pub fn misplaced_slots(&self) -> SlotSet {
+        self.slots_where(|range| range.owner != range.target)
+    }
+
+    /// Slots that a member should own, and does not yet.
+    pub fn slots_due_to(&self, id: NodeId) -> SlotSet {
+        let index = self.index_of(id);
+        self.slots_where(|range| range.owner != range.target && Some(usize::from(range.target)) == index)
+    }
+
+    /// Slots that no present member owns.
+    pub fn unserved_slots(&self) -> SlotSet {
+        self.slots_where(|range| !self.is_served(range.owner))
+    }
+
+    /// The misplaced slots that can move now, ascending.
+    pub fn migrations(&self) -> Vec<SlotMigration> {
+        let mut migrations: Vec<SlotMigration> = Vec::new();
+        for range in self.ranges.iter().filter(|range| range.owner != range.target) {
+            let source = self.members.get(usize::from(range.owner)).filter(|owner| owner.is_present());
+            let target = self.members.get(usize::from(range.target)).filter(|target| target.accepts_slots());
+            let (Some(source), Some(target)) = (source, target) else { continue };
+            match migrations.last_mut() {
+                Some(last)
+                    if (last.end + 1, last.source, last.target) == (range.start, source.id, target.id) =>
+                {
+                    last.end = range.end;
+                }
+                _ => migrations.push(SlotMigration {
+                    start: range.start,
+                    end: range.end,
+                    source: source.id,
+                    target: target.id,
+                }),
+            }
+        }
+        migrations
+    }
+
+    /// Whether the owner with this index gets leases.
+    pub(in crate::cluster) fn is_served(&self, owner: u16) -> bool {
+        self.members.get(usize::from(owner)).is_some_and(Member::is_present)
+    }
+
+    /// Whether a member with the keys of a slot is present, or may return. The slot must not start empty then (R13).
+    pub(in crate::cluster) fn has_valid_copy(&self, slot: &SlotEntry) -> bool {
+        let holders = slot.in_sync.into_iter().chain([slot.owner]);
+        let mut holders = holders.filter_map(|index| self.members.get(usize::from(index)));
+        holders.any(|holder| holder.is_present() || holder.is_awaited())
+    }
+
+    /// Executes [`Place`](super::TableChange::Place).
+    pub(super) fn place(&mut self, placement: &Placement) -> Result<(), ChangeError> {
+        // The indices are valid only for the same members.
+        if self.unplaced_since.ok_or(ChangeError::NoChange)? > placement.known {
+            return Err(ChangeError::Outdated);
+        }
+        let mut slots = self.slots();
+        for assignment in &placement.targets {
+            for slot in self.assigned_slots(&mut slots, assignment)? {
+                slot.target = assignment.member;
+            }
+        }
+        for assignment in &placement.owners {
+            for slot in self.assigned_slots(&mut slots, assignment)? {
+                let loses_keys = !slot.in_sync.contains(&assignment.member) && self.has_valid_copy(slot);
+                if self.is_served(slot.owner) || loses_keys {
+                    return Err(ChangeError::InvalidPlacement);
+                }
+                *slot = slot.assigned_to(assignment.member, self.version + 1);
+            }
+        }
+        self.set_slots(&slots);
+        self.unplaced_since = None;
+        Ok(())
+    }
+
+    fn assigned_slots<'a>(
+        &self,
+        slots: &'a mut [SlotEntry],
+        assignment: &Assignment,
+    ) -> Result<&'a mut [SlotEntry], ChangeError> {
+        let assigned = slots.get_mut(usize::from(assignment.start)..=usize::from(assignment.end));
+        assigned
+            .filter(|_| usize::from(assignment.member) < self.members.len())
+            .ok_or(ChangeError::InvalidPlacement)
+    }
+}
