@@ -86,6 +86,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_node_state_reason", sanitize_value(loading.as_deref().unwrap_or(reason)));
     lines.field("cluster_table_version", table.version);
     lines.field("cluster_generation", table.recoveries());
+    lines.field("cluster_format_level", table.level);
     lines.field("cluster_table_digest", format_args!("{:016x}", digest(view)));
     lines.field("cluster_leader", status.leader.map_or_else(String::new, |id| id.to_string()));
     lines.field("cluster_term", status.term);
@@ -95,6 +96,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_lease_ms", left_ns / 1_000_000);
     lines.field("cluster_slots_owned", owned_slot_count(table, id_of(cx.hub, view)));
     lines.field("cluster_slots_served", routes.served().len());
+    lines.field("cluster_placement_pending", u8::from(table.unplaced_since.is_some()));
     lines.field("cluster_slots_misplaced", table.misplaced_slots().len());
     lines.field("cluster_replicas", table.replicas);
     let slots = SlotCounts::of(table, id_of(cx.hub, view));
