@@ -60,6 +60,8 @@ pub struct Cluster {
     nodes: Vec<Node>,
     /// Seeds that belong to other clusters.
     foreign_seeds: Vec<String>,
+    /// The program of the nodes that start later, in place of Larder's binary.
+    pub program: Option<String>,
     /// See [`Cluster::skew_clocks`].
     clock_skew: Option<ClockSkew>,
     /// The processes are those of Redis Cluster.
@@ -94,10 +96,8 @@ impl LoopbackNet {
     }
 }
 
-/// Clocks that differ from node to node.
+/// Clocks that differ from node to node. [`Cluster::program`] must read the time through the C library.
 pub struct ClockSkew {
-    /// A server built to read the time through the C library.
-    pub program: String,
     /// The built `clock.c`.
     pub library: PathBuf,
     /// For each node, the offset of its clock in seconds and its rate.
@@ -112,6 +112,15 @@ pub struct Node {
     dir: PathBuf,
     starts: usize,
     child: Option<Child>,
+}
+
+/// A line of CLUSTER NODES.
+#[derive(Debug, PartialEq)]
+pub struct ListedMember {
+    pub id: String,
+    pub is_absent: bool,
+    /// Its ranges, separated by spaces.
+    pub slots: String,
 }
 
 impl Cluster {
@@ -171,6 +180,7 @@ impl Cluster {
             dir: TempDir::new().expect("a directory"),
             nodes: Vec::new(),
             foreign_seeds: Vec::new(),
+            program: None,
             clock_skew: None,
             is_redis: false,
             password: None,
@@ -264,14 +274,13 @@ impl Cluster {
     }
 
     fn larder_command(&self, number: usize, expect: usize) -> Command {
-        let program =
-            self.clock_skew.as_ref().map_or(env!("CARGO_BIN_EXE_larder"), |clock_skew| &clock_skew.program);
+        let program = self.program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_larder"));
         let mut command = self.command(number, program);
         let node = &self.nodes[number];
         for (name, _) in env::vars().filter(|(name, _)| name.starts_with("LARDER_")) {
             command.env_remove(name);
         }
-        if let Some(ClockSkew { library, clocks, .. }) = &self.clock_skew {
+        if let Some(ClockSkew { library, clocks }) = &self.clock_skew {
             let (ahead_s, rate) = clocks[number];
             command.env("LD_PRELOAD", library);
             command.env("CLOCK_AHEAD_S", ahead_s.to_string()).env("CLOCK_RATE", rate.to_string());
@@ -481,8 +490,8 @@ impl Cluster {
         self.ask(number, "CLUSTER INFO").map(|reply| reply.text()).unwrap_or_default()
     }
 
-    /// Waits until every running node reports a healthy cluster and the same slots. Returns the time this
-    /// took.
+    /// Waits until the running nodes serve all slots and agree on them. Other members must be absent or forgotten.
+    /// Returns the time this took.
     #[track_caller]
     pub fn wait_ok(&self) -> Duration {
         let running = self.running();
@@ -490,30 +499,70 @@ impl Cluster {
             return self
                 .wait("Redis Cluster is healthy", || running.iter().all(|number| self.is_redis_ok(*number)));
         }
-        let members = running.len().to_string();
-        let voter_count = match running.len() {
+        self.wait(&format!("{} nodes form one cluster", running.len()), || {
+            let is_well = |info: String| field_of(&info, "cluster_state") == "ok" && is_balanced(&info);
+            if !running.iter().all(|number| is_well(self.info_text(*number))) {
+                return false;
+            }
+            let ids = running.iter().map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text()));
+            let Some(ids) = ids.collect::<Option<HashSet<String>>>() else { return false };
+            running.iter().all(|number| self.has_settled_members(*number, &ids)) && self.nodes_agree()
+        })
+    }
+
+    /// Whether a node lists exactly the `running` ids as present members, and the voters will not change.
+    fn has_settled_members(&self, number: usize, running: &HashSet<String>) -> bool {
+        let members = self.members(number);
+        let present = members.iter().filter(|member| !member.is_absent).map(|member| member.id.clone());
+        let voters: HashSet<String> =
+            self.info(number, "cluster_voters").split(',').map(str::to_owned).collect();
+        let voter_count = match members.len() {
             0..=2 => 1,
-            3..=6 => 3,
+            3..=4 => 3,
             _ => 5,
         };
-        self.wait(&format!("{members} nodes form one cluster"), || {
-            let mut voters = HashSet::new();
-            for &number in &running {
-                let info = self.info_text(number);
-                let listed = field_of(&info, "cluster_voters").split(',');
-                let is_well = field_of(&info, "cluster_state") == "ok"
-                    && field_of(&info, "cluster_known_nodes") == members
-                    && listed.clone().count() == voter_count
-                    && is_balanced(&info);
-                if !is_well {
-                    return false;
-                }
-                voters.extend(listed.map(str::to_owned));
-            }
-            // A dead node remains a voter for a moment after its removal from the slot table.
-            let ids = running.iter().filter_map(|number| Some(self.ask(*number, "CLUSTER MYID")?.text()));
-            voters.is_subset(&ids.collect()) && self.nodes_agree()
-        })
+        // A forgotten node remains a voter for a moment. An absent one does so until a node without a vote runs.
+        present.collect::<HashSet<String>>() == *running
+            && voters.iter().all(|id| members.iter().any(|member| member.id == *id))
+            && (voters.len() == voter_count || voters.len() < voter_count && running.len() < voter_count)
+            && (voters.is_subset(running) || running.is_subset(&voters))
+    }
+
+    /// The members in a node's CLUSTER NODES; none if the node does not answer.
+    pub fn members(&self, number: usize) -> Vec<ListedMember> {
+        let text = self.ask(number, "CLUSTER NODES").map(|reply| reply.text()).unwrap_or_default();
+        let parse = |line: &str| {
+            let words: Vec<&str> = line.split(' ').collect();
+            Some(ListedMember {
+                id: words[0].to_owned(),
+                is_absent: words.get(2)?.split(',').any(|flag| flag == "fail"),
+                slots: words.get(8..)?.join(" "),
+            })
+        };
+        text.lines().filter_map(parse).collect()
+    }
+
+    /// Number of members that a node's slot table does not list as absent.
+    pub fn present_count(&self, number: usize) -> usize {
+        self.members(number).iter().filter(|member| !member.is_absent).count()
+    }
+
+    /// The id of a running node.
+    #[track_caller]
+    pub fn id(&self, number: usize) -> String {
+        self.connect(number).line("CLUSTER MYID").text()
+    }
+
+    /// Waits until a running node leads. Returns its number.
+    #[track_caller]
+    pub fn leader(&self) -> usize {
+        let mut leader = None;
+        self.wait("a node leads", || {
+            let leads = |number: &usize| self.info(*number, "cluster_leader") == self.id(*number);
+            leader = self.running().into_iter().find(leads);
+            leader.is_some()
+        });
+        leader.expect("a node")
     }
 
     /// Whether all running nodes show the same slots and the rebalance has ended: each slot has its owner and
@@ -550,9 +599,11 @@ impl Cluster {
 
     /// The fields of CLUSTER INFO that [`Self::wait_ok`] waits for, with a line for each running node.
     fn states(&self) -> String {
-        const FIELDS: [&str; 6] = [
+        const FIELDS: [&str; 8] = [
             "state",
             "known_nodes",
+            "members_alive",
+            "slots_fail",
             "voters",
             "migrations_active",
             "slots_misplaced",
@@ -602,8 +653,8 @@ fn field_of<'a>(info: &'a str, field: &str) -> &'a str {
 
 /// Whether a node's CLUSTER INFO shows that each slot has its owner and its replicas.
 fn is_balanced(info: &str) -> bool {
-    let pending = ["cluster_migrations_active", "cluster_slots_misplaced", "cluster_slots_under_replicated"];
-    pending.iter().all(|field| field_of(info, field) == "0")
+    let pending = ["placement_pending", "slots_fail", "slots_misplaced", "slots_under_replicated"];
+    pending.iter().all(|field| field_of(info, &format!("cluster_{field}")) == "0")
 }
 
 /// Whether all threads of a process are stopped.

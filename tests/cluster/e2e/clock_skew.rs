@@ -63,7 +63,8 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
     let built = Command::new("cc").args(["-O2", "-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
     assert!(built.expect("a compiler").success());
     let mut cluster = Cluster::prepare(&[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
-    cluster.skew_clocks(ClockSkew { program, library, clocks: &CLOCKS });
+    cluster.program = Some(program);
+    cluster.skew_clocks(ClockSkew { library, clocks: &CLOCKS });
     cluster.bootstrap(3);
     cluster.wait_ok();
     let times: Vec<i64> = (0..3)
