@@ -14,9 +14,10 @@ use larder::config::types::BindAddress;
 use larder::hub::shutdown_signal::ShutdownMode;
 use larder::server::Server;
 
-use crate::data::{assert_equal, larder, rounds};
+use crate::data::{assert_equal, larder, rounds, start_loaded};
 use crate::from_redis::cluster_contents;
 use crate::history::{NEVER, Observation, violations};
+use crate::snapshots::directory;
 use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 use crate::support::server::SetOnDrop;
@@ -44,11 +45,10 @@ fn stop(cluster: &mut Cluster, node: usize) {
     assert_eq!(cluster.stop(node), Some(0), "{}", cluster.output());
 }
 
-/// The only writer: it overwrites and deletes a third of the keys, and reads all. A key may be missing while its node is
-/// away, if `may_miss`. Any other value than the last one is a violation. Returns the last values.
+/// The only writer: it overwrites and deletes a third of the keys, and reads all. Each key must have its last value.
+/// Returns the last values.
 fn write_and_check(
     mut client: ClusterClient,
-    may_miss: bool,
     operations: &AtomicU64,
     is_over: &AtomicBool,
 ) -> Vec<Option<String>> {
@@ -57,12 +57,7 @@ fn write_and_check(
     while !is_over.load(Ordering::Relaxed) {
         let number = rng.below(KEYS as u64) as usize;
         let operation = operations.fetch_add(1, Ordering::Relaxed).to_string();
-        let found = read(&mut client, number);
-        assert!(
-            found == values[number] || may_miss && found.is_none(),
-            "key {number}: {found:?}, not {:?}",
-            values[number]
-        );
+        assert_eq!(read(&mut client, number), values[number], "key {number}");
         if number.is_multiple_of(3) {
             values[number] = (rng.below(2) == 0).then_some(operation);
             match &values[number] {
@@ -122,14 +117,23 @@ fn restart_under_load(replicas: &str) -> Cluster {
             let is_over = &is_over;
             scope.spawn(move || record_history(client, id, began, is_over))
         });
-        let writer = scope.spawn(|| write_and_check(client, replicas == "0", &operations, &is_over));
+        let writer = scope.spawn(|| write_and_check(client, &operations, &is_over));
         let end = SetOnDrop(&is_over);
         for node in (0..3).cycle().take(rounds(3)).take_while(|_| !writer.is_finished()) {
-            stop(&mut cluster, node);
-            let before = operations.load(Ordering::Relaxed);
-            cluster.wait("the client writes", || {
-                operations.load(Ordering::Relaxed) > before + 1_000 || writer.is_finished()
-            });
+            let wait_for_writes = |cluster: &Cluster| {
+                let before = operations.load(Ordering::Relaxed);
+                cluster.wait("the client writes", || {
+                    operations.load(Ordering::Relaxed) > before + 1_000 || writer.is_finished()
+                });
+            };
+            // Without replicas, the client waits for the stopped node.
+            if replicas == "0" {
+                wait_for_writes(&cluster);
+                stop(&mut cluster, node);
+            } else {
+                stop(&mut cluster, node);
+                wait_for_writes(&cluster);
+            }
             cluster.run(node, 3);
             cluster.wait_ok();
         }
@@ -147,10 +151,10 @@ fn restart_under_load(replicas: &str) -> Cluster {
 }
 
 #[test]
-fn without_replicas_a_node_fills_in_only_untouched_keys() {
+fn without_replicas_the_slots_wait_for_their_node() {
     let output = restart_under_load("0").output();
     assert!(
-        output.contains("until this node has restarted") && !output.contains("migrated all slots"),
+        output.contains("are not served until it returns") && !output.contains("migrated all slots"),
         "{output}"
     );
 }
@@ -179,69 +183,64 @@ fn with_replicas_only_the_difference_is_sent() {
 
 #[test]
 fn the_copies_of_a_node_that_never_returns_are_remade_after_the_grace() {
-    let mut cluster = Cluster::start(3, &["--dir", "{dir}", "--cluster-restart-grace", "1"]);
+    let mut cluster = Cluster::start(
+        3,
+        &["--dir", "{dir}", "--cluster-restart-grace", "1", "--cluster-failure-grace", "1"],
+    );
     cluster.wait_ok();
     cluster.fill((0..KEYS).map(|number| (name(number), "0".to_owned())));
     stop(&mut cluster, 2);
     cluster.wait("two nodes have a replica of each slot", || {
-        let fields = ["cluster_known_nodes", "cluster_slots_under_replicated", "cluster_replica_lag_ms"];
-        (0..2).all(|node| fields.map(|field| cluster.info(node, field)) == ["2", "0", "0"])
+        let fields = ["cluster_slots_under_replicated", "cluster_replica_lag_ms"];
+        (0..2).all(|node| {
+            cluster.present_count(node) == 2 && fields.map(|field| cluster.info(node, field)) == ["0", "0"]
+        })
     });
     cluster.wait_ok();
     assert_eq!(cluster_contents(&cluster).len(), KEYS);
 }
 
+/// The last node stops without a quorum. `subsets.rs` stops the nodes at once.
 #[test]
-fn all_nodes_stop_and_are_one_cluster_with_all_keys_again() {
-    for (replicas, at_once) in [("0", true), ("0", false), ("1", true), ("1", false)] {
+fn all_nodes_stop_in_turn_and_are_one_cluster_with_all_keys_again() {
+    for replicas in ["0", "1"] {
         let mut cluster = filled(replicas, SHORT_TIMEOUT);
         let id = cluster.info(0, "cluster_id");
         let expected = cluster_contents(&cluster);
-        for node in (0..3).filter(|_| at_once) {
-            cluster.signal(node, "TERM");
-        }
         for node in 0..3 {
-            if !at_once {
-                cluster.signal(node, "TERM");
-            }
-            assert_eq!(cluster.wait_exit(node), Some(0), "{}", cluster.output());
+            stop(&mut cluster, node);
         }
         for node in 0..3 {
             cluster.run(node, 3);
         }
-        // Most slots migrate, some of them twice. On a busy machine only a standstill is a failure.
-        let misplaced = || cluster.info(0, "cluster_slots_misplaced");
-        while !cluster.nodes_agree() {
-            let before = misplaced();
-            cluster.wait("the rebalance advances", || misplaced() != before || cluster.nodes_agree());
-        }
         cluster.wait_ok();
         assert_eq!(cluster.info(0, "cluster_id"), id);
         let found = cluster_contents(&cluster);
-        assert!(
-            found == expected,
-            "{replicas} replicas, at once: {at_once}; {} keys\n{}",
-            found.len(),
-            cluster.output()
-        );
+        assert!(found == expected, "{replicas} replicas; {} keys\n{}", found.len(), cluster.output());
     }
 }
 
-/// The snapshot of the first shutdown is still there after the crash of the next process.
+/// A crash can come before a process has removed the snapshot of its predecessor, or an operator may put it back.
 #[test]
 fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
     for is_from_shutdown in [true, false] {
         let mut cluster = filled("0", SHORT_TIMEOUT);
+        let path = cluster.dir(2).join("dump.rdb");
         if is_from_shutdown {
             stop(&mut cluster, 2);
-            cluster.run(2, 3);
-            cluster.wait_ok();
         } else {
             cluster.connect(2).check("SAVE", "OK");
         }
+        let snapshot = fs::read(&path).expect("a snapshot");
+        assert!(snapshot.len() > KEYS);
+        if is_from_shutdown {
+            cluster.run(2, 3);
+            cluster.wait_ok();
+            cluster.wait("the loaded snapshot is removed", || !path.exists());
+        }
         cluster.fill((0..KEYS).map(|number| (name(number), "new".to_owned())));
         cluster.kill(2);
-        assert!(fs::metadata(cluster.dir(2).join("dump.rdb")).is_ok_and(|file| file.len() > KEYS as u64));
+        fs::write(&path, snapshot).expect("a file");
         cluster.run(2, 3);
         cluster.wait_ok();
         let mut client = cluster.client();
@@ -253,10 +252,54 @@ fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {
     }
 }
 
-/// The interim owners restart, too. Their records of deleted and expired keys must survive that.
+#[test]
+fn a_snapshot_that_a_node_does_not_load_is_kept() {
+    let mut cluster = Cluster::start(1, &["--dir", "{dir}", "--save", "3600 1"]);
+    cluster.wait_ok();
+    assert!(cluster.output().contains("save does not protect a cluster"), "{}", cluster.output());
+    cluster.connect(0).check_all("SET key value => OK\nSAVE => OK");
+    cluster.kill(0);
+    let of_node = fs::read(cluster.dir(0).join("dump.rdb")).expect("a snapshot");
+    let (dir, path) = directory();
+    start_loaded(&["--dir", &path]).connect().check_all("SET key single => OK\nSAVE => OK");
+    let of_server = fs::read(dir.path().join("dump.rdb")).expect("a snapshot");
+
+    let kept = [("dump.rdb.original", of_node), ("dump.rdb.original.2", of_server)];
+    for (name, snapshot) in &kept {
+        fs::write(cluster.dir(0).join("dump.rdb"), snapshot).expect("a file");
+        cluster.run(0, 1);
+        cluster.wait_ok();
+        cluster.connect(0).check_all("DBSIZE => 0\nSAVE => OK");
+        stop(&mut cluster, 0);
+        let output = cluster.output();
+        let is_warning =
+            |line: &str| line.contains("WARN") && line.contains("larder import") && line.ends_with(name);
+        assert!(output.lines().any(is_warning), "{output}");
+    }
+    for (name, snapshot) in kept {
+        assert_eq!(fs::read(cluster.dir(0).join(name)).ok(), Some(snapshot), "{name}");
+    }
+}
+
+/// A supervisor may kill a node before its clients have gone.
+#[test]
+fn the_snapshot_is_complete_while_the_node_lingers() {
+    let mut cluster = filled("0", &["--cluster-linger", "3600", "--cluster-drain-timeout", "3600"]);
+    let mut idle = cluster.connect(2);
+    idle.check("PING", "PONG");
+    cluster.signal(2, "TERM");
+    cluster.wait("the snapshot is saved", || cluster.dir(2).join("dump.rdb").exists());
+    idle.check("PING", "PONG");
+    cluster.kill(2);
+    cluster.run(2, 3);
+    cluster.wait_ok();
+    assert_eq!(cluster.key_count(), KEYS as i64, "{}", cluster.output());
+}
+
+/// The snapshot of the first node has the old values.
 #[test]
 fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
-    let mut cluster = filled("0", SHORT_TIMEOUT);
+    let mut cluster = filled("1", SHORT_TIMEOUT);
     stop(&mut cluster, 2);
     let mut client = cluster.client();
     for number in 0..KEYS / 2 {
@@ -267,12 +310,7 @@ fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
     }
     let expired = Instant::now() + Duration::from_millis(2_100);
     drop(client);
-    for node in 0..2 {
-        cluster.signal(node, "TERM");
-    }
-    for node in 0..2 {
-        assert_eq!(cluster.wait_exit(node), Some(0));
-    }
+    cluster.stop_together(&[0, 1]);
     cluster.wait("the keys expire", || Instant::now() > expired);
     for node in 0..3 {
         cluster.run(node, 3);
@@ -283,23 +321,21 @@ fn a_key_deleted_in_the_absence_of_its_node_stays_deleted_after_all_restart() {
     assert_eq!(wrong, None, "{}", cluster.output());
 }
 
-/// The late node is an interim owner. Its removal would invalidate the snapshot of the first one.
+/// The last node stops without a quorum, so it cannot announce its restart.
 #[test]
 fn the_first_nodes_wait_for_a_late_one() {
-    let mut cluster = filled("0", SHORT_TIMEOUT);
+    let mut cluster = filled("0", &[SHORT_TIMEOUT, &["--cluster-failure-grace", "0"]].concat());
     let expected = cluster_contents(&cluster);
-    stop(&mut cluster, 0);
-    cluster.wait_ok();
-    let is_leader =
-        |node| cluster.connect(node).line("CLUSTER MYID").text() == cluster.info(1, "cluster_leader");
-    let [leader, late] = if is_leader(1) { [1, 2] } else { [2, 1] };
-    for node in [leader, late] {
-        stop(&mut cluster, node);
-    }
-    for node in [0, leader] {
+    let late = 2;
+    let slots = cluster.info(late, "cluster_slots_owned");
+    cluster.stop_together(&[0, 1]);
+    stop(&mut cluster, late);
+    for node in [0, 1] {
         cluster.run(node, 3);
     }
-    cluster.wait("its lease has expired", || cluster.output().contains("to restart, for at most"));
+    cluster.wait("only the slots of the late node wait", || {
+        cluster.info(0, "cluster_placement_pending") == "0" && cluster.info(0, "cluster_slots_fail") == slots
+    });
     cluster.run(late, 3);
     cluster.wait_ok();
     assert_equal(&cluster_contents(&cluster), &expected);

@@ -6,12 +6,16 @@
 mod cluster;
 mod data;
 mod files;
+mod format_levels;
 mod from_redis;
+mod full_disks;
 #[expect(dead_code, reason = "the tests with partitions use the other checks")]
 #[path = "../cluster/partitions/history.rs"]
 mod history;
 mod snapshots;
+mod subsets;
 #[path = "../support/mod.rs"]
 mod support;
 mod to_redis;
 mod upgrade;
+mod writers;

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -240,17 +241,15 @@ pub fn with_mounts(dir: &str, line: &str) -> String {
 
 /// The server has a file system of 1 MB.
 #[test]
-fn a_full_or_read_only_disk_is_reported() {
+fn a_full_disk_is_reported() {
     if !tool::is_installed("unshare", &["-rm", "true"]) {
         return;
     }
     let (_dir, dir) = directory();
     // A limit of the file size stands in for a quota, which needs a file system of the host.
-    for (options, blocks, reason) in [
-        ("size=1m", "unlimited", "No space left on device"),
-        ("ro", "unlimited", "Read-only file system"),
-        ("rw", "1000", "File too large"),
-    ] {
+    for (options, blocks, reason) in
+        [("size=1m", "unlimited", "No space left on device"), ("rw", "1000", "File too large")]
+    {
         let mount = format!("mkdir -p {dir}/disk && mount -t tmpfs -o {options} none {dir}/disk");
         let script = with_mounts(&dir, &format!("{mount} && ulimit -f {blocks}"));
         let server =
@@ -260,8 +259,22 @@ fn a_full_or_read_only_disk_is_reported() {
         let error = client.line("SAVE").to_string();
         assert!(error.contains(reason), "{error}");
         client.check("FLUSHALL", "OK");
-        assert_eq!(client.line("SAVE").is_error(), options == "ro", "the failed attempt has left no file");
+        // The failed attempt has left no file.
+        client.check("SAVE", "OK");
     }
+}
+
+#[test]
+fn a_read_only_directory_fails_the_start() {
+    if !tool::is_installed("unshare", &["-rm", "true"]) {
+        return;
+    }
+    let (_dir, dir) = directory();
+    let script = with_mounts(&dir, &format!("mkdir {dir}/disk && mount -t tmpfs -o ro none {dir}/disk"));
+    let flags = ["--dir", &format!("{dir}/disk"), "--port", "0", "--metrics-port", "0"];
+    let ended = tool::run(Command::new(script).args(flags), b"");
+    let reason = format!("cannot write to {dir}/disk: Read-only file system");
+    assert!(ended.status.code() == Some(1) && ended.all().contains(&reason), "{}", ended.all());
 }
 
 #[test]

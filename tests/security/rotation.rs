@@ -118,5 +118,5 @@ fn a_node_that_keeps_a_revoked_secret_loses_its_connections() {
     });
     write_secret(dir.path(), "own", "old");
     change_files(&cluster, dir.path(), &mut |_| ());
-    cluster.wait("the last node is removed", || cluster.info(0, "cluster_known_nodes") == "3");
+    cluster.wait("the last node is absent", || cluster.present_count(0) == 3);
 }

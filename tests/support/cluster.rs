@@ -458,6 +458,17 @@ impl Cluster {
         self.wait_exit(number)
     }
 
+    /// Sends SIGTERM to several nodes at once. All must end with success.
+    #[track_caller]
+    pub fn stop_together(&mut self, numbers: &[usize]) {
+        let pids = numbers.iter().map(|number| self.pid(*number).to_string());
+        let status = Command::new("sh").args(["-c", "kill -TERM \"$@\"", "sh"]).args(pids).status();
+        assert!(status.is_ok_and(|status| status.success()), "kill failed");
+        for &number in numbers {
+            assert_eq!(self.wait_exit(number), Some(0), "{}", self.output());
+        }
+    }
+
     /// Waits until a process ends. Returns the exit code.
     #[track_caller]
     pub fn wait_exit(&mut self, number: usize) -> Option<i32> {
@@ -545,6 +556,13 @@ impl Cluster {
     /// Number of members that a node's slot table does not list as absent.
     pub fn present_count(&self, number: usize) -> usize {
         self.members(number).iter().filter(|member| !member.is_absent).count()
+    }
+
+    /// Whether a node lists a member as absent, with all its slots at other members.
+    pub fn has_failed_over(&self, number: usize, id: &str) -> bool {
+        self.members(number)
+            .iter()
+            .any(|member| member.id == id && member.is_absent && member.slots.is_empty())
     }
 
     /// The id of a running node.

@@ -1,7 +1,7 @@
 //! Nodes whose clocks differ: one is an hour ahead, one runs 5 % fast, one 5 % slow. Slots migrate between
 //! them, and one node is suspended. No two nodes serve the same slot, and keys expire in time.
 //!
-//! The server must read the time through the C library, so that the test can replace it:
+//! For that test the server must read the time through the C library, so that the test can replace it:
 //! ```text
 //! RUSTFLAGS="--cfg rustix_use_libc" cargo build --profile checks --target-dir target/clocks
 //! LARDER_TEST_CLOCKS=$PWD/target/clocks/$(rustc --print host-tuple)/checks/larder \
@@ -14,6 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::{ClockSkew, Cluster, ClusterClient, SHORT_TIMEOUT};
+use crate::support::nightly::is_nightly;
 use crate::support::tool;
 
 /// For each node, the offset of its clock in seconds and its rate. The last node joins later.
@@ -105,12 +106,10 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
     }
 
     for (node, clock) in CLOCKS.iter().enumerate() {
-        let stopped = cluster.address(node).to_string();
+        let stopped = cluster.id(node);
         let other = (node + 1) % cluster.len();
         cluster.signal(node, "STOP");
-        let took = cluster.wait("other nodes serve its slots", || {
-            !cluster.connect(other).line("CLUSTER NODES").text().contains(&stopped)
-        });
+        let took = cluster.wait("other nodes serve its slots", || cluster.has_failed_over(other, &stopped));
         let others = (0..cluster.len()).filter(|other| *other != node).map(|other| cluster.address(other));
         let mut client = ClusterClient::new(others.collect());
         count(&mut client, &mut counters, true);
@@ -119,5 +118,40 @@ fn skewed_clocks_do_not_affect_ownership_or_expiry() {
         cluster.wait_ok();
         count(&mut cluster.client(), &mut counters, false);
         println!("the node with the clock {:?} stopped: others had its slots after {took:.1?}", clock);
+    }
+}
+
+/// A replica whose clock jumps ahead removes its copies of keys with a TTL. It must get them again.
+#[test]
+fn locks_survive_a_step_of_the_clock_of_their_replica() {
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--enable-debug-command", "yes"]].concat());
+    cluster.wait_ok();
+    let mut primary = cluster.connect(0);
+    let mut replica = cluster.connect(1);
+    replica.check("READONLY", "OK");
+    let mut locks: Vec<String> = (0..KEYS).map(|number| format!("lock:{number}")).collect();
+    locks.retain(|lock| !primary.cmd(&["SET", lock, "first", "NX", "EX", "600"]).is_error());
+    locks.retain(|lock| !replica.cmd(&["EXISTS", lock]).is_error());
+    assert!(locks.len() > KEYS / 10, "node 1 has copies of {} locks of node 0", locks.len());
+
+    replica.check("DEBUG ADVANCE-CLOCK 3600000", "OK");
+    cluster.wait("the replica has the locks again", || {
+        locks.iter().all(|lock| replica.cmd(&["EXISTS", lock]).to_string() == "1")
+    });
+    cluster.wait_ok();
+    // The clock stands still now, so on a busy machine each delay is a further step, which costs the copies for a moment.
+    if is_nightly() {
+        cluster.kill(0);
+    } else {
+        assert_eq!(cluster.stop(0), Some(0));
+    }
+    let mut client = cluster.client();
+    for lock in &locks {
+        assert_eq!(
+            client.cmd(&["SET", lock, "second", "NX"]).to_string(),
+            "nil",
+            "{lock}\n{}",
+            cluster.output()
+        );
     }
 }

@@ -14,6 +14,7 @@ use crate::support::client::Client;
 use crate::support::cluster::{Cluster, LINGER, SECRET, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
 use crate::support::nightly::assert_at_least;
+use crate::voter_loss::held_by;
 
 #[test]
 fn nodes_that_start_at_once_form_one_cluster() {
@@ -186,10 +187,7 @@ fn a_resumed_node_returns_no_stale_data() {
     waiting[0].send(&["GET", &mine[0]]);
     waiting[1].send(&["SET", &mine[1], "late"]);
     waiting[2].send(&["SET", &mine[2], "late", "NX"]);
-    let took = cluster.wait("the others own its slots", || {
-        let nodes = cluster.connect(0).cmd(&["CLUSTER", "NODES"]).text();
-        !nodes.contains(&id)
-    });
+    let took = cluster.wait("the others own its slots", || cluster.has_failed_over(0, &id));
     println!("a suspended node was replaced after {took:?}");
     for key in &mine {
         assert_eq!(client.cmd(&["SET", key, "new"]), Frame::Simple("OK".to_owned()));
@@ -294,6 +292,28 @@ fn stopping_nodes_do_not_wait_for_each_other() {
     assert_eq!(cluster.info(0, "cluster_id"), id);
 }
 
+/// The last node finds no successor and stops at once, while the others still copy slots to it.
+#[test]
+fn draining_nodes_do_not_wait_for_a_target_that_has_stopped() {
+    let limits = ["--cluster-restart-grace", "0", "--cluster-drain-timeout", "3600"];
+    for gap_ms in [30, 150] {
+        let mut cluster = Cluster::start(
+            3,
+            &[SHORT_TIMEOUT, &limits, &["--dir", "{dir}", "--cluster-replicas", "0"]].concat(),
+        );
+        cluster.wait_ok();
+        cluster.fill((0..20_000).map(|number| (format!("key:{number}"), number.to_string())));
+        let leader = cluster.leader();
+        for number in [(leader + 1) % 3, leader, (leader + 2) % 3] {
+            cluster.signal(number, "TERM");
+            thread::sleep(Duration::from_millis(gap_ms));
+        }
+        for number in 0..3 {
+            assert_eq!(cluster.wait_exit(number), Some(0));
+        }
+    }
+}
+
 #[test]
 fn a_node_joins_only_the_cluster_with_its_name_and_secret() {
     let founded = |flags: &[&str]| {
@@ -331,14 +351,14 @@ fn slot_shares_follow_maxmemory() {
 
 #[test]
 fn cluster_recover_restores_service_after_quorum_loss() {
-    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--cluster-write-acks", "all"]].concat());
     cluster.wait_ok();
     let mut client = cluster.client();
     let survivor = 1;
     for number in 0..300 {
         client.cmd(&["SET", &format!("key:{number}"), "before"]);
     }
-    let kept: i64 = cluster.connect(survivor).cmd(&["DBSIZE"]).integer();
+    let kept = held_by(&cluster, survivor, 300);
     let id = cluster.info(survivor, "cluster_id");
     cluster.kill(0);
     cluster.kill(2);
@@ -352,7 +372,7 @@ fn cluster_recover_restores_service_after_quorum_loss() {
     );
     println!("one node serves all slots {:?} after CLUSTER RECOVER", cluster.wait_ok());
     assert_eq!(cluster.info(survivor, "cluster_id"), id);
-    assert_eq!(cluster.connect(survivor).cmd(&["DBSIZE"]).integer(), kept, "its own keys are still there");
+    assert_eq!(cluster.key_count(), kept.len() as i64, "its own keys and its copies are still there");
     let mut client = cluster.client();
     client.cmd(&["SET", "key:1", "after"]);
     let newcomer = cluster.join();

@@ -4,6 +4,7 @@ mod acks;
 mod clock_skew;
 mod crashes_during_migration;
 mod gateway;
+mod large_slots;
 mod leader_pauses;
 mod lifecycle;
 mod pauses;

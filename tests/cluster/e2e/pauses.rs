@@ -1,19 +1,20 @@
-//! A suspended node is declared dead, and returns with its keys. Clients never see an old value of a key that they
-//! have changed in that time.
+//! A suspended node returns with its keys, so a pause costs none. Without replicas its slots wait for it, and start
+//! empty once the wait is over or its keys are known to be gone. Clients never see an old value.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::cluster::{Cluster, ClusterClient, SHORT_TIMEOUT};
 use crate::support::frame::Frame;
+use crate::support::nightly::assert_at_least;
 
-/// Lengths of the pauses. A lease lasts 2 s, and a node is replaced soon after that.
+/// Lengths of the pauses. A lease lasts 2 s. Then replicas take over, or the slots wait for 10 s.
 const PAUSES: [Duration; 5] = [
     Duration::from_secs(1),
     Duration::from_millis(1900),
     Duration::from_secs(3),
     Duration::from_secs(5),
-    Duration::from_secs(10),
+    Duration::from_secs(8),
 ];
 /// Number of keys.
 const KEYS: usize = 900;
@@ -36,18 +37,6 @@ fn read(client: &mut ClusterClient, number: usize) -> Option<String> {
     }
 }
 
-/// The leader, or another node.
-fn choose(cluster: &Cluster, is_leader: bool) -> usize {
-    let mut chosen = None;
-    cluster.wait("the cluster has a leader", || {
-        let leader = cluster.info(0, "cluster_leader");
-        let leads = |number: usize| cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text() == leader;
-        chosen = (0..3).find(|number| leads(*number) == is_leader).filter(|_| !leader.is_empty());
-        chosen.is_some()
-    });
-    chosen.expect("a node")
-}
-
 fn pause_repeatedly(is_leader: bool, replicas: &str) {
     let cluster = Cluster::start(
         3,
@@ -60,7 +49,7 @@ fn pause_repeatedly(is_leader: bool, replicas: &str) {
         assert_eq!(client.cmd(&["SET", &format!("key:{number}"), "old"]).text(), "OK");
     }
     for (round, pause) in PAUSES.into_iter().enumerate() {
-        let victim = choose(&cluster, is_leader);
+        let victim = (cluster.leader() + usize::from(!is_leader)) % 3;
         cluster.signal(victim, "STOP");
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -79,28 +68,64 @@ fn pause_repeatedly(is_leader: bool, replicas: &str) {
                 }
             }
         });
-        let mut checked = 0;
-        let took = cluster.wait("all keys are back", || {
-            while checked < KEYS {
-                let expected = match change_of(checked) {
-                    Some((at, value)) if at <= round => value,
-                    _ => Some("old"),
-                };
-                let found = read(&mut client, checked);
-                assert!(
-                    found.is_none() && replicas == "0" || found.as_deref() == expected,
-                    "key:{checked} is {found:?} and not {expected:?} after {pause:?}\n{}",
-                    cluster.output()
-                );
-                if found.as_deref() != expected {
-                    return false;
-                }
-                checked += 1;
-            }
-            true
-        });
-        println!("all keys are back {took:?} after a pause of {pause:?}; leader: {is_leader}");
+        for number in 0..KEYS {
+            let expected = match change_of(number) {
+                Some((at, value)) if at <= round => value,
+                _ => Some("old"),
+            };
+            let found = read(&mut client, number);
+            assert_eq!(found.as_deref(), expected, "key:{number} after {pause:?}\n{}", cluster.output());
+        }
         cluster.wait_ok();
+    }
+}
+
+/// Three nodes without replicas, and the numbers of the keys that node 2 has.
+fn start_without_replicas(flags: &[&str]) -> (Cluster, Vec<usize>) {
+    let cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--cluster-replicas", "0"], flags].concat());
+    cluster.wait_ok();
+    cluster.fill((0..KEYS).map(|number| (format!("key:{number}"), "old".to_owned())));
+    let mut client = cluster.connect(2);
+    let own =
+        (0..KEYS).filter(|number| !client.cmd(&["EXISTS", &format!("key:{number}")]).is_error()).collect();
+    (cluster, own)
+}
+
+#[test]
+fn after_the_grace_slots_start_empty_and_old_values_never_return() {
+    let (cluster, own) = start_without_replicas(&["--cluster-failure-grace", "3"]);
+    let id = cluster.id(2);
+    let began = Instant::now();
+    cluster.signal(2, "STOP");
+    cluster.wait("other nodes have its slots", || (0..2).all(|node| cluster.has_failed_over(node, &id)));
+    assert_at_least("the slots start empty", began.elapsed(), Duration::from_secs(3));
+    let mut client = ClusterClient::new(vec![cluster.address(0)]);
+    let (written, untouched) = own.split_at(own.len() / 2);
+    for number in written {
+        assert_eq!(client.cmd(&["APPEND", &format!("key:{number}"), "new"]).integer(), 3);
+    }
+    cluster.signal(2, "CONT");
+    cluster.wait_ok();
+    assert!(written.iter().all(|number| read(&mut client, *number).as_deref() == Some("new")));
+    assert!(untouched.iter().all(|number| read(&mut client, *number).is_none()));
+    assert_eq!(cluster.key_count(), (KEYS - untouched.len()) as i64);
+}
+
+#[test]
+fn slots_start_empty_at_once_if_their_node_returns_without_keys() {
+    for storage in [&[][..], &["--dir", "{dir}"]] {
+        let (mut cluster, own) =
+            start_without_replicas(&[storage, &["--cluster-failure-grace", "3600"]].concat());
+        cluster.kill(2);
+        let mut client = cluster.connect(0);
+        cluster.wait("its slots wait", || {
+            let reply = client.cmd(&["GET", &format!("key:{}", own[0])]).to_string();
+            cluster.present_count(0) == 2 && reply.starts_with("-CLUSTERDOWN")
+        });
+        cluster.run(2, 3);
+        cluster.wait_ok();
+        assert_eq!(cluster.members(0).len(), 3);
+        assert_eq!(cluster.key_count(), (KEYS - own.len()) as i64);
     }
 }
 

@@ -167,7 +167,8 @@ fn a_node_that_was_declared_dead_receives_only_the_difference() {
     cluster.signal(2, "STOP");
     let has_recovered = |node: usize| {
         let is_zero = |field| cluster.info(node, field) == "0";
-        cluster.info(node, "cluster_known_nodes") == "2"
+        cluster.present_count(node) == 2
+            && is_zero("cluster_placement_pending")
             && is_zero("cluster_slots_under_replicated")
             && is_zero("cluster_slots_misplaced")
     };
@@ -193,19 +194,15 @@ fn a_node_that_was_declared_dead_receives_only_the_difference() {
 /// Two of five nodes share a tenth of the slots.
 #[test]
 fn two_dead_nodes_cost_only_the_slots_that_they_share() {
-    let mut cluster = start(5, SHORT_TIMEOUT);
+    let mut cluster = start(5, &[SHORT_TIMEOUT, &["--cluster-failure-grace", "0"]].concat());
     let keys = 10_000;
     cluster.fill((0..keys).map(|number| (format!("key:{number}"), "value".to_owned())));
-    let voters = cluster.info(0, "cluster_voters");
-    for number in 0..5 {
-        if !voters.contains(&cluster.connect(number).line("CLUSTER MYID").text()) {
-            cluster.kill(number);
-        }
-    }
+    cluster.kill(3);
+    cluster.kill(4);
     let took = cluster.wait_ok();
     let lost = keys - cluster.key_count();
     println!("{lost} of {keys} keys were lost; all slots had replicas after {took:.1?}");
-    assert!(cluster.running().len() == 3 && lost < keys / 5, "{lost} keys were lost");
+    assert!(lost < keys / 5, "{lost} keys were lost");
 }
 
 #[test]

@@ -11,12 +11,8 @@ use crate::support::frame::Frame;
 /// How long a state must persist that must not change.
 const WATCHED: Duration = Duration::from_secs(4);
 
-fn my_id(cluster: &Cluster, number: usize) -> String {
-    cluster.connect(number).cmd(&["CLUSTER", "MYID"]).text()
-}
-
 fn ids(cluster: &Cluster) -> BTreeSet<String> {
-    cluster.running().into_iter().map(|number| my_id(cluster, number)).collect()
+    cluster.running().into_iter().map(|number| cluster.id(number)).collect()
 }
 
 /// `count` keys in slots of a node.
@@ -26,9 +22,17 @@ fn served_by(cluster: &Cluster, number: usize, count: usize) -> Vec<String> {
     keys.filter(|key| !client.cmd(&["EXISTS", key]).is_error()).collect()
 }
 
+/// Those of `count` keys whose slots a node serves or has a copy of.
+pub fn held_by(cluster: &Cluster, number: usize, count: usize) -> Vec<String> {
+    let mut client = cluster.connect(number);
+    client.check("READONLY", "OK");
+    let keys = (0..count).map(|key| format!("key:{key}"));
+    keys.filter(|key| !client.cmd(&["EXISTS", key]).is_error()).collect()
+}
+
 fn number_of(cluster: &Cluster, id: &str) -> usize {
     let running = cluster.running();
-    running.into_iter().find(|number| my_id(cluster, *number) == id).expect("the process runs")
+    running.into_iter().find(|number| cluster.id(*number) == id).expect("the process runs")
 }
 
 /// Two of three voters crash and restart without data. The survivor stops serving. The restarted nodes know
@@ -36,8 +40,9 @@ fn number_of(cluster: &Cluster, id: &str) -> usize {
 #[test]
 #[ignore = "nightly: slow; lifecycle.rs and the simulation also recover a cluster"]
 fn recovery_after_the_loss_of_most_voters_needs_an_operator() {
-    let together = Cluster::start(3, SHORT_TIMEOUT);
-    let mut one_first = Cluster::prepare(SHORT_TIMEOUT);
+    let flags = [SHORT_TIMEOUT, &["--cluster-write-acks", "all"]].concat();
+    let together = Cluster::start(3, &flags);
+    let mut one_first = Cluster::prepare(&flags);
     // The founder has a disk, but its vote is one of three.
     one_first.join_with(&["--dir", "{dir}"]);
     one_first.join();
@@ -51,8 +56,8 @@ fn recovery_after_the_loss_of_most_voters_needs_an_operator() {
         let survivor = 0;
         let before = ids(&cluster);
         let cluster_id = cluster.info(0, "cluster_id");
-        let own = my_id(&cluster, survivor);
-        let kept = served_by(&cluster, survivor, 300);
+        let own = cluster.id(survivor);
+        let kept = held_by(&cluster, survivor, 300);
         assert!(!kept.is_empty());
         cluster.kill(1);
         cluster.kill(2);
@@ -79,7 +84,7 @@ fn recovery_after_the_loss_of_most_voters_needs_an_operator() {
             assert_eq!(cluster.info(number, "cluster_id"), cluster_id);
             assert_eq!(cluster.info(number, "cluster_generation"), "1");
         }
-        assert_eq!(my_id(&cluster, survivor), own);
+        assert_eq!(cluster.id(survivor), own);
         assert_eq!(ids(&cluster).intersection(&before).count(), 1, "the others are new nodes");
         let mut client = cluster.client();
         for key in &kept {
@@ -106,7 +111,7 @@ fn a_restarted_voter_with_a_disk_restores_quorum() {
     cluster.join();
     cluster.join();
     cluster.wait_ok();
-    let founder = my_id(&cluster, 0);
+    let founder = cluster.id(0);
     let cluster_id = cluster.info(1, "cluster_id");
     let kept = served_by(&cluster, 1, 300);
     let mut client = cluster.client();
@@ -119,7 +124,7 @@ fn a_restarted_voter_with_a_disk_restores_quorum() {
     cluster.run_with_flags(0, 3, &["--dir", "{dir}"]);
     cluster.run(2, 3);
     println!("three nodes are the cluster again after {:?}", cluster.wait_ok());
-    assert_eq!(my_id(&cluster, 0), founder);
+    assert_eq!(cluster.id(0), founder);
     assert_eq!(cluster.info(0, "cluster_id"), cluster_id);
     assert_eq!(cluster.info(0, "cluster_generation"), "0");
     let mut client = cluster.client();
@@ -128,8 +133,34 @@ fn a_restarted_voter_with_a_disk_restores_quorum() {
     }
 }
 
+/// A node that restarts stays a voter, so the leader is no single point of failure meanwhile.
+#[test]
+fn two_of_three_nodes_serve_after_a_restart_and_a_crash() {
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
+    cluster.wait_ok();
+    cluster.fill((0..300).map(|number| (format!("key:{number}"), "before".to_owned())));
+    let restarted = (cluster.leader() + 1) % 3;
+    assert_eq!(cluster.stop(restarted), Some(0));
+    let crashed = cluster.leader();
+    let survivor = 3 - restarted - crashed;
+    cluster.wait("the node is absent", || cluster.present_count(survivor) == 2);
+    assert_eq!(cluster.info(survivor, "cluster_voters").split(',').count(), 3);
+    let kept = held_by(&cluster, survivor, 300);
+    assert!(kept.len() > 150, "{} keys\n{}", kept.len(), cluster.output());
+    cluster.kill(crashed);
+    cluster.run(restarted, 3);
+    let mut client = cluster.client();
+    for key in &kept {
+        assert_eq!(client.cmd(&["SET", key, "after", "GET"]).text(), "before", "{}", cluster.output());
+    }
+    cluster.run(crashed, 3);
+    cluster.wait_ok();
+    assert_eq!(cluster.info(survivor, "cluster_generation"), "0");
+}
+
 /// Voters crash one after the other, and each restarts without data, until no founder is left. The cluster
-/// keeps its identity. Then they crash for good, one after the other, until one node is left.
+/// keeps its identity. Then they crash for good and an operator removes them, one after the other, until one node is
+/// left.
 #[test]
 fn voters_that_crash_one_after_the_other_are_replaced() {
     let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
@@ -150,10 +181,13 @@ fn voters_that_crash_one_after_the_other_are_replaced() {
     cluster.join();
     cluster.wait_ok();
     for left in [4, 3, 2] {
-        // The restarted node becomes a voter each time.
         let voters = cluster.info(cluster.running()[0], "cluster_voters");
-        let victim = number_of(&cluster, voters.split(',').next().expect("a voter"));
-        cluster.kill(victim);
+        let victim = voters.split(',').next().expect("a voter");
+        cluster.kill(number_of(&cluster, victim));
+        cluster.wait_ok();
+        let survivor = cluster.running()[0];
+        cluster.connect(survivor).check(&format!("CLUSTER DRAIN {victim}"), "OK");
+        cluster.wait("the node is forgotten", || cluster.members(survivor).len() == left);
         println!("{left} nodes serve all slots after {:?}", cluster.wait_ok());
     }
     let voter = number_of(&cluster, &cluster.info(cluster.running()[0], "cluster_voters"));
@@ -171,11 +205,10 @@ fn voters_that_crash_one_after_the_other_are_replaced() {
 fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
-    let full = my_id(&cluster, 1);
-    let other = my_id(&cluster, 2);
+    let full = cluster.id(1);
+    let other = cluster.id(2);
     // A folder in the place of the new state file makes every write fail, like a full disk.
     fs::create_dir(cluster.dir(1).join("cluster.state.new")).expect("a directory");
-    cluster.join();
     cluster.join();
     cluster.wait("another node votes in its place", || {
         let voters = cluster.info(2, "cluster_voters");
@@ -191,7 +224,10 @@ fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
     let voters = cluster.info(1, "cluster_voters");
     let victim = voters.split(',').find(|id| **id != other).expect("another voter");
     cluster.kill(number_of(&cluster, victim));
-    println!("four nodes serve all slots after {:?}", cluster.wait_ok());
+    let took = cluster.wait("three nodes serve all slots", || {
+        cluster.present_count(1) == 3 && cluster.info(1, "cluster_state") == "ok" && cluster.nodes_agree()
+    });
+    println!("three nodes serve all slots after {took:?}");
 }
 
 /// The only seed is down, and a member restarts at an unknown address. The others find it through the slot

@@ -55,6 +55,9 @@ fn flags<'a>(more: &[&'a str]) -> Vec<&'a str> {
     [SHORT_TIMEOUT, &common, more].concat()
 }
 
+/// Flags with which slots start empty at once if all their copies are cut off, so that the majority serves all slots.
+const NO_GRACE: &[&str] = &["--cluster-failure-grace", "0"];
+
 /// Not println!, which the test runner hides for tests that pass.
 fn say(text: &str) {
     let _ = writeln!(stderr(), "{text}");
@@ -78,19 +81,6 @@ fn number(cluster: &Cluster, node: usize, field: &str) -> u64 {
 /// Whether these nodes, and no others, serve all slots.
 fn serve_all(cluster: &Cluster, nodes: &[usize]) -> bool {
     nodes.iter().map(|node| number(cluster, *node, "cluster_slots_served")).sum::<u64>() == SLOTS
-}
-
-/// The leader, the other voters, and the remaining nodes.
-fn roles(cluster: &Cluster) -> (usize, Vec<usize>, Vec<usize>) {
-    let running = cluster.running();
-    let id = |node: &usize| cluster.connect(*node).cmd(&["CLUSTER", "MYID"]).text();
-    let ids: Vec<String> = running.iter().map(id).collect();
-    let at = |id: &str| running[ids.iter().position(|other| other == id).expect("a member")];
-    let leader = at(&cluster.info(0, "cluster_leader"));
-    let voters = cluster.info(0, "cluster_voters");
-    let voters: Vec<usize> = voters.split(',').map(at).filter(|node| *node != leader).collect();
-    let rest = running.into_iter().filter(|node| *node != leader && !voters.contains(node)).collect();
-    (leader, voters, rest)
 }
 
 /// Checks the history of the whole test.
@@ -125,7 +115,7 @@ fn a_majority_serves_all_slots_without_the_leader() {
         return;
     }
     let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, &flags(&[]));
+    let cluster = Cluster::start_on(&network, 0, 5, &flags(NO_GRACE));
     cluster.wait_ok();
     let lost = with_leader(&cluster);
     let kept: Vec<usize> = (0..5).filter(|node| !lost.contains(node)).collect();
@@ -159,8 +149,8 @@ fn a_majority_serves_all_slots_without_the_leader() {
 
 /// Two of five nodes, including the leader.
 fn with_leader(cluster: &Cluster) -> Vec<usize> {
-    let (leader, _, rest) = roles(cluster);
-    vec![leader, rest[0]]
+    let leader = cluster.leader();
+    vec![leader, (leader + 1) % 5]
 }
 
 /// Grants of locks before, during and after a partition, and the nodes cut off by it. `None` without namespaces.
@@ -169,7 +159,7 @@ fn take_locks(more_flags: &[&str]) -> Option<(Vec<Grant>, Vec<usize>)> {
         return None;
     }
     let network = Arc::new(Network::new(5));
-    let cluster = Cluster::start_on(&network, 0, 5, &flags(more_flags));
+    let cluster = Cluster::start_on(&network, 0, 5, &flags(&[NO_GRACE, more_flags].concat()));
     cluster.wait_ok();
 
     let lost = with_leader(&cluster);
@@ -242,9 +232,9 @@ fn a_resumed_node_returns_no_stale_data() {
     let network = Arc::new(Network::new(3));
     let cluster = Cluster::start_on(&network, 0, 3, &flags(&[]));
     cluster.wait_ok();
-    let (leader, voters, _) = roles(&cluster);
+    let leader = cluster.leader();
     let watch = Watch::start(&network, &cluster);
-    for victim in [voters[0], leader] {
+    for victim in [(leader + 1) % 3, leader] {
         let others: Vec<usize> = (0..3).filter(|node| *node != victim).collect();
         let began = Instant::now();
         cluster.signal(victim, "STOP");
@@ -468,7 +458,7 @@ fn a_returning_node_does_not_join_another_cluster() {
     if !namespaces::are_possible() {
         return;
     }
-    let flags = flags(&["--dir", "{dir}"]);
+    let flags = flags(&[NO_GRACE, &["--dir", "{dir}", "--cluster-restart-grace", "0"]].concat());
     let network = Arc::new(Network::new(4));
     let mut ours = Cluster::start_on(&network, 0, 3, &flags);
     let strangers = Cluster::start_on(&network, 3, 1, &flags);

@@ -75,8 +75,9 @@ fn a_killed_container_is_replaced() {
             began,
             &addresses(&project),
         );
-        let seen = ask(all[1], &["CLUSTER", "NODES"]).map_or(String::new(), |nodes| nodes.text());
-        assert!(!seen.contains(&before), "the dead node is still listed: {seen}");
+        project.wait("the dead node is forgotten", || {
+            ask(all[1], &["CLUSTER", "NODES"]).is_some_and(|nodes| !nodes.text().contains(&before))
+        });
     });
 }
 
@@ -153,22 +154,6 @@ impl Drop for TestNetwork<'_> {
     }
 }
 
-/// The containers in an order with one voter among the last two. The other side has two of the three voters
-/// and continues.
-fn voters_first(project: &Project<'_>) -> Vec<Container> {
-    let mut containers = project.containers();
-    let votes = |one: &Container| {
-        let address = one.address().expect("the process runs");
-        let id = ask(address, &["CLUSTER", "MYID"]).expect("its id").text();
-        info(address, "cluster_voters").contains(&id)
-    };
-    containers.sort_by_key(|one| !votes(one));
-    assert_eq!(containers.iter().filter(|one| votes(one)).count(), 3);
-    // One of the isolated nodes is a voter.
-    containers.swap(2, 3);
-    containers
-}
-
 /// Writes keys in many slots to every node. Returns how many keys were accepted by no node, by one, and by
 /// several.
 fn owners(nodes: &[SocketAddr]) -> BTreeMap<usize, usize> {
@@ -190,7 +175,7 @@ fn two_of_five_isolated_nodes_stop_serving_and_return() {
         project.scale(NODES);
         let all = addresses(&project);
         project.wait("five nodes form one cluster", || form_one_cluster(&all));
-        let containers = voters_first(&project);
+        let containers = project.containers();
         let test_network = TestNetwork::create(&project);
         let seen: Vec<SocketAddr> = containers.iter().map(|one| test_network.address(one)).collect();
         assert_eq!(owners(&seen), BTreeMap::from([(1, PROBES)]));

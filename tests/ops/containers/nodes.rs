@@ -37,12 +37,21 @@ pub fn addresses(project: &Project<'_>) -> Vec<SocketAddr> {
 }
 
 /// Whether exactly these nodes form one healthy cluster, with the same slots everywhere and a completed rebalance.
+/// Other members must be absent.
 pub fn form_one_cluster(addresses: &[SocketAddr]) -> bool {
-    let count = addresses.len().to_string();
-    let pending = ["cluster_migrations_active", "cluster_slots_misplaced", "cluster_slots_under_replicated"];
+    let present = |address: SocketAddr| match ask(address, &["CLUSTER", "NODES"]) {
+        Some(nodes @ Frame::Bulk(_)) => nodes.text().lines().filter(|line| !line.contains(",fail ")).count(),
+        _ => 0,
+    };
+    let pending = [
+        "cluster_placement_pending",
+        "cluster_slots_fail",
+        "cluster_slots_misplaced",
+        "cluster_slots_under_replicated",
+    ];
     let well = |address: &SocketAddr| {
         info(*address, "cluster_state") == "ok"
-            && info(*address, "cluster_known_nodes") == count
+            && present(*address) == addresses.len()
             && pending.iter().all(|field| info(*address, field) == "0")
     };
     let map = |address: &SocketAddr| ask(*address, &["CLUSTER", "SLOTS"]).map(|slots| format!("{slots}"));

@@ -40,7 +40,12 @@ fn it_does_not_count_a_replica_without_the_writes() {
     let cluster = start(&[]);
     let mut client = connect(&cluster, 0);
     cluster.connect(2).check("CLUSTER DRAIN", "OK");
-    let settled = [("known_nodes", "2"), ("slots_under_replicated", "0"), ("slots_misplaced", "0")];
+    let settled = [
+        ("known_nodes", "2"),
+        ("placement_pending", "0"),
+        ("slots_under_replicated", "0"),
+        ("slots_misplaced", "0"),
+    ];
     let is_settled =
         |node| settled.iter().all(|(field, value)| cluster.info(node, &format!("cluster_{field}")) == *value);
     cluster.wait("two nodes remain", || is_settled(0) && is_settled(1));

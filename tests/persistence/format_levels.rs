@@ -1,0 +1,92 @@
+//! Releases with different format levels. `debug-format-level` makes the program act as another release.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use crate::data::{LARDER, info, larder};
+use crate::snapshots::directory;
+use crate::support::cluster::Cluster;
+use crate::support::tool;
+use crate::writers::{PORTS, Writers, is_ready};
+
+#[test]
+fn a_rolling_upgrade_raises_the_level_after_the_last_node() {
+    let mut cluster = Cluster::start(3, &[PORTS, &["--dir", "{dir}", "--debug-format-level", "1"]].concat());
+    cluster.wait_ok();
+    let have_level =
+        |cluster: &Cluster, level| (0..3).all(|node| cluster.info(node, "cluster_format_level") == level);
+    let writers = Writers::start(&cluster);
+    for node in 0..3 {
+        assert!(have_level(&cluster, "1"), "before node {node}\n{}", cluster.output());
+        assert_eq!(cluster.stop(node), Some(0));
+        writers.wait_for_attempts(&cluster, 50);
+        assert_eq!(cluster.info((node + 1) % 3, "cluster_format_level"), "1", "an absent node counts");
+        cluster.run_with_flags(node, 3, &["--debug-format-level", "2"]);
+        cluster.wait("the node is ready", || is_ready(&cluster, node));
+    }
+    cluster.wait("the level is raised", || have_level(&cluster, "2"));
+    cluster.wait_ok();
+    writers.check(&cluster);
+
+    let old = cluster.join();
+    cluster.wait("the old release says why it cannot join", || {
+        cluster.info(old, "cluster_node_state_reason").contains("format level")
+    });
+    assert!(cluster.members(0).len() == 3 && !is_ready(&cluster, old), "{}", cluster.output());
+}
+
+#[test]
+fn an_upgrade_that_skips_a_release_is_refused() {
+    let (_dir, dir) = directory();
+    let link = format!("{dir}/larder");
+    symlink(LARDER, &link).expect("a link");
+    let mut cluster = Cluster::prepare(&["--dir", "{dir}", "--debug-format-level", "1"]);
+    cluster.program = Some(link.clone());
+    cluster.bootstrap(1);
+    cluster.wait_ok();
+    let mut client = cluster.connect(0);
+    client.check("SET key value", "OK");
+    let version = cluster.info(0, "cluster_table_version");
+    fs::remove_file(&link).expect("the link");
+    let script = format!(
+        "#!/bin/sh\n[ $1 = --version ] && exec {LARDER} $1\nexec {LARDER} \"$@\" --debug-format-level 3\n"
+    );
+    tool::write_script(Path::new(&link), &script);
+
+    let refused = larder(cluster.address(0), &["upgrade"]);
+    let reason = format!("the cluster has format level 1, but {link} reads levels 2-3");
+    assert!(!refused.status.success() && refused.all().contains(&reason), "{}", refused.all());
+    // An upgrade would have closed this connection.
+    client.check("GET key", "\"value\"");
+    assert!(info(&mut client, "upgrade_error").contains("format level"));
+    assert_eq!(cluster.info(0, "cluster_table_version"), version);
+}
+
+#[test]
+fn a_file_of_an_unknown_level_ends_the_start_and_stays_untouched() {
+    let mut cluster = Cluster::start(1, &["--dir", "{dir}/data", "--debug-format-level", "3"]);
+    cluster.wait_ok();
+    cluster.connect(0).check("SET key value", "OK");
+    assert_eq!(cluster.stop(0), Some(0));
+    let dir = cluster.dir(0).to_owned();
+    let files = || {
+        let paths = fs::read_dir(dir.join("data")).expect("a directory").flatten().map(|entry| entry.path());
+        let mut files: Vec<_> = paths.map(|path| (fs::read(&path).expect("a file"), path)).collect();
+        files.sort();
+        files
+    };
+    for (refused, hidden) in [("dump.rdb", "cluster.state"), ("cluster.state", "dump.rdb")] {
+        fs::rename(dir.join("data").join(hidden), dir.join(hidden)).expect("the file");
+        let before = files();
+        cluster.run_with_flags(0, 1, &["--debug-format-level", "1"]);
+        assert_eq!(cluster.wait_exit(0), Some(1), "{}", cluster.output());
+        let reason = format!("{refused}: it has format level 3, but this release reads levels 1-1");
+        assert!(cluster.output().contains(&reason), "{}", cluster.output());
+        assert!(files() == before, "the start without {hidden} has changed the directory");
+        fs::rename(dir.join(hidden), dir.join("data").join(hidden)).expect("the file");
+    }
+    cluster.run(0, 1);
+    cluster.wait_ok();
+    cluster.connect(0).check("GET key", "\"value\"");
+}

@@ -1,0 +1,116 @@
+//! Some or all of three nodes restart together while clients write. No value is wrong, and no key is lost.
+//!
+//! Each test restarts a few subsets once. At night it restarts all seven 20 times, or `LARDER_TEST_ROUNDS` times if that
+//! is set.
+
+use std::time::{Duration, Instant};
+
+use crate::data::rounds;
+use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
+use crate::support::nightly::{assert_within, is_nightly};
+use crate::support::server::steady;
+use crate::writers::{PORTS, Writers, is_ready};
+
+const ALL: &[usize] = &[0, 1, 2];
+const SUBSETS: [&[usize]; 7] = [ALL, &[0, 1], &[0, 2], &[1, 2], &[0], &[1], &[2]];
+/// The promised time from the start of the processes until all nodes are ready.
+const READY_LIMIT: Duration = Duration::from_secs(15);
+/// Keys of a cache that is far from full.
+const FEW_KEYS: usize = 4_000;
+/// More keys than fit.
+const MANY_KEYS: usize = 30_000;
+
+/// The subsets that a test restarts, in their order.
+fn subsets(usual: &[&'static [usize]]) -> Vec<&'static [usize]> {
+    match rounds(if is_nightly() { 20 } else { 0 }) {
+        0 => usual.to_vec(),
+        rounds => SUBSETS.repeat(rounds),
+    }
+}
+
+fn start(replicas: &str) -> Cluster {
+    let linger = if is_nightly() { LINGER } else { &["--cluster-linger", "1"] };
+    let own = ["--dir", "{dir}", "--maxmemory", "8mb", "--cluster-replicas", replicas];
+    let cluster = Cluster::start(3, &[SHORT_TIMEOUT, PORTS, linger, &own].concat());
+    cluster.wait_ok();
+    cluster
+}
+
+fn fill(cluster: &Cluster, keys: usize) {
+    cluster.fill((0..keys).map(|number| (format!("key:{number}"), "v".repeat(1_000))));
+}
+
+/// Stops the nodes together, runs `meanwhile`, starts them, and waits until the cluster has settled.
+fn restart(cluster: &mut Cluster, nodes: &[usize], meanwhile: impl FnOnce(&Cluster)) {
+    let members = cluster.members(0);
+    cluster.stop_together(nodes);
+    meanwhile(cluster);
+    let began = Instant::now();
+    for &node in nodes {
+        cluster.run(node, 3);
+    }
+    cluster.wait("all nodes are ready", || (0..3).all(|node| is_ready(cluster, node)));
+    assert_within(&format!("all are ready after a restart of {nodes:?}"), began.elapsed(), READY_LIMIT);
+    cluster.wait_ok();
+    if nodes == ALL {
+        assert_eq!(cluster.members(0), members, "slots have moved\n{}", cluster.output());
+        let sent = |node| cluster.info(node, "cluster_stats_migrated_keys").parse::<i64>().expect("a number");
+        let sent: i64 = (0..3).map(sent).sum();
+        // The replicas get the keys that clients change meanwhile, some of them several times.
+        let limit = if cluster.info(0, "cluster_replicas") == "0" { 0 } else { cluster.key_count() / 4 };
+        assert!(sent <= limit, "{sent} keys were sent\n{}", cluster.output());
+    }
+}
+
+fn restart_under_writes(cluster: &mut Cluster, nodes: &[usize]) {
+    let writers = Writers::start(cluster);
+    writers.wait_for_attempts(cluster, 100);
+    restart(cluster, nodes, |cluster| writers.wait_for_attempts(cluster, 20));
+    writers.check(cluster);
+}
+
+fn restart_with_room(replicas: &str, usual: &[&'static [usize]]) {
+    let mut cluster = start(replicas);
+    fill(&cluster, FEW_KEYS);
+    for nodes in subsets(usual) {
+        restart_under_writes(&mut cluster, nodes);
+        assert_eq!(cluster.key_count(), FEW_KEYS as i64 + Writers::KEYS, "{nodes:?}\n{}", cluster.output());
+    }
+}
+
+/// Writes evict keys, so the keys are counted over a further restart without clients.
+fn restart_when_full(replicas: &str, usual: &[&'static [usize]]) {
+    let mut cluster = start(replicas);
+    fill(&cluster, MANY_KEYS);
+    for nodes in subsets(usual) {
+        cluster.wait_ok();
+        // The nodes evict for each other a little longer than the writes last.
+        let keys = steady("the number of keys", || cluster.key_count());
+        assert!(keys < MANY_KEYS as i64, "all keys fit");
+        restart(&mut cluster, nodes, |_| ());
+        assert_eq!(cluster.key_count(), keys, "{nodes:?}\n{}", cluster.output());
+        restart_under_writes(&mut cluster, nodes);
+        let left = cluster.key_count();
+        assert!(left > keys * 95 / 100, "{nodes:?}: {left} of {keys} keys\n{}", cluster.output());
+    }
+}
+
+#[test]
+fn nodes_without_replicas_restart_together() {
+    restart_with_room("0", &[ALL, &[1]]);
+}
+
+#[test]
+fn nodes_with_replicas_restart_together() {
+    restart_with_room("1", &[ALL, &[0, 1]]);
+}
+
+#[test]
+fn full_nodes_without_replicas_restart_together() {
+    restart_when_full("0", &[&[1, 2]]);
+}
+
+#[test]
+fn full_nodes_with_replicas_restart_together() {
+    restart_when_full("1", &[ALL]);
+}
