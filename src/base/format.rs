@@ -76,3 +76,28 @@ pub struct UnknownLevel {
     pub level: u16,
     pub known: FormatLevels,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::FormatLevels;
+
+    #[test]
+    fn a_release_runs_beside_the_previous_one_and_reads_no_later_level() {
+        let third = FormatLevels::of_release(3);
+        assert_eq!([1, 2, 3, 4].map(|level| third.contains(level)), [false, true, true, false]);
+        let overlaps = [1, 2, 3, 4, 5].map(|level| third.overlaps(FormatLevels::of_release(level)));
+        assert_eq!(overlaps, [false, true, true, true, false]);
+        assert!(!FormatLevels::of_release(1).contains(0));
+        let error = third.check(9).expect_err("a later level").to_string();
+        assert!(error.contains("level 9") && error.contains("levels 2-3"), "{error}");
+    }
+
+    #[test]
+    fn levels_are_read_from_their_text() {
+        assert_eq!("2-3".parse(), Ok(FormatLevels::of_release(3)));
+        assert_eq!("1".parse(), Ok(FormatLevels::of_release(1)));
+        for text in ["", "-", "1-", "1-2-3", "70000"] {
+            assert!(text.parse::<FormatLevels>().is_err(), "{text}");
+        }
+    }
+}

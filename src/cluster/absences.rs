@@ -94,3 +94,114 @@ impl Absences {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Absences, Generation, Grace, Member, MembershipState, SlotTable, TableChange};
+    use crate::cluster::slot_table::tests::{commit, end_of_wait, fail, member, new_cluster};
+
+    const LEASE_MS: u64 = 2_000;
+    const ROUND_MS: u64 = 100;
+    const GRACE: Grace = Grace { failure_s: 10, restart_s: 30 };
+
+    struct Leader {
+        table: SlotTable,
+        absences: Absences,
+        now_ms: u64,
+    }
+
+    impl Leader {
+        /// A process that has started before its cluster of three.
+        fn new() -> Self {
+            let mut absences = Absences::new(LEASE_MS);
+            absences.update(&SlotTable::default(), false, 0);
+            let mut leader = Self { table: new_cluster(3, 0), absences, now_ms: 0 };
+            leader.pass(ROUND_MS, true);
+            leader
+        }
+
+        fn pass(&mut self, ms: u64, is_leased: bool) {
+            for _ in 0..ms / ROUND_MS {
+                self.now_ms += ROUND_MS;
+                self.absences.update(&self.table, is_leased, self.now_ms);
+            }
+        }
+
+        /// Time with a lease until a wait ends.
+        fn remaining_ms(&mut self) -> Option<u64> {
+            (0..60_000).step_by(ROUND_MS as usize).find(|_| {
+                self.pass(ROUND_MS, true);
+                self.absences.ended_wait(&self.table, self.now_ms).is_some()
+            })
+        }
+
+        fn wait_s(&self, member: &Member) -> u32 {
+            self.absences.begin(member, GRACE, self.now_ms, 0).wait_s
+        }
+    }
+
+    #[test]
+    fn a_wait_ends_once_and_after_its_time() {
+        let mut leader = Leader::new();
+        fail(&mut leader.table, &[1]);
+        assert_eq!(leader.remaining_ms(), Some(10_000));
+        let end = end_of_wait(&leader.table, 1);
+        assert_eq!(leader.absences.ended_wait(&leader.table, leader.now_ms).as_ref(), Some(&end));
+        commit(&mut leader.table, &end);
+        assert_eq!(leader.remaining_ms(), None);
+    }
+
+    #[test]
+    fn each_absence_has_its_own_wait() {
+        let mut leader = Leader::new();
+        fail(&mut leader.table, &[1]);
+        leader.pass(8_000, true);
+        commit(&mut leader.table, &TableChange::Join(member(1)));
+        fail(&mut leader.table, &[1]);
+        assert_eq!(leader.remaining_ms(), Some(10_000));
+    }
+
+    #[test]
+    fn a_wait_starts_again_after_an_outage() {
+        for (outage_ms, remaining_ms) in [(1_000, 1_000), (60_000, 10_000)] {
+            let mut leader = Leader::new();
+            fail(&mut leader.table, &[1]);
+            leader.pass(8_000, true);
+            leader.pass(outage_ms, false);
+            assert_eq!(leader.remaining_ms(), Some(remaining_ms));
+        }
+    }
+
+    #[test]
+    fn a_restart_is_awaited_longer_than_a_failure() {
+        let leader = Leader::new();
+        assert_eq!(leader.wait_s(&member(1)), 10);
+        assert_eq!(leader.wait_s(&Member { state: MembershipState::Restarting, ..member(1) }), 30);
+        assert_eq!(Grace { restart_s: 0, ..GRACE }.with_snapshot_s(), 10);
+    }
+
+    #[test]
+    fn a_member_with_a_directory_that_is_missing_after_an_outage_is_restarting() {
+        for has_restarted in [false, true] {
+            let mut leader = Leader::new();
+            match has_restarted {
+                true => leader.absences = Absences::new(LEASE_MS),
+                false => leader.pass(2 * LEASE_MS, false),
+            }
+            leader.pass(2 * LEASE_MS, true);
+            assert_eq!(leader.wait_s(&member(1)), 30);
+            assert_eq!(leader.wait_s(&Member { has_dir: false, ..member(1) }), 10);
+            leader.pass(2 * LEASE_MS, true);
+            assert_eq!(leader.wait_s(&member(1)), 10);
+        }
+    }
+
+    #[test]
+    fn a_member_that_is_missing_after_a_recovery_has_failed() {
+        let mut leader = Leader::new();
+        leader.pass(60_000, false);
+        leader.table.generation = Generation(1);
+        leader.pass(LEASE_MS, true);
+        assert_eq!(leader.wait_s(&member(1)), 10);
+    }
+}

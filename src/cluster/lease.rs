@@ -154,12 +154,16 @@ impl LeaseTable {
 mod tests {
     use std::sync::Arc;
 
-    use super::{LeaseTable, MARGIN_NS, SlotTable};
-    use crate::cluster::slot_table::TableChange;
-    use crate::cluster::slot_table::tests::member;
+    use super::{LeaseTable, MARGIN_NS, Member, NodeId, SlotTable};
+    use crate::cluster::slot_table::tests::{absent, member, new_cluster};
+    use crate::cluster::slot_table::{MembershipState, TableChange};
 
     fn table_of(count: u8) -> Arc<SlotTable> {
-        Arc::new(crate::cluster::slot_table::tests::table_of(count))
+        Arc::new(new_cluster(count, 0))
+    }
+
+    fn expire(leases: &mut LeaseTable, now_ns: u64) -> Vec<NodeId> {
+        leases.expire(now_ns).iter().map(|member| member.id).collect()
     }
 
     /// Applies a change to the table and updates the grants.
@@ -177,35 +181,56 @@ mod tests {
     }
 
     const LEASE_NS: u64 = 2_000_000_000;
+    const TIMEOUT_NS: u64 = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
 
     #[test]
     fn a_lease_expires_only_after_its_duration_and_the_margin() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 100);
-        let timeout_ns = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
-        assert_eq!(leases.expired_leases(99 + timeout_ns).count(), 0, "a new leader waits for all members");
-        assert!(leases.grant(&member(1), 1_000));
-        let expired: Vec<_> = leases.expired_leases(100 + timeout_ns).collect();
-        assert_eq!(expired, [member(0).process()]);
-        assert_eq!(leases.expired_leases(1_000 + timeout_ns).count(), 2);
-        assert!(leases.grant(&member(1), timeout_ns / 2 + 100));
-        assert_eq!(leases.overdue(timeout_ns + 99), [member(0).process()], "it has missed some renewals");
+        assert_eq!(leases.expire(99 + TIMEOUT_NS).len(), 0, "a new leader waits for all members");
+        assert!(leases.grant(&table.members[1], 1_000));
+        let expired = expire(&mut leases, 100 + TIMEOUT_NS);
+        assert_eq!(expired, [member(0).id]);
+        assert_eq!(leases.expire(1_000 + TIMEOUT_NS).len(), 2);
+    }
+
+    /// Otherwise the first one's slots could go to the second one, which is dead, too.
+    #[test]
+    fn members_that_fail_together_are_declared_dead_together() {
+        let table = table_of(3);
+        let after_grant_at = |second_ns: u64| {
+            let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
+            assert!(
+                leases.grant(&table.members[1], second_ns) && leases.grant(&table.members[2], TIMEOUT_NS - 1)
+            );
+            leases
+        };
+        let later_ns = TIMEOUT_NS / 4;
+        let mut leases = after_grant_at(later_ns);
+        assert!(!leases.has_expired(TIMEOUT_NS + later_ns - 1) && leases.has_expired(TIMEOUT_NS + later_ns));
+        assert_eq!(expire(&mut leases, TIMEOUT_NS + later_ns), [member(0).id, member(1).id]);
+
+        let mut leases = after_grant_at(TIMEOUT_NS * 3 / 4);
+        assert!(leases.has_expired(TIMEOUT_NS), "the others are not overdue");
+        assert!(!leases.has_expired(TIMEOUT_NS * 3 / 2 - 1));
+        assert!(leases.has_expired(TIMEOUT_NS * 3 / 2), "it waits for half a timeout at most");
+        assert_eq!(expire(&mut leases, TIMEOUT_NS * 3 / 2), [member(0).id]);
     }
 
     /// The leader runs for a tenth of the time, as if suspended again and again. No pause alone is long enough to
     /// end a lease.
     #[test]
     fn the_leader_does_not_count_its_own_pauses() {
-        let mut leases = LeaseTable::begin(&table_of(2), LEASE_NS, 0);
+        let table = table_of(2);
+        let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
         let second_ns = 1_000_000_000;
-        let timeout_ns = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
         for second in 1..=4 {
             leases.record_pause(second_ns / 10 * 9);
             assert!(!leases.has_expired(second * second_ns), "no member could renew its lease");
         }
-        assert!(leases.grant(&member(0), 4 * second_ns));
-        assert_eq!(leases.expire(2 * timeout_ns), [member(1).process()], "a dead member is still found");
-        assert_eq!(leases.expire(4 * second_ns + timeout_ns).len(), 2, "earlier pauses do not count");
+        assert!(leases.grant(&table.members[0], 4 * second_ns));
+        assert_eq!(expire(&mut leases, 2 * TIMEOUT_NS), [member(1).id], "a dead member is still found");
+        assert_eq!(leases.expire(4 * second_ns + TIMEOUT_NS).len(), 2, "earlier pauses do not count");
     }
 
     /// A later leader with a shorter timeout must not expire the lease while its holder still serves.
@@ -213,25 +238,26 @@ mod tests {
     fn a_lease_of_an_earlier_leader_keeps_its_duration() {
         let mut table = SlotTable::clone(&table_of(2));
         table.members[1].lease_ms = 5_000;
-        let leases = LeaseTable::begin(&Arc::new(table), LEASE_NS / 4, 0);
-        assert_eq!(leases.expired_leases(LEASE_NS).count(), 0);
-        let expired: Vec<_> = leases.expired_leases(5_500_000_000).collect();
-        assert_eq!(expired, [member(0).process()], "the other lease may still be valid on a slow clock");
-        assert_eq!(leases.expired_leases(5_500_000_000 + MARGIN_NS).count(), 2);
+        let mut leases = LeaseTable::begin(&Arc::new(table), LEASE_NS / 4, 0);
+        assert_eq!(leases.expire(LEASE_NS).len(), 0);
+        let expired = expire(&mut leases, 5_500_000_000);
+        assert_eq!(expired, [member(0).id], "the other lease may still be valid on a slow clock");
+        assert_eq!(leases.expire(5_500_000_000 + MARGIN_NS).len(), 2);
     }
 
     #[test]
     fn a_process_declared_dead_gets_no_lease() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        assert!(leases.grant(&member(0), LEASE_NS));
-        assert_eq!(leases.expire(2 * LEASE_NS), [member(1).process()]);
-        assert!(!leases.grant(&member(1), 2 * LEASE_NS), "its slots may be reassigned");
-        let leave = TableChange::Leave { id: member(1).id, incarnation: 1 };
-        let without = change(&mut leases, &table, &leave, 2 * LEASE_NS);
-        assert!(!leases.grant(&member(1), 2 * LEASE_NS), "it is not a member");
-        change(&mut leases, &without, &TableChange::Join(member(1)), 2 * LEASE_NS);
-        assert!(leases.grant(&member(1), 2 * LEASE_NS));
+        assert!(leases.grant(&table.members[0], LEASE_NS));
+        assert_eq!(expire(&mut leases, 2 * LEASE_NS), [member(1).id]);
+        assert!(!leases.grant(&table.members[1], 2 * LEASE_NS), "its slots may be reassigned");
+        let failure = absent(&table, &[1], MembershipState::Active, 10);
+        let without = change(&mut leases, &table, &failure, 2 * LEASE_NS);
+        assert!(!leases.grant(&table.members[1], 2 * LEASE_NS), "it is absent");
+        let returned = change(&mut leases, &without, &TableChange::Join(member(1)), 2 * LEASE_NS);
+        assert!(!leases.grant(&table.members[1], 2 * LEASE_NS), "that table is from before its absence");
+        assert!(leases.grant(&returned.members[1], 2 * LEASE_NS));
     }
 
     #[test]
@@ -239,36 +265,35 @@ mod tests {
         let mut table = SlotTable::clone(&table_of(2));
         let mut leases = LeaseTable::begin(&Arc::new(table.clone()), LEASE_NS, 0);
         assert_eq!(leases.expire(2 * LEASE_NS).len(), 2);
-        table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 }).expect("a member");
+        table.apply(&absent(&table, &[1], MembershipState::Active, 10)).expect("a member");
         table.apply(&TableChange::Join(member(1))).expect("the same process");
-        leases.update_table(&Arc::new(table), 2 * LEASE_NS);
-        assert!(leases.grant(&member(1), 2 * LEASE_NS));
-        assert_eq!(leases.expire(2 * LEASE_NS), [member(0).process()], "only its removal is missing");
+        leases.update_table(&Arc::new(table.clone()), 2 * LEASE_NS);
+        assert!(leases.grant(&table.members[1], 2 * LEASE_NS));
+        assert_eq!(expire(&mut leases, 2 * LEASE_NS), [member(0).id], "only its absence is missing");
     }
 
     /// Otherwise a leader that regains its quorum in the same term could grant a lease to a process before its
-    /// own proposal to remove it is committed.
+    /// own proposal of its absence is committed.
     #[test]
     fn an_interrupted_leadership_remembers_dead_processes() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        assert!(leases.grant(&member(0), 2 * LEASE_NS));
+        assert!(leases.grant(&table.members[0], 2 * LEASE_NS));
         let late_ns = 2 * LEASE_NS + LEASE_NS / 2;
-        assert_eq!(leases.expire(late_ns), [member(1).process()]);
+        assert_eq!(expire(&mut leases, late_ns), [member(1).id]);
         leases.restart_timeouts(4 * LEASE_NS);
         leases.update_table(&table, 4 * LEASE_NS);
-        assert!(!leases.grant(&member(1), 4 * LEASE_NS), "its slots may be reassigned at any moment");
-        assert_eq!(leases.expire(4 * LEASE_NS), [member(1).process()], "only its removal is proposed again");
+        assert!(!leases.grant(&table.members[1], 4 * LEASE_NS), "its slots may be reassigned at any moment");
+        assert_eq!(expire(&mut leases, 4 * LEASE_NS), [member(1).id], "only its absence is proposed again");
     }
 
     #[test]
     fn a_restarted_process_gets_a_full_timeout() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        let mut restarted = member(1);
-        restarted.incarnation = 2;
+        let restarted = Member { incarnation: 2, ..member(1) };
         let late_ns = 2 * LEASE_NS;
         change(&mut leases, &table, &TableChange::Join(restarted), late_ns);
-        assert_eq!(leases.expired_leases(late_ns + LEASE_NS).collect::<Vec<_>>(), [member(0).process()]);
+        assert_eq!(expire(&mut leases, late_ns + LEASE_NS), [member(0).id]);
     }
 }

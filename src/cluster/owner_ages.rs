@@ -58,38 +58,35 @@ mod tests {
     use proptest::collection::vec;
     use proptest::proptest as property;
 
-    use super::{ABSENT_KEPT_MS, OwnerAges};
-    use crate::cluster::migration_backoff::MigrationBackoff;
-    use crate::cluster::rebalance::{misplaced, plan};
-    use crate::cluster::slot_table::tests::{member, table_of};
-    use crate::cluster::slot_table::{MembershipState, SlotTable, TableChange};
+    use super::OwnerAges;
+    use crate::cluster::slot_table::tests::{commit, lose, member, new_state, run_primaries, table_of};
+    use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableChange};
 
     const DELAY_MS: u64 = 6_000;
-    /// Period of the leader's rounds.
+    /// Period of the primaries' rounds.
     const ROUND_MS: u64 = 500;
 
-    /// A leader that executes its plans at once.
-    struct Leader {
+    /// A cluster that executes its plans at once.
+    struct Cluster {
         table: SlotTable,
         ages: OwnerAges,
         now_ms: u64,
     }
 
-    impl Leader {
-        /// Leads a cluster of `count` nodes that clients know.
+    impl Cluster {
+        /// A cluster of `count` nodes that clients know.
         fn of(count: u8) -> Self {
-            let mut leader = Self { table: table_of(count), ages: OwnerAges::default(), now_ms: 0 };
-            leader.pass(DELAY_MS + ROUND_MS);
-            leader
+            let mut cluster = Self { table: table_of(count), ages: OwnerAges::default(), now_ms: 0 };
+            cluster.pass(DELAY_MS + ROUND_MS);
+            cluster
         }
 
         fn apply(&mut self, change: &TableChange) {
-            self.table.apply(change).expect("a change");
+            commit(&mut self.table, change);
         }
 
         fn drain(&mut self, number: u8) {
-            let state = MembershipState::Draining;
-            self.apply(&TableChange::SetMemberState { id: member(number).id, incarnation: 1, state });
+            self.apply(&new_state(&self.table, number, MembershipState::Draining));
         }
 
         /// Advances the time. No member may get a second slot from an active node before clients know it.
@@ -98,30 +95,15 @@ mod tests {
             while self.now_ms < until_ms {
                 self.now_ms += ROUND_MS;
                 self.ages.update(&self.table, DELAY_MS, self.now_ms);
-                while let Some(removed_at) = self.ages.outdated_removal(self.now_ms) {
-                    self.apply(&TableChange::ForgetAbsent { removed_at });
-                    self.ages.update(&self.table, DELAY_MS, self.now_ms);
-                }
                 let newcomers = self.ages.newcomers(&self.table, DELAY_MS, self.now_ms);
-                loop {
-                    let planned = plan(&self.table, &newcomers, &MigrationBackoff::default(), self.now_ms);
-                    for &(start, end, source, target) in &planned {
-                        let is_draining =
-                            self.table.member(source).expect("a member").state == MembershipState::Draining;
-                        let owned = self.table.owned_ranges(target).count();
-                        assert!(
-                            is_draining || !newcomers.contains(&target) || (owned == 0 && start == end),
-                            "{start}-{end} to a new member"
-                        );
-                        let id = self
-                            .table
-                            .apply(&TableChange::StartMigration { start, end, source, target })
-                            .expect("a planned migration");
-                        self.apply(&TableChange::CommitMigration { id });
-                    }
-                    if planned.is_empty() {
-                        break;
-                    }
+                let before = self.table.clone();
+                run_primaries(&mut self.table, &newcomers);
+                let of_active =
+                    before.slots_where(|range| before.owner(range.start).is_some_and(Member::is_active));
+                for id in newcomers {
+                    let owned = before.owned_slots(id);
+                    let received = self.table.owned_slots(id).without(&owned).intersection(&of_active).len();
+                    assert!(received <= usize::from(owned.is_empty()), "{received} slots to a new member");
                 }
             }
         }
@@ -133,64 +115,53 @@ mod tests {
 
     #[test]
     fn a_new_member_has_one_slot_until_clients_know_it() {
-        let mut leader = Leader::of(3);
-        leader.apply(&TableChange::Join(member(3)));
-        leader.pass(ROUND_MS);
-        assert_eq!(leader.slots_of(3), 1);
+        let mut cluster = Cluster::of(3);
+        cluster.apply(&TableChange::Join(member(3)));
+        cluster.pass(ROUND_MS);
+        assert_eq!(cluster.slots_of(3), 1);
         // Another new member does not wait for the first one, and the other way round.
-        leader.apply(&TableChange::Join(member(4)));
-        leader.pass(DELAY_MS);
-        assert_eq!((leader.slots_of(3), leader.slots_of(4)), (1, 1));
-        leader.pass(ROUND_MS);
-        assert!(leader.slots_of(3) >= 3276 && leader.slots_of(4) == 1);
-        leader.pass(ROUND_MS);
-        assert_eq!(misplaced(&leader.table), 0);
+        cluster.apply(&TableChange::Join(member(4)));
+        cluster.pass(DELAY_MS);
+        assert_eq!((cluster.slots_of(3), cluster.slots_of(4)), (1, 1));
+        cluster.pass(ROUND_MS);
+        assert!(cluster.slots_of(3) >= 3276 && cluster.slots_of(4) == 1);
+        cluster.pass(ROUND_MS);
+        assert_eq!(cluster.table.misplaced_slots().len(), 0);
     }
 
     #[test]
     fn the_first_members_get_their_share_at_once() {
-        let mut leader = Leader { table: table_of(1), ages: OwnerAges::default(), now_ms: 0 };
-        leader.pass(ROUND_MS);
-        leader.apply(&TableChange::Join(member(1)));
-        leader.apply(&TableChange::Join(member(2)));
-        leader.pass(ROUND_MS);
-        assert_eq!(misplaced(&leader.table), 0);
+        let mut cluster = Cluster { table: table_of(1), ages: OwnerAges::default(), now_ms: 0 };
+        cluster.pass(ROUND_MS);
+        cluster.apply(&TableChange::Join(member(1)));
+        cluster.apply(&TableChange::Join(member(2)));
+        cluster.pass(ROUND_MS);
+        assert_eq!(cluster.table.misplaced_slots().len(), 0);
     }
 
     #[test]
     fn a_member_that_was_absent_briefly_gets_its_slots_back_at_once() {
         for (absent_ms, slots) in [(DELAY_MS - ROUND_MS, 5461), (DELAY_MS + ROUND_MS, 1)] {
-            let mut leader = Leader::of(3);
-            let id = member(1).id;
-            leader.apply(&TableChange::Leave { id, incarnation: 1 });
-            leader.pass(absent_ms);
-            leader.apply(&TableChange::Join(member(1)));
-            leader.pass(ROUND_MS);
-            let returned = leader.slots_of(1);
+            let mut cluster = Cluster::of(3);
+            lose(&mut cluster.table, 1);
+            cluster.pass(absent_ms);
+            cluster.apply(&TableChange::Join(member(1)));
+            cluster.pass(ROUND_MS);
+            let returned = cluster.slots_of(1);
             assert!((slots..=slots + 1).contains(&returned), "{returned} slots after {absent_ms} ms");
         }
     }
 
     #[test]
-    fn copies_of_an_absent_member_are_dropped_in_the_end() {
-        let mut leader = Leader::of(3);
-        leader.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 });
-        leader.pass(ABSENT_KEPT_MS);
-        assert_eq!(leader.table.absent.len(), 1);
-        leader.pass(ROUND_MS);
-        assert!(leader.table.absent.is_empty());
-    }
-
-    #[test]
     fn a_drain_does_not_wait_for_clients() {
         for count in [1, 3] {
-            let mut leader = Leader::of(count);
-            leader.apply(&TableChange::Join(member(count)));
-            leader.pass(ROUND_MS);
-            assert_eq!(leader.slots_of(count), 1);
-            leader.drain(0);
-            leader.pass(ROUND_MS);
-            assert_eq!(leader.slots_of(0), 0, "{count} members before the join");
+            let mut cluster = Cluster::of(count);
+            cluster.apply(&TableChange::Join(member(count)));
+            cluster.pass(ROUND_MS);
+            assert_eq!(cluster.slots_of(count), 1);
+            cluster.drain(0);
+            cluster.pass(ROUND_MS);
+            assert_eq!(cluster.slots_of(0), 0, "{count} members before the join");
         }
     }
 
@@ -198,22 +169,21 @@ mod tests {
         #![proptest_config(proptest::prelude::ProptestConfig::with_cases(16))]
         #[test]
         fn all_members_get_their_share_in_the_end(events in vec((0..3u8, 0..8u8, 0..20u64), 1..12)) {
-            let mut leader = Leader::of(2);
+            let mut cluster = Cluster::of(2);
             for (kind, number, rounds) in events {
-                let id = member(number).id;
-                let change = match kind {
-                    0 => TableChange::Join(member(number)),
-                    1 => TableChange::Leave { id, incarnation: 1 },
-                    _ => TableChange::SetMemberState { id, incarnation: 1, state: MembershipState::Draining },
-                };
-                // The last member stays.
-                if leader.table.members.len() > 1 || kind == 0 {
-                    let _ = leader.table.apply(&change);
+                let listed = cluster.table.current_member(member(number).id, 1);
+                // The last active member stays.
+                let may_go = listed.is_some_and(|listed| cluster.table.has_successor_for(listed.id));
+                match kind {
+                    0 if listed.is_none() => cluster.apply(&TableChange::Join(member(number))),
+                    1 if may_go => lose(&mut cluster.table, number),
+                    2 if may_go && listed.is_some_and(Member::is_active) => cluster.drain(number),
+                    _ => {}
                 }
-                leader.pass(rounds * ROUND_MS);
+                cluster.pass(rounds * ROUND_MS);
             }
-            leader.pass(DELAY_MS + 2 * ROUND_MS);
-            assert_eq!(misplaced(&leader.table), 0);
+            cluster.pass(DELAY_MS + 2 * ROUND_MS);
+            assert_eq!(cluster.table.misplaced_slots().len(), 0);
         }
     }
 }

@@ -183,3 +183,191 @@ pub fn hand_overs(
     }
     hand_overs
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::{Member, MembershipState, SlotSet, SlotTable, hand_overs};
+    use crate::cluster::slot_table::TableChange;
+    use crate::cluster::slot_table::tests::{
+        absent, cluster_slots_entries, commit, emptied_since, end_of_wait, fail, member, new_state,
+        replicated, resumed, run_primaries, settle, table_of,
+    };
+
+    fn announce(table: &mut SlotTable, number: u8, state: MembershipState) {
+        commit(table, &new_state(table, number, state));
+    }
+
+    fn stop(table: &mut SlotTable, numbers: &[u8]) {
+        commit(table, &absent(table, numbers, MembershipState::Restarting, 30));
+    }
+
+    fn resume(table: &mut SlotTable, number: u8) {
+        commit(table, &resumed(table, number));
+    }
+
+    /// Restarts members together. Returns the number of slots that were copied before their return.
+    fn restart(table: &mut SlotTable, numbers: &[u8]) -> usize {
+        for number in numbers {
+            announce(table, *number, MembershipState::Restarting);
+        }
+        let mut copied = run_primaries(table, &BTreeSet::new());
+        for number in numbers {
+            stop(table, &[*number]);
+        }
+        copied.extend(run_primaries(table, &BTreeSet::new()));
+        for number in numbers {
+            resume(table, *number);
+        }
+        assert!(table.unserved_slots().is_empty());
+        copied.iter().sum()
+    }
+
+    #[test]
+    fn a_new_member_gets_its_share_and_no_other_slot_moves() {
+        for replicas in [0, 1] {
+            let mut table = replicated(3, replicas);
+            commit(&mut table, &TableChange::Join(member(3)));
+            assert_eq!((table.misplaced_slots().len(), table.slots_due_to(member(3).id).len()), (4096, 4096));
+            settle(&mut table);
+            assert_eq!(table.slot_counts(), [4096; 4]);
+        }
+    }
+
+    /// This is a rollout, too.
+    #[test]
+    fn a_restarting_member_gets_exactly_its_slots_back() {
+        for (count, replicas) in [(2, 1), (3, 0), (3, 1), (5, 1), (5, 2)] {
+            let mut table = replicated(count, replicas);
+            let before = table.clone();
+            for number in (0..count).chain(0..count) {
+                assert_eq!(restart(&mut table, &[number]), 0, "its copies are not replaced");
+                assert!(emptied_since(&table, before.version).is_empty());
+                settle(&mut table);
+                assert!(table.owners() == before.owners(), "{count} members, {replicas} replicas");
+            }
+            let ranges = table.ranges.len();
+            assert!(ranges <= 2 * before.ranges.len(), "{ranges} ranges after {}", before.ranges.len());
+        }
+    }
+
+    #[test]
+    fn replicas_serve_the_slots_of_a_restarting_member() {
+        let mut table = replicated(3, 1);
+        announce(&mut table, 1, MembershipState::Restarting);
+        run_primaries(&mut table, &BTreeSet::new());
+        assert_eq!(table.slot_counts()[1], 0);
+        stop(&mut table, &[1]);
+        assert!(table.unserved_slots().is_empty());
+    }
+
+    #[test]
+    fn members_that_restart_together_get_their_slots_back() {
+        for replicas in [0, 1] {
+            let mut table = replicated(3, replicas);
+            let before = table.clone();
+            restart(&mut table, &[0, 2]);
+            assert!(emptied_since(&table, before.version).is_empty());
+            settle(&mut table);
+            assert!(table.owners() == before.owners(), "{replicas} replicas");
+        }
+    }
+
+    #[test]
+    fn a_restart_of_all_members_moves_no_slot() {
+        for replicas in [0, 1, 2] {
+            // Without a quorum, the table does not learn of the last stops.
+            for stopped in [&[][..], &[1], &[1, 2], &[0, 1, 2]] {
+                let mut table = replicated(3, replicas);
+                let before = table.clone();
+                for number in 0..3 {
+                    announce(&mut table, number, MembershipState::Restarting);
+                }
+                run_primaries(&mut table, &BTreeSet::new());
+                for number in stopped {
+                    stop(&mut table, &[*number]);
+                }
+                for number in 0..3 {
+                    resume(&mut table, number);
+                    run_primaries(&mut table, &BTreeSet::new());
+                }
+                settle(&mut table);
+                let moved = table.slots_where(|range| range.epoch > before.version).len();
+                assert_eq!(moved, 0, "{replicas} replicas, {stopped:?} stopped");
+            }
+        }
+    }
+
+    #[test]
+    fn a_replica_takes_over_with_its_snapshot_if_the_owner_does_not_return() {
+        let mut table = replicated(2, 1);
+        let version = table.version;
+        stop(&mut table, &[0, 1]);
+        resume(&mut table, 1);
+        assert_eq!(table.slot_counts(), [8192, 8192]);
+        let end = end_of_wait(&table, 0);
+        commit(&mut table, &end);
+        assert_eq!(table.slot_counts(), [0, 16_384]);
+        assert!(emptied_since(&table, version).is_empty());
+    }
+
+    #[test]
+    fn a_member_that_returns_after_a_failover_gets_its_old_slots() {
+        for count in [2, 3, 6] {
+            let mut table = replicated(count, 1);
+            let before = table.clone();
+            fail(&mut table, &[1]);
+            commit(&mut table, &TableChange::Join(member(1)));
+            settle(&mut table);
+            let moved = table.owners().iter().zip(before.owners()).filter(|(now, then)| *now != then).count();
+            // Rounding may move a slot for each member.
+            assert!(moved <= usize::from(count), "{count} members: {moved} slots have another owner");
+        }
+    }
+
+    #[test]
+    fn a_rollout_with_new_nodes_adds_few_ranges() {
+        for replicas in [0, 1] {
+            let mut table = replicated(5, replicas);
+            for number in 0..10 {
+                announce(&mut table, number, MembershipState::Draining);
+                settle(&mut table);
+                commit(&mut table, &TableChange::Leave { id: member(number).id, incarnation: 1 });
+                commit(&mut table, &TableChange::Join(member(5 + number)));
+                settle(&mut table);
+            }
+            let ranges = cluster_slots_entries(&table);
+            assert!(ranges <= 40, "{replicas} replicas: {ranges} ranges");
+        }
+    }
+
+    #[test]
+    fn a_drain_does_not_wait_for_a_member_that_restarts() {
+        let mut table = table_of(3);
+        let waiting = table.owned_slots(member(0).id);
+        stop(&mut table, &[0]);
+        announce(&mut table, 1, MembershipState::Draining);
+        run_primaries(&mut table, &BTreeSet::new());
+        assert_eq!(table.slot_counts()[1], 0);
+        assert!(table.unserved_slots() == waiting);
+    }
+
+    #[test]
+    fn a_newcomer_gets_one_slot_unless_the_primary_stops() {
+        let mut table = replicated(2, 1);
+        commit(&mut table, &TableChange::Join(member(2)));
+        let new = member(2).process();
+        let newcomers = BTreeSet::from([new.id]);
+        assert!(hand_overs(&table, &table.members[0], &newcomers).is_empty(), "it has no copy yet");
+        run_primaries(&mut table, &newcomers);
+        assert_eq!(table.slot_counts()[2], 1);
+        let due = table.slots_due_to(new.id).intersection(&table.owned_slots(member(0).id));
+        assert!(hand_overs(&table, &table.members[0], &BTreeSet::new())[&new] == due);
+
+        let stopping = Member { state: MembershipState::Restarting, ..table.members[0].clone() };
+        let all = hand_overs(&table, &stopping, &newcomers);
+        assert!(due.is_subset(&all[&new]), "the target comes before other replicas");
+        assert_eq!(all.values().map(SlotSet::len).sum::<usize>(), table.owned_slots(stopping.id).len());
+    }
+}

@@ -45,3 +45,42 @@ impl SavedNode {
         Ok(node.filter(|node| node.table.validate().is_ok()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{FormatLevels, SavedNode, UnknownLevel};
+    use crate::cluster::slot_table::tests::{member, replicated};
+
+    fn saved() -> SavedNode {
+        let table = replicated(2, 1);
+        SavedNode {
+            id: member(1).id,
+            incarnation: 3,
+            table,
+            complete: vec![(0, 9)],
+            outdated: vec![(20, 29)],
+        }
+    }
+
+    #[test]
+    fn only_this_release_and_the_next_read_a_saved_node() {
+        let node = saved();
+        let level = node.table.level;
+        let decode = |known| SavedNode::decode(node.encode().as_bytes(), known);
+        for release in [level, level + 1] {
+            assert_eq!(decode(FormatLevels::of_release(release)), Ok(Some(node.clone())));
+        }
+        let known = FormatLevels::of_release(level + 2);
+        assert_eq!(decode(known), Err(UnknownLevel { level, known }));
+    }
+
+    #[test]
+    fn invalid_text_is_no_saved_node() {
+        let mut node = saved();
+        let text = node.encode();
+        node.table.members.clear();
+        for text in ["", "00", "x:00", &text[..text.len() - 2], &text.replace('0', "é"), &node.encode()] {
+            assert_eq!(SavedNode::decode(text.as_bytes(), FormatLevels::default()), Ok(None), "{text}");
+        }
+    }
+}

@@ -129,29 +129,50 @@ mod tests {
 
     #[test]
     fn a_cluster_has_one_three_or_five_voters() {
-        for (members, voters) in [(1, 1), (2, 1), (3, 3), (6, 3), (7, 5), (500, 5)] {
+        for (members, voters) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (500, 5)] {
             assert_eq!(voter_count(members), voters, "{members} members");
         }
         check(&[], &candidates_in(&[""; 4]), &[0, 1, 2]);
         check(&[1], &candidates_in(&[""; 4]), &[0, 1, 2]);
-        check(&[0, 1, 2, 3, 4], &candidates_in(&[""; 6]), &[0, 1, 2]);
+        check(&[0, 1, 2, 3, 4], &candidates_in(&[""; 4]), &[0, 1, 2]);
         check(&[1, 2, 5], &candidates_in(&[""; 2]), &[1]);
         check(&[], &[], &[]);
     }
 
     #[test]
     fn dead_voters_are_replaced_and_live_ones_stay() {
-        let mut members = candidates_in(&[""; 5]);
-        check(&[2, 3, 4], &members, &[2, 3, 4]);
-        members[3].is_eligible = false;
-        check(&[2, 3, 4], &members, &[0, 2, 4]);
+        let mut members = candidates_in(&[""; 4]);
+        check(&[1, 2, 3], &members, &[1, 2, 3]);
+        members[2].is_eligible = false;
+        check(&[1, 2, 3], &members, &[0, 1, 3]);
         members[0].is_eligible = false;
-        members[1].is_eligible = false;
-        check(&[2, 3, 4], &members, &[2, 3, 4]);
+        check(&[1, 2, 3], &members, &[1, 2, 3]);
         for member in &mut members {
             member.is_eligible = false;
         }
         check(&[], &members, &[0]);
+    }
+
+    /// With fewer voters, the next failure could stop a cluster of which a majority runs.
+    #[test]
+    fn absent_voters_stay() {
+        for voters in [&[0, 1, 2][..], &[0, 1, 2, 3, 4]] {
+            let mut members = candidates_in(&vec![""; voters.len()]);
+            for absent in 1..members.len() {
+                members[absent].is_eligible = false;
+                check(voters, &members, voters);
+            }
+        }
+    }
+
+    #[test]
+    fn voters_do_not_grow_to_an_even_number() {
+        let mut members = candidates_in(&[""; 5]);
+        members[0].is_eligible = false;
+        check(&[2, 3, 4], &members, &[2, 3, 4]);
+        check(&[4], &members, &[1, 2, 4]);
+        members.truncate(3);
+        check(&[2], &members, &[2]);
     }
 
     #[test]
@@ -163,8 +184,8 @@ mod tests {
 
     #[test]
     fn voters_are_spread_over_zones() {
-        check(&[], &candidates_in(&["a", "a", "a", "b", "c"]), &[0, 3, 4]);
-        check(&[0, 1, 2], &candidates_in(&["a", "a", "a", "b", "c"]), &[0, 3, 4]);
+        check(&[], &candidates_in(&["a", "a", "b", "c"]), &[0, 2, 3]);
+        check(&[0, 1, 2], &candidates_in(&["a", "a", "b", "c"]), &[0, 2, 3]);
         check(&[0, 1, 3], &candidates_in(&["a", "a", "a", "b"]), &[0, 1, 3]);
         check(&[], &candidates_in(&["a", "a", "a", "b", "b", "b", "c"]), &[0, 1, 3, 4, 6]);
     }
@@ -191,7 +212,11 @@ mod tests {
             let eligible = members.iter().filter(|member| member.is_eligible).count();
             let is_chosen = |member: &&VoterCandidate| member.is_eligible && chosen.contains(&member.id);
             let chosen_eligible = members.iter().filter(is_chosen).count();
-            assert_eq!(chosen_eligible, eligible.min(voter_count(members.len())), "eligible members come first");
+            let wanted = eligible.min(voter_count(members.len()));
+            let is_odd = chosen.len() % 2 == 1;
+            assert!(is_odd || chosen.len() <= current.len(), "the number grows only to an odd one");
+            let would_be_even = is_odd && chosen.len() >= current.len() && chosen.len() < voter_count(members.len());
+            assert!(chosen_eligible + usize::from(would_be_even) >= wanted, "eligible members come first");
             assert_eq!(choose(&chosen, &members), chosen, "the choice is stable");
         }
     }

@@ -193,69 +193,17 @@ mod tests {
     use proptest::collection::vec;
     use proptest::proptest as property;
 
-    use super::{NO_REPLICAS, ReplicaChange, SlotSet};
+    use super::{NO_REPLICAS, ReplicaChange};
     use crate::base::slot::SLOT_COUNT;
-    use crate::cluster::id::{ClusterId, NodeId, NodeProcess};
-    use crate::cluster::migration_backoff::MigrationBackoff;
-    use crate::cluster::placement::NO_OWNER;
-    use crate::cluster::rebalance::{misplaced, plan};
-    use crate::cluster::slot_table::tests::member;
-    use crate::cluster::slot_table::{ChangeError, Member, SlotRange, SlotTable, TableChange};
+    use crate::cluster::id::{NodeId, NodeProcess};
+    use crate::cluster::rebalance;
+    use crate::cluster::slot_table::tests::{
+        absent, cluster_slots_entries, commit, emptied_since, end_of_wait, fail, lose, member, migrate,
+        new_cluster, range, replicated, run_primaries, settle,
+    };
+    use crate::cluster::slot_table::{ChangeError, Member, MembershipState, SlotTable, TableChange};
 
     const SLOTS: std::ops::Range<u16> = 0..SLOT_COUNT as u16;
-
-    fn new_cluster(count: u8, replicas: u8) -> SlotTable {
-        let mut table = SlotTable::default();
-        let members = (0..count).map(member).collect();
-        let bootstrap = TableChange::Bootstrap { cluster: ClusterId(7), members, replicas };
-        table.apply(&bootstrap).expect("the first change");
-        table
-    }
-
-    /// Table of a cluster whose replicas are all in sync.
-    fn replicated(count: u8, replicas: u8) -> SlotTable {
-        let mut table = new_cluster(count, replicas);
-        assert_eq!(table.under_replicated(), if replicas == 0 { 0 } else { SLOT_COUNT });
-        attach_all(&mut table);
-        table
-    }
-
-    /// Executes the changes that the primaries and the leader plan, until there are none. Returns the number of
-    /// slots that were copied to each member.
-    fn attach_all(table: &mut SlotTable) -> Vec<usize> {
-        let mut copied = vec![0; table.members.len()];
-        loop {
-            let before = table.version;
-            for Member { id, incarnation, .. } in table.members.clone() {
-                let mut changes = table.replica_plan(&[]).changes(id);
-                let known = table.version;
-                for change in changes.iter_mut().filter(|change| change.joins) {
-                    // Copies arrive in batches, and the plan must not change its mind in between.
-                    change.slots =
-                        SlotSet::from_ranges(&change.slots).iter().take(700).collect::<SlotSet>().to_ranges();
-                    let index = table.index_of(change.replica).expect("a member");
-                    copied[index] += SlotSet::from_ranges(&change.slots).len();
-                }
-                if !changes.is_empty() {
-                    table
-                        .apply(&TableChange::SetInSync { id, incarnation, changes, known })
-                        .expect("a planned change");
-                }
-            }
-            for (start, end, source, target) in plan(table, &BTreeSet::new(), &MigrationBackoff::default(), 0)
-            {
-                let id = table
-                    .apply(&TableChange::StartMigration { start, end, source, target })
-                    .expect("a planned migration");
-                table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
-            }
-            table.validate().expect("a valid table");
-            if table.version == before {
-                assert_eq!((table.under_replicated(), misplaced(table)), (0, 0));
-                return copied;
-            }
-        }
-    }
 
     /// Proposal of the slot's primary for a replica.
     fn proposal(table: &SlotTable, slot: u16, replica: NodeId, joins: bool, known: u64) -> TableChange {
@@ -267,15 +215,6 @@ mod tests {
         TableChange::SetInSync { id, incarnation, changes, known }
     }
 
-    /// Number of entries in CLUSTER SLOTS.
-    fn cluster_slots_entries(table: &SlotTable) -> usize {
-        table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum()
-    }
-
-    fn range(table: &SlotTable, slot: u16) -> SlotRange {
-        *table.range_containing(slot).expect("a range")
-    }
-
     #[test]
     fn replicas_take_over_the_slots_of_a_dead_or_restarted_primary() {
         for restarts in [false, true] {
@@ -284,9 +223,10 @@ mod tests {
             let lost = member(1).id;
             let change = match restarts {
                 true => TableChange::Join(Member { incarnation: 2, ..member(1) }),
-                false => TableChange::Leave { id: lost, incarnation: 1 },
+                false => absent(&table, &[1], MembershipState::Active, 10),
             };
-            let version = table.apply(&change).expect("a member");
+            commit(&mut table, &change);
+            let version = table.version;
             table.validate().expect("a valid table");
             for slot in SLOTS {
                 let old = range(&before, slot);
@@ -296,42 +236,31 @@ mod tests {
                 if old_owner == lost {
                     assert_eq!(Some(owner), before.in_sync(slot).next().map(|replica| replica.id));
                     assert_eq!((new.continues, new.epoch, new.in_sync), (old.epoch, version, NO_REPLICAS));
-                    assert_eq!(table.kept_epoch(slot, lost, 1), (!restarts).then_some(old.epoch));
                 } else {
                     assert_eq!((owner, new.epoch), (old_owner, old.epoch));
                     assert!(table.in_sync(slot).all(|replica| replica.id != lost));
                 }
             }
             assert!(table.under_replicated() > 0);
-            attach_all(&mut table);
+            settle(&mut table);
         }
     }
 
-    /// Their leases end a little later.
     #[test]
     fn no_silent_replica_takes_over_while_another_is_alive() {
         let mut table = replicated(4, 2);
         let before = table.version;
-        let [first, second] = [0, 1].map(|number| member(number).process());
-        let removal = table.silent_replicas(first, &[first, second]).expect("a silent replica");
-        table.apply(&removal).expect("a replica that leaves");
-        for NodeProcess { id, incarnation } in [first, second] {
-            table.apply(&TableChange::Leave { id, incarnation }).expect("a member");
-        }
-        let is_lost = |range: &SlotRange| range.epoch > before && range.continues == 0;
-        assert!(!table.ranges.iter().any(is_lost), "one replica of each slot is alive");
-
-        let table = replicated(3, 2);
-        let all = [0, 1, 2].map(|number| member(number).process());
-        assert!(table.silent_replicas(first, &all).is_none(), "one of them may be alive");
+        fail(&mut table, &[0, 1]);
+        assert!(emptied_since(&table, before).is_empty(), "one replica of each slot is alive");
+        assert!(table.unserved_slots().is_empty());
     }
 
     #[test]
     fn two_replicas_share_the_slots_of_their_primary() {
         let mut table = replicated(3, 2);
-        table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 }).expect("a member");
-        assert_eq!(misplaced(&table), 0);
-        assert!(table.ranges.iter().all(|range| range.owner != NO_OWNER));
+        fail(&mut table, &[1]);
+        assert!(table.misplaced_slots().is_empty());
+        assert_eq!(table.slot_counts(), [8192, 0, 8192]);
     }
 
     /// The other nodes may be full, so they must not need more copies than they had.
@@ -340,9 +269,9 @@ mod tests {
         for count in [3, 4, 5] {
             let mut table = replicated(count, 1);
             for number in 0..2 * count {
-                table.apply(&TableChange::Leave { id: member(number).id, incarnation: 1 }).expect("a member");
-                table.apply(&TableChange::Join(member(count + number))).expect("a new member");
-                let mut copied = attach_all(&mut table);
+                lose(&mut table, number);
+                commit(&mut table, &TableChange::Join(member(count + number)));
+                let mut copied = settle(&mut table);
                 let new = copied.remove(table.index_of(member(count + number).id).expect("a member"));
                 assert!(new < 2 * SLOT_COUNT / usize::from(count) + 100, "{count} nodes: {new}");
                 assert!(copied.iter().all(|slots| *slots <= 128), "{count} nodes, step {number}: {copied:?}");
@@ -355,12 +284,13 @@ mod tests {
     fn ranges_stay_long_while_members_join_and_leave() {
         let mut table = replicated(3, 1);
         for number in 0..10 {
-            for change in [
-                TableChange::Join(member(3 + number)),
-                TableChange::Leave { id: member(number).id, incarnation: 1 },
-            ] {
-                let version = table.apply(&change).expect("a change that fits");
-                attach_all(&mut table);
+            for joins in [true, false] {
+                match joins {
+                    true => commit(&mut table, &TableChange::Join(member(3 + number))),
+                    false => lose(&mut table, number),
+                }
+                let version = table.version;
+                settle(&mut table);
                 let ranges = cluster_slots_entries(&table);
                 let changes = table.version - version;
                 assert!(ranges < 40 && changes < 80, "{ranges} ranges after {changes} changes");
@@ -371,16 +301,12 @@ mod tests {
     #[test]
     fn a_join_does_not_move_slots_whose_only_copy_is_on_a_failed_node() {
         let mut table = replicated(5, 1);
-        for number in [0, 1] {
-            table.apply(&TableChange::Leave { id: member(number).id, incarnation: 1 }).expect("a member");
-        }
-        let awaited =
-            |table: &SlotTable| table.slots_where(|range| range.old_copy.is_some() && range.continues == 0);
-        let before = awaited(&table);
+        fail(&mut table, &[0, 1]);
+        let before = table.unserved_slots();
         assert!(!before.is_empty());
-        table.apply(&TableChange::Join(member(5))).expect("a new member");
-        attach_all(&mut table);
-        assert_eq!(awaited(&table), before);
+        commit(&mut table, &TableChange::Join(member(5)));
+        run_primaries(&mut table, &BTreeSet::new());
+        assert!(table.unserved_slots() == before);
     }
 
     /// Rounding moves a slot now and then, which adds a range.
@@ -388,9 +314,9 @@ mod tests {
     fn rollouts_add_few_ranges() {
         let mut table = replicated(5, 1);
         for number in 0..20 {
-            table.apply(&TableChange::Leave { id: member(number).id, incarnation: 1 }).expect("a member");
-            table.apply(&TableChange::Join(member(5 + number))).expect("a new member");
-            attach_all(&mut table);
+            lose(&mut table, number);
+            commit(&mut table, &TableChange::Join(member(5 + number)));
+            settle(&mut table);
         }
         assert!(cluster_slots_entries(&table) <= 20, "{} ranges", cluster_slots_entries(&table));
     }
@@ -399,8 +325,8 @@ mod tests {
     fn a_join_copies_little_more_than_the_share_of_the_new_member() {
         for count in [2, 3, 5, 9] {
             let mut table = replicated(count, 1);
-            table.apply(&TableChange::Join(member(count))).expect("a new member");
-            let copied: usize = attach_all(&mut table).iter().sum();
+            commit(&mut table, &TableChange::Join(member(count)));
+            let copied: usize = settle(&mut table).iter().sum();
             let share = 2 * SLOT_COUNT / usize::from(count + 1);
             assert!(copied < share * 11 / 10, "{count} nodes: {copied} slots for a share of {share}");
             let ranges = cluster_slots_entries(&table);
@@ -410,22 +336,20 @@ mod tests {
 
     #[test]
     fn a_primary_hands_all_slots_over_at_once() {
-        let mut table = replicated(3, 1);
+        let mut table = replicated(2, 1);
         let before = table.clone();
         let id = member(0).id;
+        let to = member(1).id;
         let known = table.version;
-        let target = |range: &SlotRange| before.in_sync(range.start).next().expect("a replica").id;
-        let slots: Vec<(u16, u16, NodeId)> =
-            before.owned_ranges(id).map(|range| (range.start, range.end, target(range))).collect();
+        let slots = before.merged_ranges(id);
         let hand_over =
-            |known: u64| TableChange::HandOver { id, incarnation: 1, slots: slots.clone(), known };
+            |known: u64| TableChange::HandOver { id, incarnation: 1, to, slots: slots.clone(), known };
         assert_eq!(table.apply(&hand_over(1)), Err(ChangeError::NoChange), "there are later decisions");
         let version = table.apply(&hand_over(known)).expect("replicas in sync");
         table.validate().expect("a valid table");
-        assert_eq!(table.slot_counts()[0], 0);
-        for (start, _, target) in &slots {
+        assert_eq!(table.slot_counts(), [0, SLOT_COUNT as u32]);
+        for (start, _) in &slots {
             let new = range(&table, *start);
-            assert_eq!(table.owner(*start).map(|owner| owner.id), Some(*target));
             assert_eq!((new.continues, new.epoch), (range(&before, *start).epoch, version));
         }
         assert_eq!(
@@ -436,9 +360,9 @@ mod tests {
 
         // A primary that does not know the result proposes the present state.
         let mut table = before;
-        let (slot, _, replica) = slots[0];
-        table.apply(&proposal(&table, slot, replica, true, known)).expect("a new decision");
-        let late = TableChange::HandOver { id, incarnation: 1, slots: vec![(slot, slot, replica)], known };
+        let (slot, _) = slots[0];
+        table.apply(&proposal(&table, slot, to, true, known)).expect("a new decision");
+        let late = TableChange::HandOver { id, incarnation: 1, to, slots: vec![(slot, slot)], known };
         assert_eq!(table.apply(&late), Err(ChangeError::NoChange));
     }
 
@@ -447,19 +371,8 @@ mod tests {
         let mut table = replicated(3, 2);
         let [source, target, other] = [0, 1, 2].map(|number| member(number).id);
         let slot = table.merged_ranges(source)[0].0;
-        let id = table
-            .apply(&TableChange::StartMigration { start: slot, end: slot, source, target })
-            .expect("a possible migration");
-        let mut drained = table.clone();
-        table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
+        migrate(&mut table, slot, target);
         assert!(table.in_sync(slot).map(|replica| replica.id).eq([source, other]));
-
-        let slots = vec![(slot, slot, other)];
-        let known = drained.version;
-        drained
-            .apply(&TableChange::HandOver { id: source, incarnation: 1, slots, known })
-            .expect("a replica in sync");
-        assert!(drained.migrations.is_empty(), "the source does not own the slot any more");
     }
 
     #[test]
@@ -467,7 +380,7 @@ mod tests {
         let mut table = replicated(5, 3);
         for replicas in [1, 3, 0] {
             table.apply(&TableChange::SetReplicas(replicas)).expect("another number");
-            attach_all(&mut table);
+            settle(&mut table);
             assert!(
                 SLOTS.map(|slot| table.in_sync(slot).count()).all(|count| count == usize::from(replicas))
             );
@@ -475,8 +388,8 @@ mod tests {
         assert_eq!(table.apply(&TableChange::SetReplicas(0)), Err(ChangeError::NoChange));
         // All places of the slots are taken, so a replica leaves before the new member joins.
         let mut table = replicated(6, 3);
-        table.apply(&TableChange::Join(member(6))).expect("a new member");
-        attach_all(&mut table);
+        commit(&mut table, &TableChange::Join(member(6)));
+        settle(&mut table);
     }
 
     #[test]
@@ -487,8 +400,8 @@ mod tests {
         {
             let replica = member(1).id;
             let known = table.version;
-            let targets = slots.iter().map(|(start, end)| (*start, *end, replica)).collect();
-            let hand_over = TableChange::HandOver { id, incarnation, slots: targets, known };
+            let hand_over =
+                TableChange::HandOver { id, incarnation, to: replica, slots: slots.clone(), known };
             assert_eq!(table.apply(&hand_over), Err(ChangeError::InvalidSlots));
             let changes = vec![ReplicaChange { replica, replica_incarnation: 1, joins: false, slots }];
             let leaves = TableChange::SetInSync { id, incarnation, changes, known };
@@ -501,7 +414,7 @@ mod tests {
     fn the_table_of_a_large_cluster_is_small() {
         let mut table = new_cluster(32, 1);
         table.version = 1 << 20;
-        attach_all(&mut table);
+        settle(&mut table);
         let encoded = postcard::to_allocvec(&table).expect("encodes");
         assert!(table.ranges.len() <= 1024, "{} ranges", table.ranges.len());
         assert!(encoded.len() < 20_000, "{} bytes", encoded.len());
@@ -519,24 +432,22 @@ mod tests {
         let (owner, in_sync) = copies(table, slot);
         let old = range(before, slot);
         let new = range(table, slot);
-        if owner.is_none() || (old_owner, &old_in_sync) == (owner, &in_sync) {
+        if (old.epoch, old_owner, &old_in_sync) == (new.epoch, owner, &in_sync) {
             return;
         }
         assert_eq!(new.decided_at, table.version, "slot {slot}");
         assert!(known.is_none_or(|known| old.decided_at <= known), "slot {slot}: the proposal is stale");
-        if old_owner == owner {
+        if old.epoch == new.epoch {
             return;
         }
         let stays = |process: &NodeProcess| known.is_some() && Some(*process) != owner;
         let expected = old_in_sync.iter().copied().chain(old_owner).filter(stays).collect();
         assert_eq!(in_sync, expected, "slot {slot}: only a hand-over keeps the other copies");
-        let is_alive =
-            |process: &NodeProcess| table.current_member(process.id, process.incarnation).is_some();
-        if old_in_sync.iter().any(is_alive) {
+        if before.in_sync(slot).any(|replica| replica.is_present() || replica.is_awaited())
+            || new.continues != 0
+        {
             assert!(owner.is_some_and(|owner| old_in_sync.contains(&owner)), "slot {slot}");
             assert_eq!(new.continues, old.epoch, "slot {slot}");
-        } else {
-            assert_eq!(new.continues, 0, "slot {slot}");
         }
     }
 
@@ -545,7 +456,7 @@ mod tests {
         /// Members die, return and restart, and proposals of the primaries arrive late.
         #[test]
         fn only_in_sync_members_continue_a_slot(
-            events in vec((0..8u8, 0..5u8, 0..8u16, 0..6u64), 1..60),
+            events in vec((0..12u8, 0..5u8, 0..8u16, 0..6u64), 1..60),
         ) {
             let slots: Vec<u16> = (0..8).map(|number| number * (SLOT_COUNT / 8) as u16).collect();
             let mut table = new_cluster(5, 2);
@@ -557,12 +468,15 @@ mod tests {
                 let incarnation = incarnations[usize::from(number)];
                 let known = table.version.saturating_sub(age);
                 let change = match (kind, table.owner(slot)) {
-                    (0, _) => TableChange::Leave { id, incarnation },
+                    (0, _) => absent(&table, &[number], MembershipState::Active, 10),
+                    (8, _) => end_of_wait(&table, number),
+                    (9.., _) => TableChange::Place(rebalance::place(&table)),
                     (3..=5, Some(_)) => proposal(&table, slot, id, kind != 3, known),
-                    (6.., Some(owner)) => TableChange::HandOver {
+                    (6..=7, Some(owner)) => TableChange::HandOver {
                         id: owner.id,
                         incarnation: owner.incarnation,
-                        slots: vec![(slot, slot, id)],
+                        to: id,
+                        slots: vec![(slot, slot)],
                         known,
                     },
                     _ => TableChange::Join(Member { incarnation, ..member(number) }),

@@ -253,3 +253,145 @@ fn replace(absent: &mut Member, new: &Member) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{ABSENT_MAX, ChangeError, Member, MembershipState, SlotTable};
+    use crate::cluster::slot_table::TableChange;
+    use crate::cluster::slot_table::tests::{
+        absent, commit, emptied_since, end_of_wait, fail, lose, member, new_cluster, replicated, resumed,
+    };
+
+    fn is_listed(table: &SlotTable, number: u8) -> bool {
+        table.member(member(number).id).is_some()
+    }
+
+    #[test]
+    fn slots_without_a_replica_wait_for_their_member_and_keep_their_epochs() {
+        let before = new_cluster(3, 0);
+        for comes_back in [TableChange::Join(member(1)), resumed(&before, 1)] {
+            let mut table = before.clone();
+            fail(&mut table, &[1]);
+            assert!(table.unserved_slots() == before.owned_slots(member(1).id));
+            assert!(table.current_member(member(1).id, 1).is_none() && is_listed(&table, 1));
+            commit(&mut table, &comes_back);
+            assert!(table.unserved_slots().is_empty() && emptied_since(&table, before.version).is_empty());
+            assert_eq!((table.owners(), table.target_owners()), (before.owners(), before.owners()));
+        }
+    }
+
+    #[test]
+    fn slots_start_empty_after_the_wait_whatever_the_member_brings_back() {
+        let before = new_cluster(3, 0);
+        let own = before.owned_slots(member(1).id);
+        let mut table = before.clone();
+        lose(&mut table, 1);
+        assert!(table.unserved_slots().is_empty() && emptied_since(&table, before.version) == own);
+        assert_eq!(table.apply(&end_of_wait(&table, 1)), Err(ChangeError::NoChange));
+        let change = resumed(&table, 1);
+        commit(&mut table, &change);
+        assert!(table.owned_slots(member(1).id).is_empty() && table.in_sync_slots(member(1).id).is_empty());
+    }
+
+    /// The process in between may have written (R15).
+    #[test]
+    fn only_the_snapshot_of_the_last_process_keeps_the_epochs() {
+        let mut before = new_cluster(3, 0);
+        let second = resumed(&before, 1);
+        commit(&mut before, &second);
+        assert_eq!(before.apply(&second), Err(ChangeError::NoChange));
+        fail(&mut before, &[1]);
+        let third = Member { incarnation: 3, ..member(1) };
+        for change in
+            [TableChange::Join(third.clone()), TableChange::Resume { member: third, predecessor: 1 }]
+        {
+            let mut table = before.clone();
+            commit(&mut table, &change);
+            assert!(emptied_since(&table, before.version) == before.unserved_slots(), "{change:?}");
+            assert_eq!(table.owners(), before.owners());
+        }
+    }
+
+    #[test]
+    fn late_changes_do_not_affect_a_member_that_has_returned() {
+        let mut table = new_cluster(3, 0);
+        let first_absence = absent(&table, &[1], MembershipState::Active, 10);
+        commit(&mut table, &first_absence);
+        let first_end = end_of_wait(&table, 1);
+        commit(&mut table, &TableChange::Join(member(1)));
+        assert_eq!(table.apply(&first_absence), Err(ChangeError::Stale));
+        assert_eq!(table.apply(&first_end), Err(ChangeError::Stale));
+        fail(&mut table, &[1]);
+        assert_eq!(table.apply(&first_end), Err(ChangeError::Stale), "this is another absence");
+    }
+
+    #[test]
+    fn an_absent_replica_stays_in_sync_only_while_its_primary_is_absent() {
+        let mut table = replicated(3, 1);
+        let [first, second] = [0, 1].map(|number| member(number).id);
+        let shared = table.in_sync_slots(second).intersection(&table.owned_slots(first));
+        assert!(!shared.is_empty());
+        fail(&mut table, &[0, 1]);
+        assert!(table.in_sync_slots(second) == shared);
+        commit(&mut table, &TableChange::Join(member(0)));
+        assert!(table.in_sync_slots(second).is_empty(), "it misses the next writes");
+    }
+
+    #[test]
+    fn a_new_node_replaces_the_longest_absent_member_after_its_wait() {
+        let mut table = new_cluster(4, 0);
+        fail(&mut table, &[2]);
+        fail(&mut table, &[1]);
+        let waiting = table.unserved_slots();
+        commit(&mut table, &TableChange::Join(member(4)));
+        assert!(is_listed(&table, 2) && table.unserved_slots() == waiting);
+        for number in [1, 2] {
+            let end = end_of_wait(&table, number);
+            commit(&mut table, &end);
+        }
+        assert!(is_listed(&table, 1) && !is_listed(&table, 2));
+        assert!(table.unserved_slots().is_empty() && table.validate().is_ok());
+    }
+
+    #[test]
+    fn a_new_node_at_the_same_address_ends_the_wait_if_the_keys_are_gone() {
+        for (has_dir, name, is_gone) in
+            [(false, "other", true), (true, "node-1", true), (true, "other", false)]
+        {
+            // The new node may join before or after the lease of the old one has expired.
+            for joins_first in [false, true] {
+                let mut table = new_cluster(3, 0);
+                table.members[1].has_dir = has_dir;
+                let new = Member { peer_address: member(1).peer_address, name: name.to_owned(), ..member(9) };
+                let mut changes = [absent(&table, &[1], MembershipState::Active, 10), TableChange::Join(new)];
+                changes.rotate_left(usize::from(joins_first));
+                for change in &changes {
+                    commit(&mut table, change);
+                }
+                let found = (!is_listed(&table, 1), table.unserved_slots().is_empty());
+                assert_eq!(found, (is_gone, is_gone), "{has_dir}, {name}, {joins_first}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_operator_ends_the_wait_and_the_membership() {
+        let mut table = new_cluster(3, 0);
+        let absence = table.apply(&absent(&table, &[0], MembershipState::Active, 10)).expect("a member");
+        commit(&mut table, &TableChange::EndWait { id: member(0).id, absence, forgets: true });
+        assert_eq!(table.slot_counts(), [8192, 8192]);
+    }
+
+    #[test]
+    fn the_oldest_absent_members_are_forgotten() {
+        let count = ABSENT_MAX as u8 + 3;
+        let mut table = new_cluster(count, 0);
+        for number in (1..count).rev() {
+            lose(&mut table, number);
+        }
+        assert!(
+            table.members.iter().map(|known| known.id).eq((0..count - 2).map(|number| member(number).id))
+        );
+        table.validate().expect("a valid table");
+    }
+}

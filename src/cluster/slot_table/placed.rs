@@ -143,3 +143,67 @@ impl SlotTable {
             .ok_or(ChangeError::InvalidPlacement)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Assignment, ChangeError, Placement, SlotMigration, SlotTable};
+    use crate::base::slot::SLOT_COUNT;
+    use crate::cluster::rebalance;
+    use crate::cluster::slot_table::tests::{absent, commit, fail, member, new_cluster, replicated};
+    use crate::cluster::slot_table::{MembershipState, TableChange};
+
+    fn new_owner(table: &SlotTable, slot: u16, member: u16) -> TableChange {
+        let owners = vec![Assignment { start: slot, end: slot, member }];
+        TableChange::Place(Placement { targets: Vec::new(), owners, known: table.version })
+    }
+
+    #[test]
+    fn a_placement_is_for_the_members_that_the_leader_has_seen() {
+        let mut table = new_cluster(2, 0);
+        table.apply(&TableChange::Join(member(3))).expect("a new member");
+        let early = TableChange::Place(rebalance::place(&table));
+        table.apply(&TableChange::Join(member(2))).expect("a new member");
+        assert_eq!(table.apply(&early), Err(ChangeError::Outdated));
+        let current = TableChange::Place(rebalance::place(&table));
+        table.apply(&TableChange::SetReplicas(1)).expect("another number");
+        table.apply(&current).expect("the same members");
+        assert_eq!(table.apply(&current), Err(ChangeError::NoChange));
+    }
+
+    #[test]
+    fn a_placement_takes_no_slot_from_a_member_that_serves_it_or_has_its_keys() {
+        let mut table = replicated(3, 1);
+        let slot = table.merged_ranges(member(0).id)[0].0;
+        let replica = table.range_containing(slot).expect("a range").in_sync[0];
+        let other = 3 - replica;
+        table.apply(&TableChange::Join(member(3))).expect("a new member");
+        assert_eq!(table.apply(&new_owner(&table, slot, replica)), Err(ChangeError::InvalidPlacement));
+        table.apply(&absent(&table, &[0], MembershipState::Active, 0)).expect("a member");
+        for (slot, owner) in [(slot, other), (slot, 4), (SLOT_COUNT as u16, replica)] {
+            assert_eq!(table.apply(&new_owner(&table, slot, owner)), Err(ChangeError::InvalidPlacement));
+        }
+        table.apply(&new_owner(&table, slot, replica)).expect("a replica in sync");
+
+        let mut table = new_cluster(3, 0);
+        table.apply(&absent(&table, &[0], MembershipState::Active, 10)).expect("a member");
+        assert_eq!(table.apply(&new_owner(&table, slot, 1)), Err(ChangeError::InvalidPlacement));
+    }
+
+    #[test]
+    fn migrations_run_between_present_members() {
+        let mut table = new_cluster(1, 0);
+        commit(&mut table, &TableChange::Join(member(1)));
+        let due = table.slots_due_to(member(1).id);
+        assert!(due.len() == SLOT_COUNT / 2 && due == table.misplaced_slots());
+        let (start, end) = due.to_ranges()[0];
+        assert_eq!(
+            table.migrations(),
+            [SlotMigration { start, end, source: member(0).id, target: member(1).id }]
+        );
+        for number in [0, 1] {
+            let mut table = table.clone();
+            fail(&mut table, &[number]);
+            assert_eq!(table.migrations(), []);
+        }
+    }
+}

@@ -78,22 +78,37 @@ impl SlotTable {
 
 #[cfg(test)]
 mod tests {
-    use super::{AgreedSettings, ChangeError, SETTINGS_MAX_BYTES, SettingChanges};
+    use super::{ChangeError, SETTINGS_MAX_BYTES, SettingChanges};
+    use crate::cluster::slot_table::TableChange;
+    use crate::cluster::slot_table::tests::table_of;
+
+    fn set(kind: &str, text: Option<&str>, known: u64) -> TableChange {
+        let entries = vec![("ann".to_owned(), text.map(|text| text.as_bytes().into()))];
+        TableChange::SetSettings(SettingChanges { kind: kind.to_owned(), entries, known })
+    }
 
     #[test]
     fn a_change_needs_the_latest_version_and_room() {
-        let set = |text: &str, known| SettingChanges {
-            entries: vec![("ann".to_owned(), Some(text.to_owned()))],
-            known,
-        };
-        let mut settings = AgreedSettings::default();
-        assert_eq!(settings.apply(&set("on", 0), 5), Ok(()));
-        assert_eq!(settings.apply(&set("on", 0), 6), Err(ChangeError::NoChange));
-        assert_eq!(settings.apply(&set("off", 0), 6), Err(ChangeError::Outdated));
-        assert_eq!(
-            settings.apply(&set(&"x".repeat(SETTINGS_MAX_BYTES), 5), 6),
-            Err(ChangeError::SettingsTooLarge)
-        );
-        assert_eq!((settings.version, settings.entries["ann"].as_str()), (5, "on"));
+        let mut table = table_of(1);
+        let version = table.apply(&set("users", Some("on"), 0)).expect("the first change");
+        assert_eq!(table.apply(&set("users", Some("on"), 0)), Err(ChangeError::NoChange));
+        assert_eq!(table.apply(&set("users", Some("off"), 0)), Err(ChangeError::Outdated));
+        let large = "x".repeat(SETTINGS_MAX_BYTES);
+        assert_eq!(table.apply(&set("users", Some(&large), version)), Err(ChangeError::SettingsTooLarge));
+        let users = table.settings_of("users");
+        assert_eq!((users.version, &*users.entries["ann"]), (version, &b"on"[..]));
+    }
+
+    #[test]
+    fn kinds_have_their_own_versions_and_share_the_room() {
+        let mut table = table_of(1);
+        let half = "x".repeat(SETTINGS_MAX_BYTES / 2);
+        let users = table.apply(&set("users", Some(&half), 0)).expect("room");
+        assert_eq!(table.apply(&set("later", Some(&half), 0)), Err(ChangeError::SettingsTooLarge));
+        let later = table.apply(&set("later", Some("on"), 0)).expect("a kind that was never changed");
+        table.apply(&set("users", None, users)).expect("no later change of this kind");
+        assert!(table.settings_of("users").entries.is_empty());
+        assert_eq!(table.apply(&set("users", Some("on"), 0)), Err(ChangeError::Outdated));
+        table.apply(&set("later", Some(&half), later)).expect("room after the removal");
     }
 }

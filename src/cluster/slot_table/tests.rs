@@ -6,52 +6,178 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::proptest as property;
 
 use super::{
-    ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState, NodeId, SlotTable,
-    TableChange, TableVersion, VERSIONS_PER_GENERATION,
+    Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState, NO_OWNER,
+    NewAbsence, NodeId, NodeProcess, Placement, SlotRange, SlotTable, TableChange, TableVersion,
+    VERSIONS_PER_GENERATION,
 };
+use crate::base::format::FormatLevels;
 use crate::base::slot::{SLOT_COUNT, UNITS_MAX};
 use crate::cluster::generation::Generation;
-use crate::cluster::migration_backoff::MigrationBackoff;
 use crate::cluster::rebalance;
+use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::ReplicaChange;
 
 /// First process of node `number`.
 pub(crate) fn member(number: u8) -> Member {
+    let process = NodeProcess { id: NodeId([number; 20]), incarnation: 1 };
     let client =
         ClientAddress { host: "127.0.0.1".to_owned(), port: 7000 + u16::from(number), ..Default::default() };
     Member {
-        id: NodeId([number; 20]),
-        incarnation: 1,
+        name: format!("node-{number}"),
         client_address: client,
-        peer_address: ([127, 0, 0, 1], 17000 + u16::from(number)).into(),
-        zone: String::new(),
-        weight: 1,
-        state: MembershipState::Active,
         lease_ms: 2_000,
+        has_dir: true,
+        ..Member::new(process, ([127, 0, 0, 1], 17000 + u16::from(number)).into())
     }
+}
+
+/// Table after the bootstrap with nodes 0 to `count - 1`, and the first placement. No replica is in sync yet.
+pub(crate) fn new_cluster(count: u8, replicas: u8) -> SlotTable {
+    let mut table = SlotTable::default();
+    let members = (0..count).map(member).collect();
+    commit(&mut table, &TableChange::Bootstrap { cluster: ClusterId(7), members, replicas });
+    table
+}
+
+/// Table of a new cluster whose replicas are all in sync.
+pub(crate) fn replicated(count: u8, replicas: u8) -> SlotTable {
+    let mut table = new_cluster(count, replicas);
+    assert_eq!(table.under_replicated(), if replicas == 0 { 0 } else { SLOT_COUNT });
+    settle(&mut table);
+    table
 }
 
 /// Table after node 0 has created the cluster, the others have joined one by one, and all slots have migrated.
 pub(crate) fn table_of(count: u8) -> SlotTable {
-    let mut table = SlotTable::default();
-    let bootstrap = TableChange::Bootstrap { cluster: ClusterId(7), members: vec![member(0)], replicas: 0 };
-    table.apply(&bootstrap).expect("the first change");
+    let mut table = new_cluster(1, 0);
     for number in 1..count {
-        table.apply(&TableChange::Join(member(number))).expect("a new member");
+        commit(&mut table, &TableChange::Join(member(number)));
     }
-    finish_migrations(&mut table);
+    settle(&mut table);
     table
 }
 
-/// Runs all planned migrations until the slots are balanced.
-pub(crate) fn finish_migrations(table: &mut SlotTable) {
-    while let Some(&(start, end, source, target)) =
-        rebalance::plan(table, &BTreeSet::new(), &MigrationBackoff::default(), 0).first()
-    {
-        let begin = TableChange::StartMigration { start, end, source, target };
-        let id = table.apply(&begin).expect("a planned migration");
-        table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
+/// Applies a change that fits, and the leader's placement if the change calls for one.
+#[track_caller]
+pub(crate) fn commit(table: &mut SlotTable, change: &TableChange) {
+    table.apply(change).expect("a change that fits");
+    if !table.is_placed() {
+        table.apply(&TableChange::Place(rebalance::place(table))).expect("the leader's placement");
     }
+}
+
+/// The absence of these members from now on.
+pub(crate) fn absent(table: &SlotTable, numbers: &[u8], state: MembershipState, wait_s: u32) -> TableChange {
+    let begin = |number: &u8| {
+        let id = member(*number).id;
+        let joined_at = table.member(id).map_or(0, |known| known.joined_at);
+        NewAbsence { id, joined_at, state, since_ms: 0, wait_s }
+    };
+    TableChange::SetAbsent(numbers.iter().map(begin).collect())
+}
+
+/// Declares members dead. Their slots without a replica wait for 10 s.
+#[track_caller]
+pub(crate) fn fail(table: &mut SlotTable, numbers: &[u8]) {
+    commit(table, &absent(table, numbers, MembershipState::Active, 10));
+}
+
+/// The end of the wait for the present absence of a member.
+pub(crate) fn end_of_wait(table: &SlotTable, number: u8) -> TableChange {
+    let id = member(number).id;
+    let absence = table.member(id).and_then(|known| known.absence).unwrap_or_default();
+    TableChange::EndWait { id, absence: absence.version, forgets: false }
+}
+
+/// Declares a member dead, and ends the wait for it.
+#[track_caller]
+pub(crate) fn lose(table: &mut SlotTable, number: u8) {
+    fail(table, &[number]);
+    commit(table, &end_of_wait(table, number));
+}
+
+/// A new state for the process that the table lists.
+pub(crate) fn new_state(table: &SlotTable, number: u8, state: MembershipState) -> TableChange {
+    let id = member(number).id;
+    let incarnation = table.member(id).map_or(1, |known| known.incarnation);
+    TableChange::SetMemberState { id, incarnation, state }
+}
+
+/// The join of a member's next process, with the snapshot of the one that the table lists.
+pub(crate) fn resumed(table: &SlotTable, number: u8) -> TableChange {
+    let predecessor = table.member(member(number).id).map_or(0, |known| known.incarnation);
+    TableChange::Resume { member: Member { incarnation: predecessor + 1, ..member(number) }, predecessor }
+}
+
+/// Executes the next steps of all primaries: changes of the in-sync members, then hand-overs. Adds the number of
+/// slots that each member has received as copies to `copied`.
+fn step(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>, copied: &mut [usize]) {
+    for primary in table.present().cloned().collect::<Vec<_>>() {
+        let NodeProcess { id, incarnation } = primary.process();
+        let mut changes = table.replica_plan(&[]).changes(id);
+        for change in changes.iter_mut().filter(|change| change.joins) {
+            // Copies arrive in batches, and the plan must not change its mind in between.
+            let batch: SlotSet = SlotSet::from_ranges(&change.slots).iter().take(700).collect();
+            change.slots = batch.to_ranges();
+            copied[table.index_of(change.replica).expect("a member")] += batch.len();
+        }
+        if !changes.is_empty() {
+            commit(table, &TableChange::SetInSync { id, incarnation, changes, known: table.version });
+        }
+        for (to, slots) in rebalance::hand_overs(table, &primary, newcomers) {
+            let slots = slots.to_ranges();
+            commit(table, &TableChange::HandOver { id, incarnation, to: to.id, slots, known: table.version });
+        }
+    }
+    table.validate().expect("a valid table");
+}
+
+/// Executes the steps of the primaries until there are none. Returns the number of slots that were copied to each
+/// member.
+pub(crate) fn run_primaries(table: &mut SlotTable, newcomers: &BTreeSet<NodeId>) -> Vec<usize> {
+    let mut copied = vec![0; table.members.len()];
+    for _ in 0..1_000 {
+        let before = table.version;
+        step(table, newcomers, &mut copied);
+        if table.version == before {
+            return copied;
+        }
+    }
+    panic!("the primaries never finish");
+}
+
+/// As [`run_primaries`], for a cluster in which all slots reach their targets and get their replicas.
+#[track_caller]
+pub(crate) fn settle(table: &mut SlotTable) -> Vec<usize> {
+    let copied = run_primaries(table, &BTreeSet::new());
+    assert_eq!((table.under_replicated(), table.misplaced_slots().len()), (0, 0));
+    copied
+}
+
+/// Copies a slot to a member, and hands it over.
+#[track_caller]
+pub(crate) fn migrate(table: &mut SlotTable, slot: u16, to: NodeId) {
+    let NodeProcess { id, incarnation } = table.owner(slot).expect("an owner").process();
+    let replica_incarnation = table.member(to).expect("a member").incarnation;
+    let slots = vec![(slot, slot)];
+    let changes = vec![ReplicaChange { replica: to, replica_incarnation, joins: true, slots: slots.clone() }];
+    commit(table, &TableChange::SetInSync { id, incarnation, changes, known: table.version });
+    commit(table, &TableChange::HandOver { id, incarnation, to, slots, known: table.version });
+}
+
+/// The range of a slot.
+pub(crate) fn range(table: &SlotTable, slot: u16) -> SlotRange {
+    *table.range_containing(slot).expect("a range")
+}
+
+/// Number of entries in CLUSTER SLOTS.
+pub(crate) fn cluster_slots_entries(table: &SlotTable) -> usize {
+    table.members.iter().map(|member| table.merged_ranges(member.id).len()).sum()
+}
+
+/// Slots that have started empty after this version, and have not moved since.
+pub(crate) fn emptied_since(table: &SlotTable, version: u64) -> SlotSet {
+    table.slots_where(|range| range.epoch > version && range.continues == 0)
 }
 
 #[test]
@@ -95,9 +221,7 @@ fn slots_are_shared_equally() {
 fn the_first_members_share_the_slots_without_migrations() {
     let mut table = SlotTable::default();
     let members = vec![member(2), member(0), member(1)];
-    table
-        .apply(&TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 })
-        .expect("the first change");
+    commit(&mut table, &TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 });
     table.validate().expect("a valid table");
     assert!(table.slot_counts().iter().all(|count| (5461..=5462).contains(count)));
     assert_eq!(table.ranges.len(), 3, "one range per member");
@@ -108,12 +232,12 @@ fn the_first_members_share_the_slots_without_migrations() {
 }
 
 #[test]
-fn the_slots_of_a_leaving_member_go_to_the_others() {
+fn the_slots_of_a_lost_member_go_to_the_others() {
     let mut table = table_of(3);
     let before = table.owners();
-    table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 }).expect("a member");
+    lose(&mut table, 1);
     table.validate().expect("a valid table");
-    assert_eq!(table.members.len(), 2);
+    assert_eq!(table.slot_counts(), [8192, 0, 8192]);
     for (slot, owner) in before.iter().enumerate() {
         let now = table.owner(slot as u16).expect("an owner").id;
         assert!(
@@ -121,7 +245,7 @@ fn the_slots_of_a_leaving_member_go_to_the_others() {
             "slot {slot} moved although its owner is alive"
         );
     }
-    let second = table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 });
+    let second = table.apply(&absent(&table, &[1], MembershipState::Active, 10));
     assert_eq!(second, Err(ChangeError::Stale));
 }
 
@@ -132,9 +256,9 @@ fn a_restarted_member_owns_its_slots_empty() {
     assert_ne!(table.range_containing(slot).expect("a range").continues, 0, "a migration brought it");
     let mut restarted = member(1);
     restarted.incarnation = 2;
-    let version = table.apply(&TableChange::Join(restarted.clone())).expect("a newer process");
-    let range = *table.range_containing(slot).expect("a range");
-    assert_eq!((range.epoch, range.continues), (version, 0));
+    commit(&mut table, &TableChange::Join(restarted.clone()));
+    let range = range(&table, slot);
+    assert_eq!((range.owner, range.epoch, range.continues), (1, table.version, 0));
     assert_eq!(table.apply(&TableChange::Join(restarted)), Err(ChangeError::NoChange));
     assert_eq!(table.apply(&TableChange::Join(member(1))), Err(ChangeError::Stale));
 }
@@ -157,39 +281,90 @@ fn late_metadata_does_not_cancel_a_drain() {
 }
 
 #[test]
-fn a_migration_is_committed_once_and_only_between_live_processes() {
+fn a_hand_over_is_committed_once_and_only_between_live_processes() {
     let mut table = table_of(2);
-    let source = member(0).id;
-    let target = member(1).id;
-    let (start, _) = table.merged_ranges(source)[0];
-    let begin = TableChange::StartMigration { start, end: start + 3, source, target };
-    let id = table.apply(&begin).expect("a migration");
-    assert_eq!(table.apply(&begin), Err(ChangeError::NotMigratable), "the slots are migrating");
-    let version = table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
-    assert_eq!(table.apply(&TableChange::CommitMigration { id }), Err(ChangeError::UnknownMigration));
-    let range = table.range_containing(start).expect("a range");
-    assert_eq!(
-        (table.owner(start).expect("an owner").id, range.epoch, range.continues),
-        (target, version, 1)
-    );
+    let id = member(0).id;
+    let to = member(1).id;
+    let (start, _) = table.merged_ranges(id)[0];
+    let hand_over =
+        |slot| TableChange::HandOver { id, incarnation: 1, to, slots: vec![(slot, slot)], known: u64::MAX };
+    assert_eq!(table.apply(&hand_over(start)), Err(ChangeError::NoChange), "the target is not in sync");
+    let before = range(&table, start);
+    migrate(&mut table, start, to);
+    assert_eq!(table.apply(&hand_over(start)), Err(ChangeError::NoChange));
+    let after = range(&table, start);
+    assert_eq!((after.owner, after.epoch, after.continues), (1, table.version, before.epoch));
+    assert_eq!(table.in_sync(start).count(), 0, "the cluster has no replicas");
 
-    let begin = TableChange::StartMigration { start: start + 4, end: start + 4, source, target };
-    let id = table.apply(&begin).expect("a migration");
-    let mut restarted = member(1);
-    restarted.incarnation = 2;
-    table.apply(&TableChange::Join(restarted)).expect("a newer process");
-    assert_eq!(table.apply(&TableChange::CommitMigration { id }), Err(ChangeError::UnknownMigration));
+    let slots = vec![(start + 1, start + 1)];
+    let changes = vec![ReplicaChange { replica: to, replica_incarnation: 1, joins: true, slots }];
+    commit(&mut table, &TableChange::SetInSync { id, incarnation: 1, changes, known: u64::MAX });
+    let restarted = TableChange::Join(Member { incarnation: 2, ..member(1) });
+    for end in [restarted, resumed(&table, 1), absent(&table, &[1], MembershipState::Active, 10)] {
+        let mut table = table.clone();
+        commit(&mut table, &end);
+        assert_eq!(table.apply(&hand_over(start + 1)), Err(ChangeError::NoChange), "{end:?}");
+    }
 }
 
 #[test]
-fn a_draining_member_loses_all_slots() {
-    let mut table = table_of(3);
-    let drain =
-        TableChange::SetMemberState { id: member(2).id, incarnation: 1, state: MembershipState::Draining };
-    table.apply(&drain).expect("a member");
-    finish_migrations(&mut table);
-    assert_eq!(table.slot_counts()[2], 0);
-    table.validate().expect("a valid table");
+fn a_draining_member_loses_all_slots_before_it_leaves() {
+    for replicas in [0, 1] {
+        let mut table = replicated(3, replicas);
+        let version = table.version;
+        let drain = new_state(&table, 1, MembershipState::Draining);
+        commit(&mut table, &drain);
+        let leave = TableChange::Leave { id: member(1).id, incarnation: 1 };
+        assert_eq!(table.apply(&leave), Err(ChangeError::OwnsSlots));
+        settle(&mut table);
+        assert_eq!(table.slot_counts(), [8192, 0, 8192]);
+        commit(&mut table, &leave);
+        table.validate().expect("a valid table");
+        assert_eq!(table.slot_counts(), [8192, 8192]);
+        assert!(emptied_since(&table, version).is_empty());
+        assert_eq!(table.apply(&leave), Err(ChangeError::Stale));
+    }
+}
+
+#[test]
+fn the_format_level_rises_when_all_members_read_it() {
+    let of_release = |number, level| {
+        TableChange::Join(Member {
+            incarnation: 2,
+            levels: FormatLevels::of_release(level),
+            ..member(number)
+        })
+    };
+    let mut table = new_cluster(2, 0);
+    let first = table.level;
+    let raise = TableChange::RaiseLevel(first + 1);
+    assert_eq!(table.apply(&of_release(0, first + 2)), Err(ChangeError::FormatLevel(first)));
+    commit(&mut table, &of_release(0, first + 1));
+    fail(&mut table, &[1]);
+    assert_eq!(table.apply(&raise), Err(ChangeError::Outdated), "the absent member may return as it was");
+    commit(&mut table, &of_release(1, first + 1));
+    commit(&mut table, &raise);
+    assert_eq!(table.level, first + 1);
+    assert_eq!(table.apply(&TableChange::RaiseLevel(first)), Err(ChangeError::Outdated));
+    assert_eq!(table.apply(&of_release(2, first)), Err(ChangeError::FormatLevel(first + 1)));
+}
+
+#[test]
+fn the_replicas_of_the_survivor_take_over_after_a_recovery() {
+    let before = replicated(3, 1);
+    let mut table = SlotTable::default();
+    commit(&mut table, &TableChange::Recover { generation: Generation(1), table: Box::new(before.clone()) });
+    let survivor = member(0).id;
+    assert!(table.in_sync_slots(survivor) == before.in_sync_slots(survivor));
+    assert!(
+        table.ranges.iter().all(|range| range.decided_at == table.version),
+        "earlier proposals are stale"
+    );
+    let lost = absent(&table, &[1, 2], MembershipState::Active, 0);
+    commit(&mut table, &lost);
+    let kept = before.owned_slots(survivor).union(&before.in_sync_slots(survivor));
+    assert_eq!(table.owned_slots(survivor).len(), SLOT_COUNT);
+    assert!(emptied_since(&table, before.version) == SlotSet::all().without(&kept));
 }
 
 #[test]
@@ -204,56 +379,86 @@ fn a_recovery_outranks_every_version() {
     assert_eq!(table.apply(&recovery), Err(ChangeError::Stale));
 }
 
+/// Something that happens to a cluster. The table at that time determines the change.
+#[derive(Clone, Debug)]
+enum Event {
+    /// A change that may be for any process, and is often refused.
+    Any(TableChange),
+    Absence(Vec<u8>, MembershipState, u32),
+    EndOfWait(u8),
+    Resume(u8),
+    State(u8, MembershipState),
+    /// The leader's placement.
+    Place,
+    /// The next steps of the primaries.
+    Step,
+}
+
+impl Event {
+    fn change(&self, table: &SlotTable) -> Option<TableChange> {
+        Some(match self {
+            Self::Any(change) => change.clone(),
+            Self::Absence(numbers, state, wait_s) => absent(table, numbers, *state, *wait_s),
+            Self::EndOfWait(number) => end_of_wait(table, *number),
+            Self::Resume(number) => resumed(table, *number),
+            Self::State(number, state) => new_state(table, *number, *state),
+            Self::Place => TableChange::Place(rebalance::place(table)),
+            Self::Step => return None,
+        })
+    }
+}
+
+fn any_event() -> impl Strategy<Value = Event> {
+    let state = || {
+        prop_oneof![
+            Just(MembershipState::Active),
+            Just(MembershipState::Draining),
+            Just(MembershipState::Restarting)
+        ]
+    };
+    let numbers = proptest::collection::vec(0..6u8, 1..4);
+    prop_oneof![
+        6 => any_change().prop_map(Event::Any),
+        2 => (numbers, state(), 0..4u32).prop_map(|(numbers, state, wait_s)| Event::Absence(numbers, state, wait_s)),
+        1 => (0..6u8).prop_map(Event::EndOfWait),
+        2 => (0..6u8).prop_map(Event::Resume),
+        1 => (0..6u8, state()).prop_map(|(number, state)| Event::State(number, state)),
+        4 => Just(Event::Place),
+        2 => Just(Event::Step),
+    ]
+}
+
 fn any_change() -> impl Strategy<Value = TableChange> {
     let ids = (0..6u8, 0..6u8);
-    let known = 0..80u64;
-    let slots = (0..SLOT_COUNT as u16, 0..64u16);
+    let known = 0..200u64;
+    let slots = (0..SLOT_COUNT as u16, 0..64u16).prop_map(|(start, length)| (start, start + length));
+    let assignments =
+        (slots.clone(), 0..7u16).prop_map(|((start, end), member)| Assignment { start, end, member });
+    let assignments = proptest::collection::vec(assignments, 0..2);
     prop_oneof![
         (0..6u8, 1..4u64, 0..4u64).prop_map(|(number, incarnation, weight)| {
             TableChange::Join(Member { incarnation, weight, ..member(number) })
         }),
         (0..6u8, 1..4u64)
             .prop_map(|(number, incarnation)| TableChange::Leave { id: member(number).id, incarnation }),
-        (0..6u8, 1..4u64, any::<bool>()).prop_map(|(number, incarnation, drains)| {
-            TableChange::SetMemberState {
-                id: member(number).id,
-                incarnation,
-                state: if drains { MembershipState::Draining } else { MembershipState::Active },
-            }
+        (assignments.clone(), assignments, known.clone())
+            .prop_map(|(targets, owners, known)| TableChange::Place(Placement { targets, owners, known })),
+        (slots.clone(), ids.clone(), known.clone(), any::<bool>()).prop_map(|(slots, ids, known, joins)| {
+            let replica = member(ids.1).id;
+            let changes = vec![ReplicaChange { replica, replica_incarnation: 1, joins, slots: vec![slots] }];
+            TableChange::SetInSync { id: member(ids.0).id, incarnation: 1, changes, known }
         }),
-        (slots.clone(), ids.clone()).prop_map(|((start, length), (source, target))| {
-            TableChange::StartMigration {
-                start,
-                end: start.saturating_add(length),
-                source: member(source).id,
-                target: member(target).id,
-            }
-        }),
-        (slots.clone(), ids.clone(), known.clone(), any::<bool>()).prop_map(
-            |((start, length), ids, known, joins)| {
-                TableChange::SetInSync {
-                    id: member(ids.0).id,
-                    incarnation: 1,
-                    changes: vec![ReplicaChange {
-                        replica: member(ids.1).id,
-                        replica_incarnation: 1,
-                        joins,
-                        slots: vec![(start, start.saturating_add(length))],
-                    }],
-                    known,
-                }
-            }
-        ),
-        (slots, ids, known).prop_map(|((start, length), ids, known)| TableChange::HandOver {
+        (slots, ids, known.clone()).prop_map(|(slots, ids, known)| TableChange::HandOver {
             id: member(ids.0).id,
             incarnation: 1,
-            slots: vec![(start, start.saturating_add(length), member(ids.1).id)],
+            to: member(ids.1).id,
+            slots: vec![slots],
             known,
         }),
         (0..5u8).prop_map(TableChange::SetReplicas),
-        (1..80u64).prop_map(|id| TableChange::CommitMigration { id }),
-        (1..80u64).prop_map(|id| TableChange::CancelMigration { id }),
-        (1..80u64).prop_map(|removed_at| TableChange::ForgetAbsent { removed_at }),
+        (0..6u8, known).prop_map(|(number, absence)| {
+            TableChange::EndWait { id: member(number).id, absence, forgets: true }
+        }),
         Just(TableChange::Bootstrap {
             cluster: ClusterId(9),
             members: (0..3).map(member).collect(),
@@ -262,24 +467,54 @@ fn any_change() -> impl Strategy<Value = TableChange> {
     ]
 }
 
+/// Checks that a slot only starts empty if no member with its keys is present or awaited (R13).
+fn check_empty_slots(before: &SlotTable, table: &SlotTable) {
+    for range in table.ranges.iter().filter(|range| range.epoch > before.version && range.continues == 0) {
+        for slot in range.start..=range.end {
+            let mut holders = before.owner(slot).into_iter().chain(before.in_sync(slot));
+            let holder = holders.find(|holder| holder.is_present() || holder.is_awaited());
+            assert_eq!(holder, None, "slot {slot} has started empty");
+        }
+    }
+}
+
+/// Checks that the leader's placement leaves no slot unserved without a reason.
+fn check_unserved_slots(table: &SlotTable) {
+    for range in table.ranges.iter().filter(|range| !table.is_served(range.owner)) {
+        let waits = table.owner(range.start).is_some_and(Member::is_awaited);
+        assert!(
+            waits || !table.members.iter().any(Member::accepts_slots),
+            "{range:?} in {:?}",
+            table.members
+        );
+    }
+}
+
 property! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
     #[test]
-    fn any_changes_leave_a_valid_table(changes in proptest::collection::vec(any_change(), 1..60)) {
-        let mut table = SlotTable::default();
-        assert_eq!(table.apply(&TableChange::Join(member(0))), Err(ChangeError::Stale), "no cluster exists yet");
-        let bootstrap = TableChange::Bootstrap { cluster: ClusterId(9), members: vec![member(0)], replicas: 0 };
-        table.apply(&bootstrap).expect("the first change");
-        for change in &changes {
+    fn any_changes_leave_a_valid_table(replicas in 0..3u8, events in proptest::collection::vec(any_event(), 1..60)) {
+        let refused = SlotTable::default().apply(&TableChange::Join(member(0)));
+        assert_eq!(refused, Err(ChangeError::Stale), "no cluster exists yet");
+        let mut table = replicated(3, replicas);
+        for event in &events {
             let before = table.clone();
-            match table.apply(change) {
+            let Some(change) = event.change(&table) else {
+                if table.is_placed() {
+                    step(&mut table, &BTreeSet::new(), &mut [0; 6]);
+                }
+                continue;
+            };
+            let result = table.apply(&change);
+            match result {
                 Ok(version) => assert_eq!(version, before.version + 1),
                 Err(_) => assert_eq!(table, before, "a refused change changes nothing"),
             }
             table.validate().unwrap_or_else(|error| panic!("{error} after {change:?}"));
-            if table.members.iter().any(|member| member.weight > 0) && !table.ranges.is_empty() {
-                let unowned = table.owners().iter().filter(|owner| **owner == super::NO_OWNER).count();
-                assert_eq!(unowned, 0, "slots have no owner after {change:?}");
+            check_empty_slots(&before, &table);
+            if matches!(event, Event::Place) && !before.is_placed() {
+                result.expect("the leader's placement");
+                check_unserved_slots(&table);
             }
         }
         let encoded = postcard::to_allocvec(&table).expect("encodes");
@@ -292,18 +527,16 @@ property! {
 fn units_behind_the_slots_are_placed_replicated_and_failed_over() {
     let mut table = table_of(3);
     let last = UNITS_MAX as u16 - 1;
-    table.ranges.push(super::entries::UNOWNED.to_range(SLOT_COUNT as u16, last));
-    table.apply(&TableChange::Join(member(3))).expect("a new member");
-    table.apply(&TableChange::SetReplicas(1)).expect("a new number");
+    let start = SLOT_COUNT as u16;
+    table.ranges.push(SlotRange { start, end: last, owner: NO_OWNER, target: NO_OWNER, ..range(&table, 0) });
+    commit(&mut table, &TableChange::Join(member(3)));
+    commit(&mut table, &TableChange::SetReplicas(1));
     assert_eq!(table.slot_counts().iter().sum::<u32>() as usize, UNITS_MAX);
     assert!(table.validate().is_err(), "no node serves them yet");
 
     let source = table.owner(last).expect("an owner").id;
-    let target = table.members.iter().map(|member| member.id).find(|id| *id != source).expect("another");
-    let id = table
-        .apply(&TableChange::StartMigration { start: last, end: last, source, target })
-        .expect("a start");
-    table.apply(&TableChange::CommitMigration { id }).expect("a commit");
+    let target = (0..4).find(|number| member(*number).id != source).expect("another");
+    migrate(&mut table, last, member(target).id);
     assert_eq!(table.in_sync(last).map(|member| member.id).collect::<Vec<_>>(), [source]);
     let owner = table.owner(last - 1).expect("an owner").id;
     let has_unit = |change: &ReplicaChange| {
@@ -311,7 +544,7 @@ fn units_behind_the_slots_are_placed_replicated_and_failed_over() {
     };
     assert!(table.replica_plan(&[]).changes(owner).iter().any(has_unit));
 
-    table.apply(&TableChange::Leave { id: target, incarnation: 1 }).expect("a member");
+    fail(&mut table, &[target]);
     assert_eq!(table.owner(last).map(|member| member.id), Some(source));
     assert_eq!(table.validate_units(UNITS_MAX), Ok(()));
 }

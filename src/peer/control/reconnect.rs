@@ -53,22 +53,14 @@ mod tests {
 
     use super::{GOSSIP_RECONNECTS_MAX, silent_members};
     use crate::base::rng::Rng;
-    use crate::cluster::id::NodeId;
-    use crate::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTable};
+    use crate::cluster::id::{NodeId, NodeProcess};
+    use crate::cluster::slot_table::{Member, SlotTable};
     use crate::peer::gossip::membership::MembershipView;
     use crate::peer::gossip::metadata;
 
     fn member(number: u16) -> Member {
-        Member {
-            id: NodeId::random(&mut Rng::seeded(u64::from(number))),
-            incarnation: 1,
-            client_address: ClientAddress::default(),
-            peer_address: ([10, 0, 0, 1], number).into(),
-            zone: String::new(),
-            weight: 1,
-            state: MembershipState::Active,
-            lease_ms: 2_000,
-        }
+        let id = NodeId::random(&mut Rng::seeded(u64::from(number)));
+        Member::new(NodeProcess { id, incarnation: 1 }, ([10, 0, 0, 1], number).into())
     }
 
     fn gossiped(member: &Member, alive: bool) -> (NodeId, metadata::PeerMetadata) {

@@ -180,7 +180,7 @@ impl PeerMetadata {
 
 #[cfg(test)]
 mod tests {
-    use super::{MetadataError, NodeMetadata, decode};
+    use super::{FormatLevels, MetadataError, NodeMetadata, decode};
     use crate::base::rng::Rng;
     use crate::cluster::forecast::NodeMemory;
     use crate::cluster::id::{ClusterId, NodeId};
@@ -202,6 +202,11 @@ mod tests {
             zone: "west-1".to_owned(),
             weight: 1 << 40,
             lease_ms: 500,
+            name: "cache-2:6379".to_owned(),
+            has_dir: true,
+            levels: FormatLevels::of_release(7),
+            login: "0123abcd".to_owned(),
+            refuses_logins: true,
             table_generation: 2,
             table_version: 77,
             cluster: ClusterId(5),

@@ -252,7 +252,7 @@ impl Reassembler {
 
 #[cfg(test)]
 mod tests {
-    use super::{LinkClass, PeerHello};
+    use super::{FormatLevels, LinkClass, PeerHello};
     use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, PEER_HELLO_MAX_BYTES};
     use crate::cluster::id::{ClusterId, NodeId};
 
@@ -260,7 +260,7 @@ mod tests {
     fn the_longest_hello_fits() {
         let addr = ([u16::MAX; 8], u16::MAX).into();
         let hello = PeerHello {
-            minor: u16::MAX,
+            levels: FormatLevels::of_release(u16::MAX),
             class: LinkClass::Publish,
             node_id: NodeId([u8::MAX; 20]),
             incarnation: u64::MAX,
