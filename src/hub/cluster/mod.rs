@@ -208,10 +208,6 @@ impl fmt::Display for AdminError {
 /// A request and the channel for its result.
 pub type PendingAdminRequest = (AdminRequest, oneshot::Sender<Result<(), AdminError>>);
 
-/// Time without a new slot table after which the next one starts another rebalance. A new node waits for
-/// `cluster-join-delay` between its first slot and its share.
-const REBALANCE_IDLE_MS: u64 = 3_000;
-
 /// The current or last rebalance, for an estimate of its end.
 #[derive(Debug)]
 struct Rebalance {
@@ -219,8 +215,6 @@ struct Rebalance {
     first: Arc<RoutingView>,
     /// Unix time.
     started_ms: u64,
-    /// Unix time of the last table.
-    changed_ms: u64,
 }
 
 /// The cluster, as the layers above see it.
@@ -279,22 +273,14 @@ impl ClusterHandle {
         *self.status.write() = Arc::new(status);
     }
 
-    /// Records a slot table installed at `now_ms`. A rebalance starts with each placement, and when slots move again
-    /// after `REBALANCE_IDLE_MS` without a new table.
+    /// Records a slot table installed at `now_ms`. A rebalance starts with each placement.
     pub fn record_table(&self, view: &Arc<RoutingView>, now_ms: u64) {
-        let continues = |known: &&mut Rebalance| {
-            let first = &known.first.table;
-            first.is_placed()
-                && first.members == view.table.members
-                && now_ms < known.changed_ms + REBALANCE_IDLE_MS
+        let continues = |known: &Rebalance| {
+            known.first.table.is_placed() && known.first.table.members == view.table.members
         };
         let mut rebalance = self.rebalance.lock();
-        match rebalance.as_mut().filter(continues) {
-            Some(known) => known.changed_ms = now_ms,
-            None => {
-                *rebalance =
-                    Some(Rebalance { first: Arc::clone(view), started_ms: now_ms, changed_ms: now_ms })
-            }
+        if !rebalance.as_ref().is_some_and(continues) {
+            *rebalance = Some(Rebalance { first: Arc::clone(view), started_ms: now_ms });
         }
     }
 
