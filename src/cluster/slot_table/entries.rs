@@ -64,10 +64,6 @@ impl SlotEntry {
         }
     }
 
-    pub fn has_replicas(&self) -> bool {
-        self.in_sync != NO_REPLICAS
-    }
-
     /// Removes the member with this index from the in-sync members.
     pub fn remove_replica(&mut self, index: usize, version: u64) {
         if let Some(place) = self.in_sync.iter_mut().find(|known| usize::from(**known) == index) {
