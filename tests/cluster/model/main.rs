@@ -8,19 +8,19 @@
 //! LARDER_MODEL_DEPTH=3 cargo test --profile checks --test model -- --nocapture --test-threads 1 all_rules
 //! ```
 
+mod absences;
 mod bootstrap;
 mod leases;
 mod replicas;
-mod returns;
 
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Instant;
 
+use absences::Absences;
 use bootstrap::ColdStart;
 use leases::Leases;
 use replicas::Replicas;
-use returns::Returns;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 /// Largest number of generated states in a bounded exploration, including repeated ones.
@@ -184,28 +184,28 @@ fn each_replication_rule_is_necessary() {
     }
 }
 
+const TWO_FAULTS: Absences = Absences { without: None, replicas: 0, faults: 2 };
+
 #[test]
-fn returned_nodes_are_safe_with_all_rules() {
-    let all = |tables, restarts| Returns { without: None, tables, writes: 2, restarts };
-    holds_within("returns", all(6, 0), None);
-    holds_within("returns and a restart", all(5, 1), None);
+fn a_list_is_never_wrong_after_absences_with_all_rules() {
+    for replicas in [0, 1] {
+        let model = Absences { replicas, ..TWO_FAULTS };
+        holds_within(&format!("absences, {replicas} replicas"), model, None);
+    }
 }
 
 #[test]
-fn each_return_rule_is_necessary() {
-    use returns::Rule;
-    let without = |rule, tables, writes, restarts| {
-        breaks(&format!("{rule:?}"), Returns { without: Some(rule), tables, writes, restarts });
-    };
-    without(Rule::RecordRemovals, 5, 2, 0);
-    without(Rule::RecordMissedDeletes, 5, 1, 0);
-    without(Rule::RecordBeforeServing, 5, 1, 0);
-    without(Rule::RecordOutlivesMigration, 7, 1, 0);
-    without(Rule::ReplaceWithoutRecord, 5, 1, 0);
-    without(Rule::OneOwnerSince, 5, 2, 0);
-    without(Rule::OneProcessSince, 6, 1, 1);
-    without(Rule::PurgeBeforeImport, 6, 2, 0);
-    without(Rule::PauseBeforeCommit, 3, 1, 0);
+fn each_absence_rule_is_necessary() {
+    use absences::Rule;
+    for rule in [
+        Rule::Wait,
+        Rule::NoMerge,
+        Rule::PurgeBeforeServing,
+        Rule::StopBeforeSnapshot,
+        Rule::LastSnapshotOnly,
+    ] {
+        breaks(&format!("{rule:?}"), Absences { without: Some(rule), ..TWO_FAULTS });
+    }
 }
 
 const DISKS: &[bool] = &[true; 3];
