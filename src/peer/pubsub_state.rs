@@ -63,6 +63,7 @@ impl DedupFilter {
 #[cfg(test)]
 mod tests {
     use super::DedupFilter;
+    use crate::base::format::FormatLevels;
     use crate::cluster::id::ClusterId;
     use crate::cluster::slot_table::tests::{member, table_of};
     use crate::peer::transport::frame::{LinkClass, PeerHello};
@@ -71,7 +72,7 @@ mod tests {
     fn only_new_batches_of_members_are_accepted() {
         let table = table_of(2);
         let hello = |number: u8, incarnation: u64, cluster: ClusterId| PeerHello {
-            minor: 0,
+            levels: FormatLevels::default(),
             class: LinkClass::Publish,
             node_id: member(number).id,
             incarnation,

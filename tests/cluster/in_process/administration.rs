@@ -1,18 +1,15 @@
 //! The cluster as operators see it: `larder cluster …`, probes and metrics.
 
 use larder::app::metrics_endpoint;
-use larder::cluster::migration_backoff::MigrationBackoff;
-use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::{SlotTable, TableChange};
 use larder::hub::cluster::{AdminRequest, NodeState, PeerStatus};
 use larder::hub::shutdown_signal::ShutdownMode;
 use larder::server::net::http::NotReady;
-use std::collections::BTreeSet;
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use crate::nodes::{Node, bootstrapped_table, cluster, id, member, start_node};
+use crate::nodes::{Node, bootstrapped_table, cluster, commit, id, member, migrate, set_target, start_node};
 use crate::support::client::Client;
 use crate::support::server::Server;
 
@@ -45,9 +42,7 @@ fn refused(output: &Output) -> String {
 fn with_a_migration(table: &SlotTable) -> Arc<SlotTable> {
     let mut table = SlotTable::clone(table);
     let (_, end) = table.merged_ranges(id(0))[0];
-    table
-        .apply(&TableChange::StartMigration { start: end, end, source: id(0), target: id(1) })
-        .expect("a migration");
+    set_target(&mut table, end, id(1));
     Arc::new(table)
 }
 
@@ -65,7 +60,7 @@ fn status_shows_every_node_and_every_migration() {
         assert!(shown.contains(&node.address.to_string()), "{shown}");
     }
     for part in
-        ["version 2, generation 0", "3 of 3 have this slot table", "term 3", "1 migrations in progress"]
+        ["version 3, generation 0", "3 of 3 have this slot table", "term 3", "1 migrations in progress"]
     {
         assert!(shown.contains(part), "{part} not in\n{shown}");
     }
@@ -76,9 +71,9 @@ fn status_shows_every_node_and_every_migration() {
     assert!(json.starts_with("{\"state\":\"ok\",\"name\":\"larder\"") && json.ends_with("}\n"), "{json}");
     for part in [
         format!("\"leader\":\"{}\"", id(0)),
-        "\"version\":2,\"generation\":0".to_owned(),
+        "\"version\":3,\"generation\":0".to_owned(),
         "\"node_state\":\"serving\",\"node_state_reason\":\"\"".to_owned(),
-        "\"rebalance_eta_ms\":0,\"migrations_active\":1".to_owned(),
+        "\"rebalance_eta_ms\":null,\"migrations_active\":1".to_owned(),
         "\"nodes_with_same_table\":3,".to_owned(),
         format!("\"slots\":\"{end}-{end}\",\"source\":\"{}\",\"target\":\"{}\"", id(0), id(1)),
     ] {
@@ -92,26 +87,19 @@ fn status_estimates_the_end_of_rebalancing() {
     let (nodes, table) = cluster(2);
     let mut table = SlotTable::clone(&table);
     // No process listens at this address.
-    table.apply(&TableChange::Join(member(2, 1))).expect("a new member");
+    commit(&mut table, &TableChange::Join(member(2, 1)));
     let first = Arc::new(RoutingView::new(Arc::new(table.clone()), id(0)));
-    let all = rebalance::misplaced(&table);
-    while rebalance::misplaced(&table) > all / 3 {
-        for (start, end, from, to) in
-            rebalance::plan(&table, &BTreeSet::new(), &MigrationBackoff::default(), 0)
-        {
-            let movement = table
-                .apply(&TableChange::StartMigration { start, end, source: from, target: to })
-                .expect("a planned move");
-            table.apply(&TableChange::CommitMigration { id: movement }).expect("the same");
-        }
+    for migration in table.migrations() {
+        let kept = (migration.end - migration.start) / 4;
+        migrate(&mut table, &[(migration.start + kept, migration.end)], migration.target);
     }
-    let left = rebalance::misplaced(&table);
+    let left = table.misplaced_slots().len();
     let table = Arc::new(table);
     nodes[0].follow(&table);
     let hub = &nodes[0].hub;
     let to_go = |shown: &str| shown.contains(", about ");
     assert!(!to_go(&printed(&larder(&nodes[0], &["status"]))), "no estimate without a past migration");
-    // Two thirds took an hour, so that the rest should take at most half an hour, and at least some minutes.
+    // Three quarters took an hour, so that the rest should take at most half an hour, and at least some minutes.
     hub.cluster.record_table(&first, hub.clock.wall_ms() - 3_600_000);
     hub.cluster.record_table(&Arc::new(RoutingView::new(table, id(0))), hub.clock.wall_ms());
     let shown = printed(&larder(&nodes[0], &["status"]));
@@ -270,7 +258,7 @@ fn metrics_include_the_view_of_other_members() {
         "larder_cluster_lease_held 1",
         "larder_cluster_is_leader 0",
         "larder_cluster_term 3",
-        "larder_cluster_table_version 1",
+        "larder_cluster_table_version 2",
         "larder_cluster_slots_owned 8192",
         "larder_cluster_errors_total{code=\"CROSSSLOT\"} 1",
         "larder_cluster_migrations_active 0",

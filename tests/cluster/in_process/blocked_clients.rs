@@ -21,7 +21,7 @@ use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 
 use crate::migration_target::hub;
-use crate::nodes::{bootstrapped_table, member};
+use crate::nodes::{bootstrapped_table, commit, member, migrate};
 
 const CLIENTS: usize = 100_000;
 /// Time limit for all notices, in virtual time.
@@ -60,15 +60,10 @@ async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
         ClusterId::default(),
     );
     let mut table = bootstrapped_table(vec![source.clone()]);
-    let mut change = |change: TableChange| {
-        let version = table.apply(&change).expect("a valid change");
-        ownership.install(Arc::new(table.clone()));
-        version
-    };
     let slot = slot_of(b"queue").number();
-    change(TableChange::Join(target.clone()));
-    let id =
-        change(TableChange::StartMigration { start: slot, end: slot, source: source.id, target: target.id });
+    commit(&mut table, &TableChange::Join(target.clone()));
+    ownership.install(Arc::new(table.clone()));
+    migrate(&mut table, &[(slot, slot)], target.id);
     hub.cluster.router.extend_lease(u64::MAX - 1);
     let mut worker = WorkerLocal::new(Arc::clone(&hub), 0);
     let waiters: Vec<Arc<Waiter>> = (0..CLIENTS).map(|_| block_client(&mut worker)).collect();
@@ -76,7 +71,7 @@ async fn blocked_clients_are_redirected_after_the_pause_of_their_slot() {
     let slots = SlotSet::from_ranges(&[(slot, slot)]);
     let began = Instant::now();
     let pause = Pause::begin(&ownership, &slots).expect("the node serves the slot");
-    change(TableChange::CommitMigration { id });
+    ownership.install(Arc::new(table));
     drop(pause);
     println!("measured: the source's work in the pause took {:.1?}", began.elapsed());
     let is_waiting = |waiter: &Arc<Waiter>| matches!(*waiter.lock_state(), WaitState::Waiting(_));

@@ -1,11 +1,13 @@
 //! Replies of CLUSTER and related commands.
 
 use larder::base::slot::slot_of;
-use larder::cluster::slot_table::{SlotTable, TableChange};
-use larder::hub::cluster::{AdminRequest, MigrationStatus, NodeState, PeerConnectionStatus, PeerStatus};
+use larder::cluster::slot_table::SlotTable;
+use larder::hub::cluster::{AdminRequest, NodeState, PeerConnectionStatus, PeerStatus};
 use std::sync::Arc;
 
-use crate::nodes::{Node, bootstrapped_table, cluster, id, member, start_node};
+use crate::nodes::{
+    Node, add_replica, bootstrapped_table, cluster, id, member, migrate, set_target, start_node,
+};
 use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::server::Server;
@@ -57,9 +59,7 @@ fn adjacent_ranges_of_one_owner_are_merged() {
     let mut table = SlotTable::clone(&table);
     let (start, end) = table.merged_ranges(id(0))[0];
     for slot in [start + 10, start + 11] {
-        let begin = TableChange::StartMigration { start: slot, end: slot, source: id(0), target: id(1) };
-        let movement = table.apply(&begin).expect("a migration");
-        table.apply(&TableChange::CommitMigration { id: movement }).expect("the same");
+        migrate(&mut table, &[(slot, slot)], id(1));
     }
     assert_eq!(table.ranges.len(), 5, "the two have different histories");
     nodes[0].follow(&Arc::new(table));
@@ -91,7 +91,7 @@ fn nodes_has_a_line_for_each_member() {
                 let port = member.client_address.port;
                 let flags = if member.id == node.id { "myself,master" } else { "master" };
                 let bus = member.peer_address.port();
-                format!("{} 127.0.0.1:{port}@{bus} {flags} - 0 0 1 connected {start}-{end}\n", member.id)
+                format!("{} 127.0.0.1:{port}@{bus} {flags} - 0 0 2 connected {start}-{end}\n", member.id)
             })
             .collect();
         assert_eq!(reply.text(), expected);
@@ -115,7 +115,7 @@ fn announced_host_names_are_returned() {
     let lines = text(&mut client, "CLUSTER NODES");
     let mut lines = lines.lines();
     let line = lines.next().unwrap_or_default();
-    assert!(line.contains(",larder.example myself,master - 0 0 1 connected 0-16383"), "{line}");
+    assert!(line.contains(",larder.example myself,master - 0 0 2 connected 0-16383"), "{line}");
     assert!(
         lines.next().is_some_and(|line| line.ends_with(" master - 0 0 0 connected")),
         "no slots, no tokens"
@@ -157,7 +157,7 @@ fn unreachable_nodes_are_marked_and_their_slots_counted() {
         node_status.peers = vec![PeerStatus { id: id(1), alive: false, last_heard_ms: 0, table_version: 0 }];
     });
     let lines = text(&mut client, "CLUSTER NODES");
-    assert!(lines.contains(" master,fail? - 0 0 1 disconnected "), "{lines}");
+    assert!(lines.contains(" master,fail? - 0 0 2 disconnected "), "{lines}");
     assert!(client.line("CLUSTER SHARDS").to_string().contains("\"health\": \"fail\""));
     let info = text(&mut client, "CLUSTER INFO");
     assert_eq!(
@@ -270,9 +270,9 @@ fn cluster_info_has_parsable_fields_for_table_lease_and_counts() {
             ("cluster_slots_ok", "16384"),
             ("cluster_known_nodes", "3"),
             ("cluster_size", "3"),
-            ("cluster_current_epoch", "1"),
-            ("cluster_my_epoch", "1"),
-            ("cluster_table_version", "1"),
+            ("cluster_current_epoch", "2"),
+            ("cluster_my_epoch", "2"),
+            ("cluster_table_version", "2"),
             ("cluster_generation", "0"),
             ("cluster_leader", leader.as_str()),
             ("cluster_slots_owned", owned.as_str()),
@@ -358,35 +358,30 @@ fn active_migrations_are_listed_with_their_progress() {
     }
     client.check("CLUSTER GETSLOTMIGRATIONS", "[]");
     let mut table = SlotTable::clone(&table);
-    let begin = TableChange::StartMigration { start: slot, end: slot, source: id(0), target: id(1) };
-    let movement = table.apply(&begin).expect("a migration");
-    let table = Arc::new(table);
-    nodes[0].follow(&table);
-    nodes[0].set_node_status(&table, |node_status| {
-        node_status.migrations = vec![MigrationStatus {
-            id: movement,
-            slots: (slot, slot),
-            peer: id(1),
-            is_source: true,
-            keys: 2,
-            bytes: 77,
-            started_ms: 1,
-        }];
-    });
-    let moves = client.line("CLUSTER GETSLOTMIGRATIONS");
-    let fields: Vec<String> =
-        moves.items()[0].pairs().iter().map(|(name, value)| format!("{}={value}", name.text())).collect();
-    let fields = fields.join(" ");
-    for expected in [
-        format!("name=\"{movement}\" operation=\"EXPORT\" slot_ranges=\"{slot}-{slot}\""),
-        format!("source_node=\"{}\" target_node=\"{}\"", id(0), id(1)),
-        "keys=2 keys_total=5 bytes=77".to_owned(),
-    ] {
-        assert!(fields.contains(&expected), "{expected} not in {fields}");
+    set_target(&mut table, slot, id(1));
+    for (state, keys) in [("in_progress", 0), ("waiting", 5)] {
+        if keys > 0 {
+            add_replica(&mut table, &[(slot, slot)], id(1));
+        }
+        let table = Arc::new(table.clone());
+        nodes[0].follow(&table);
+        let moves = client.line("CLUSTER GETSLOTMIGRATIONS");
+        let fields: Vec<String> =
+            moves.items()[0].pairs().iter().map(|(name, value)| format!("{}={value}", name.text())).collect();
+        let fields = fields.join(" ");
+        for expected in [
+            format!("name=\"{}:{slot}-{slot}\"", id(1).short()),
+            format!("operation=\"EXPORT\" slot_ranges=\"{slot}-{slot}\""),
+            format!("source_node=\"{}\" target_node=\"{}\"", id(0), id(1)),
+            format!("state=\"{state}\""),
+            format!("keys={keys} keys_total=5"),
+        ] {
+            assert!(fields.contains(&expected), "{expected} not in {fields}");
+        }
+        nodes[1].follow(&table);
+        let moves = nodes[1].connect(false).line("CLUSTER GETSLOTMIGRATIONS").to_string();
+        assert!(moves.contains("\"operation\", \"IMPORT\"") && moves.contains(state), "{moves}");
     }
-    nodes[1].follow(&table);
-    let moves = nodes[1].connect(false).line("CLUSTER GETSLOTMIGRATIONS").to_string();
-    assert!(moves.contains("\"operation\", \"IMPORT\"") && moves.contains("\"waiting\""), "{moves}");
     assert_eq!(field(&text(&mut client, "CLUSTER INFO"), "cluster_migrations_active"), "1");
 }
 
@@ -506,7 +501,7 @@ fn commands_for_manual_clusters_fail_with_an_explanation() {
         client.check(&format!("CLUSTER SLAVES {id}"), "[]");
         client.check(&format!("CLUSTER COUNT-FAILURE-REPORTS {id}"), "0");
         client.check("CLUSTER REPLICAS nosuch", "-ERR Unknown node nosuch");
-        client.check("CLUSTER BUMPEPOCH", "STILL 1");
+        client.check("CLUSTER BUMPEPOCH", "STILL 2");
         client.check("CLUSTER MYSHARDID", &format!("\"{id}\""));
         let help = client.line("CLUSTER HELP");
         assert!(help.items().iter().any(|line| line.text() == "SLOTS"), "{help}");

@@ -1,14 +1,14 @@
 //! The gateway keeps the order of one connection's requests for a key while the key's slot changes owner. The
 //! other nodes are fakes that learn of the change at different times.
 
-use larder::cluster::slot_table::{SlotTable, TableChange};
+use larder::cluster::slot_table::SlotTable;
 use std::io::{BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::nodes::{Node, bootstrapped_table, id, member, start_node_with_gateway};
+use crate::nodes::{Node, bootstrapped_table, id, member, migrate, start_node_with_gateway};
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
 use larder::base::slot::slot_of;
@@ -128,14 +128,7 @@ impl TestGateway {
     /// Assigns the slot to another member in the gateway node's table only.
     fn assign_slot_to(&self, number: u8) {
         let mut table = SlotTable::clone(&self.table);
-        let begin = TableChange::StartMigration {
-            start: self.slot,
-            end: self.slot,
-            source: id(1),
-            target: id(number),
-        };
-        let movement = table.apply(&begin).expect("a migration");
-        table.apply(&TableChange::CommitMigration { id: movement }).expect("the same");
+        migrate(&mut table, &[(self.slot, self.slot)], id(number));
         self.node.follow(&Arc::new(table));
     }
 }
@@ -309,9 +302,7 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let other = keys.next().expect("and another");
     let slot = slot_of(key.as_bytes()).number();
     let mut without = SlotTable::clone(&table);
-    let begin = TableChange::StartMigration { start: slot, end: slot, source: id(0), target: id(1) };
-    let movement = without.apply(&begin).expect("a migration");
-    without.apply(&TableChange::CommitMigration { id: movement }).expect("the same");
+    migrate(&mut without, &[(slot, slot)], id(1));
     let mut link = nodes[0].connect(false);
     let mut plain = nodes[0].connect(false);
     link.check("CLIENT CAPA larder-gateway-order", "OK");

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder::base::clock::Clock;
+use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::peer::gossip::membership::{Gossip, GossipConfig, MembershipView};
@@ -77,6 +78,7 @@ impl Node {
         let addr = listener.local_addr().unwrap();
         let id = NodeId::random(&mut Rng::seeded(seed));
         let identity = watch::Sender::new(Identity {
+            levels: FormatLevels::default(),
             cluster_name: "larder".to_owned(),
             node_id: id,
             incarnation,

@@ -1,6 +1,7 @@
 //! Cluster nodes within the test process. Most tests write the slot table themselves, without Raft and
 //! gossip, and check the replies for a given table, lease and state.
 
+mod absences;
 mod administration;
 mod blocked_clients;
 mod checksums;
@@ -10,7 +11,6 @@ mod gateway_order;
 mod gossip;
 mod migration_target;
 mod nodes;
-mod old_copies;
 mod redis_compatibility;
 mod replica_reads;
 mod replicas;

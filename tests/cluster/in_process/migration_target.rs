@@ -10,7 +10,8 @@ use larder::base::clock::Clock;
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
-use larder::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTable, TableChange};
+use larder::cluster::slot_set::SlotSet;
+use larder::cluster::slot_table::TableChange;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
@@ -22,6 +23,8 @@ use larder::store::transfer::export::SlotExport;
 use larder::store::transfer::send_buffer::SendBuffer;
 use tokio::runtime::Builder;
 
+use crate::nodes::{bootstrapped_table, commit, member, migrate};
+
 const NOW_MS: u64 = 1_790_000_000_000;
 /// More keys than the target applies without yielding.
 const KEYS: usize = 2_000;
@@ -30,23 +33,6 @@ const KEYS: usize = 2_000;
 pub fn hub() -> Arc<Hub> {
     let config = Config { cluster_enabled: true, threads: 1, ..Config::default() };
     app::build_with(Arc::new(ConfigStore::new(config, None)), Clock::manual(NOW_MS), Rng::seeded(1))
-}
-
-fn member(number: u8) -> Member {
-    Member {
-        id: NodeId([number; 20]),
-        incarnation: 1,
-        client_address: ClientAddress {
-            host: "127.0.0.1".to_owned(),
-            port: 7000,
-            ..ClientAddress::default()
-        },
-        peer_address: ([127, 0, 0, 1], 17000).into(),
-        zone: String::new(),
-        weight: 1,
-        state: MembershipState::Active,
-        lease_ms: 2_000,
-    }
 }
 
 fn key(number: usize) -> String {
@@ -69,19 +55,20 @@ fn source_with_keys() -> Arc<Hub> {
     source
 }
 
-/// Begins a first copy of a slot without a network. Returns the copy at the target, and all its records.
+/// Begins a first copy of a slot without a network. Returns the copy at the target, all its records, and the
+/// number of keys in them.
 pub fn begin_copy(
     id: NodeId,
     source: &Hub,
     target: &Arc<Hub>,
     ownership: &Arc<SlotOwnership>,
     slot: Slot,
-) -> (IncomingCopy, Vec<u8>) {
+) -> (IncomingCopy, Vec<u8>, u64) {
     let keyspace = &source.keyspace;
     let now_ms = source.clock.wall_ms();
     let mut export = SlotExport::begin(keyspace, &[slot]).expect("the slot does not migrate yet");
     let slots = vec![(slot.number(), slot.number())];
-    let request = CopyRequest { slots, completes_copy: export.completes_copy(), ..CopyRequest::default() };
+    let request = CopyRequest { slots, ..CopyRequest::default() };
     let mut copy = IncomingCopy::begin(Arc::clone(target), Arc::clone(ownership), id, request)
         .expect("the source owns the slot");
     let mut buffer = SendBuffer::default();
@@ -96,7 +83,7 @@ pub fn begin_copy(
     while export.dirty_keys_step(keyspace, now_ms, &mut buffer) > 0 {}
     while buffer.fill(&mut records, usize::MAX) {}
     export.end(keyspace);
-    (copy, records)
+    (copy, records, buffer.entries())
 }
 
 /// Copies a slot without a network. Returns the number of keys that were sent.
@@ -107,8 +94,8 @@ pub fn copy_slot(
     ownership: &Arc<SlotOwnership>,
     slot: Slot,
 ) -> u64 {
-    let (mut copy, records) = begin_copy(id, source, target, ownership, slot);
-    let keys = finish(copy.apply(0, source.clock.wall_ms(), &records)).expect("valid records");
+    let (mut copy, records, keys) = begin_copy(id, source, target, ownership, slot);
+    finish(copy.apply(0, source.clock.wall_ms(), &records)).expect("valid records");
     assert_eq!(copy.complete(1), Ok(Vec::new()));
     keys
 }
@@ -122,8 +109,8 @@ pub fn finish<T>(future: impl Future<Output = T>) -> T {
 #[test]
 fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let slot = slot_of(b"{moved}");
-    let source = member(1);
-    let me = member(2);
+    let source = member(1, 7001);
+    let me = member(2, 7002);
     let empty = hub();
     let hub = hub();
     hub.cluster.router.extend_lease(u64::MAX);
@@ -132,28 +119,19 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
         NodeProcess { id: me.id, incarnation: 1 },
         ClusterId::default(),
     ));
-    let mut table = SlotTable::default();
-    let mut change = |change: TableChange| {
-        let version = table.apply(&change).expect("a change that fits");
-        ownership.install(Arc::new(table.clone()));
-        version
-    };
-    change(TableChange::Bootstrap { cluster: ClusterId(7), members: vec![source.clone()], replicas: 0 });
-    change(TableChange::Join(me.clone()));
-    let start = slot.number();
-    let end = slot.number();
-    let begin = TableChange::StartMigration { start, end, source: source.id, target: me.id };
-    let first = change(begin.clone());
-    let (mut copy, records) = begin_copy(source.id, &source_with_keys(), &hub, &ownership, slot);
+    let mut table = bootstrapped_table(vec![source.clone()]);
+    commit(&mut table, &TableChange::Join(me.clone()));
+    ownership.install(Arc::new(table.clone()));
+    let (mut copy, records, _) = begin_copy(source.id, &source_with_keys(), &hub, &ownership, slot);
     let mut taking = pin!(copy.apply(0, NOW_MS, &records));
     let begun = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert!(begun.is_pending(), "the target yields before it has applied all records");
-    change(TableChange::CancelMigration { id: first });
-    let second = change(begin);
+    ownership.release_copies(source.id, &SlotSet::default());
     // The source has no keys left.
     copy_slot(source.id, &empty, &hub, &ownership, slot);
     assert!(finish(taking).is_err(), "its migration is over");
-    change(TableChange::CommitMigration { id: second });
+    migrate(&mut table, &[(slot.number(), slot.number())], me.id);
+    ownership.install(Arc::new(table));
     assert!(hub.cluster.router.serves(slot));
     assert_eq!(hub.keyspace.entries(0), 0, "records of the first migration were applied");
 }

@@ -1,10 +1,14 @@
 //! Nodes in this process whose slot table comes from the test.
 
 use larder::app;
-use larder::cluster::id::{ClusterId, NodeId};
+use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTable, TableChange};
+use larder::cluster::slot_table::in_sync::ReplicaChange;
+use larder::cluster::slot_table::{
+    Assignment, ClientAddress, Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange,
+};
 use larder::config::param;
 use larder::config::sources::{self, Setting};
 use larder::config::store::ConfigStore;
@@ -103,25 +107,66 @@ pub fn id(number: u8) -> NodeId {
 }
 
 pub fn member(number: u8, port: u16) -> Member {
+    let peer_address = (Ipv4Addr::LOCALHOST, port.wrapping_add(BUS_OFFSET)).into();
     Member {
-        id: id(number),
-        incarnation: 1,
+        name: format!("node-{number}"),
         client_address: ClientAddress { host: "127.0.0.1".to_owned(), port, ..ClientAddress::default() },
-        peer_address: (Ipv4Addr::LOCALHOST, port.wrapping_add(BUS_OFFSET)).into(),
-        zone: String::new(),
-        weight: 1,
-        state: MembershipState::Active,
         lease_ms: 2_000,
+        ..Member::new(NodeProcess { id: id(number), incarnation: 1 }, peer_address)
     }
 }
 
 /// The table of a new cluster with these members.
 pub fn bootstrapped_table(members: Vec<Member>) -> SlotTable {
     let mut table = SlotTable::default();
+    commit(&mut table, &TableChange::Bootstrap { cluster: ClusterId(0xC1), members, replicas: 0 });
     table
-        .apply(&TableChange::Bootstrap { cluster: ClusterId(0xC1), members, replicas: 0 })
-        .expect("the first change");
-    table
+}
+
+/// Applies a change that fits, and the leader's placement if the change calls for one.
+#[track_caller]
+pub fn commit(table: &mut SlotTable, change: &TableChange) {
+    table.apply(change).expect("a change that fits");
+    if !table.is_placed() {
+        table.apply(&TableChange::Place(rebalance::place(table))).expect("the leader's placement");
+    }
+}
+
+/// Declares a member dead. Its slots without a replica wait for `wait_s`.
+#[track_caller]
+pub fn declare_dead(table: &mut SlotTable, id: NodeId, wait_s: u32) {
+    let joined_at = table.member(id).expect("a member").joined_at;
+    let absence = NewAbsence { id, joined_at, state: MembershipState::Active, since_ms: 0, wait_s };
+    commit(table, &TableChange::SetAbsent(vec![absence]));
+}
+
+/// Makes a member the target of a slot, as a placement does.
+#[track_caller]
+pub fn set_target(table: &mut SlotTable, slot: u16, target: NodeId) {
+    let member = table.index_of(target).expect("a member") as u16;
+    let targets = vec![Assignment { start: slot, end: slot, member }];
+    table.unplaced_since = Some(table.version);
+    commit(table, &TableChange::Place(Placement { targets, owners: Vec::new(), known: table.version }));
+}
+
+/// Adds a member to the in-sync members of these slots, which have one owner.
+#[track_caller]
+pub fn add_replica(table: &mut SlotTable, slots: &[(u16, u16)], replica: NodeId) {
+    let NodeProcess { id, incarnation } = table.owner(slots[0].0).expect("an owner").process();
+    let replica_incarnation = table.member(replica).expect("a member").incarnation;
+    let changes = vec![ReplicaChange { replica, replica_incarnation, joins: true, slots: slots.to_vec() }];
+    commit(table, &TableChange::SetInSync { id, incarnation, changes, known: table.version });
+}
+
+/// Makes the changes by which these slots, which have one owner, move to a member.
+#[track_caller]
+pub fn migrate(table: &mut SlotTable, slots: &[(u16, u16)], to: NodeId) {
+    add_replica(table, slots, to);
+    let NodeProcess { id, incarnation } = table.owner(slots[0].0).expect("an owner").process();
+    commit(
+        table,
+        &TableChange::HandOver { id, incarnation, to, slots: slots.to_vec(), known: table.version },
+    );
 }
 
 /// Nodes of a new cluster, all serving.

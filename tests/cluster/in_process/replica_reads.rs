@@ -2,30 +2,19 @@
 
 use larder::base::slot::slot_of;
 use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::in_sync::ReplicaChange;
-use larder::cluster::slot_table::{SlotTable, TableChange};
+use larder::cluster::slot_table::SlotTable;
 use larder::store::db::{ExpiryUpdate, NewString};
 use std::sync::Arc;
 
-use crate::nodes::{Node, cluster, id};
+use crate::nodes::{Node, add_replica, cluster, id};
 use crate::support::frame::Frame;
 
 /// Nodes of a cluster in which the second one is a replica in sync of all slots of the first.
 fn replicated_cluster() -> (Vec<Node>, SlotTable) {
     let (nodes, table) = cluster(3);
     let mut table = SlotTable::clone(&table);
-    let in_sync = TableChange::SetInSync {
-        id: id(0),
-        incarnation: 1,
-        changes: vec![ReplicaChange {
-            replica: id(1),
-            replica_incarnation: 1,
-            joins: true,
-            slots: table.merged_ranges(id(0)),
-        }],
-        known: table.version,
-    };
-    table.apply(&in_sync).expect("a replica");
+    let slots = table.merged_ranges(id(0));
+    add_replica(&mut table, &slots, id(1));
     let shared = Arc::new(table.clone());
     for node in &nodes {
         node.follow(&shared);

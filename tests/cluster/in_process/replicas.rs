@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use larder::app;
 use larder::base::clock::Clock;
+use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{ClientAddress, Member, SlotTable, TableChange, TableVersion};
 use larder::config::Config;
 use larder::config::store::ConfigStore;
@@ -66,7 +66,10 @@ impl Pair {
         let pair = Self { nodes, keys: BTreeMap::new() };
         eventually("both nodes are in sync", || {
             let table = pair.nodes[0].ownership().table();
-            table.members.len() == 2 && table.migrations.is_empty() && table.under_replicated() == 0
+            table.members.len() == 2
+                && table.is_placed()
+                && table.misplaced_slots().is_empty()
+                && table.under_replicated() == 0
         })
         .await;
         pair
@@ -82,6 +85,7 @@ impl Pair {
         );
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let settings = NodeConfig {
+            name: format!("node-{number}"),
             saved: None,
             cluster_name: "pair".to_owned(),
             cluster_secret: b"a secret".to_vec(),
@@ -159,7 +163,7 @@ impl Pair {
         let [primary, replica] = &self.nodes;
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let from = PeerHello {
-            minor: 0,
+            levels: FormatLevels::default(),
             class: LinkClass::Replication,
             node_id: primary.id(),
             incarnation: primary.incarnation(),
@@ -359,7 +363,7 @@ impl Copied {
     }
 
     fn change(&mut self, change: &TableChange) {
-        self.table.apply(change).expect("a change that fits");
+        nodes::commit(&mut self.table, change);
         self.install();
     }
 
@@ -374,22 +378,13 @@ impl Copied {
 
     fn set_in_sync(&mut self) {
         let number = self.slot.number();
-        let known = self.table.version;
-        self.change(&TableChange::SetInSync {
-            id: self.primary.id,
-            incarnation: 1,
-            changes: vec![ReplicaChange {
-                replica: self.replica.id,
-                replica_incarnation: 1,
-                joins: true,
-                slots: vec![(number, number)],
-            }],
-            known,
-        });
+        nodes::add_replica(&mut self.table, &[(number, number)], self.replica.id);
+        self.install();
     }
 
     fn declare_dead(&mut self) {
-        self.change(&TableChange::Leave { id: self.primary.id, incarnation: 1 });
+        nodes::declare_dead(&mut self.table, self.primary.id, 0);
+        self.install();
     }
 
     #[track_caller]
@@ -426,12 +421,10 @@ fn the_copies_of_a_restarted_primary_outlive_its_earlier_stream() {
         copied.declare_dead();
         copied.change(&TableChange::Join(Member { incarnation: 2, ..nodes::member(0, 1) }));
         let number = copied.slot.number();
-        let source = copied.replica.id;
-        let start = TableChange::StartMigration { start: number, end: number, source, target: id };
-        let migration = copied.table.apply(&start).expect("the slot can migrate");
-        copied.change(&TableChange::CommitMigration { id: migration });
+        nodes::migrate(&mut copied.table, &[(number, number)], id);
+        copied.install();
         let slots = SlotSet::from_iter([copied.slot]);
-        ownership.begin_copies(id, &slots, false).expect("the new process owns the slot");
+        ownership.begin_copies(id, &slots).expect("the new process owns the slot");
         ownership.complete_copies(&slots);
 
         tokio::time::pause();
@@ -451,7 +444,7 @@ fn a_former_owner_that_missed_its_hand_over_takes_over_with_the_keys() {
     let first = copied.primary.id;
     let second = copied.replica.id;
     let hand_over =
-        |id, to| TableChange::HandOver { id, incarnation: 1, slots: vec![(slot, slot, to)], known: u64::MAX };
+        |id, to| TableChange::HandOver { id, incarnation: 1, to, slots: vec![(slot, slot)], known: u64::MAX };
     copied.change(&hand_over(first, second));
     copied.table.apply(&hand_over(second, first)).expect("the former owner is in sync");
     copied.declare_dead();
@@ -504,9 +497,9 @@ fn a_copy_waits_for_the_end_of_a_unit() {
     copied.copy();
     let unit = SlotSet::from_iter([copied.slot]);
     copied.ownership.begin_unit(&unit);
-    assert!(copied.ownership.begin_copies(copied.primary.id, &unit, false).is_none());
+    assert!(copied.ownership.begin_copies(copied.primary.id, &unit).is_none());
     copied.ownership.end_unit(&unit);
-    assert!(copied.ownership.begin_copies(copied.primary.id, &unit, false).is_some());
+    assert!(copied.ownership.begin_copies(copied.primary.id, &unit).is_some());
 }
 
 #[test]
@@ -562,7 +555,7 @@ fn a_full_replica_can_resync_its_outdated_copies() {
     let ownership = Arc::clone(&copied.ownership);
     let slots: SlotSet = copied.table.owned_slots(copied.primary.id).iter().take(100).collect();
     copied.change(&TableChange::SetReplicas(1));
-    ownership.set_planned_copies(&slots);
+    ownership.set_planned_copies(&copied.table, &slots);
     let mut client = copied.primary.connect(false);
     let value = "v".repeat(1_000);
     let keys =
@@ -581,15 +574,14 @@ fn a_full_replica_can_resync_its_outdated_copies() {
 
     let first: SlotSet = slots.iter().take(10).collect();
     let bytes: u64 = first.iter().map(|slot| hubs[0].keyspace.slot_bytes(slot)).sum();
-    assert_eq!(ownership.copy_growth_bytes(&first, bytes), 0);
-    assert!(ownership.admits_copies(&first, 1_000), "a little growth fits into the tolerated excess");
-    let purges = (0..10).position(|_| {
-        while ownership.purge_dirty_some() {}
-        ownership.admits_copies(&first, bytes / 10)
-    });
-    assert!(purges.is_some_and(|count| count > 0), "{purges:?}");
-    assert!(first.iter().all(|slot| keyspace.slot_len(slot) > 0));
-    assert!(slots.iter().filter(|slot| keyspace.slot_len(*slot) > 0).count() >= 80);
+    let growth_bytes = ownership.copy_growth_bytes(&first, bytes);
+    assert!(growth_bytes < bytes / 100, "{growth_bytes} of {bytes} bytes: the copies replace its keys");
+    assert!(ownership.admits_copies(&first, bytes), "it has had these slots before");
+    let others: SlotSet =
+        copied.table.owned_slots(copied.primary.id).without(&slots).iter().take(10).collect();
+    assert!(!ownership.admits_copies(&others, bytes), "further copies would displace keys");
+    while ownership.purge_dirty_some() {}
+    assert!(slots.iter().all(|slot| keyspace.slot_len(slot) > 0), "it needs all these copies again");
 }
 
 #[test]
@@ -610,28 +602,16 @@ fn a_flush_keeps_the_copies_of_other_nodes() {
 fn a_migration_after_a_failover_does_not_hide_it() {
     let mut copied = Copied::new();
     let own = copied.replica.id;
-    let other = copied.primary.id;
     let ranges = copied.table.merged_ranges(own);
-    let mut slots = SlotSet::default();
-    for &(start, end) in &ranges {
-        copied.change(&TableChange::StartMigration { start, end, source: own, target: other });
-        for slot in (start..=end).filter_map(Slot::new) {
-            slots.insert(slot);
-        }
-    }
+    let slots = SlotSet::from_ranges(&ranges);
     assert!(copied.ownership.pause(&slots));
     let replication = &copied.replica.hub.replication;
     let failovers = replication.failovers();
     let later = nodes::member(2, copied.primary.address.port());
     let target = later.id;
-    for change in [TableChange::Leave { id: own, incarnation: 1 }, TableChange::Join(later)] {
-        copied.table.apply(&change).expect("a change that fits");
-    }
-    for (start, end) in ranges {
-        let begin = TableChange::StartMigration { start, end, source: other, target };
-        let id = copied.table.apply(&begin).expect("a possible migration");
-        copied.table.apply(&TableChange::CommitMigration { id }).expect("a running migration");
-    }
+    nodes::declare_dead(&mut copied.table, own, 0);
+    nodes::commit(&mut copied.table, &TableChange::Join(later));
+    nodes::migrate(&mut copied.table, &ranges, target);
     copied.install();
     assert_eq!(replication.failovers(), failovers + 1);
 }

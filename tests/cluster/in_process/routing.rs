@@ -1,13 +1,14 @@
 //! Replies of a node according to its slot table: redirections, keys in different slots, an expired lease, a
 //! paused slot. The test writes the table; there is no network.
 
+use crate::nodes::{bootstrapped_table, declare_dead, migrate};
 use crate::support::embedded::client_of;
 use larder::app;
 use larder::base::slot::{Slot, slot_of};
-use larder::cluster::id::{ClusterId, NodeId};
+use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{ClientAddress, Member, MembershipState, SlotTable, TableChange};
+use larder::cluster::slot_table::{ClientAddress, Member, SlotTable};
 use larder::command::core::context::WorkerLocal;
 use larder::command::core::session::{GatewaySession, Origin, Session};
 use larder::command::dispatch::execute::{CommandOutcome, execute};
@@ -32,19 +33,14 @@ const LIMIT: Duration = Duration::from_secs(30);
 const ATTEMPTS: usize = 10;
 
 fn member(number: u8) -> Member {
+    let process = NodeProcess { id: NodeId([number; 20]), incarnation: 1 };
     Member {
-        id: NodeId([number; 20]),
-        incarnation: 1,
         client_address: ClientAddress {
             host: format!("10.0.0.{number}"),
             port: 7000 + u16::from(number),
             ..Default::default()
         },
-        peer_address: ([10, 0, 0, number], 17000).into(),
-        zone: String::new(),
-        weight: 1,
-        state: MembershipState::Active,
-        lease_ms: 2_000,
+        ..Member::new(process, ([10, 0, 0, number], 17000).into())
     }
 }
 
@@ -60,11 +56,7 @@ impl Node {
     fn new() -> Self {
         let config = Config { cluster_enabled: true, shards: 2, ..Config::default() };
         let hub = app::build(Arc::new(ConfigStore::new(config, None)));
-        let mut table = SlotTable::default();
-        let members = (1..=3).map(member).collect();
-        table
-            .apply(&TableChange::Bootstrap { cluster: ClusterId(1), members, replicas: 0 })
-            .expect("the first change");
+        let table = bootstrapped_table((1..=3).map(member).collect());
         let client = client_of(&hub);
         let worker = WorkerLocal::new(Arc::clone(&hub), 0);
         Self { hub, table, worker, session: Session::new(client, true) }
@@ -228,14 +220,7 @@ fn a_transaction_is_redirected_as_a_whole() {
     assert_eq!(node.reply_to(&["EXEC"]), None, "the whole transaction is paused");
     let mut table = node.table.clone();
     let number = slot_of(mine.as_bytes()).number();
-    let begin = TableChange::StartMigration {
-        start: number,
-        end: number,
-        source: member(1).id,
-        target: member(3).id,
-    };
-    let id = table.apply(&begin).expect("a migration");
-    table.apply(&TableChange::CommitMigration { id }).expect("its end");
+    migrate(&mut table, &[(number, number)], member(3).id);
     node.hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(table), member(1).id)));
     node.assert_reply(&["EXEC"], &format!("-MOVED {number} 10.0.0.3:7003\r\n"));
     node.assert_reply(&["EXEC"], "-ERR EXEC without MULTI\r\n");
@@ -249,7 +234,7 @@ fn a_transaction_is_redirected_if_its_slot_is_lost_in_between() {
     let mut node = Node::serving();
     let mine = node.key_of(1);
     let mut table = node.table.clone();
-    table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 }).expect("a member");
+    declare_dead(&mut table, member(1).id, 0);
     let slot = slot_of(mine.as_bytes()).number();
     let address = table.owner(slot).expect("an owner").client_address.clone();
     let router = Arc::clone(&node.hub.cluster.router);

@@ -2,7 +2,7 @@
 
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{SlotTable, TableChange};
+use larder::cluster::slot_table::SlotTable;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -88,12 +88,8 @@ fn a_running_script_cannot_access_slots_that_its_node_lost() {
     // Another node has owned the slot in between.
     let mut later = SlotTable::clone(&table);
     let slot = slot_of(key.as_bytes()).number();
-    let first = nodes[0].id;
-    let second = nodes[1].id;
-    for (source, target) in [(first, second), (second, first)] {
-        let begin = TableChange::StartMigration { start: slot, end: slot, source, target };
-        let id = later.apply(&begin).expect("a possible migration");
-        later.apply(&TableChange::CommitMigration { id }).expect("a running migration");
+    for owner in [nodes[1].id, nodes[0].id] {
+        nodes::migrate(&mut later, &[(slot, slot)], owner);
     }
     let losses: [&dyn Fn(); 3] = [
         &|| nodes[0].hub.cluster.router.end_lease(),

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use larder::base::clock::Clock;
+use larder::base::format::FormatLevels;
 use larder::base::limits::{
     PEER_BULK_MAX_BYTES, PEER_CONTROL_MAX_BYTES, PEER_PUBLISH_MAX_BYTES, PEER_TICK_MS,
 };
@@ -93,6 +94,7 @@ impl Node {
         let listener = TcpNet.listen(any_port()).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let identity = watch::Sender::new(Identity {
+            levels: FormatLevels::default(),
             cluster_name: name.to_owned(),
             node_id: NodeId::random(&mut Rng::seeded(seed)),
             incarnation: seed,

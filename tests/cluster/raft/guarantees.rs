@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use larder::cluster::id::ClusterId;
+use larder::cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
 use larder::cluster::slot_table::{ChangeError, MembershipState, TableChange};
 use larder::peer::raft::{ConfirmError, ProposeError, RaftStorage};
 use tokio::time::Instant;
@@ -211,5 +212,26 @@ fn invalid_messages_are_rejected() {
             assert!(!node.handle(body).await.is_empty());
         }
         net.leader().await.confirm().await.expect("they had no effect");
+    });
+}
+
+/// A message has room for only one of these entries.
+#[test]
+fn a_voter_catches_up_on_changes_of_large_settings() {
+    run(async {
+        let net = Net::bootstrapped(90, 3, 3).await;
+        let leader = net.leader().await;
+        let late =
+            net.nodes().iter().map(|node| node.id()).find(|id| *id != leader.id()).expect("a follower");
+        net.partition(&[late]);
+        let mut known = 0;
+        for byte in 0..8 {
+            let entries = vec![("a".to_owned(), Some(vec![byte; SETTINGS_MAX_BYTES - 1].into()))];
+            let change =
+                TableChange::SetSettings(SettingChanges { kind: "large".to_owned(), entries, known });
+            known = net.propose(&change).await.expect("fits");
+        }
+        net.heal();
+        converge(&net.nodes(), &leader).await;
     });
 }

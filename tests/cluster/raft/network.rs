@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use larder::base::lock::Mutex;
 use larder::base::rng::Rng;
-use larder::cluster::id::{ClusterId, NodeId};
-use larder::cluster::slot_table::{
-    ChangeError, ChangeResult, ClientAddress, Member, MembershipState, SlotTable, TableChange,
-};
+use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
+use larder::cluster::slot_table::{ChangeError, ChangeResult, Member, SlotTable, TableChange};
 use larder::peer::raft::{Consensus, ProposeError, RaftStorage, RaftTransport, Timing, TransportFuture};
 
 /// The node timeout of all tests, which is the server's default.
@@ -30,20 +28,7 @@ pub fn id(number: u8) -> NodeId {
 }
 
 pub fn member(number: u8) -> Member {
-    Member {
-        id: id(number),
-        incarnation: 1,
-        client_address: ClientAddress {
-            host: "127.0.0.1".to_owned(),
-            port: 7000,
-            ..ClientAddress::default()
-        },
-        peer_address: ([127, 0, 0, 1], 17000).into(),
-        zone: String::new(),
-        weight: 1,
-        state: MembershipState::Active,
-        lease_ms: 2_000,
-    }
+    Member::new(NodeProcess { id: id(number), incarnation: 1 }, ([127, 0, 0, 1], 17000).into())
 }
 
 /// The current faults of the network.

@@ -3,17 +3,23 @@
 use std::fs;
 use std::path::Path;
 
+use larder::base::format::FormatLevels;
 use larder::base::rng::Rng;
 use larder::cluster::id::{ClusterId, NodeId};
-use larder::cluster::slot_table::TableChange;
+use larder::cluster::slot_table::{ChangeError, TableChange};
 use larder::peer::raft::{
-    ProposeError, RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity,
+    RaftStorage, STATE_FILE, WriteMode, check_state_body, check_state_file, node_identity,
 };
 
 use crate::network::{Net, TIMEOUT, converge, member, run, table, until};
 
 fn open(dir: &Path, seed: u64) -> Result<RaftStorage, String> {
-    let storage = node_identity::open(Some(dir), WriteMode::Background, &mut Rng::seeded(seed));
+    open_as(FormatLevels::default(), dir, seed)
+}
+
+/// Opens a directory as a release that reads these levels.
+fn open_as(known: FormatLevels, dir: &Path, seed: u64) -> Result<RaftStorage, String> {
+    let storage = node_identity::open(Some(dir), WriteMode::Background, known, &mut Rng::seeded(seed));
     storage.map_err(|error| error.to_string())
 }
 
@@ -103,15 +109,39 @@ fn a_damaged_or_foreign_file_prevents_the_start() {
         (&sound[..5], "not a Larder state file"),
         (&[][..], "not a Larder state file"),
         (&flipped[..], "damaged"),
-        (&later[..], "format is 9"),
+        (&later[..], "format level 9"),
         (&[b'x'; 400][..], "not a Larder state file"),
     ] {
         fs::write(&path, bytes).expect("written");
         let error = open(dir.path(), 2).map(|_| ()).expect_err("not usable");
         assert!(error.contains(expected) && error.contains(STATE_FILE), "{error}");
+        assert_eq!(fs::read(&path).expect("a file"), bytes);
     }
     fs::write(&path, &sound).expect("written");
     open(dir.path(), 3).expect("sound again");
+}
+
+#[test]
+fn the_previous_release_reads_the_file_until_the_level_rises() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join(STATE_FILE);
+    let old = FormatLevels::default();
+    let new = FormatLevels::of_release(old.newest + 1);
+    for known in [old, new, old] {
+        open_as(known, dir.path(), 1).expect("a level that both releases read");
+    }
+    run(async {
+        let net = Net::new(1);
+        let node = net.open(open_as(new, dir.path(), 1).expect("a file")).await;
+        node.raise_level(new.newest).await;
+        net.kill(node.id()).await;
+    });
+    let bytes = fs::read(&path).expect("a file");
+    let error = open_as(old, dir.path(), 1).map(|_| ()).expect_err("an unknown level");
+    let levels = format!("format level {}, but this release reads levels {old}", new.newest);
+    assert!(error.contains(&levels) && !error.contains("remove"), "{error}");
+    assert_eq!(fs::read(&path).expect("a file"), bytes);
+    open_as(new, dir.path(), 1).expect("its own level");
 }
 
 #[test]
@@ -129,7 +159,7 @@ fn an_unwritable_directory_prevents_the_start() {
 }
 
 #[test]
-fn a_voter_whose_disk_fails_steps_down() {
+fn a_voter_counts_only_while_it_can_write_its_file() {
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
     run(async {
         let net = Net::new(3);
@@ -139,16 +169,25 @@ fn a_voter_whose_disk_fails_steps_down() {
         let failing = net.leader().await;
         let at = ids.iter().position(|id| *id == failing.id()).expect("one of them");
         fs::create_dir(dirs[at].path().join("cluster.state.new")).expect("made");
-        let outcome = failing.propose(TableChange::Join(member(20))).await;
-        assert!(matches!(outcome, Err(ProposeError::Lost | ProposeError::Timeout)), "{outcome:?}");
-        until(TIMEOUT, "it stops", || failing.status().borrow().failure.is_some()).await;
-        let status = failing.status().borrow().clone();
-        assert!(!status.is_leader && !status.is_voter, "{status:?}");
-        assert!(status.failure.expect("a reason").contains(STATE_FILE));
-        let others: Vec<NodeId> = ids.iter().copied().filter(|id| *id != failing.id()).collect();
-        let next = net.leader_among(&others).await;
-        next.confirm().await.expect("the node leads");
-        next.propose(TableChange::Join(member(21))).await.expect("agreed").expect("fits");
+        // The two other voters are a majority. The changes are enough for some snapshots.
+        for number in 20..220 {
+            let outcome = net.propose(&TableChange::Join(member(number))).await;
+            assert!(matches!(outcome, Ok(_) | Err(ChangeError::NoChange)), "{outcome:?}");
+        }
+        assert!(failing.status().borrow().failure.as_ref().expect("a reason").contains(STATE_FILE));
+
+        net.kill(ids[(at + 1) % 3]).await;
+        let change = TableChange::Join(member(220));
+        for _ in 0..5 {
+            for node in net.nodes() {
+                assert!(node.propose(change.clone()).await.is_err(), "only one voter has stored it");
+            }
+            tokio::time::sleep(TIMEOUT).await;
+        }
+        fs::remove_dir(dirs[at].path().join("cluster.state.new")).expect("removed");
+        until(5 * TIMEOUT, "it writes again", || failing.status().borrow().failure.is_none()).await;
+        let outcome = net.propose(&change).await;
+        assert!(matches!(outcome, Ok(_) | Err(ChangeError::NoChange)), "{outcome:?}");
     });
 }
 

@@ -122,12 +122,14 @@ fn a_leader_resigns_in_favour_of_an_up_to_date_voter() {
     run(async {
         let net = Net::bootstrapped(50, 3, 3).await;
         let old = net.leader().await;
-        old.resign().await.expect("there are others");
+        old.resign(&ids(&[0, 1, 2])).await.expect("there are others");
         let next = net.leader().await;
         assert_ne!(next.id(), old.id());
         next.confirm().await.expect("the node leads");
+        next.resign(&[old.id()]).await.expect("it is up to date");
+        assert_eq!(net.leader().await.id(), old.id(), "only the named voters take over");
         let alone = Net::bootstrapped(51, 1, 1).await;
-        assert!(alone.node(0).resign().await.is_err(), "no other voter can take over");
+        assert!(alone.node(0).resign(&ids(&[0])).await.is_err(), "no other voter can take over");
     });
 }
 

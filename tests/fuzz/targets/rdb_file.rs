@@ -2,6 +2,7 @@
 //!
 //! No input may cause a panic. The items of a batch can be parsed again, and a value that decodes can be encoded.
 
+use larder::base::format::FormatLevels;
 use larder::cluster::saved_node::SavedNode;
 use larder::rdb::item::Item;
 use larder::rdb::reader::{Batch, BatchReader};
@@ -20,7 +21,7 @@ fn read(batch: &Batch) -> bool {
                     rdb::encode(value.as_ref(), Dialect::Redis, &mut Vec::new());
                 }
             }
-            Item::Aux(_, value) => drop(SavedNode::decode(&value)),
+            Item::Aux(_, value) => drop(SavedNode::decode(&value, FormatLevels::default())),
             _ => {}
         }
     }
