@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use larder::base::slot::{SLOT_COUNT, slot_of};
-use larder::cluster::id::{ClusterId, NodeId};
+use larder::base::slot::{SLOT_COUNT, Slot, slot_of};
+use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{SlotTable, TableVersion};
+use larder::cluster::slot_table::{SlotRange, SlotTable, TableVersion};
 use larder::hub::replication::WritePosition;
 use larder::peer::node::Node;
 use larder::peer::raft::RaftStatus;
+use larder::store::transfer::digest::SlotChecksum;
 
 use crate::host::Host;
 
@@ -24,12 +25,14 @@ pub struct Seen {
     /// The last table of each node.
     shown: BTreeMap<String, Arc<SlotTable>>,
     newest: Arc<SlotTable>,
-    /// The processes in the newest table.
-    processes: BTreeSet<(NodeId, u64)>,
-    /// Processes that left after they had migrated all their keys.
-    left: BTreeSet<(NodeId, u64)>,
-    /// Number of processes that left the table in another way, with their keys.
+    /// Processes that have left after they had given all their slots away.
+    left: BTreeSet<NodeProcess>,
+    /// Number of times that a process has ceased to be a present member in another way.
     pub deaths: u64,
+    /// For each slot, the number of times that it has started empty after it had an owner.
+    empty_starts: BTreeMap<Slot, u64>,
+    /// Whether the nodes are full, so that copies may lack keys, and slots may lack copies.
+    pub are_nodes_full: bool,
 }
 
 impl Seen {
@@ -40,13 +43,13 @@ impl Seen {
             let Some(node) = host.node() else { continue };
             let diverged = node.hub().cluster.counters.diverged_slots.load(Ordering::Relaxed);
             assert_eq!(diverged, 0, "S2: a replica of {} has diverged", host.name);
-            if node.local().has_left() {
-                self.left.insert((node.id(), node.incarnation()));
+            if node.local().has_left() && !node.hub().cluster.router.is_stopped() {
+                self.left.insert(node.process());
             }
             let table = node.ownership().table();
             let before = self.shown.insert(host.name.clone(), Arc::clone(&table));
             if before.is_none_or(|before| !Arc::ptr_eq(&before, &table)) {
-                self.take(&table);
+                self.take(&table, hosts);
             }
             let Some(own) = host.served() else { continue };
             for (other, slots) in &served {
@@ -56,7 +59,7 @@ impl Seen {
         }
     }
 
-    fn take(&mut self, table: &Arc<SlotTable>) {
+    fn take(&mut self, table: &Arc<SlotTable>, hosts: &[Host]) {
         if !table.cluster.is_bootstrapped() {
             return;
         }
@@ -68,25 +71,37 @@ impl Seen {
         }
         assert!(self.clusters.len() < 2, "S8: two clusters: {:?}", self.clusters);
         if table.full_version() > self.newest.full_version() {
-            self.newest = Arc::clone(table);
-            let processes: BTreeSet<_> =
-                table.members.iter().map(|member| (member.id, member.incarnation)).collect();
-            let gone = self.processes.difference(&processes);
+            let before = std::mem::replace(&mut self.newest, Arc::clone(table));
+            let gone = before.present().map(|member| member.process());
+            let gone = gone.filter(|process| table.current_member(process.id, process.incarnation).is_none());
             self.deaths += gone.filter(|process| !self.left.contains(process)).count() as u64;
-            self.processes = processes;
+            let is_recovery = table.generation != before.generation;
+            let is_new =
+                |range: &&SlotRange| range.continues == 0 && (range.epoch > before.version || is_recovery);
+            for range in table.ranges.iter().filter(is_new) {
+                let earlier =
+                    before.ranges.iter().filter(|old| old.start <= range.end && range.start <= old.end);
+                for old in earlier.filter(|old| old.epoch != 0 && old.epoch != range.epoch) {
+                    assert!(is_recovery || !may_return(&before, old, hosts), "S7: {old:?} has started empty");
+                    for slot in (old.start.max(range.start)..=old.end.min(range.end)).filter_map(Slot::new) {
+                        *self.empty_starts.entry(slot).or_default() += 1;
+                    }
+                }
+            }
         }
     }
 
+    /// Number of times that a slot has started empty after it had an owner.
+    pub fn empty_starts(&self, slot: Slot) -> u64 {
+        self.empty_starts.get(&slot).copied().unwrap_or(0)
+    }
+
     /// Checks S2 for a key: once no reply would wait for its last write, all in-sync replicas have that write.
-    /// Returns the value then.
-    pub fn replicated_value(&self, hosts: &[Host], key: &str) -> Option<Option<u64>> {
+    /// Returns the machine of its primary then.
+    pub fn replicated_primary<'a>(&self, hosts: &'a [Host], key: &str) -> Option<&'a Host> {
         let slot = slot_of(key.as_bytes());
-        let nodes = hosts.iter().filter_map(Host::node);
-        let serves = |node: &Arc<Node>| {
-            let router = &node.hub().cluster.router;
-            router.serves(slot) && router.is_leased(node.clock().boot_ns())
-        };
-        let primary = nodes.clone().find(serves)?;
+        let host = hosts.iter().find(|host| host.served().is_some_and(|served| served.contains(slot)))?;
+        let primary = host.node()?;
         let hub = primary.hub();
         let shard_map = primary.hub().keyspace.shard_map();
         let shard = shard_map.shard_of(slot);
@@ -96,29 +111,29 @@ impl Seen {
         if hub.replication.is_active() && !writes.is_empty() {
             return None;
         }
-        let value = |node: &Node| -> Option<u64> {
-            let key = node.hub().keyspace.shard_map().key(key.as_bytes());
-            node.hub().keyspace.with_slot(slot, |db, _| {
-                db.peek(&key)
-                    .map(|found| String::from_utf8_lossy(db.string(found)).parse().expect("a number"))
+        let checksum = |node: &Node| {
+            node.hub().keyspace.with_slot(slot, |db, number| {
+                let mut checksum = SlotChecksum::new(number, 0);
+                while !checksum.is_complete() {
+                    db.checksum_step(&mut checksum, node.clock().wall_ms());
+                }
+                checksum.sum
             })
         };
         let is_in_sync = |node: &Arc<Node>| {
-            self.newest
-                .in_sync(slot.number())
-                .any(|member| (member.id, member.incarnation) == (node.id(), node.incarnation()))
+            self.newest.in_sync(slot.number()).any(|member| member.process() == node.process())
         };
-        for replica in nodes.filter(is_in_sync) {
-            assert_eq!(
-                value(&replica),
-                value(&primary),
-                "S2: {key} of {} on {} at version {}",
+        for replica in hosts.iter().filter_map(Host::node).filter(is_in_sync) {
+            assert!(
+                checksum(&replica) == checksum(&primary)
+                    || self.are_nodes_full && replica.hub().keyspace.slot_len(slot) == 0,
+                "S2: {key} of {} differs on {} at version {}",
                 primary.id().short(),
                 replica.id().short(),
                 self.newest.version
             );
         }
-        Some(value(&primary))
+        Some(host)
     }
 
     /// The newest table that any node has shown.
@@ -134,7 +149,7 @@ impl Seen {
         };
         let table = &self.newest;
         let ids: BTreeSet<NodeId> = nodes.iter().map(|node| node.id()).collect();
-        let members: BTreeSet<NodeId> = table.members.iter().map(|member| member.id).collect();
+        let members: BTreeSet<NodeId> = table.present().map(|member| member.id).collect();
         if ids != members {
             let outside = nodes.iter().filter(|node| !members.contains(&node.id()));
             let states: Vec<String> = outside.map(|node| describe(node)).collect();
@@ -144,26 +159,10 @@ impl Seen {
                 members.len()
             ));
         }
-        if !table.migrations.is_empty() || table.owners() != table.target_owners() {
-            let sources = nodes.iter().map(|node| {
-                let status = node.consensus().status().borrow().clone();
-                format!(
-                    "{} at {} sends {:?} receives {:?}, leader {:?} or {:?}, of {status:?}",
-                    node.id().short(),
-                    node.hub().clock.wall_ms(),
-                    node.exports().progress(),
-                    node.receiver().imports().progress(),
-                    node.tables().probable_leader().map(|id| id.short()),
-                    node.tables().leader_hint().leader().map(|id| id.short()),
-                )
-            });
-            let sources: Vec<String> = sources.collect();
-            return Some(format!(
-                "slots are misplaced; migrations {:?}; nodes {sources:#?}",
-                table.migrations
-            ));
+        if !table.is_placed() || !table.misplaced_slots().is_empty() {
+            return Some(format!("slots are misplaced; migrations {:?} in {table:?}", table.migrations()));
         }
-        if table.under_replicated() > 0 {
+        if table.under_replicated() > 0 && !self.are_nodes_full {
             return Some(format!("{} slots lack replicas", table.under_replicated()));
         }
         let statuses = nodes.iter().map(|node| node.consensus().status().borrow().clone());
@@ -189,6 +188,12 @@ impl Seen {
         }
         (served != SLOT_COUNT).then(|| format!("{served} slots are served"))
     }
+}
+
+/// Whether the owner or an in-sync replica of a range still has its keys, and has not been silent for too long (S7).
+fn may_return(table: &SlotTable, range: &SlotRange, hosts: &[Host]) -> bool {
+    let mut holders = table.in_sync(range.start).chain(table.owner(range.start));
+    holders.any(|holder| hosts.iter().any(|host| host.must_be_awaited(holder.process())))
 }
 
 /// The state of a node that is not a member.

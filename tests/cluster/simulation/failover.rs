@@ -17,9 +17,9 @@ pub const PROMISED_SILENCE_MS: u64 = NODE_TIMEOUT_MS;
 const KEYS: usize = 100;
 
 impl World {
-    /// A healthy cluster of `count` nodes without disks, with one replica of each slot, for a fault to follow.
-    pub fn before_fault(seed: u64, count: usize) -> Self {
-        let mut world = Self::timed(seed, &vec![false; count], 1);
+    /// A healthy cluster of `count` nodes without disks, with replicas of each slot, for a fault to follow.
+    pub fn before_fault(seed: u64, count: usize, replicas: u8) -> Self {
+        let mut world = Self::timed(seed, &vec![false; count], replicas);
         world.settle(FORM_MS);
         // The time of a failover depends on how long ago the last lease was granted.
         let pause_ms = world.rng.below(NODE_TIMEOUT_MS / 4);
@@ -49,13 +49,13 @@ fn crash(mut world: World, victim: usize, promised_ms: u64) {
 }
 
 pub fn a_crashed_node_is_replaced_in_time(seed: u64) {
-    let world = World::before_fault(seed, 3);
+    let world = World::before_fault(seed, 3, 1);
     let victim = world.roles().followers[0];
     crash(world, victim, PROMISED_MS);
 }
 
 pub fn a_crashed_leader_is_replaced_in_time(seed: u64) {
-    let world = World::before_fault(seed, 3);
+    let world = World::before_fault(seed, 3, 1);
     let victim = world.roles().leader;
     crash(world, victim, PROMISED_LEADER_MS);
 }

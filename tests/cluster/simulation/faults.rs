@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use larder::base::rng::Rng;
-use larder::hub::cluster::AdminRequest;
 use larder::peer::raft::RaftStatus;
 
 use crate::World;
+use crate::host::Host;
 
 /// Largest number of machines.
 const HOSTS_MAX: usize = 6;
@@ -17,10 +17,12 @@ const HOSTS_MAX: usize = 6;
 const STAY_MIN: usize = 3;
 /// Longest pause between two faults in ms.
 const PAUSE_MS: u64 = 2_500;
+/// Longest time for which a process is frozen, in ms.
+const FROZEN_MAX_MS: u64 = 9_000;
+/// Longest time between the signals to nodes that stop together, in ms.
+const SIGNAL_GAP_MS: u64 = 300;
 /// Largest change of a wall clock in ms, in either direction.
 const CLOCK_SET_MAX_MS: u64 = 3_600_000;
-/// Longest time until a drained node has left, in virtual time. It includes up to 20 s in which it redirects clients.
-const LEAVE_MS: u64 = 45_000;
 
 /// The generator of faults.
 pub struct Faults {
@@ -38,13 +40,16 @@ impl Faults {
 
     /// Injects a fault and lets some time pass.
     pub fn inject(&mut self, world: &mut World) {
-        match self.rng.below(14) {
+        match self.rng.below(19) {
             0 => self.split(world),
             1 => self.drop_one_way(world),
             2 | 3 => self.hold(world),
             4 | 5 => heal(world),
             6 | 7 => self.crash(world),
             8 | 9 => self.restart(world),
+            13 | 14 => self.stop(world),
+            15 => start_all(world),
+            16 | 17 => self.freeze(world),
             10 => self.join(world),
             11 => self.drain(world),
             12 => self.set_clock(world),
@@ -58,8 +63,7 @@ impl Faults {
     fn split(&mut self, world: &mut World) {
         let side: Vec<bool> = world.hosts.iter().map(|_| self.rng.below(2) == 0).collect();
         let names = |wanted: bool| {
-            let on_side =
-                |&(host, &side): &(&crate::host::Host, &bool)| side == wanted && !host.name.is_empty();
+            let on_side = |&(host, &side): &(&Host, &bool)| side == wanted && !host.name.is_empty();
             let hosts = world.hosts.iter().zip(&side).filter(on_side);
             hosts.map(|(host, _)| host.name.clone()).collect::<Vec<_>>()
         };
@@ -111,6 +115,28 @@ impl Faults {
         world.hosts[victim].crash(&mut world.sim);
     }
 
+    /// Shuts some nodes down at about the same time. Those with a disk save their keys, and the others drain.
+    fn stop(&mut self, world: &mut World) {
+        let chosen = self.any(world);
+        let odds = 1 + self.rng.below(3);
+        let gap_max_ms = self.rng.below(2) * SIGNAL_GAP_MS;
+        for number in 0..world.hosts.len() {
+            let is_meant = number == chosen || world.hosts[number].is_durable && self.rng.below(odds) == 0;
+            if is_meant && world.hosts[number].is_up() && may_die(world, number) {
+                world.log(&format!("{} gets SIGTERM", world.hosts[number].name));
+                world.hosts[number].stop();
+                world.pass(self.rng.below(1 + gap_max_ms));
+            }
+        }
+    }
+
+    fn freeze(&mut self, world: &mut World) {
+        let number = self.any(world);
+        let for_ms = self.rng.below(FROZEN_MAX_MS);
+        world.log(&format!("{} is frozen for {for_ms} ms", world.hosts[number].name));
+        world.freeze(number, for_ms);
+    }
+
     fn restart(&mut self, world: &mut World) {
         let number = self.any(world);
         start(world, number);
@@ -127,43 +153,18 @@ impl Faults {
     fn drain(&mut self, world: &mut World) {
         let leaver = self.any(world);
         let staying = world.hosts.iter().filter(|host| host.is_up()).count();
-        let is_calm = world.seen.missing(&world.hosts).is_none();
+        let is_calm = world.seen.missing(&world.hosts).is_none() && world.hosts.iter().all(Host::is_steady);
         if !is_calm || staying <= STAY_MIN || !world.hosts[leaver].is_up() {
             return;
         }
-        let Some(node) = world.hosts[leaver].node() else { return };
         // Even a healthy cluster may have broken connections. A node that only one voter can reach gets
         // leases through that voter, but no slots.
         heal(world);
         world.log(&format!("{} is drained", world.hosts[leaver].name));
-        let Ok(mut outcome) = node.hub().cluster.request(AdminRequest::Drain(None)) else { return };
-        drop(node);
-        for _ in 0..LEAVE_MS / 100 {
-            world.pass(100);
-            match outcome.try_recv() {
-                Ok(done) => {
-                    world.log(&format!("{} has left: {done:?}", world.hosts[leaver].name));
-                    if done.is_ok() {
-                        world.hosts[leaver].crash(&mut world.sim);
-                        world.hosts[leaver].has_left = true;
-                    }
-                    return;
-                }
-                Err(tokio::sync::oneshot::error::TryRecvError::Empty) => {}
-                Err(error) => panic!("the request was dropped: {error}"),
-            }
-        }
-        let missing = world.seen.missing(&world.hosts);
-        let table = world.hosts[leaver].node().map(|node| {
-            let table = node.ownership().table();
-            let member = table.member(node.id());
-            let standing = member.map(|member| member.state);
-            format!("{standing:?} with {:?}, moves {:?}", table.merged_ranges(node.id()), table.migrations)
-        });
-        panic!(
-            "S9: {} has not left after {LEAVE_MS} ms without faults: it is {table:?}; missing: {missing:?}",
-            world.hosts[leaver].name
-        );
+        world.drain(leaver);
+        world.wait_until_left(leaver);
+        world.hosts[leaver].crash(&mut world.sim);
+        world.hosts[leaver].has_left = true;
     }
 
     /// Changes a machine's wall clock by up to an hour.
@@ -183,10 +184,11 @@ impl Faults {
     /// Ends all faults: all nodes run and all connections work.
     pub fn end(&mut self, world: &mut World) {
         heal(world);
-        for number in 0..world.hosts.len() {
-            start(world, number);
-        }
         world.sim.set_max_message_latency(Duration::from_millis(10));
+        while world.hosts.iter().any(|host| !host.has_left && !(host.is_up() && host.is_steady())) {
+            start_all(world);
+            world.pass(100);
+        }
     }
 }
 
@@ -195,10 +197,20 @@ pub fn heal(world: &mut World) {
     world.log("all connections work");
     for one in 0..world.hosts.len() {
         for other in one + 1..world.hosts.len() {
-            let one = &world.hosts[one].name;
-            let other = &world.hosts[other].name;
-            world.sim.repair(one.as_str(), other.as_str());
+            let one = &world.hosts[one];
+            let other = &world.hosts[other];
+            // The end of the freeze releases their messages.
+            if one.frozen_until_ms.is_none() && other.frozen_until_ms.is_none() {
+                world.sim.repair(one.name.as_str(), other.name.as_str());
+            }
         }
+    }
+}
+
+/// Starts all processes that do not run.
+pub fn start_all(world: &mut World) {
+    for number in 0..world.hosts.len() {
+        start(world, number);
     }
 }
 
@@ -224,7 +236,7 @@ fn may_die(world: &World, victim: usize) -> bool {
     };
     let keeps = |voter| {
         let mut others = world.hosts.iter().enumerate().filter(|(number, _)| *number != victim);
-        others.any(|(_, host)| !host.has_left && host.known_as == Some(voter))
+        others.any(|(_, host)| !host.has_left && !host.is_leaving() && host.known_as == Some(voter))
     };
     let kept = leading.voters.iter().filter(|voter| keeps(**voter)).count();
     2 * kept > leading.voters.len()

@@ -1,7 +1,7 @@
 //! A simulated machine with one node process at a time. Its clock has its own rate and offset.
 //!
 //! The node runs inside the simulation, under virtual time. Its commands run from outside, between two steps,
-//! as a worker would run them.
+//! as a worker would run them. A process starts and stops as a real one does, with its snapshot.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,25 +11,31 @@ use std::time::Duration;
 use larder::app;
 use larder::base::clock::Clock;
 use larder::base::rng::Rng;
-use larder::cluster::id::NodeId;
+use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::slot_set::SlotSet;
 use larder::cluster::slot_table::ClientAddress;
 use larder::command::core::context::WorkerLocal;
 use larder::command::core::session::Session;
 use larder::command::dispatch::execute::{CommandOutcome, execute};
 use larder::config::Config;
+use larder::config::param;
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
 use larder::hub::clients::NewClient;
+use larder::hub::persistence::SavePace;
 use larder::hub::shutdown_signal::ShutdownMode;
 use larder::peer::node::Node;
 use larder::peer::raft::WriteMode;
 use larder::peer::start::{NodeConfig, start};
+use larder::persistence::save::SaveOptions;
+use larder::persistence::{file, restart};
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
+use larder::server::shutdown::leave_cluster;
 use tempfile::TempDir;
 use turmoil::Sim;
 
+use crate::STEP_MS;
 use crate::network::SimNet;
 
 /// The peer port of all nodes.
@@ -40,6 +46,8 @@ const CLIENT_PORT: u16 = 6379;
 pub const NODE_TIMEOUT_MS: u64 = 2_000;
 /// Short, so that clusters with new nodes settle soon.
 const JOIN_DELAY_S: u64 = 2;
+/// `maxmemory` of a node that clients fill.
+const FULL_MAXMEMORY: &str = "1mb";
 /// The time of every clock at the start, before its offset.
 const EPOCH_MS: u64 = 1_790_000_000_000;
 
@@ -50,6 +58,10 @@ pub struct Process {
     pub node: Option<Arc<Node>>,
     worker: WorkerLocal,
     session: Session,
+    /// Whether it has finished a shutdown.
+    has_ended: bool,
+    /// Whether it has saved its keys.
+    has_saved: bool,
 }
 
 type Cell = Rc<RefCell<Option<Process>>>;
@@ -70,6 +82,13 @@ pub struct Host {
     offset_ms: u64,
     /// Offset of the wall clock set by an operator, in ms.
     pub wall_ahead_ms: i64,
+    /// Virtual time until which the process is frozen, in ms.
+    pub frozen_until_ms: Option<u64>,
+    /// The process whose keys are in memory or in a valid snapshot.
+    holder: Option<NodeProcess>,
+    /// Virtual time for which the node has had no lease, in ms.
+    silent_ms: u64,
+    failure_grace_s: u64,
     process: Cell,
     /// The data directory of a durable node. Dropped with the machine.
     _dir: Option<TempDir>,
@@ -91,6 +110,10 @@ pub struct Plan {
     pub seed: u64,
     /// Replicas of each slot, if the node creates the cluster.
     pub replicas: u8,
+    /// `cluster-failure-grace`. A restart gets three times as long.
+    pub failure_grace_s: u64,
+    /// Whether `maxmemory` is so small that clients can fill the node.
+    pub is_small: bool,
 }
 
 impl Host {
@@ -109,6 +132,7 @@ impl Host {
             (0..plan.expect).map(|number| format!("{}:{PEER_PORT}", sim.lookup(format!("node-{number}"))));
         let settings = NodeConfig {
             saved: None,
+            name: name.clone(),
             cluster_name: "simulated".to_owned(),
             cluster_secret: b"a secret".to_vec(),
             accepted_secret: None,
@@ -139,22 +163,69 @@ impl Host {
             rate: plan.rate,
             offset_ms: plan.offset_ms,
             wall_ahead_ms: 0,
+            frozen_until_ms: None,
+            holder: None,
+            silent_ms: 0,
+            failure_grace_s: plan.failure_grace_s,
             process,
             _dir: dir,
         }
     }
 
-    /// Sets the clock to the time when `elapsed` has passed.
+    /// Sets the clock to the time when `elapsed` has passed, one step later than before. A frozen process sees that
+    /// only when it continues.
     pub fn set_clock(&mut self, elapsed: Duration) {
+        self.silent_ms = if self.is_leased() { 0 } else { self.silent_ms + STEP_MS };
         let process = self.process.borrow();
-        if let Some(process) = &*process {
+        if let Some(process) = process.as_ref().filter(|_| self.frozen_until_ms.is_none()) {
             let now_ms = shown_ms(elapsed, self.rate, self.offset_ms);
             process.hub.clock.advance_ms(now_ms.saturating_sub(process.hub.clock.boot_ns() / 1_000_000));
             process.hub.clock.set_wall_offset_ms(self.wall_ahead_ms);
             if let Some(node) = &process.node {
                 self.known_as = Some(node.id());
+                let incarnation = node.ownership().predecessor().unwrap_or(node.incarnation());
+                self.holder = Some(NodeProcess { id: node.id(), incarnation });
             }
         }
+    }
+
+    /// Does the periodic work of the workers for expiry and eviction.
+    pub fn maintain(&self) {
+        let Some(node) = self.node().filter(|_| self.frozen_until_ms.is_none()) else { return };
+        let keyspace = &node.hub().keyspace;
+        keyspace.balance_roles();
+        for shard in 0..keyspace.shards() {
+            keyspace.maintain(shard, node.clock().wall_ms(), true);
+        }
+    }
+
+    /// Whether this machine has the keys of a process, and the cluster must still wait for them.
+    pub fn must_be_awaited(&self, process: NodeProcess) -> bool {
+        // Clocks run up to 5 % fast.
+        self.holder == Some(process) && self.silent_ms < self.failure_grace_s * 950 && !self.is_leaving()
+    }
+
+    /// Whether the process is shutting down, and will not return.
+    pub fn is_leaving(&self) -> bool {
+        !self.is_durable && self.node().is_some_and(|node| node.hub().shutdown_signal.requested().is_some())
+    }
+
+    /// Whether the process is neither frozen nor shutting down.
+    pub fn is_steady(&self) -> bool {
+        self.frozen_until_ms.is_none()
+            && self.node().is_none_or(|node| node.hub().shutdown_signal.requested().is_none())
+    }
+
+    /// Starts a graceful shutdown, as SIGTERM does.
+    pub fn stop(&self) {
+        if let Some(node) = self.node() {
+            node.hub().shutdown_signal.request(ShutdownMode::Graceful, "the simulation");
+        }
+    }
+
+    /// Whether the process has finished its shutdown.
+    pub fn has_ended(&self) -> bool {
+        self.process.borrow().as_ref().is_some_and(|process| process.has_ended)
     }
 
     /// Whether a process runs.
@@ -172,9 +243,10 @@ impl Host {
         self.node().is_some_and(|node| node.consensus().status().borrow().is_leader)
     }
 
-    /// Whether its node has a valid lease.
+    /// Whether its node has a valid lease, and can use it.
     pub fn is_leased(&self) -> bool {
-        self.node().is_some_and(|node| node.hub().cluster.router.is_leased(node.clock().boot_ns()))
+        self.frozen_until_ms.is_none()
+            && self.node().is_some_and(|node| node.hub().cluster.router.is_leased(node.clock().boot_ns()))
     }
 
     /// The slots for which its node answers. `None` without a valid lease.
@@ -189,7 +261,9 @@ impl Host {
     }
 
     pub fn crash(&mut self, sim: &mut Sim<'_>) {
-        drop(self.process.borrow_mut().take());
+        if self.process.borrow_mut().take().is_some_and(|process| !process.has_saved) {
+            self.holder = None;
+        }
         sim.crash(self.name.as_str());
         if !self.is_durable {
             self.known_as = None;
@@ -200,10 +274,10 @@ impl Host {
         sim.bounce(self.name.as_str());
     }
 
-    /// The reply to a command. `None` if the command is paused or blocked, or no process runs.
+    /// The reply to a command. `None` if the command is paused or blocked, or no process answers.
     pub fn ask(&self, words: &[&str]) -> Option<String> {
         let mut process = self.process.borrow_mut();
-        let process = process.as_mut()?;
+        let process = process.as_mut().filter(|_| self.frozen_until_ms.is_none())?;
         process.worker.refresh_now();
         let mut reply = Reply::new(Proto::Resp2);
         let request = OwnedArgs::from_slices(words);
@@ -225,18 +299,26 @@ fn shown_ms(elapsed: Duration, rate: f64, offset_ms: u64) -> u64 {
     EPOCH_MS + offset_ms + (elapsed.as_millis() as f64 * rate) as u64
 }
 
-/// The life of a process: it is built, starts its node, and runs until it is killed. An exit is a fault.
+/// The life of a process: it is built, starts its node, and runs until it is killed or has shut down.
 async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoil::Result {
     let mut rng = Rng::seeded(seed);
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     let clock = Clock::manual(shown_ms(elapsed, plan.rate, plan.offset_ms));
-    let config = Config {
+    let mut config = Config {
         cluster_enabled: true,
         threads: 1,
         cluster_join_delay: JOIN_DELAY_S,
         cluster_replicas: plan.replicas.into(),
+        cluster_failure_grace: plan.failure_grace_s,
+        cluster_restart_grace: 3 * plan.failure_grace_s,
+        cluster_linger: 1,
+        dir: settings.dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default(),
         ..Config::default()
     };
+    if plan.is_small {
+        let maxmemory = param::find("maxmemory").ok_or("there is such a parameter")?;
+        maxmemory.assign(&mut config, FULL_MAXMEMORY).map_err(|error| error.0)?;
+    }
     let hub = app::build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::seeded(rng.next_u64()));
     let new = NewClient {
         peer: String::new(),
@@ -249,11 +331,38 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     let client = hub.clients.register(new, 1).ok_or("the limit allows one client")?;
     let worker = WorkerLocal::new(Arc::clone(&hub), 0);
     let session = Session::new(client, true);
-    *cell.borrow_mut() = Some(Process { hub: Arc::clone(&hub), node: None, worker, session });
+    *cell.borrow_mut() = Some(Process {
+        hub: Arc::clone(&hub),
+        node: None,
+        worker,
+        session,
+        has_ended: false,
+        has_saved: false,
+    });
+    // Unlike a real process, this one leaves the file in place. The next one must notice that it is outdated.
+    let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load(), None)?)?;
+    restart::end_load(&hub);
+    let settings = NodeConfig { saved: restored.map(|restored| restored.node), ..settings };
     let node = start(Arc::clone(&hub), settings, Arc::new(SimNet), rng).await?;
-    if let Some(process) = &mut *cell.borrow_mut() {
-        process.node = Some(node);
+    let update = |change: &dyn Fn(&mut Process)| cell.borrow_mut().as_mut().map(change);
+    update(&|process| process.node = Some(Arc::clone(&node)));
+    hub.shutdown_signal.wait_requested(ShutdownMode::Graceful).await;
+    if hub.shutdown_signal.requested() == Some(ShutdownMode::Immediate) {
+        return Err("a node stopped without a request".into());
     }
-    hub.shutdown_signal.wait_requested(ShutdownMode::Immediate).await;
-    Err("a node stopped without a request".into())
+    let leave = async {
+        leave_cluster(&hub).await;
+        node.ownership().stop();
+    };
+    let save = async {
+        let stopped = node.ownership().stopped().await;
+        if let Some(path) = hub.config.load().snapshot_path() {
+            let options = SaveOptions { pace: SavePace::Full, node: stopped.as_ref(), progress: &|_| Ok(()) };
+            file::save(&hub, &path, options).expect("the disk has room");
+            update(&|process| process.has_saved = true);
+        }
+    };
+    tokio::join!(biased; leave, save);
+    update(&|process| process.has_ended = true);
+    std::future::pending().await
 }

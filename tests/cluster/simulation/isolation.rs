@@ -1,12 +1,14 @@
 //! Nodes that are isolated for a while, and keep running.
 //!
 //! If no node can reach any other, for example because all machines are suspended together, no node can renew
-//! its lease. So no node may be declared dead for an expired one. A single node is declared dead. It returns
-//! with its keys, except those that clients changed in that time.
+//! its lease. So no node may be declared dead for an expired one. A single node is declared dead. Its slots without
+//! a replica wait for it for some time, and then start empty for good.
+
+use larder::base::slot::slot_of;
 
 use crate::clients::ask;
 use crate::migration::ask_until_answered;
-use crate::{FORM_MS, SETTLE_MS, STEP_MS, World, case_of};
+use crate::{FORM_MS, GRACE_S, SETTLE_MS, World, case_of};
 
 /// Number of keys before the partition, spread over the slots.
 const KEYS: usize = 200;
@@ -71,49 +73,57 @@ pub fn a_total_partition_causes_no_failover(seed: u64) {
     play(seed, among, silent_ms + case_of(seed / 16, &[0, 70, 140, 210]));
 }
 
-/// Isolates a node, the leader or another, until the others have replaced it, and once more after its return.
-pub fn an_isolated_node_keeps_its_keys(seed: u64) {
-    let is_leader = !seed.is_multiple_of(2);
-    let mut world = World::of(seed, &[false; 3]);
+/// A healthy cluster with keys, and its leader or another node.
+fn with_keys(seed: u64, replicas: u8) -> (World, usize) {
+    let mut world = World::replicated(seed, &[false; 3], replicas);
     world.settle(FORM_MS);
-    let victim =
-        world.hosts.iter().position(|host| host.is_leader() == is_leader).expect("there is a leader");
-    let other = (victim + 1) % world.hosts.len();
     for number in 0..KEYS {
-        assert_eq!(ask_until_answered(&mut world, other, &["SET", &key(number), "old"]), "+OK\r\n");
+        assert_eq!(ask_until_answered(&mut world, 0, &["SET", &key(number), "old"]), "+OK\r\n");
     }
-    for time in 1..=2 {
-        let names: Vec<String> = world.hosts.iter().map(|host| host.name.clone()).collect();
-        let others = || names.iter().filter(|name| **name != names[victim]);
-        for other in others() {
-            world.sim.hold(names[victim].as_str(), other.as_str());
-        }
-        let until = world.steps + FORM_MS / STEP_MS;
-        while world.seen.deaths < time {
-            assert!(world.steps < until, "the isolated node was not replaced");
-            world.step();
-        }
-        // Some of the keys are missing now. They must be deleted all the same.
-        let changed = 3 * (time as usize - 1);
-        for number in (0..KEYS).filter(|number| number % 10 == changed) {
-            assert!(ask_until_answered(&mut world, other, &["DEL", &key(number)]).starts_with(':'));
-        }
-        for number in (0..KEYS).filter(|number| number % 10 == changed + 1) {
-            assert_eq!(ask_until_answered(&mut world, other, &["SET", &key(number), "new"]), "+OK\r\n");
-        }
-        for other in others() {
-            world.sim.release(names[victim].as_str(), other.as_str());
-        }
+    // No reply waits for the replicas here.
+    world.pass(500);
+    let roles = world.roles();
+    (world, if seed.is_multiple_of(2) { roles.leader } else { roles.followers[0] })
+}
+
+/// Pauses of 1 to 8 s cost no key, with and without replicas, while clients go on.
+pub fn a_frozen_node_keeps_its_keys(seed: u64) {
+    let (mut world, victim) = with_keys(seed, case_of(seed / 2, &[0, 1]));
+    world.is_quiet = false;
+    for frozen_s in case_of(seed / 4, &[[1, 3, 5, 7], [8, 6, 4, 2]]) {
+        world.freeze(victim, frozen_s * 1_000);
+        world.pass(frozen_s * 1_000);
         world.settle(SETTLE_MS);
     }
-    assert_eq!(world.seen.deaths, 2);
+    assert!(world.seen.deaths >= 2, "the node was not declared dead");
+    assert!((0..KEYS).all(|number| world.seen.empty_starts(slot_of(key(number).as_bytes())) == 0));
+    world.clients.read_all(&world.hosts, &world.seen);
+}
+
+/// A node that returns too late has old values of keys that clients have deleted or begun again.
+pub fn old_keys_never_return_after_the_wait(seed: u64) {
+    let (mut world, victim) = with_keys(seed, 0);
+    let slots = world.hosts[victim].served().expect("the node has a lease");
+    let others = world.all_except(&[victim]);
+    world.freeze(victim, 2 * GRACE_S * 1_000);
+    world.watch(GRACE_S * 1_000, "the slots wait", |world| !world.serve_all(&others));
+    world.wait(GRACE_S * 1_000, "the slots start empty", |world| world.serve_all(&others));
+    for number in (0..KEYS).step_by(2) {
+        ask_until_answered(&mut world, others[0], &["APPEND", &key(number), "new"]);
+    }
+    world.settle(SETTLE_MS);
     for number in 0..KEYS {
-        let expected = match number % 10 {
-            0 | 3 => "$-1\r\n",
-            1 | 4 => "$3\r\nnew\r\n",
-            _ => "$3\r\nold\r\n",
+        let expected = match (slots.contains(slot_of(key(number).as_bytes())), number % 2) {
+            (true, 0) => "$3\r\nnew\r\n",
+            (true, _) => "$-1\r\n",
+            (false, 0) => "$6\r\noldnew\r\n",
+            (false, _) => "$3\r\nold\r\n",
         };
-        let found = ask_until_answered(&mut world, other, &["GET", &key(number)]);
-        assert_eq!(found, expected, "{}, isolated leader: {is_leader}", key(number));
+        assert_eq!(
+            ask_until_answered(&mut world, others[0], &["GET", &key(number)]),
+            expected,
+            "{}",
+            key(number)
+        );
     }
 }

@@ -1,15 +1,18 @@
 //! Deterministic simulation of whole nodes, with a simulated network, virtual time and random faults.
 //!
 //! Three to six nodes form a cluster, join and leave. The network splits, delays and drops messages.
-//! Processes crash and restart, with and without their disks. Each machine's clock has its own offset and a
+//! Processes freeze, crash and restart, with and without their disks, and several of them shut down together and return
+//! with their snapshots. Faults overlap, and in a quarter of the seeds the nodes are full.
+//! Each machine's clock has its own offset and a
 //! rate of 0.95 to 1.05, and is sometimes changed by up to an hour. Clients read and write throughout. After
 //! every step of 5 ms the simulation checks these guarantees:
 //!
 //! - S1: No two nodes serve the same slot at the same time, each by its own clock.
 //! - S2: All in-sync replicas have a write as soon as no reply would wait for it any more.
 //! - S5: Each version stands for one slot table.
-//! - S6: A key never returns to an old value. It is missing only after a process was declared dead. It may come
-//!   back with that process.
+//! - S6: A string, counter, list, hash or lock has exactly the value that its commands have given it. The
+//!   [clients](clients) name the exceptions.
+//! - S7: No slot starts empty while a node with its keys may still return (R13).
 //! - S8: There is one cluster.
 //! - S9: After all faults have ended, each slot is served by the node that the placement chose, and has all its
 //!   replicas. There is one leader, and published messages reach all nodes.
@@ -39,8 +42,10 @@ mod process;
 mod publishers;
 mod recovery;
 mod replicas;
+mod restarts;
 mod scale;
 mod slow_network;
+mod values;
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -67,6 +72,14 @@ use crate::publishers::Publishers;
 const STEP_MS: u64 = 5;
 /// Number of steps per client command.
 const STEPS_A_COMMAND: u64 = 2;
+/// Number of steps between two rounds of expiry and eviction.
+const STEPS_A_MAINTENANCE: u64 = 10;
+/// `cluster-failure-grace` by default, in seconds.
+pub const GRACE_S: u64 = 10;
+/// The same with random faults, so that many waits end.
+const SHORT_GRACE_S: u64 = 3;
+/// Large values that fill the nodes of a new cluster.
+const FILLERS: usize = 1_200;
 /// Duration of the faults, in virtual time.
 const TROUBLE_MS: u64 = 25_000;
 /// Longest time until the cluster is healthy after the last fault, in virtual time.
@@ -90,6 +103,7 @@ pub struct World {
     expect: usize,
     /// Replicas of each slot.
     replicas: u8,
+    failure_grace_s: u64,
     seen: Seen,
     /// The newest version of the slot table at the last check of the replicas.
     checked_version: Option<TableVersion>,
@@ -116,7 +130,11 @@ impl World {
     fn new(seed: u64, is_verbose: bool, replicas: u8) -> Self {
         let mut world = Self::empty(seed, is_verbose);
         world.replicas = replicas;
-        world.clients.has_replicas = replicas > 0;
+        world.failure_grace_s = SHORT_GRACE_S;
+        world.clients.flushes = true;
+        if seed / 4 % 4 == 3 {
+            world.limit_memory();
+        }
         for _ in 0..world.expect {
             world.add_host();
         }
@@ -145,7 +163,6 @@ impl World {
         self.expect = durable.len();
         self.is_quiet = true;
         self.replicas = replicas;
-        self.clients.has_replicas = replicas > 0;
         for is_durable in durable {
             self.add_host_with(*is_durable);
         }
@@ -171,6 +188,7 @@ impl World {
             rng,
             expect,
             replicas: 0,
+            failure_grace_s: GRACE_S,
             seen: Seen::default(),
             checked_version: None,
             clients,
@@ -179,6 +197,51 @@ impl World {
             is_verbose,
             is_quiet: false,
             has_exact_clocks: false,
+        }
+    }
+
+    /// Gives the nodes so little memory that the clients keep them full. Call it before the first machine is added.
+    fn limit_memory(&mut self) {
+        self.clients.fills_nodes = true;
+        self.seen.are_nodes_full = true;
+    }
+
+    /// Fills the nodes of a new cluster, if their memory is limited.
+    fn fill(&mut self) {
+        for number in 0..if self.clients.fills_nodes { FILLERS } else { 0 } {
+            self.clients.fill(&self.hosts, 0);
+            if number % 4 == 0 {
+                self.step();
+            }
+        }
+    }
+
+    /// Freezes a process. It answers no command, its clock stands still, and messages to and from it wait. Its timers
+    /// still end, because the simulation cannot stop them.
+    fn freeze(&mut self, number: usize, for_ms: u64) {
+        self.hosts[number].frozen_until_ms = Some(self.now_ms() + for_ms);
+        for other in self.all_except(&[number]) {
+            self.sim.hold(self.hosts[number].name.as_str(), self.hosts[other].name.as_str());
+        }
+    }
+
+    /// Lets frozen processes continue when their time is over, and removes those that have shut down.
+    fn update_processes(&mut self) {
+        let now_ms = self.now_ms();
+        for number in 0..self.hosts.len() {
+            if self.hosts[number].frozen_until_ms.take_if(|until_ms| now_ms >= *until_ms).is_some() {
+                for other in self
+                    .all_except(&[number])
+                    .into_iter()
+                    .filter(|other| self.hosts[*other].frozen_until_ms.is_none())
+                {
+                    self.sim.release(self.hosts[number].name.as_str(), self.hosts[other].name.as_str());
+                }
+            }
+            if self.hosts[number].has_ended() {
+                self.log(&format!("{} has shut down", self.hosts[number].name));
+                self.hosts[number].crash(&mut self.sim);
+            }
         }
     }
 
@@ -197,6 +260,8 @@ impl World {
             offset_ms: self.rng.below(7_200_000),
             seed: self.rng.next_u64(),
             replicas: self.replicas,
+            failure_grace_s: self.failure_grace_s,
+            is_small: self.clients.fills_nodes,
         };
         let host = Host::new(&mut self.sim, plan);
         self.hosts.push(host);
@@ -211,20 +276,22 @@ impl World {
 
     fn step(&mut self) {
         self.steps += 1;
+        self.update_processes();
         let elapsed = self.sim.elapsed() + Duration::from_millis(STEP_MS);
         for host in &mut self.hosts {
             host.set_clock(elapsed);
+            if self.steps.is_multiple_of(STEPS_A_MAINTENANCE) {
+                host.maintain();
+            }
         }
         if let Err(error) = self.sim.step() {
             panic!("a node failed: {error}");
         }
         self.seen.look(&self.hosts);
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
-            self.clients.act(&self.hosts, self.seen.deaths);
+            self.clients.act(&self.hosts, &self.seen);
             self.publishers.act(&self.hosts);
-            if self.replicas > 0 {
-                self.check_replicas();
-            }
+            self.check_replicas();
         }
     }
 
@@ -236,9 +303,9 @@ impl World {
         let in_turn = (self.steps / STEPS_A_COMMAND) as usize % clients::KEYS;
         for number in 0..clients::KEYS {
             if (is_new_table || number == in_turn || self.clients.has_unreplicated_write(number))
-                && let Some(value) = self.seen.replicated_value(&self.hosts, &format!("key:{number}"))
+                && let Some(primary) = self.seen.replicated_primary(&self.hosts, &clients::key(number))
             {
-                self.clients.note_replicated(number, value, self.seen.deaths);
+                self.clients.note_replicated(primary, &self.seen, number);
             }
         }
     }
@@ -362,6 +429,7 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
     if seed.is_multiple_of(2) {
         let took_ms = world.settle(FORM_MS);
         world.log(&format!("formed after {took_ms} ms"));
+        world.fill();
     }
     let until = world.steps + TROUBLE_MS / STEP_MS;
     while world.steps < until {
@@ -369,6 +437,7 @@ fn play(seed: u64, is_verbose: bool, replicas: u8) -> Summary {
     }
     faults.end(&mut world);
     let settled_ms = world.settle(SETTLE_MS);
+    world.clients.read_all(&world.hosts, &world.seen);
     world.wait_for_delivery();
     world.log(&format!("settled after {settled_ms} ms"));
     let World { clients, publishers, seen, .. } = &world;
@@ -430,7 +499,8 @@ const SCRIPTS: &[Script] = &[
     script!(failover::a_crashed_node_is_replaced_in_time, 15),
     script!(failover::a_crashed_leader_is_replaced_in_time, 15),
     script!(isolation::a_total_partition_causes_no_failover, 32),
-    script!(isolation::an_isolated_node_keeps_its_keys, 2),
+    script!(isolation::a_frozen_node_keeps_its_keys, 8),
+    script!(isolation::old_keys_never_return_after_the_wait, 2),
     script!(join::a_new_node_has_one_slot_until_clients_can_know_it, 2),
     script!(migration::a_source_crashes_at_each_step_of_a_migration, 20),
     script!(migration::a_target_crashes_at_each_step_of_a_migration, 20),
@@ -446,11 +516,15 @@ const SCRIPTS: &[Script] = &[
     script!(recovery::isolated_voters_join_the_recovered_cluster, 15),
     script!(recovery::two_concurrent_recoveries_end_in_one_cluster, 6),
     script!(recovery::recovery_fails_while_a_leader_exists, 6),
+    script!(recovery::a_recovery_keeps_the_copies_of_the_survivor, 2),
     script!(recovery::the_last_voter_recovers_the_cluster_with_its_keys, 4),
     script!(replicas::no_key_is_lost_with_a_node, 4),
     script!(replicas::no_key_is_lost_with_two_nodes_at_once, 4),
     script!(replicas::no_key_is_lost_with_a_quick_restart, 4),
     script!(replicas::an_unreachable_replica_leaves_the_in_sync_members, 4),
+    script!(restarts::any_nodes_restart_together_with_their_keys, 14),
+    script!(restarts::a_restart_of_all_nodes_moves_no_slot, 4),
+    script!(restarts::two_of_three_nodes_serve_after_a_restart_and_a_crash, 2),
     script!(scale::many_nodes_form_a_cluster_and_are_quiet_when_idle, 1),
     script!(slow_network::a_slow_and_lossy_network_causes_no_failover, 2),
 ];
@@ -520,7 +594,7 @@ fn summarize(outputs: &[String]) -> Result<(), Failed> {
     let sum = |at: usize| summaries.iter().map(|summary| summary[at]).sum::<u64>();
     let slowest_ms = summaries.iter().map(|summary| summary[0]).max().unwrap_or(0);
     println!(
-        "{count} seeds: {} tables, {} commands answered, {} keys lost with their nodes, {} messages delivered, \
+        "{count} seeds: {} tables, {} commands answered, {} keys lost or evicted, {} messages delivered, \
         healthy within {slowest_ms} ms of virtual time",
         sum(4),
         sum(1),

@@ -1,7 +1,7 @@
 //! Crashes at each step of a slot migration: of its source, its target, or the leader if it is neither.
 //!
 //! Slots migrate because a fourth node joins. All invariants hold here, too. In addition, no slot is unserved
-//! for longer than [`UNSERVED_MAX_MS`], and only keys of the dead process may be lost.
+//! for longer than [`UNSERVED_MAX_MS`] unless it waits for the dead process, and only keys of the dead process may be lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use larder::cluster::slot_table::{ClientNetwork, SlotMigration, SlotTable};
 
 use crate::clients::ask;
 use crate::host::Host;
-use crate::{FORM_MS, SETTLE_MS, STEP_MS, World, case_of, find_world};
+use crate::{FORM_MS, GRACE_S, SETTLE_MS, STEP_MS, World, case_of, find_world};
 
 /// Number of keys that exist before the migration, spread over the slots.
 const KEYS: usize = 400;
@@ -24,21 +24,21 @@ const UNSERVED_MAX_MS: u64 = 6_000;
 /// The progress of a migration, as seen from outside.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
-    /// The slot table contains the migration.
+    /// The slot table names the target.
     Begun,
     /// The target has prepared its slots.
     Open,
-    /// The first keys have arrived.
+    /// The target is in sync.
     Copied,
     /// The source has paused the slots.
     Held,
-    /// The target has all keys.
+    /// The target is ready to serve them.
     Whole,
     /// The slot table names the target as owner, but the source does not know that yet.
     Agreed,
 }
 
-/// The step of each crash, and the number of replicas. With replicas the keys are there before the migration begins.
+/// The step of each crash, and the number of replicas.
 const CASES: [(Step, u8); 10] = [
     (Step::Whole, 0),
     (Step::Held, 1),
@@ -122,23 +122,22 @@ fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step)
     let node = |id| host_of(world, id).and_then(Host::node);
     let Some(source) = node(movement.source) else { return false };
     let Some(target) = node(movement.target) else { return false };
-    let is_under_way = table.migrations.iter().any(|other| other.id == movement.id);
-    let knows = |table: &SlotTable| table.migrations.iter().any(|other| other.id == movement.id);
-    let arrivals = target.receiver().imports().progress();
-    let arrival = arrivals.get(&movement.id);
-    let is_open = arrival.is_some();
-    let has_records = arrival.is_some_and(|arrival| arrival.bytes > 0);
     let first = Slot::new(movement.start).expect("a slot");
     let place = |routes: &larder::cluster::routing::SlotRouter| routes.locate(first, ClientNetwork::Internal);
     let is_held = place(&source.hub().cluster.router) == SlotLocation::Paused;
     let is_whole = place(&target.hub().cluster.router) == SlotLocation::Paused;
+    let is_source =
+        |table: &SlotTable| table.owner(movement.start).is_some_and(|owner| owner.id == movement.source);
+    let is_under_way = is_source(table);
+    let is_open = target.ownership().copies_of(movement.source).followed.contains(first);
+    let is_in_sync = table.in_sync_slots(movement.target).contains(first);
     match step {
         Step::Begun => is_under_way && !is_open,
-        Step::Open => is_under_way && is_open && !has_records,
-        Step::Copied => is_under_way && has_records && !is_held,
+        Step::Open => is_under_way && is_open && !is_in_sync,
+        Step::Copied => is_under_way && is_in_sync && !is_held,
         Step::Held => is_under_way && is_held && !is_whole,
         Step::Whole => is_under_way && is_held && is_whole,
-        Step::Agreed => !is_under_way && knows(&source.ownership().table()),
+        Step::Agreed => !is_under_way && is_source(&source.ownership().table()),
     }
 }
 
@@ -151,14 +150,9 @@ impl World {
             self.step();
             let table = newest(self);
             let leader = self.leader_id();
-            seen.extend(
-                table
-                    .migrations
-                    .iter()
-                    .filter(|one| seen.iter().all(|other| other.id != one.id))
-                    .copied()
-                    .collect::<Vec<_>>(),
-            );
+            let new: Vec<SlotMigration> =
+                table.migrations().into_iter().filter(|one| !seen.contains(one)).collect();
+            seen.extend(new);
             let has_part = |one: &&SlotMigration| Some(one.source) == leader || Some(one.target) == leader;
             let found = seen.iter().filter(|one| !has_part(one)).find(|one| is_at(self, &table, one, step));
             if let Some(found) = found {
@@ -246,7 +240,9 @@ fn crash_at_a_step(seed: u64, role: Role) {
     let has_disks = case_of(seed / CASES.len() as u64, &[false, true]);
     let Outcome { unserved_ms, lost } = find_world(seed, |seed| play(seed, role, step, replicas, has_disks));
     println!("{role:?} crashes, {step:?}, {replicas} replicas: {unserved_ms} ms unserved, {lost} keys lost");
-    assert!(unserved_ms <= UNSERVED_MAX_MS, "a slot was not served for {unserved_ms} ms");
+    // The slowest clock measures the wait.
+    let wait_ms = if replicas == 0 { GRACE_S * 1_060 } else { 0 };
+    assert!(unserved_ms <= UNSERVED_MAX_MS + wait_ms, "a slot was not served for {unserved_ms} ms");
 }
 
 pub fn a_source_crashes_at_each_step_of_a_migration(seed: u64) {

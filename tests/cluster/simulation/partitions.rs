@@ -1,4 +1,4 @@
-//! Partitions of five nodes, in both directions or in one, while clients read and write at every node.
+//! Partitions of four or five nodes, in both directions or in one, while clients read and write at every node.
 
 use larder::base::limits::{PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS};
 
@@ -22,9 +22,9 @@ enum Dropped {
     Incoming,
 }
 
-/// A healthy cluster with clients.
-fn start(seed: u64) -> (World, Roles) {
-    let mut world = World::before_fault(seed, 5);
+/// A healthy cluster with clients, which keeps all slots if it loses a minority of its nodes. Of four nodes, one has no vote.
+fn start(seed: u64, nodes: usize) -> (World, Roles) {
+    let mut world = World::before_fault(seed, nodes, (nodes as u8 - 1) / 2);
     world.is_quiet = false;
     world.pass(500);
     let roles = world.roles();
@@ -47,42 +47,43 @@ fn cut_off(mut world: World, lost: &[usize], dropped: Dropped, promised_ms: u64)
     assert_eq!(world.seen.deaths, lost.len() as u64);
     heal(&mut world);
     let healthy_ms = world.settle(REJOIN_MS);
-    world.clients.read_all(&world.hosts, world.seen.deaths);
+    world.clients.read_all(&world.hosts, &world.seen);
     println!(
         "silent after {silent_ms} ms, served after {served_ms} ms, healthy {healthy_ms} ms after the repair"
     );
 }
 
 pub fn a_majority_serves_all_slots_without_the_minority(seed: u64) {
-    let (world, roles) = start(seed);
-    cut_off(world, &[roles.followers[0], roles.non_voters[0]], Dropped::All, PROMISED_MS);
+    let (world, roles) = start(seed, 5);
+    // The leader waits until both leases have expired.
+    cut_off(world, &roles.followers[..2], Dropped::All, PROMISED_MS);
 }
 
 pub fn a_majority_serves_all_slots_without_the_leader(seed: u64) {
-    let (world, roles) = start(seed);
-    cut_off(world, &[roles.leader, roles.non_voters[0]], Dropped::All, NEW_LEADER_MS);
+    let (world, roles) = start(seed, 5);
+    cut_off(world, &[roles.leader, roles.followers[0]], Dropped::All, NEW_LEADER_MS);
 }
 
 pub fn a_node_that_cannot_send_is_replaced(seed: u64) {
-    let (world, roles) = start(seed);
+    let (world, roles) = start(seed, 4);
     cut_off(world, &[roles.non_voters[0]], Dropped::Outgoing, PROMISED_MS);
 }
 
 /// The leader grants leases as long as requests arrive, although the node never receives them. The simulated TCP needs
 /// no acknowledgements, so the requests end only when the node closes its links.
 pub fn a_node_that_cannot_receive_is_replaced(seed: u64) {
-    let (world, roles) = start(seed);
+    let (world, roles) = start(seed, 4);
     cut_off(world, &[roles.non_voters[0]], Dropped::Incoming, LINK_TIMEOUT_MS + PROMISED_MS);
 }
 
 pub fn a_leader_that_cannot_send_is_replaced(seed: u64) {
-    let (world, roles) = start(seed);
+    let (world, roles) = start(seed, 4);
     cut_off(world, &[roles.leader], Dropped::Outgoing, NEW_LEADER_MS);
 }
 
 /// The node renews its lease through another voter (R11). No slot changes its owner.
 pub fn a_node_cut_off_only_from_the_leader_keeps_serving(seed: u64) {
-    let (mut world, roles) = start(seed);
+    let (mut world, roles) = start(seed, 4);
     let node = roles.non_voters[0];
     let owners = world.seen.newest().owners();
     world.partition(&[roles.leader], &[node]);
@@ -92,12 +93,12 @@ pub fn a_node_cut_off_only_from_the_leader_keeps_serving(seed: u64) {
     assert_eq!(world.seen.deaths, 0);
     assert_eq!(world.leader(), Some(roles.leader));
     assert!(world.seen.newest().under_replicated() > 0, "the two nodes still replicate each other");
-    world.clients.read_all(&world.hosts, world.seen.deaths);
+    world.clients.read_all(&world.hosts, &world.seen);
 }
 
 /// The node must find the one voter that it can reach. It may be declared dead once.
 pub fn a_node_that_reaches_only_one_voter_does_not_flap(seed: u64) {
-    let (mut world, roles) = start(seed);
+    let (mut world, roles) = start(seed, 4);
     let node = roles.non_voters[0];
     world.partition(&[node], &world.all_except(&[node, roles.followers[0]]));
     world.watch(FAULT_MS, "a node was declared dead at most once", |world| world.seen.deaths <= 1);
@@ -105,6 +106,6 @@ pub fn a_node_that_reaches_only_one_voter_does_not_flap(seed: u64) {
     let deaths = world.seen.deaths;
     heal(&mut world);
     let healthy_ms = world.settle(SETTLE_MS);
-    world.clients.read_all(&world.hosts, world.seen.deaths);
+    world.clients.read_all(&world.hosts, &world.seen);
     println!("declared dead {deaths} times, healthy {healthy_ms} ms after the repair");
 }

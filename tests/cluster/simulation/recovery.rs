@@ -1,6 +1,7 @@
 //! Recovery by an operator: at the last voter, while old voters return, at two nodes at once, and in a healthy
 //! cluster. No slot has two owners at any step, and all nodes end in one cluster.
 
+use larder::cluster::slot_set::SlotSet;
 use larder::hub::cluster::{AdminError, AdminRequest};
 use tokio::sync::oneshot::Receiver;
 
@@ -8,7 +9,7 @@ use crate::clients::ask;
 use crate::failover::{NEW_LEADER_MS, PROMISED_SILENCE_MS};
 use crate::faults::heal;
 use crate::host::{Host, NODE_TIMEOUT_MS};
-use crate::{FORM_MS, SETTLE_MS, World, case_of};
+use crate::{FORM_MS, GRACE_S, SETTLE_MS, World, case_of};
 
 /// Longest recovery in virtual time: twice the longest lease on the slowest clock, and an election.
 const REFORM_MS: u64 = 4 * NODE_TIMEOUT_MS;
@@ -69,7 +70,7 @@ impl World {
 
 /// Returning voters must not elect their own leader and serve their old slots.
 pub fn returning_voters_join_the_recovered_cluster(seed: u64) {
-    let mut world = World::rested(seed, 5);
+    let mut world = World::rested(seed, 4);
     let (voters, others) = world.voters();
     let lost = &voters[..2];
     let left = if seed.is_multiple_of(2) { others[0] } else { voters[2] };
@@ -88,7 +89,7 @@ pub fn returning_voters_join_the_recovered_cluster(seed: u64) {
 
 /// As above, but the old voters keep running, isolated from each other.
 pub fn isolated_voters_join_the_recovered_cluster(seed: u64) {
-    let mut world = World::rested(seed, 5);
+    let mut world = World::rested(seed, 4);
     let (voters, others) = world.voters();
     for number in &voters[..2] {
         world.cut_off(*number);
@@ -137,6 +138,22 @@ pub fn recovery_fails_while_a_leader_exists(seed: u64) {
     world.end(0);
 }
 
+/// The survivor of two nodes has a copy of all slots.
+pub fn a_recovery_keeps_the_copies_of_the_survivor(seed: u64) {
+    let mut world = World::replicated(seed, &[true; 2], 1);
+    world.is_quiet = false;
+    world.settle(FORM_MS);
+    world.pass(WATCHED_MS);
+    let roles = world.roles();
+    world.hosts[roles.leader].crash(&mut world.sim);
+    world.pass(WATCHED_MS);
+    let mut order = world.order_reform(roles.non_voters[0]);
+    assert_eq!(world.outcome(&mut order), Ok(()));
+    world.settle(SETTLE_MS);
+    assert!(SlotSet::all().iter().all(|slot| world.seen.empty_starts(slot) == 0));
+    world.clients.read_all(&world.hosts, &world.seen);
+}
+
 /// Two of three voters crash and lose their state. They restart before or after the recovery, as new nodes.
 pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     let restarts_first = seed.is_multiple_of(2);
@@ -170,8 +187,9 @@ pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     let mut order = world.order_reform(0);
     let recovered_ms = world.wait(PROMISED_RECOVERY_MS, "the request has ended", |_| !order.is_empty());
     assert_eq!(order.try_recv(), Ok(Ok(())));
-    // The survivor has to win an election, and then waits for the leases of the lost nodes.
-    let served_ms = world.wait(NEW_LEADER_MS, "all slots are served", |world| world.serve_all(&[0, 1, 2]));
+    // The survivor has to win an election, and then waits for the leases of the lost nodes, and for their return.
+    let served_ms = world
+        .wait(NEW_LEADER_MS + GRACE_S * 1_000, "all slots are served", |world| world.serve_all(&[0, 1, 2]));
     println!("recovered after {recovered_ms} ms, all slots served {served_ms} ms later");
     if !restarts_first {
         restart(&mut world);
@@ -191,5 +209,5 @@ pub fn the_last_voter_recovers_the_cluster_with_its_keys(seed: u64) {
     world.hosts[0].crash(&mut world.sim);
     world.settle(SETTLE_MS);
     let table = world.seen.newest();
-    assert_eq!((table.members.len(), table.recoveries()), (2, 1));
+    assert_eq!((table.present().count(), table.recoveries()), (2, 1));
 }

@@ -97,8 +97,7 @@ pub fn no_key_is_lost_with_a_node(seed: u64) {
 pub fn no_key_is_lost_with_two_nodes_at_once(seed: u64) {
     let mut cluster = Replicated::with_replicas(seed, 5, 2);
     cluster.write();
-    let victims = cluster.world.roles().non_voters;
-    assert_eq!(victims.len(), 2, "the others have a quorum");
+    let victims = cluster.world.roles().followers[..2].to_vec();
     for victim in &victims {
         cluster.world.hosts[*victim].crash(&mut cluster.world.sim);
     }
