@@ -107,7 +107,6 @@
 //!   Redis's keys by `larder import` or REPLICAOF.
 //! - **in-sync replica**: a replica that has all acknowledged writes, and so may take over its slots.
 //! - **incarnation**: one process of a node; each restart makes a new one.
-//! - **interim owner**: the next owner of a slot after its owner was declared dead.
 //! - **invalidation**: a message that a cached key has changed or was removed.
 //! - **leader**: the voter that Raft has elected; it grants leases and starts migrations.
 //! - **lease**: a node's permission to serve its slots for a limited time.
@@ -118,7 +117,6 @@
 //! - **member**: a node in the slot table.
 //! - **migration**: the transfer of slots and their keys from a source to a target.
 //! - **offload**: a long-running script moves from its worker to the script thread.
-//! - **old copy**: the keys of a slot that its former owner still has after it was declared dead.
 //! - **origin**: where the requests of a session come from: a client, a client of the gateway, or the server itself.
 //! - **pause**: the last step of a migration, in which commands on its slots wait.
 //! - **primary**: the owner of a slot. Every node is the primary of its share.
