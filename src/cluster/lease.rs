@@ -13,11 +13,10 @@
 //! long as its holder's timeout, not the leader's. The slot table contains that timeout from join to leave, so
 //! every leader knows how long the grants of all others last.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::id::NodeId;
-use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_table::{Member, SlotTable};
 
 /// Added to a lease, with 10 % for different clock rates, before its holder is declared dead.
@@ -32,16 +31,18 @@ pub struct LeaseTable {
     granted: BTreeMap<NodeId, LeaseGrant>,
     /// Sum of the leader's pauses during this leadership.
     paused_ns: u64,
-    /// Processes declared dead. They get no lease again, because their slots may be reassigned at any moment.
-    expired: BTreeSet<NodeProcess>,
 }
 
+/// The last grant to a member since it has joined or returned.
 #[derive(Clone, Copy, Debug)]
 struct LeaseGrant {
-    incarnation: u64,
+    /// [`Member::joined_at`].
+    joined_at: u64,
     granted_at_ns: u64,
     /// [`LeaseTable::paused_ns`] at that time.
     paused_ns: u64,
+    /// The member was declared dead. It gets no lease again, because its slots may be reassigned at any moment.
+    is_expired: bool,
 }
 
 impl LeaseTable {
@@ -49,18 +50,17 @@ impl LeaseTable {
     pub fn begin(table: &Arc<SlotTable>, lease_ns: u64, now_ns: u64) -> Self {
         let table = Arc::clone(table);
         let granted = BTreeMap::new();
-        let expired = BTreeSet::new();
-        let mut leases = Self { lease_ns, table, granted, paused_ns: 0, expired };
+        let mut leases = Self { lease_ns, table, granted, paused_ns: 0 };
         leases.sync_members(now_ns);
         leases
     }
 
     /// Resumes an interrupted leadership at `now_ns`. No member could renew its lease during the interruption,
-    /// so all timeouts start again. Processes already declared dead stay so: their removal was proposed and may
+    /// so all timeouts start again. Processes already declared dead stay so: their absence was proposed and may
     /// still be committed in this leadership.
     pub fn restart_timeouts(&mut self, now_ns: u64) {
-        for (id, grant) in &mut self.granted {
-            if !self.expired.contains(&NodeProcess { id: *id, incarnation: grant.incarnation }) {
+        for grant in self.granted.values_mut() {
+            if !grant.is_expired {
                 grant.granted_at_ns = now_ns;
                 grant.paused_ns = self.paused_ns;
             }
@@ -88,10 +88,8 @@ impl LeaseTable {
     /// get one.
     #[must_use]
     pub fn grant(&mut self, member: &Member, now_ns: u64) -> bool {
-        if self.expired.contains(&NodeProcess { id: member.id, incarnation: member.incarnation }) {
-            return false;
-        }
-        match self.granted.get_mut(&member.id).filter(|grant| grant.incarnation == member.incarnation) {
+        let is_current = |grant: &&mut LeaseGrant| grant.joined_at == member.joined_at && !grant.is_expired;
+        match self.granted.get_mut(&member.id).filter(is_current) {
             Some(grant) => {
                 grant.granted_at_ns = now_ns;
                 grant.paused_ns = self.paused_ns;
@@ -101,68 +99,54 @@ impl LeaseTable {
         }
     }
 
-    /// Whether a lease has expired at `now_ns`.
+    /// Whether [`Self::expire`] would declare a member dead at `now_ns`.
+    ///
+    /// If other members are overdue, too, it waits for up to half a timeout. Nodes that fail together are then declared
+    /// dead together, and none of them takes over the slots of another.
     pub fn has_expired(&self, now_ns: u64) -> bool {
-        self.expired_leases(now_ns).next().is_some()
+        let expired = self.without_grant(now_ns, 2).count();
+        expired > 0
+            && (self.without_grant(now_ns, 1).count() == expired || self.without_grant(now_ns, 3).count() > 0)
     }
 
-    /// Declares processes dead whose leases have expired at `now_ns`. They get no lease until the slot table
-    /// has removed them.
-    pub fn expire(&mut self, now_ns: u64) -> Vec<NodeProcess> {
-        let expired: Vec<_> = self.expired_leases(now_ns).collect();
-        self.expired.extend(&expired);
+    /// Declares the members dead whose leases have certainly expired at `now_ns`. They get no lease until the slot table
+    /// shows their absence and their return.
+    pub fn expire(&mut self, now_ns: u64) -> Vec<Member> {
+        let expired: Vec<Member> = self.without_grant(now_ns, 2).cloned().collect();
+        for member in &expired {
+            self.granted.entry(member.id).and_modify(|grant| grant.is_expired = true);
+        }
         expired
     }
 
-    /// Switches to a later table: adds new members as if granted a lease now, and forgets removed ones. Ignores
+    /// Switches to a later table: adds new members as if granted a lease now, and forgets absent ones. Ignores
     /// earlier tables.
     pub fn update_table(&mut self, table: &Arc<SlotTable>, now_ns: u64) {
         if table.full_version() > self.table.full_version() {
-            let known = std::mem::replace(&mut self.table, Arc::clone(table)).version;
-            // A removed process may be a member again before the leader sees a table without it.
-            let has_returned = |id: NodeId| {
-                table.absent.iter().any(|process| process.id == id && process.removed_at > known)
-            };
-            self.expired.retain(|process| !has_returned(process.id));
-            self.granted.retain(|id, _| !has_returned(*id));
+            self.table = Arc::clone(table);
             self.sync_members(now_ns);
         }
     }
 
     fn sync_members(&mut self, now_ns: u64) {
-        let table = Arc::clone(&self.table);
-        self.expired.retain(|process| table.current_member(process.id, process.incarnation).is_some());
-        self.granted.retain(|id, grant| table.current_member(*id, grant.incarnation).is_some());
-        for member in &table.members {
-            self.granted.entry(member.id).or_insert(LeaseGrant {
-                incarnation: member.incarnation,
-                granted_at_ns: now_ns,
-                paused_ns: self.paused_ns,
-            });
+        let known = std::mem::take(&mut self.granted);
+        for &Member { id, joined_at, .. } in self.table.present() {
+            let new =
+                LeaseGrant { joined_at, granted_at_ns: now_ns, paused_ns: self.paused_ns, is_expired: false };
+            let known = known.get(&id).filter(|grant| grant.joined_at == joined_at);
+            self.granted.insert(id, known.copied().unwrap_or(new));
         }
     }
 
-    /// Processes that have renewed no lease for half of their timeout. They may be dead, too.
-    pub fn overdue(&self, now_ns: u64) -> Vec<NodeProcess> {
-        self.without_grant(now_ns, 2).collect()
-    }
-
-    /// Processes whose leases have certainly expired.
-    fn expired_leases(&self, now_ns: u64) -> impl Iterator<Item = NodeProcess> + '_ {
-        self.without_grant(now_ns, 1)
-    }
-
-    /// Processes without a grant for their timeout divided by `parts`. Pauses of the leader at most double that
-    /// time, or a leader with too little processor time would never remove a dead node.
-    fn without_grant(&self, now_ns: u64, parts: u64) -> impl Iterator<Item = NodeProcess> + '_ {
-        self.granted
-            .iter()
-            .filter(move |(id, grant)| {
-                let timeout_ns = self.failure_timeout_ns(**id) / parts;
-                let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
-                now_ns >= grant.granted_at_ns.saturating_add(timeout_ns + paused_ns)
-            })
-            .map(|(id, grant)| NodeProcess { id: *id, incarnation: grant.incarnation })
+    /// Members without a grant for this many halves of their timeout. Pauses of the leader at most double that time, or
+    /// a leader with too little processor time would never declare a node dead.
+    fn without_grant(&self, now_ns: u64, halves: u64) -> impl Iterator<Item = &Member> {
+        let is_late = move |(id, grant): &(&NodeId, &LeaseGrant)| {
+            let timeout_ns = self.failure_timeout_ns(**id) * halves / 2;
+            let paused_ns = (self.paused_ns - grant.paused_ns).min(timeout_ns);
+            now_ns >= grant.granted_at_ns.saturating_add(timeout_ns + paused_ns)
+        };
+        self.granted.iter().filter(is_late).filter_map(|(id, _)| self.table.member(*id))
     }
 }
 
@@ -170,12 +154,16 @@ impl LeaseTable {
 mod tests {
     use std::sync::Arc;
 
-    use super::{LeaseTable, MARGIN_NS, SlotTable};
-    use crate::cluster::slot_table::TableChange;
-    use crate::cluster::slot_table::tests::member;
+    use super::{LeaseTable, MARGIN_NS, Member, NodeId, SlotTable};
+    use crate::cluster::slot_table::tests::{absent, member, new_cluster};
+    use crate::cluster::slot_table::{MembershipState, TableChange};
 
     fn table_of(count: u8) -> Arc<SlotTable> {
-        Arc::new(crate::cluster::slot_table::tests::table_of(count))
+        Arc::new(new_cluster(count, 0))
+    }
+
+    fn expire(leases: &mut LeaseTable, now_ns: u64) -> Vec<NodeId> {
+        leases.expire(now_ns).iter().map(|member| member.id).collect()
     }
 
     /// Applies a change to the table and updates the grants.
@@ -193,35 +181,56 @@ mod tests {
     }
 
     const LEASE_NS: u64 = 2_000_000_000;
+    const TIMEOUT_NS: u64 = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
 
     #[test]
     fn a_lease_expires_only_after_its_duration_and_the_margin() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 100);
-        let timeout_ns = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
-        assert_eq!(leases.expired_leases(99 + timeout_ns).count(), 0, "a new leader waits for all members");
-        assert!(leases.grant(&member(1), 1_000));
-        let expired: Vec<_> = leases.expired_leases(100 + timeout_ns).collect();
-        assert_eq!(expired, [member(0).process()]);
-        assert_eq!(leases.expired_leases(1_000 + timeout_ns).count(), 2);
-        assert!(leases.grant(&member(1), timeout_ns / 2 + 100));
-        assert_eq!(leases.overdue(timeout_ns + 99), [member(0).process()], "it has missed some renewals");
+        assert_eq!(leases.expire(99 + TIMEOUT_NS).len(), 0, "a new leader waits for all members");
+        assert!(leases.grant(&table.members[1], 1_000));
+        let expired = expire(&mut leases, 100 + TIMEOUT_NS);
+        assert_eq!(expired, [member(0).id]);
+        assert_eq!(leases.expire(1_000 + TIMEOUT_NS).len(), 2);
+    }
+
+    /// Otherwise the first one's slots could go to the second one, which is dead, too.
+    #[test]
+    fn members_that_fail_together_are_declared_dead_together() {
+        let table = table_of(3);
+        let after_grant_at = |second_ns: u64| {
+            let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
+            assert!(
+                leases.grant(&table.members[1], second_ns) && leases.grant(&table.members[2], TIMEOUT_NS - 1)
+            );
+            leases
+        };
+        let later_ns = TIMEOUT_NS / 4;
+        let mut leases = after_grant_at(later_ns);
+        assert!(!leases.has_expired(TIMEOUT_NS + later_ns - 1) && leases.has_expired(TIMEOUT_NS + later_ns));
+        assert_eq!(expire(&mut leases, TIMEOUT_NS + later_ns), [member(0).id, member(1).id]);
+
+        let mut leases = after_grant_at(TIMEOUT_NS * 3 / 4);
+        assert!(leases.has_expired(TIMEOUT_NS), "the others are not overdue");
+        assert!(!leases.has_expired(TIMEOUT_NS * 3 / 2 - 1));
+        assert!(leases.has_expired(TIMEOUT_NS * 3 / 2), "it waits for half a timeout at most");
+        assert_eq!(expire(&mut leases, TIMEOUT_NS * 3 / 2), [member(0).id]);
     }
 
     /// The leader runs for a tenth of the time, as if suspended again and again. No pause alone is long enough to
     /// end a lease.
     #[test]
     fn the_leader_does_not_count_its_own_pauses() {
-        let mut leases = LeaseTable::begin(&table_of(2), LEASE_NS, 0);
+        let table = table_of(2);
+        let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
         let second_ns = 1_000_000_000;
-        let timeout_ns = LEASE_NS + LEASE_NS / 10 + MARGIN_NS;
         for second in 1..=4 {
             leases.record_pause(second_ns / 10 * 9);
             assert!(!leases.has_expired(second * second_ns), "no member could renew its lease");
         }
-        assert!(leases.grant(&member(0), 4 * second_ns));
-        assert_eq!(leases.expire(2 * timeout_ns), [member(1).process()], "a dead member is still found");
-        assert_eq!(leases.expire(4 * second_ns + timeout_ns).len(), 2, "earlier pauses do not count");
+        assert!(leases.grant(&table.members[0], 4 * second_ns));
+        assert_eq!(expire(&mut leases, 2 * TIMEOUT_NS), [member(1).id], "a dead member is still found");
+        assert_eq!(leases.expire(4 * second_ns + TIMEOUT_NS).len(), 2, "earlier pauses do not count");
     }
 
     /// A later leader with a shorter timeout must not expire the lease while its holder still serves.
@@ -229,25 +238,26 @@ mod tests {
     fn a_lease_of_an_earlier_leader_keeps_its_duration() {
         let mut table = SlotTable::clone(&table_of(2));
         table.members[1].lease_ms = 5_000;
-        let leases = LeaseTable::begin(&Arc::new(table), LEASE_NS / 4, 0);
-        assert_eq!(leases.expired_leases(LEASE_NS).count(), 0);
-        let expired: Vec<_> = leases.expired_leases(5_500_000_000).collect();
-        assert_eq!(expired, [member(0).process()], "the other lease may still be valid on a slow clock");
-        assert_eq!(leases.expired_leases(5_500_000_000 + MARGIN_NS).count(), 2);
+        let mut leases = LeaseTable::begin(&Arc::new(table), LEASE_NS / 4, 0);
+        assert_eq!(leases.expire(LEASE_NS).len(), 0);
+        let expired = expire(&mut leases, 5_500_000_000);
+        assert_eq!(expired, [member(0).id], "the other lease may still be valid on a slow clock");
+        assert_eq!(leases.expire(5_500_000_000 + MARGIN_NS).len(), 2);
     }
 
     #[test]
     fn a_process_declared_dead_gets_no_lease() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        assert!(leases.grant(&member(0), LEASE_NS));
-        assert_eq!(leases.expire(2 * LEASE_NS), [member(1).process()]);
-        assert!(!leases.grant(&member(1), 2 * LEASE_NS), "its slots may be reassigned");
-        let leave = TableChange::Leave { id: member(1).id, incarnation: 1 };
-        let without = change(&mut leases, &table, &leave, 2 * LEASE_NS);
-        assert!(!leases.grant(&member(1), 2 * LEASE_NS), "it is not a member");
-        change(&mut leases, &without, &TableChange::Join(member(1)), 2 * LEASE_NS);
-        assert!(leases.grant(&member(1), 2 * LEASE_NS));
+        assert!(leases.grant(&table.members[0], LEASE_NS));
+        assert_eq!(expire(&mut leases, 2 * LEASE_NS), [member(1).id]);
+        assert!(!leases.grant(&table.members[1], 2 * LEASE_NS), "its slots may be reassigned");
+        let failure = absent(&table, &[1], MembershipState::Active, 10);
+        let without = change(&mut leases, &table, &failure, 2 * LEASE_NS);
+        assert!(!leases.grant(&table.members[1], 2 * LEASE_NS), "it is absent");
+        let returned = change(&mut leases, &without, &TableChange::Join(member(1)), 2 * LEASE_NS);
+        assert!(!leases.grant(&table.members[1], 2 * LEASE_NS), "that table is from before its absence");
+        assert!(leases.grant(&returned.members[1], 2 * LEASE_NS));
     }
 
     #[test]
@@ -255,36 +265,35 @@ mod tests {
         let mut table = SlotTable::clone(&table_of(2));
         let mut leases = LeaseTable::begin(&Arc::new(table.clone()), LEASE_NS, 0);
         assert_eq!(leases.expire(2 * LEASE_NS).len(), 2);
-        table.apply(&TableChange::Leave { id: member(1).id, incarnation: 1 }).expect("a member");
+        table.apply(&absent(&table, &[1], MembershipState::Active, 10)).expect("a member");
         table.apply(&TableChange::Join(member(1))).expect("the same process");
-        leases.update_table(&Arc::new(table), 2 * LEASE_NS);
-        assert!(leases.grant(&member(1), 2 * LEASE_NS));
-        assert_eq!(leases.expire(2 * LEASE_NS), [member(0).process()], "only its removal is missing");
+        leases.update_table(&Arc::new(table.clone()), 2 * LEASE_NS);
+        assert!(leases.grant(&table.members[1], 2 * LEASE_NS));
+        assert_eq!(expire(&mut leases, 2 * LEASE_NS), [member(0).id], "only its absence is missing");
     }
 
     /// Otherwise a leader that regains its quorum in the same term could grant a lease to a process before its
-    /// own proposal to remove it is committed.
+    /// own proposal of its absence is committed.
     #[test]
     fn an_interrupted_leadership_remembers_dead_processes() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        assert!(leases.grant(&member(0), 2 * LEASE_NS));
+        assert!(leases.grant(&table.members[0], 2 * LEASE_NS));
         let late_ns = 2 * LEASE_NS + LEASE_NS / 2;
-        assert_eq!(leases.expire(late_ns), [member(1).process()]);
+        assert_eq!(expire(&mut leases, late_ns), [member(1).id]);
         leases.restart_timeouts(4 * LEASE_NS);
         leases.update_table(&table, 4 * LEASE_NS);
-        assert!(!leases.grant(&member(1), 4 * LEASE_NS), "its slots may be reassigned at any moment");
-        assert_eq!(leases.expire(4 * LEASE_NS), [member(1).process()], "only its removal is proposed again");
+        assert!(!leases.grant(&table.members[1], 4 * LEASE_NS), "its slots may be reassigned at any moment");
+        assert_eq!(expire(&mut leases, 4 * LEASE_NS), [member(1).id], "only its absence is proposed again");
     }
 
     #[test]
     fn a_restarted_process_gets_a_full_timeout() {
         let table = table_of(2);
         let mut leases = LeaseTable::begin(&table, LEASE_NS, 0);
-        let mut restarted = member(1);
-        restarted.incarnation = 2;
+        let restarted = Member { incarnation: 2, ..member(1) };
         let late_ns = 2 * LEASE_NS;
         change(&mut leases, &table, &TableChange::Join(restarted), late_ns);
-        assert_eq!(leases.expired_leases(late_ns + LEASE_NS).collect::<Vec<_>>(), [member(0).process()]);
+        assert_eq!(expire(&mut leases, late_ns + LEASE_NS), [member(0).id]);
     }
 }
