@@ -43,6 +43,8 @@
 //! - MOVED, CROSSSLOT and CLUSTERDOWN: `command/dispatch/route.rs` decides with `cluster/routing.rs`
 //! - replies that wait for replicas: `command/dispatch/acks.rs` and the rule in a command's row, then
 //!   `server/connection/held.rs`
+//! - plain writes wait for a replica that lags: `peer/replication/lag.rs`
+//! - FLUSHALL, KEYS and DBSIZE over all slots: `command/core/cover.rs`, `command/cluster/gateway/coverage.rs`
 //! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/followed.rs` selects the slots
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`
 //! - a slot with blocked, subscribed or caching clients moves away: `peer/slots/client_notices.rs`

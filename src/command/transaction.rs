@@ -16,7 +16,7 @@ use crate::command::core::spec::flags::{
     ALLOW_BUSY, DENYOOM, FAST, LOADING, MAY_REPLICATE, NOSCRIPT, SKIP_SLOWLOG, STALE, WRITE,
 };
 use crate::command::core::spec::key_spec::{KeySpec, RO};
-use crate::command::core::spec::rules::{AckRule, GatewayRule, MultiRule};
+use crate::command::core::spec::rules::{GatewayRule, MultiRule};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::dispatch::route;
 use crate::command::dispatch::{locks, run};
@@ -43,7 +43,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("exec", exec)
         .arity(1)
         .flags(NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG)
-        .acks(AckRule::Held)
         .group(CommandGroup::Transactions)
         .since("1.2.0")
         .multi(MultiRule::Exec)

@@ -305,7 +305,8 @@ parameters! {
         /// determine it. 0 for none.
         cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "1");
         /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
-        /// those on whose reply a client relies, such as SET with NX.
+        /// all except SET without a condition or GET, SETEX, PSETEX and MSET. These wait only while a replica lags
+        /// by 100 ms.
         cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();
         /// Whether CLUSTER SLOTS lists replicas, so that clients can read from them.
         cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();

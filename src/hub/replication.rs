@@ -38,6 +38,7 @@ pub struct WritePosition {
 #[derive(Debug)]
 pub struct Replication {
     is_active: AtomicBool,
+    is_lagging: AtomicBool,
     failovers: AtomicU32,
     shard_map: ShardMap,
     shards: Box<[Mutex<ShardProgress>]>,
@@ -83,6 +84,7 @@ impl Replication {
         };
         Self {
             is_active: AtomicBool::new(false),
+            is_lagging: AtomicBool::new(false),
             failovers: AtomicU32::new(0),
             shard_map: shard_map.clone(),
             shards: (0..shard_map.shards()).map(|_| Mutex::new(progress())).collect(),
@@ -99,6 +101,20 @@ impl Replication {
     /// Sets whether the slots of this node have replicas, or should have some. Set it before the first replica counts.
     pub fn set_active(&self, is_active: bool) {
         self.is_active.store(is_active, Ordering::Relaxed);
+    }
+
+    /// Whether a replica that counts is so far behind that plain writes wait for their replicas, too.
+    #[inline]
+    pub fn is_lagging(&self) -> bool {
+        self.is_lagging.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::is_lagging`].
+    pub fn set_lagging(&self, is_lagging: bool) {
+        // Each command reads this cache line, so it is written only for a change.
+        if self.is_lagging() != is_lagging {
+            self.is_lagging.store(is_lagging, Ordering::Relaxed);
+        }
     }
 
     /// Forgets the progress of a node that is no replica any more.

@@ -1,11 +1,9 @@
-//! Replies that wait for the replicas of a slot. Every command that may write is in one of two lists, so that a new
-//! one needs a decision.
+//! Replies that wait for the replicas of a slot. A list holds the writes that do not wait, so that a new one needs a
+//! decision.
 
 use crate::support::embedded::EmbeddedServer;
-use crate::table::report;
 use larder::cluster::id::{NODE_ID_BYTES, NodeId};
-use larder::command::core::spec::flags::WRITE;
-use larder::command::core::spec::rules::{AckRule, MultiRule};
+use larder::command::core::spec::rules::AckRule;
 use larder::command::families;
 use larder::config::Config;
 use larder::config::choices::WriteAcks;
@@ -13,47 +11,16 @@ use larder::resp::args::OwnedArgs;
 
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);
 
-/// Replies that only confirm a change.
-const CONFIRMING: &str = "
-    append bitop copy del expire expireat flushall flushdb function|delete function|flush function|load
-    function|restore geoadd georadius georadiusbymember geosearchstore getex hdel hexpire hexpireat hgetex
-    hmset hpersist hpexpire hpexpireat hset linsert lpush lpushx lrem lset ltrim migrate move mset persist
-    pexpire pexpireat pfadd pfdebug pfmerge psetex restore restore-asking rpush rpushx sadd sdiffstore setbit
-    setex setrange sinterstore sort srem sunionstore swapdb unlink xack xadd xdel xgroup|create
-    xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid xsetid xtrim zdiffstore zinterstore
-    zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore
-";
-
-/// Replies that can give the client something exclusive: a lock, an element, or the next number of a counter.
-const EXCLUSIVE: &str = "
-    bitfield blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin decr decrby eval evalsha exec fcall
-    getdel getset hgetdel hincrby hincrbyfloat hsetex hsetnx incr incrby incrbyfloat lmove lmpop lpop msetnx
-    rename renamenx rpop rpoplpush set setnx smove spop xautoclaim xclaim xreadgroup zadd zincrby zmpop
-    zpopmax zpopmin
-";
+/// Writes that only store a value, at least without options.
+const STORING: [&str; 4] = ["mset", "psetex", "set", "setex"];
 
 #[test]
-fn each_write_command_has_a_considered_rule() {
-    let is_listed = |list: &str, name: &str| list.split_whitespace().any(|known| known == name);
-    let mut bad = Vec::new();
-    for entry in families::table().all().iter().filter(|entry| entry.spec.handler.is_some()) {
-        let spec = entry.spec;
-        let name = entry.full_name.as_str();
-        let writes = spec.has(WRITE) || spec.script.is_some() || spec.multi == MultiRule::Exec;
-        let waits = !matches!(spec.acks, AckRule::Async);
-        if waits != is_listed(EXCLUSIVE, name) && !name.ends_with("_ro") {
-            bad.push(format!("{name}: its rule and the list EXCLUSIVE differ"));
-        }
-        if (writes && !waits) != is_listed(CONFIRMING, name) {
-            bad.push(format!("{name}: decide whether its reply waits, or remove it from CONFIRMING"));
-        }
-    }
-    for name in CONFIRMING.split_whitespace().chain(EXCLUSIVE.split_whitespace()) {
-        if families::table().find_full(name.as_bytes()).is_none() {
-            bad.push(format!("{name}: there is no such command"));
-        }
-    }
-    report(bad);
+fn only_writes_that_store_a_value_do_not_wait() {
+    let commands = families::table().all().iter();
+    let not_held = commands.filter(|command| !matches!(command.spec.acks, AckRule::Held));
+    let mut names: Vec<&str> = not_held.map(|command| command.full_name.as_str()).collect();
+    names.sort_unstable();
+    assert_eq!(names, STORING);
 }
 
 #[test]
@@ -66,17 +33,7 @@ fn some_replies_wait_only_with_certain_options() {
         ("set k v XX", true),
         ("set k v ifeq w", true),
         ("set k v get", true),
-        ("hsetex k ex 10 fields 1 fnx v", false),
-        ("hsetex k ex 10 fnx fields 1 f v", true),
-        ("hsetex k fxx fields 1 f v", true),
-        ("zadd k 1 nx", false),
-        ("zadd k gt ch 1 m", false),
-        ("zadd k nx 1 m", true),
-        ("zadd k xx incr 1 m", true),
-        ("bitfield k set u8 0 1", false),
-        ("bitfield k overflow fail incrby u8 0 1", true),
-        ("incr k", true),
-        ("get k", false),
+        ("mset k nx", false),
     ] {
         let args = OwnedArgs::from_slices(&request.split(' ').collect::<Vec<_>>());
         let entry = families::table().resolve(args.as_args()).expect("a valid request");
@@ -128,7 +85,14 @@ fn replies_wait_by_command_and_mode() {
         ("SET g v; MULTI; GET g; EXEC", false, true),
         ("EVAL return(redis.call('SET',KEYS[1],'v')) 1 h", true, true),
         ("SET i v; EVAL return(redis.call('GET',KEYS[1])) 1 i", false, true),
-        ("FLUSHALL", false, true),
+        ("FLUSHALL", true, true),
+        ("SET j v; DEL j", true, true),
+        ("SET k v; PEXPIRE k 60000", true, true),
+        ("SET l v EX 60; GETEX l PERSIST", true, true),
+        ("HSET m f v", true, true),
+        ("HSET n f v; HEXPIRE n 60 FIELDS 1 f", true, true),
+        ("RPUSH o x", true, true),
+        ("DEL p; GET p", false, false),
         ("PING", false, false),
     ] {
         for (mode, expected) in [(WriteAcks::Auto, auto), (WriteAcks::All, all), (WriteAcks::None, false)] {
@@ -145,4 +109,14 @@ fn an_applied_write_is_not_awaited() {
         server.hub.replication.record_applied(REPLICA, shard as u8, u64::MAX);
     }
     assert!(!waits(&mut server, "SET k v NX"), "the replica has the last change of the slot");
+}
+
+#[test]
+fn plain_writes_wait_while_a_replica_lags() {
+    for (mode, expected) in [(WriteAcks::Auto, true), (WriteAcks::None, false)] {
+        let mut server = replicated_server(mode);
+        server.hub.replication.set_lagging(true);
+        assert_eq!(waits(&mut server, "SET k v"), expected, "{mode:?}");
+        assert!(!waits(&mut server, "GET k"), "{mode:?}");
+    }
 }

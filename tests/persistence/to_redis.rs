@@ -77,3 +77,22 @@ fn an_export_has_each_key_of_a_cluster_once_while_slots_migrate() {
     wait_for_info(&mut redis.connect(), "loading", "0");
     assert_equal(&contents(&mut redis.connect(), 1), &expected);
 }
+
+#[test]
+fn an_export_finds_the_slots_of_a_node_that_leaves_before_its_turn() {
+    let mut cluster = Cluster::start(3, &["--save-max-rate", "1kb"]);
+    let (_dir, dir) = directory();
+    cluster.wait_ok();
+    cluster.fill((0..20_000).map(|number| (format!("key:{number}"), format!("{number:050}"))));
+    let seed = cluster.address(0);
+    let export = std::thread::spawn(move || larder(seed, &["export", &format!("{dir}/dump.rdb")]).all());
+    let is_exported = |node: &usize| cluster.connect(*node).line("CLIENT LIST").text().contains("sync ");
+    cluster.wait("the export has begun", || (0..3).any(|node| is_exported(&node)));
+    let leaving = (0..3).find(|node| !is_exported(node)).expect("one node at a time");
+    assert_eq!(cluster.stop(leaving), Some(0));
+    for node in cluster.running() {
+        cluster.connect(node).check("CONFIG SET save-max-rate 0", "OK");
+    }
+    let output = export.join().expect("the export ends");
+    assert!(output.contains("exported 20000 keys"), "{output}");
+}

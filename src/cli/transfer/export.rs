@@ -1,7 +1,7 @@
 //! `larder export`: merges the snapshots of all primaries into one RDB file.
 //!
 //! Slots may migrate during the export. Each snapshot says which slots it has, so a slot is taken from the first node
-//! that has it. Further rounds fetch the slots that no node had.
+//! that has it. Further rounds fetch the slots that no node had, or whose node has left since the round began.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -18,6 +18,7 @@ use crate::base::slot::{SLOT_COUNT, slot_of};
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
 use crate::cluster::slot_set::SlotSet;
+use crate::command::core::cover::parse_ranges;
 use crate::config::types::human_memory;
 use crate::hub::persistence::SavePace;
 use crate::persistence::file::ReplacingFile;
@@ -52,14 +53,23 @@ pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> any
         has_functions: false,
         report,
     };
+    let never = AtomicBool::new(false);
+    let mut seeds = vec![server.clone()];
     for round in 0.. {
         let missing = SlotSet::all().without(&export.slots);
-        let topology = Topology::discover(std::slice::from_ref(server))?;
+        let topology = Topology::discover(&seeds)?;
         let owners: HashSet<usize> =
             missing.iter().map(|slot| topology.owners[usize::from(slot.number())]).collect();
         for owner in owners {
-            export.add_node(&topology.primaries[owner])?;
+            let node = &topology.primaries[owner];
+            match ReplicationLink::open(node, None, &never) {
+                Ok(link) => export.add_node(node, link)?,
+                Err(error) if round == ROUNDS_MAX => return Err(error),
+                Err(error) => (export.report)(&format!("{error:#}; its slots wait for the next round")),
+            }
         }
+        seeds.truncate(1);
+        seeds.extend(topology.primaries);
         match SLOT_COUNT - export.slots.len() {
             0 => break,
             count if round == ROUNDS_MAX => {
@@ -74,13 +84,11 @@ pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> any
 }
 
 impl Export<'_> {
-    fn add_node(&mut self, node: &ServerTarget) -> anyhow::Result<()> {
-        let never = AtomicBool::new(false);
+    fn add_node(&mut self, node: &ServerTarget, mut link: ReplicationLink<'_>) -> anyhow::Result<()> {
         let clock = Clock::system();
         let mut added = SlotSet::default();
         let mut timer = ProgressTimer::new(clock.wall_ms());
         let is_first = !std::mem::replace(&mut self.has_functions, true);
-        let mut link = ReplicationLink::open(node, None, &never)?;
         link.request_snapshot()?;
         let copied = link.read_snapshot(|batch| {
             for (db, item) in batch.items().flatten() {
@@ -93,7 +101,7 @@ impl Export<'_> {
                     }
                     Item::Function(source) if is_first => self.writer.function(&source),
                     Item::Aux(name, ranges) if *name == *SLOTS_FIELD.as_bytes() => {
-                        added = parse_ranges(&String::from_utf8_lossy(&ranges));
+                        added = parse_ranges(&ranges).context("the snapshot has invalid slots")?;
                         Ok(())
                     }
                     _ => Ok(()),
@@ -109,12 +117,4 @@ impl Export<'_> {
         self.slots = self.slots.union(&added);
         Ok(())
     }
-}
-
-/// Parses `0-99 200-299`.
-fn parse_ranges(text: &str) -> SlotSet {
-    let range = |text: &str| {
-        text.split_once('-').and_then(|(start, end)| Some((start.parse().ok()?, end.parse().ok()?)))
-    };
-    SlotSet::from_ranges(&text.split(' ').filter_map(range).collect::<Vec<_>>())
 }

@@ -9,6 +9,7 @@ use crate::command::admin::introspect::help_row;
 use crate::command::admin::tracking;
 use crate::command::core::client_line::client_line;
 use crate::command::core::context::Cx;
+use crate::command::core::cover::{GATEWAY_COVERS, parse_ranges};
 use crate::command::core::session::{Closing, ReplyMode};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category::CONNECTION;
@@ -536,6 +537,9 @@ fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let has = |capability: &str| args.from_index(2).iter().any(|word| word == capability.as_bytes());
     if names_script_user(args) {
         cx.session.link.script_user = args.get(3).map(|name| String::from_utf8_lossy(name).into());
+    } else if &args[2] == GATEWAY_COVERS.as_bytes() {
+        let slots = args.get(3).map(|ranges| parse_ranges(ranges).ok_or(Error::Syntax)).transpose()?;
+        cx.session.link.slots_to_cover = slots.map(Box::new);
     } else if has(GATEWAY_ORDER) {
         let ordered = cx.session.link.refusals.get_or_insert_default();
         ordered.reset();

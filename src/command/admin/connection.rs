@@ -124,7 +124,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags(LOADING | STALE | FAST)
         .group(CommandGroup::Connection)
         .since("1.0.0")
-        .gateway(GatewayRule::AnyNode)
+        .gateway(GatewayRule::OnlyDatabaseZero)
         .complexity("O(1).")
         .summary("Selects the database of the connection.")
         .args(&[Arg::integer("index")])

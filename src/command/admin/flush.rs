@@ -5,15 +5,18 @@
 
 use crate::base::limits::FLUSHED_IN_PLACE_MAX;
 use crate::base::num::parse_i64;
+use crate::base::slot::Slot;
 use crate::command::core::context::Cx;
+use crate::command::core::cover::Cover;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, WRITE};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::command::core::spec::rules::{CoverMerge, GatewayRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, category};
 use crate::command::dispatch::locks;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
+use crate::store::db::Db;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -50,7 +53,7 @@ const fn flusher(name: &'static str, handler: Handler, summary: &'static str) ->
         .tips(TIPS)
         .group(CommandGroup::Server)
         .since("1.0.0")
-        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
+        .gateway(GatewayRule::AllSlots(CoverMerge::AllOk))
         .complexity("O(N) where N is the number of keys removed, or O(1) with `ASYNC`.")
         .summary(summary)
         .history(HISTORY)
@@ -72,6 +75,7 @@ fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Result<(), Error> {
+    let cover = Cover::begin(cx);
     let lazily = match args.get(1) {
         _ if args.len() > 2 => return Err(Error::Syntax),
         None => cx.worker.config().lazyfree_lazy_user_flush,
@@ -79,19 +83,11 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
         Some(how) if how.eq_ignore_ascii_case(b"sync") => false,
         Some(_) => return Err(Error::Syntax),
     };
-    let mut detached = Vec::new();
-    let mut removed = 0;
-    cx.data.for_each_shard(|_, shard| {
-        for number in numbers.clone() {
-            match shard.existing_db_mut(number) {
-                Some(db) if db.follows_any() && removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
-                    removed += db.flush_visible_slots()
-                }
-                _ => detached.extend(shard.take_db(number)),
-            }
-        }
-    });
-    cx.data.dirty += removed as u64;
+    let is_done = cover.as_ref().is_some_and(|cover| flush_some_slots(cx, cover));
+    let detached = if is_done { Vec::new() } else { flush_all_slots(cx, numbers) };
+    if let Some(cover) = cover {
+        cover.finish(cx);
+    }
     invalidate_client_caches(cx);
     cx.data.dirty += detached.iter().map(|db| db.entries() as u64).sum::<u64>();
     // Freeing memory takes long, so a transaction leaves it to the background thread while it holds the locks.
@@ -105,6 +101,55 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
     }
     cx.reply.ok();
     Ok(())
+}
+
+/// Empties databases. Returns the parts that were detached, whose memory the caller must free.
+#[expect(clippy::vec_box, reason = "the shards hold boxes, and a database is not copied")]
+fn flush_all_slots(cx: &mut Cx<'_>, numbers: std::ops::Range<usize>) -> Vec<Box<Db>> {
+    let mut detached = Vec::new();
+    let mut removed = 0;
+    cx.data.for_each_shard(|_, shard| {
+        for number in numbers.clone() {
+            match shard.existing_db_mut(number) {
+                Some(db) if db.follows_any() && removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
+                    removed += db.flush_visible_slots()
+                }
+                _ => detached.extend(shard.take_db(number)),
+            }
+        }
+    });
+    cx.data.dirty += removed as u64;
+    detached
+}
+
+/// Empties only the slots that a gateway wants, because it may have flushed the others already. Returns false and
+/// changes nothing if it wants all slots of this node, or if the locks would be held for too long. To flush a slot twice
+/// only causes misses.
+fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
+    if cx.hub.cluster.router.served().is_subset(&cover.slots) {
+        return false;
+    }
+    // A cluster has only this database.
+    let number = cx.session.db;
+    let shard_map = cx.hub.keyspace.shard_map();
+    let entries_of = |slot: Slot| {
+        cx.data.with_shard(shard_map.shard_of(slot), |shard| {
+            shard.existing_db_mut(number).map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))
+        })
+    };
+    let entries: usize = cover.slots.iter().map(entries_of).sum();
+    if entries > FLUSHED_IN_PLACE_MAX {
+        return false;
+    }
+    for slot in cover.slots.iter() {
+        cx.data.with_shard(shard_map.shard_of(slot), |shard| {
+            if let Some(db) = shard.existing_db_mut(number) {
+                db.flush_slot(slot);
+            }
+        });
+    }
+    cx.data.dirty += entries as u64;
+    true
 }
 
 /// Invalidates all client-side caches, because clients know keys by name only, whatever the database.

@@ -5,6 +5,7 @@
 use crate::base::num::parse_i64;
 use crate::base::version::LARDER_VERSION;
 use crate::command::admin::introspect::help_row;
+use crate::command::cluster::fewest_replicas;
 use crate::command::core::context::Cx;
 use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::spec::arg::Arg;
@@ -107,6 +108,8 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     }
+    let view = cx.hub.cluster.router.view();
+    let in_sync = fewest_replicas(&view).len();
     let session = &mut *cx.session;
     let copies = match session.link.refusals.as_mut().filter(|_| !cx.data.keeps_locks) {
         // A gateway's client may have written over any link. The in-sync count caps the replicas wanted, so that
@@ -115,12 +118,15 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             if session.retrying_since_ms == 0 {
                 link.awaited_writes = all_writes(cx.hub);
             }
-            let in_sync = fewest_in_sync(cx.hub);
             wanted = wanted.min(in_sync as i64);
             link.awaited_writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(in_sync))
         }
         None => {
-            session.replicated_writes.get_or_insert_default().copies(&cx.hub.replication, &session.client)
+            // Clients compare the reply with `connected_slaves`. Further copies, as during a migration, count only
+            // if the client wants them and slots should have that many.
+            let copies_max = in_sync.max(wanted.clamp(0, view.table.replicas.into()) as usize);
+            let writes = session.replicated_writes.get_or_insert_default();
+            writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(copies_max))
         }
     };
     let since_ms = &mut cx.session.retrying_since_ms;
@@ -146,13 +152,6 @@ fn all_writes(hub: &Hub) -> ReplicatedWrites {
         writes.add(&hub.replication, WritePosition { slot: None, shard: shard as u8, block });
     }
     writes
-}
-
-/// The smallest number of in-sync replicas among the slots of this node.
-fn fewest_in_sync(hub: &Hub) -> usize {
-    let view = hub.cluster.router.view();
-    let ranges = view.table.owned_ranges(view.node_id);
-    ranges.map(|range| view.table.in_sync(range.start).count()).min().unwrap_or(0)
 }
 
 /// Parses a timeout in ms; 0 for none.

@@ -14,7 +14,7 @@ mod state;
 mod topology;
 
 pub use state::{owned_slot_count, reachable_member_count};
-pub use topology::{misplaced_slots, own_replicas};
+pub use topology::{fewest_replicas, misplaced_slots, own_replicas};
 
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;

@@ -248,12 +248,23 @@ fn write_shards(reply: &mut Reply, table: &SlotTable, network: ClientNetwork, un
     }
 }
 
-/// Returns the client addresses of this node's replicas: host and port.
+/// Returns the client addresses of the replicas that INFO and ROLE list: host and port.
+///
+/// These are the in-sync replicas of the slot that has the fewest. Clients pass their number to WAIT, and a write reaches
+/// only the replicas of its own slot.
 pub fn own_replicas(cx: &Cx<'_>) -> Vec<(String, u16)> {
     let view = cx.hub.cluster.router.view();
-    let replicas = replicas_of(&view.table, view.node_id).into_iter();
+    let replicas = fewest_replicas(&view).into_iter();
     let addresses = replicas.map(|replica| replica.client_address.endpoint_for(cx.session.network));
     addresses.map(|(host, port)| (host.to_owned(), port)).collect()
+}
+
+/// Returns the in-sync replicas of the slot of this node that has the fewest.
+pub fn fewest_replicas(view: &RoutingView) -> Vec<&Member> {
+    let table = &view.table;
+    let starts = table.owned_ranges(view.node_id).map(|range| range.start);
+    let slot = starts.min_by_key(|&start| table.in_sync(start).count());
+    slot.into_iter().flat_map(|slot| table.in_sync(slot)).collect()
 }
 
 /// Returns the members that are replicas in sync of some slots of a node, in the table's order.

@@ -6,10 +6,12 @@
 //! - `session`: the state of a connection.
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command, with its locked shards.
+//! - `cover`: a node's share of a command on all slots of the cluster.
 //! - `client_line`: the text that describes a client.
 
 pub mod client_line;
 pub mod context;
+pub mod cover;
 pub mod keys;
 pub mod pending_wait;
 pub mod registry;

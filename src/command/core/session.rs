@@ -205,12 +205,14 @@ pub struct GatewaySession {
 }
 
 /// State of a link from another node's gateway, announced with CLIENT CAPA; empty for other connections. A link is no
-/// [`Origin`], because a connection of any origin may announce either part at any time.
+/// [`Origin`], because a connection of any origin may announce each part at any time.
 #[derive(Debug, Default)]
 pub struct LinkSession {
     pub refusals: Option<Box<LinkRefusals>>,
     /// The user whose permissions also restrict the next scripts.
     pub script_user: Option<Box<str>>,
+    /// The slots for the next command that [covers slots](crate::command::core::cover).
+    pub slots_to_cover: Option<Box<SlotSet>>,
 }
 
 /// How the current request of a session is run.

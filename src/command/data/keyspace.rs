@@ -8,7 +8,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
-use crate::command::core::spec::rules::{AckRule, GatewayRule, SlotMerge, TransferRule};
+use crate::command::core::spec::rules::{GatewayRule, SlotMerge, TransferRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
@@ -66,7 +66,6 @@ pub const COMMANDS: &[Spec] = &[
         .flags(WRITE)
         .keys(RENAME_KEYS)
         .gateway(GatewayRule::TwoSlots(TransferRule::Rename))
-        .acks(AckRule::Held)
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .complexity("O(1).")
@@ -79,7 +78,6 @@ pub const COMMANDS: &[Spec] = &[
         .flags(WRITE | FAST)
         .keys(RENAME_NX_KEYS)
         .gateway(GatewayRule::TwoSlots(TransferRule::RenameNx))
-        .acks(AckRule::Held)
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .complexity("O(1).")

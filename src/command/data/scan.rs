@@ -19,12 +19,13 @@
 use crate::base::glob;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::num::parse_i64;
-use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 use crate::cluster::routing::RoutingView;
 use crate::command::core::context::Cx;
+use crate::command::core::cover::Cover;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::command::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Spec, category};
 use crate::command::data::elements::checked_pattern;
 use crate::command::data::elements::parse_scan_cursor;
@@ -64,7 +65,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .group(CommandGroup::Generic)
         .since("1.0.0")
-        .gateway(GatewayRule::AllNodes(NodeMerge::Concat))
+        .gateway(GatewayRule::AllSlots(CoverMerge::Concat))
         .complexity("O(N) where N is the number of keys.")
         .summary("Returns all keys that match a pattern.")
         .args(&[Arg::pattern("pattern")])
@@ -88,7 +89,7 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
         .group(CommandGroup::Server)
         .since("1.0.0")
-        .gateway(GatewayRule::AllNodes(NodeMerge::Sum))
+        .gateway(GatewayRule::AllSlots(CoverMerge::Sum))
         .complexity("O(1).")
         .summary("Returns the number of keys in the database.")
         .reply(Shape::Integer)
@@ -291,18 +292,22 @@ impl KeyList {
         self.ends.push(self.bytes.len());
     }
 
+    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let starts = [0].iter().chain(&self.ends);
+        starts.zip(&self.ends).map(|(&start, &end)| &self.bytes[start..end])
+    }
+
     /// Writes the keys as an array.
     fn write(&self, reply: &mut Reply) {
         reply.array(self.ends.len());
-        let mut start = 0;
-        for &end in &self.ends {
-            reply.bulk(&self.bytes[start..end]);
-            start = end;
+        for key in self.iter() {
+            reply.bulk(key);
         }
     }
 }
 
 fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let cover = Cover::begin(cx);
     let pattern = checked_pattern(&args[1])?;
     let all = pattern == b"*";
     let number = cx.session.db;
@@ -320,6 +325,13 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
                 };
                 db.scan(from, ENTRIES_PER_LOCK_MAX, now_ms, None, visit).0
             });
+        }
+    }
+    if let Some(cover) = cover {
+        let covered = cover.finish(cx);
+        let visited = std::mem::take(&mut found);
+        for key in visited.iter().filter(|key| covered.contains(slot_of(key))) {
+            found.push(key);
         }
     }
     found.write(cx.reply);
@@ -355,11 +367,32 @@ fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn dbsize(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    if let Some(cover) = Cover::begin(cx) {
+        count_covered(cx, cover);
+        return Ok(());
+    }
     let number = cx.session.db;
     let mut entries = 0;
     cx.data.for_each_shard(|_, shard| entries += shard.existing_db_mut(number).map_or(0, |db| db.entries()));
     cx.reply.integer(entries as i64);
     Ok(())
+}
+
+/// Replies to DBSIZE from a gateway.
+fn count_covered(cx: &mut Cx<'_>, cover: Cover) {
+    let number = cx.session.db;
+    let shard_map = cx.hub.keyspace.shard_map();
+    let mut counts = Vec::new();
+    cx.data.for_each_shard(|shard, locked| {
+        let Some(db) = locked.existing_db_mut(number) else { return };
+        for local in shard_map.local_slots() {
+            let slot = shard_map.slot_at(shard, local).filter(|slot| cover.slots.contains(*slot));
+            counts.extend(slot.map(|slot| (slot, db.slot_entries(local))));
+        }
+    });
+    let covered = cover.finish(cx);
+    let counts = counts.iter().filter(|(slot, _)| covered.contains(*slot));
+    cx.reply.integer(counts.map(|(_, entries)| *entries as i64).sum());
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
         note_slots(cx, command, args);
     }
     let waits = match mode {
-        WriteAcks::Auto => spec.acks.waits(args),
+        WriteAcks::Auto => spec.acks.waits(args) || cx.hub.replication.is_lagging(),
         WriteAcks::All => true,
         WriteAcks::None => false,
     };

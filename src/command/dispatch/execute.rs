@@ -6,9 +6,10 @@ pub use crate::command::dispatch::run::CommandOutcome;
 
 use std::sync::atomic::Ordering;
 
+use crate::command::cluster::gateway;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::registry::{self, Command};
-use crate::command::core::session::{ReplyMode, Session};
+use crate::command::core::session::{Closing, ReplyMode, Session};
 use crate::command::core::spec::rules::MultiRule;
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::command::dispatch::run::{AdmittedRequest, run};
@@ -125,7 +126,7 @@ fn dispatch(
         Ok(command) => command,
         // A known command with a wrong number of arguments counts as rejected.
         Err(error) => {
-            reject(worker, session, reply, registry::table().resolve_name(args).ok(), error);
+            reject(worker, session, reply, registry::table().resolve_name(args).ok(), args, error);
             return CommandOutcome::Done;
         }
     };
@@ -134,14 +135,14 @@ fn dispatch(
         Err(AdmitError::Retry) => return CommandOutcome::Retry,
         Err(AdmitError::Remote(slot)) => return CommandOutcome::Remote(slot),
         Err(AdmitError::Rejected(error)) => {
-            reject(worker, session, reply, Some(command), error);
+            reject(worker, session, reply, Some(command), args, error);
             return CommandOutcome::Done;
         }
     };
     if session.transaction.is_some() && command.spec.multi == MultiRule::Queue {
         match queue(session, command, args, worker.state.config().client_query_buffer_limit) {
             Ok(()) => reply.simple("QUEUED"),
-            Err(error) => reject(worker, session, reply, Some(command), error),
+            Err(error) => reject(worker, session, reply, Some(command), args, error),
         }
         return CommandOutcome::Done;
     }
@@ -186,6 +187,7 @@ fn reject(
     session: &mut Session,
     reply: &mut Reply,
     command: Option<&Command>,
+    args: Args<'_>,
     error: Error,
 ) {
     // The rejected request may be a retry. No later one must take its outcome.
@@ -195,6 +197,9 @@ fn reject(
     if let Some(command) = command {
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();
+        }
+        if session.via_gateway() && gateway::closes_after_rejection(command, args) {
+            session.closing.get_or_insert(Closing::AfterReply);
         }
         if command.spec.multi == MultiRule::Exec {
             transaction::discard(&worker.hub, session);

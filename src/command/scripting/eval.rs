@@ -12,7 +12,7 @@ use crate::command::core::spec::flags::{
     Flags, MAY_REPLICATE, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, SKIP_MONITOR, STALE,
 };
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
-use crate::command::core::spec::rules::{AckRule, ScriptSource};
+use crate::command::core::spec::rules::ScriptSource;
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::command::dispatch::{locks, run};
 use crate::command::scripting::host::{ScriptHost, ScriptPermissions};
@@ -119,7 +119,6 @@ pub const fn row(
         .arity(-3)
         .flags(flags | NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS)
         .keys(keys)
-        .acks(AckRule::Held)
         .group(CommandGroup::Scripting)
         .script(source)
         .since(since)

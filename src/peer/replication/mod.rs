@@ -9,6 +9,7 @@
 //! - `anti_entropy`: finds replicas whose copies have diverged
 //! - `error`: reasons why a copy or a hand-over fails
 //! - `streams`, `stream`: the slots and blocks that each replica has
+//! - `lag`: the blocks without which a replica lags
 //!
 //! Replica:
 //! - `receiver`: applies the changes of each primary, in order
@@ -36,6 +37,7 @@ pub mod copy_target;
 pub mod error;
 pub mod handover;
 pub mod in_sync;
+mod lag;
 pub mod receiver;
 pub mod sender;
 pub mod stream;

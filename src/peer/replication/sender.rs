@@ -2,8 +2,8 @@
 //!
 //! One task closes blocks, and each replica has a task that sends them. Writes are batched for `GATHER_MS`, or until a
 //! reply waits for them. While a message is written to its connection, further blocks gather for the next one.
-//! A replica without credit gets no blocks. They stay in the log, which is bounded, and writes never wait for
-//! it.
+//! A replica without credit gets no blocks. They stay in the log, which is bounded. Plain writes wait for a replica
+//! that lags.
 
 use std::sync::Arc;
 use std::time::Duration;

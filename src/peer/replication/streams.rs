@@ -12,6 +12,7 @@ use crate::base::lock::Mutex;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
+use crate::peer::replication::lag::SealHistory;
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
@@ -26,6 +27,9 @@ const LAG_PER_STALL: u64 = 4;
 /// Time between two steps from which this node counts as suspended. While slots are logged, it seals them several
 /// times in it.
 const SUSPENDED_MS: u64 = 100;
+
+/// Replicas lag once the backlog exceeds its bound divided by this, because a bulk load can fill it within milliseconds.
+const LAGGING_BACKLOG_SHARE: usize = 4;
 
 /// The streams of this node; see the module.
 pub struct ReplicaStreams {
@@ -51,6 +55,7 @@ struct StreamsState {
     unreleased: u64,
     /// For each shard, the number of the first block that is not sealed.
     sealed: Vec<u64>,
+    history: SealHistory,
     logged: SlotSet,
     /// Slots for which replies wait for replicas, perhaps for lost ones.
     awaited: SlotSet,
@@ -102,6 +107,7 @@ impl ReplicaStreams {
             backlog: vec![0; hub.keyspace.shards()],
             unreleased: 0,
             sealed: vec![0; hub.keyspace.shards()],
+            history: SealHistory::default(),
             logged: SlotSet::default(),
             awaited: SlotSet::default(),
             last_number: 0,
@@ -362,7 +368,22 @@ impl ReplicaStreams {
                 wake.notify_one();
             }
         }
+        self.update_lagging(&mut state);
         unsealed
+    }
+
+    /// Makes plain writes wait while a replica that counts lags, or has lost its copy.
+    fn update_lagging(&self, state: &mut StreamsState) {
+        let now_ns = self.hub.clock.mono_ns();
+        state.history.record(&state.sealed, now_ns);
+        let due = state.history.due_blocks(now_ns);
+        let is_backlog_long = state.backlog.iter().sum::<usize>()
+            > self.hub.keyspace.backlog_bytes_max() / LAGGING_BACKLOG_SHARE;
+        let lags = |stream: &Stream| {
+            !stream.counted.is_empty()
+                && (is_backlog_long || !stream.has_applied(due) || !stream.counted.is_subset(&stream.slots))
+        };
+        self.hub.replication.set_lagging(state.streams.values().any(|(stream, _)| lags(stream)));
     }
 
     /// Waits until the changes of some slot are logged.
@@ -571,5 +592,9 @@ impl ReplicaStreams {
         }
         *logged = logged.without(&unused);
         self.is_logging.send_replace(!logged.is_empty());
+        if logged.is_empty() {
+            // No further seal would end it.
+            self.hub.replication.set_lagging(false);
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Held replies: replies to writes that wait until the replicas have the writes.
 //!
 //! A command marks its reply as held in `Session::replicated_writes`. All replies of its batch then wait, and so
-//! does all later output of the connection, but the next requests run. The batch leaves when the replicas have its
-//! writes and all earlier ones of the connection. So no reply overtakes another.
+//! does all later output of the connection, but the next requests run unless a replica lags. The batch leaves when
+//! the replicas have its writes and all earlier ones of the connection. So no reply overtakes another.
 //!
 //! Before held replies leave, the lease is read again. If this node has lost its slots since, the new owner may lack
 //! the writes. The connection is then closed without a reply. It also closes if the lease expires during the wait,

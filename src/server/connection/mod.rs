@@ -204,6 +204,12 @@ impl Connection {
             {
                 return self.read_ahead(cx, scratch, budget);
             }
+            // Held replies alone would not slow a client that sends without waiting for them.
+            (ConnectionState::Open, Some(_))
+                if self.movable.held.is_some() && scratch.worker.hub.replication.is_lagging() =>
+            {
+                return self.read_ahead(cx, scratch, budget);
+            }
             (ConnectionState::Open, _) => {}
         }
         if self.is_paused(cx) {

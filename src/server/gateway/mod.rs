@@ -9,7 +9,7 @@
 //! which are mostly short.
 //!
 //! Invariants:
-//! - A write with an unknown result is never sent again.
+//! - A write with an unknown result is never sent again, except for a flush.
 //! - No reply overtakes an earlier one.
 //! - Commands of one connection on one slot keep their order, also while the slot migrates.
 //!

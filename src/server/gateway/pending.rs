@@ -9,7 +9,8 @@ use crate::base::limits::SHARED_REPLY_MIN;
 use crate::base::rng::Rng;
 use crate::base::slot::Slot;
 use crate::command::admin::client::GATEWAY_CACHES;
-use crate::command::cluster::gateway::{MergeRule, PartTarget};
+use crate::command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
+use crate::command::core::context::WorkerLocal;
 use crate::hub::Hub;
 use crate::resp::args::OwnedArgs;
 use crate::resp::reply::Reply;
@@ -49,6 +50,12 @@ pub struct RequestPart {
     pub redirects: u32,
     /// Unix time of the last retry; 0 before the first failure.
     pub retry_deadline_ms: u64,
+}
+
+impl From<PlannedPart> for RequestPart {
+    fn from(part: PlannedPart) -> Self {
+        Self::new(part.target, part.bytes.into_boxed_slice(), part.requests)
+    }
 }
 
 impl RequestPart {
@@ -124,10 +131,11 @@ pub enum RequestKind {
 }
 
 /// Forwarded request of one client.
-#[derive(Debug)]
 pub struct PendingRequest {
     pub parts: SmallVec<[RequestPart; 1]>,
     pub merge: MergeRule,
+    /// Present for a command on all slots. The parts are those of its present round.
+    pub coverage: Option<Box<Coverage>>,
     /// Whether it may change data.
     pub writes: bool,
     /// Set by CLIENT REPLY.
@@ -140,7 +148,15 @@ pub struct PendingRequest {
 impl PendingRequest {
     /// Creates a request from its parts.
     pub fn new(kind: RequestKind, parts: SmallVec<[RequestPart; 1]>, merge: MergeRule, writes: bool) -> Self {
-        Self { parts, merge, writes, suppress_reply: false, kind, deferred_output: Reply::default() }
+        Self {
+            parts,
+            merge,
+            coverage: None,
+            writes,
+            suppress_reply: false,
+            kind,
+            deferred_output: Reply::default(),
+        }
     }
 
     /// Creates a request with a single part, whose reply is passed on unchanged.
@@ -158,13 +174,31 @@ impl PendingRequest {
                 (MergeRule::AsIs, Some(PartState::Done(reply))) => {
                     out.raw_shared(std::mem::take(reply).into())
                 }
-                _ => {
-                    let replies: Vec<&[u8]> = self.parts.iter().filter_map(RequestPart::reply).collect();
-                    self.merge.write(&replies, rng, out);
-                }
+                _ => self.write_merged(rng, out),
             }
         }
         out.append(self.deferred_output);
+    }
+
+    fn write_merged(&self, rng: &mut Rng, out: &mut Reply) {
+        if let Some(coverage) = &self.coverage {
+            return coverage.write(&self.merge, rng, out);
+        }
+        let replies: Vec<&[u8]> = self.parts.iter().filter_map(RequestPart::reply).collect();
+        self.merge.write(&replies, rng, out);
+    }
+
+    /// Ends a round of a command on all slots, whose parts must be done. Returns whether slots are missing, and the
+    /// request has new parts to send for them.
+    pub fn begin_next_round(&mut self, worker: &WorkerLocal) -> bool {
+        let Some(coverage) = &mut self.coverage else { return false };
+        let view = worker.hub.cluster.router.view();
+        let replies = self.parts.iter().filter_map(RequestPart::reply);
+        if !coverage.end_round(replies, &view, worker.state.clock.wall_ms()) {
+            return false;
+        }
+        self.parts = coverage.begin_round(&view).into_iter().map(RequestPart::from).collect();
+        true
     }
 
     /// Collects the ordinary replies of its parts. Returns whether all parts are done.

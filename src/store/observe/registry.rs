@@ -485,6 +485,17 @@ impl Db {
         entries
     }
 
+    /// Removes the entries of one slot. The log gets one record for all of them.
+    pub fn flush_slot(&mut self, slot: Slot) {
+        let local = self.shard_map.slot_in_shard(slot);
+        let log = self.observers.as_mut().and_then(|observers| observers.log.take());
+        while !self.purge_slot(local, self.index.slot_len(local)) {}
+        if let Some(mut log) = log {
+            log.record_clear(local, slot);
+            self.observers_mut().log = Some(log);
+        }
+    }
+
     /// Number of entries in hidden slots, and of those with an expiration.
     pub(in crate::store) fn hidden_counts(&self) -> (usize, usize) {
         let counts = |observers: &Observers| (observers.hidden_entries, observers.hidden_with_ttl);

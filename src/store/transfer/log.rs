@@ -306,14 +306,18 @@ impl ReplicationLog {
     pub(in crate::store) fn record_flush(&mut self, slot_at: impl Fn(usize, LocalSlot) -> Option<Slot>) {
         self.clear_listed();
         self.records.clear();
-        for (index, last_change) in self.slots.iter_mut().enumerate() {
-            let local = LocalSlot::from_index(index);
-            if *last_change != NOT_LOGGED
-                && let Some(slot) = slot_at(self.shard, local)
-            {
-                *last_change = self.open_block;
-                put_frame(local, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
+        for local in (0..self.slots.len()).map(LocalSlot::from_index) {
+            if let Some(slot) = slot_at(self.shard, local) {
+                self.record_clear(local, slot);
             }
+        }
+    }
+
+    /// Records that a slot has lost all its keys, if it is logged.
+    pub(in crate::store) fn record_clear(&mut self, local: LocalSlot, slot: Slot) {
+        if self.has_slot(local) {
+            self.slots[local.index()] = self.open_block;
+            put_frame(local, &mut self.records, |out| Record::Clear { slot }.encode_into(out));
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
+use larder::base::limits::FLUSHED_IN_PLACE_MAX;
 use larder::client::connection::fields_of;
 
 use crate::support::client::Client;
@@ -59,8 +60,8 @@ fn granted_locks_survive_the_death_of_their_node() {
 
 /// Two nodes, whose patience keeps a suspended replica in sync. Returns the cluster, the replica, a client of the
 /// primary and one of its keys.
-fn start_pair() -> (Cluster, usize, Client, String) {
-    let cluster = Cluster::start(2, &[]);
+fn start_pair(flags: &[&str]) -> (Cluster, usize, Client, String) {
+    let cluster = Cluster::start(2, flags);
     cluster.wait_ok();
     // The primary is the leader: without the leader, two nodes cannot go on.
     let leader = cluster.info(0, "cluster_leader");
@@ -73,8 +74,8 @@ fn start_pair() -> (Cluster, usize, Client, String) {
 }
 
 #[test]
-fn only_exclusive_replies_wait_for_a_suspended_replica() {
-    let (cluster, replica, mut client, key) = start_pair();
+fn a_conditional_write_waits_for_a_suspended_replica() {
+    let (cluster, replica, mut client, key) = start_pair(&[]);
     cluster.signal(replica, "STOP");
     client.limit_reading(REPLY_LIMIT);
     client.send(&["SET", &key, "w"]);
@@ -96,7 +97,7 @@ fn only_exclusive_replies_wait_for_a_suspended_replica() {
 #[test]
 fn info_and_memory_stats_show_the_backlog_of_a_suspended_replica() {
     const WRITTEN_BYTES: usize = 4_000_000;
-    let (cluster, replica, mut client, key) = start_pair();
+    let (cluster, replica, mut client, key) = start_pair(&["--cluster-write-acks", "none"]);
     let backlogs = |client: &mut Client| {
         let info = fields_of(&client.line("INFO memory").text());
         let stats = client.line("MEMORY STATS");
@@ -119,4 +120,76 @@ fn info_and_memory_stats_show_the_backlog_of_a_suspended_replica() {
     });
     cluster.signal(replica, "CONT");
     cluster.wait("the backlog is freed", || backlogs(&mut client).iter().all(|bytes| *bytes < WRITTEN_BYTES));
+}
+
+/// The number of replicas in INFO.
+fn connected_replicas(client: &mut Client) -> i64 {
+    fields_of(&client.line("INFO replication").text())["connected_slaves"].parse().expect("a number")
+}
+
+/// Sends a write while the replica is suspended. Its reply may only come once the replica cannot take over.
+fn assert_waits_until_the_replica_has_left(client: &mut Client, write: &str) {
+    assert!(!client.line(write).is_error(), "{write}");
+    assert_eq!(connected_replicas(client), 0, "{write} was acknowledged without the replica");
+}
+
+#[test]
+fn a_deletion_waits_for_a_suspended_replica() {
+    let (cluster, replica, mut client, key) = start_pair(SHORT_TIMEOUT);
+    cluster.signal(replica, "STOP");
+    assert_waits_until_the_replica_has_left(&mut client, &format!("DEL {key}"));
+}
+
+#[test]
+fn a_flush_that_drops_copies_waits_for_a_suspended_replica() {
+    let (cluster, replica, mut client, _) = start_pair(&[]);
+    cluster.fill((0..FLUSHED_IN_PLACE_MAX * 9 / 4).map(|number| (format!("key:{number}"), String::new())));
+    assert!(client.line("DBSIZE").integer() > FLUSHED_IN_PLACE_MAX as i64);
+    cluster.wait_ok();
+    assert_eq!(connected_replicas(&mut client), 1);
+    cluster.signal(replica, "STOP");
+    assert_waits_until_the_replica_has_left(&mut client, "FLUSHALL");
+}
+
+#[test]
+fn plain_writes_wait_and_a_pipeline_stops_once_the_replica_lags() {
+    const WRITES: usize = 20_000;
+    let (cluster, replica, mut client, key) = start_pair(&[]);
+    let mut observer = cluster.connect(1 - replica);
+    cluster.signal(replica, "STOP");
+    client.check(&format!("SET {key} first"), "OK");
+    // The replica lags by this time afterwards.
+    client.check("WAIT 1 500", "0");
+    let writes: String = (0..WRITES).map(|number| format!("SET {{{key}}}{number} v\r\n")).collect();
+    client.send_raw(writes.as_bytes());
+    client.limit_reading(SOON);
+    let has_reply = client.try_receive().is_ok();
+    let keys = observer.line("DBSIZE").integer();
+    if connected_replicas(&mut observer) == 1 {
+        assert!(!has_reply, "a plain write waits");
+        assert!(keys < WRITES as i64, "the pipeline has run to its end");
+    }
+    cluster.signal(replica, "CONT");
+    client.limit_reading(REPLY_LIMIT);
+    for _ in usize::from(has_reply)..WRITES {
+        client.expect("OK");
+    }
+}
+
+/// Redisson does this after each lock and unlock.
+#[test]
+fn wait_returns_the_number_of_replicas_that_info_and_role_report() {
+    for (nodes, replicas) in [(3, 1), (4, 2), (3, 0)] {
+        let cluster = Cluster::start(nodes, &["--cluster-replicas", &replicas.to_string()]);
+        cluster.wait_ok();
+        let mut client = cluster.connect(0);
+        assert_eq!(connected_replicas(&mut client), replicas, "{nodes} nodes");
+        assert_eq!(client.line("ROLE").items()[2].items().len() as i64, replicas);
+        let wait = format!("WAIT {replicas} 0");
+        assert_eq!(client.line(&wait).integer(), replicas, "without a write");
+        for number in 0..30 {
+            client.line(&format!("SET key:{number} v"));
+            assert_eq!(client.line(&wait).integer(), replicas, "{nodes} nodes");
+        }
+    }
 }

@@ -12,6 +12,7 @@ use crate::nodes::{Node, bootstrapped_table, id, member, start_node_with_gateway
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
 use larder::base::slot::slot_of;
+use larder::command::core::cover::GATEWAY_COVERS;
 
 /// How long a fake node delays a reply while the test checks that nothing else happens.
 const QUIET: Duration = Duration::from_millis(200);
@@ -84,9 +85,17 @@ fn fake_node(log: &Arc<Log>, policy: impl Fn(&Log, &str) -> Answer + Send + Sync
 fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()> {
     let mut output = stream.try_clone().ok()?;
     let mut input = BufReader::new(stream);
+    let mut slots_to_cover = None;
     loop {
         let request = Frame::read(&mut input, &mut Vec::new()).ok()?;
         let words: Vec<String> = request.items().iter().map(Frame::text).collect();
+        if let Some(slots) = slots_to_cover.take() {
+            // The result of the command follows.
+            write!(output, "*2\r\n${}\r\n{slots}\r\n", String::len(&slots)).ok()?;
+        }
+        if words.get(2).is_some_and(|word| word == GATEWAY_COVERS) {
+            slots_to_cover = words.get(3).cloned();
+        }
         let answer = match words[0].as_str() {
             "CLIENT" => reply_text("+OK"),
             "HELLO" => reply_text("%0"),

@@ -98,6 +98,10 @@ pub struct ReplicaLine {
 
 /// The replicas of this server, and the bytes of changes that were sent to a Redis among them.
 pub fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
+    if cx.session.via_gateway() {
+        // Its clients would read from the replicas, which have only some of the keys.
+        return (Vec::new(), 0);
+    }
     let node = |(host, port)| ReplicaLine { host, port, is_online: true, offset: 0 };
     let mut lines: Vec<ReplicaLine> = own_replicas(cx).into_iter().map(node).collect();
     let status = cx.hub.persistence.status();

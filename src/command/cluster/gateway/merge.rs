@@ -9,6 +9,9 @@ use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 use crate::resp::reply_framing::{ReplyFramer, parse_array_header};
 
+/// Error for replies that cannot be merged.
+pub(super) const UNEXPECTED_REPLY: Error = Error::Fixed("ERR another node sent an unexpected reply");
+
 /// Rule by which the replies of several nodes become one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MergeRule {
@@ -57,7 +60,7 @@ impl MergeRule {
         let mark = reply.mark();
         if self.try_write(parts, rng, reply).is_none() {
             reply.truncate_to(mark);
-            reply.error(&Error::Fixed("ERR another node sent an unexpected reply"));
+            reply.error(&UNEXPECTED_REPLY);
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! - `admit` runs a command here if this node serves all its keys, at no extra cost.
 //! - `plan` splits other commands by slot or node.
+//! - `coverage` repeats commands on all keys until they have covered each slot.
 //! - `merge` combines the replies.
 //! - `blocking` rewrites blocking commands for another node.
 //! - `caching` records the keys that clients cache.
@@ -19,6 +20,7 @@
 
 mod blocking;
 mod caching;
+mod coverage;
 mod merge;
 mod plan;
 mod transfer;
@@ -27,6 +29,7 @@ pub use crate::command::cluster::gateway::blocking::{
     CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request,
 };
 pub use crate::command::cluster::gateway::caching::record_reads;
+pub use crate::command::cluster::gateway::coverage::Coverage;
 pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk};
 pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue};
 pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
@@ -39,6 +42,7 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
 use crate::command::core::spec::rules::{GatewayRule, MultiRule};
+use crate::command::data::keyspace::parse_database_number;
 use crate::command::dispatch::route::{AdmitError, DataScope, data_scope};
 use crate::hub::cluster::counters::increment;
 use crate::resp::args::Args;
@@ -67,7 +71,7 @@ pub(in crate::command) fn admit(
     let rule = command.spec.multi;
     if let Some(transaction) = &session.transaction {
         if rule == MultiRule::Queue {
-            return admit_queued(command);
+            return admit_queued(command, args);
         }
         if transaction.aborted || rule != MultiRule::Exec {
             return Ok(None);
@@ -82,7 +86,7 @@ pub(in crate::command) fn admit(
     let slot = match data_scope(worker, session, command, args) {
         Ok(DataScope::Slot(slot)) => slot,
         Ok(DataScope::Nothing | DataScope::Node)
-            if matches!(command.spec.gateway, GatewayRule::AllNodes(_)) =>
+            if matches!(command.spec.gateway, GatewayRule::AllNodes(_) | GatewayRule::AllSlots(_)) =>
         {
             return Err(AdmitError::Remote(None));
         }
@@ -90,6 +94,9 @@ pub(in crate::command) fn admit(
             if rule == MultiRule::Exec && session.remote_watched_slot().is_some() =>
         {
             return Err(AdmitError::Remote(None));
+        }
+        Ok(DataScope::Nothing) if command.spec.gateway == GatewayRule::OnlyDatabaseZero => {
+            return admit_select(args);
         }
         Ok(DataScope::Nothing | DataScope::Node) => return Ok(None),
         Err(_) if matches!(command.spec.gateway, GatewayRule::EachSlot(_) | GatewayRule::TwoSlots(_)) => {
@@ -114,8 +121,11 @@ pub(in crate::command) fn admit(
 
 /// Admits a command that MULTI queues. EXEC may run it on another node, over a shared link, so commands about
 /// the connection or a single node are rejected.
-fn admit_queued(command: &Command) -> Result<Option<Slot>, AdmitError> {
+fn admit_queued(command: &Command, args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
     let spec = command.spec;
+    if spec.gateway == GatewayRule::OnlyDatabaseZero {
+        return admit_select(args);
+    }
     if !spec.changes_subscriptions() && (spec.has_routing_args() || spec.gateway == GatewayRule::AnyNode) {
         return Ok(None);
     }
@@ -124,6 +134,20 @@ fn admit_queued(command: &Command) -> Result<Option<Slot>, AdmitError> {
     let name = command.full_name.to_ascii_uppercase();
     Err(Error::Custom(format!("ERR {name} is not allowed in a transaction through the gateway: {why}"))
         .into())
+}
+
+/// Rejects SELECT before it runs or is queued, unless it names database 0.
+fn admit_select(args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
+    match parse_database_number(&args[1])? {
+        0 => Ok(None),
+        _ => Err(Error::GatewaySelect.into()),
+    }
+}
+
+/// Returns whether a gateway client that has sent this rejected request must be disconnected. Some clients ignore a
+/// failed SELECT, and would then write to database 0 and flush it.
+pub(in crate::command) fn closes_after_rejection(command: &Command, args: Args<'_>) -> bool {
+    command.spec.gateway == GatewayRule::OnlyDatabaseZero && args.get(1) != Some(b"0")
 }
 
 #[inline]

@@ -5,14 +5,15 @@
 
 use std::collections::HashMap;
 
-use super::{KeyTransfer, MergeRule, may_have_effects};
+use super::{Coverage, KeyTransfer, MergeRule, may_have_effects};
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
+use crate::command::core::cover::GATEWAY_COVERS;
 use crate::command::core::keys;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::session::Session;
-use crate::command::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, SlotMerge};
+use crate::command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
 use crate::command::data::elements::parse_scan_cursor;
 use crate::command::data::scan::{OWNED, slot_of_cursor};
 use crate::command::dispatch::wait;
@@ -49,6 +50,8 @@ pub enum GatewayPlan {
     },
     /// Send several requests and merge the replies.
     Split { parts: Vec<PlannedPart>, merge_rule: MergeRule, writes: bool },
+    /// Ask the owners of all slots, and merge their results.
+    Cover { coverage: Box<Coverage>, merge_rule: MergeRule, writes: bool },
     /// Forward over a dedicated connection, because the command may block.
     Block { slot: Slot, command: &'static Command },
     /// WATCH keys on another node, over a dedicated connection.
@@ -72,6 +75,7 @@ impl GatewayPlan {
     pub fn is_exclusive(&self) -> bool {
         match self {
             Self::Watch { .. } | Self::Exec { .. } | Self::Block { .. } | Self::Transfer(_) => true,
+            Self::Cover { .. } => true,
             Self::Split { parts, merge_rule, .. } => {
                 let is_of_node = |part: &PlannedPart| matches!(part.target, PartTarget::Node(_));
                 *merge_rule == MergeRule::Scan || parts.iter().any(is_of_node)
@@ -102,6 +106,14 @@ pub fn plan(
         return plan_all_nodes(hub, view, merge, args, writes);
     }
     match (slot, command.spec.gateway) {
+        (_, GatewayRule::AllSlots(merge)) => {
+            let merge_rule = match merge {
+                CoverMerge::AllOk => MergeRule::AllOk,
+                CoverMerge::Sum => MergeRule::Sum,
+                CoverMerge::Concat => MergeRule::Concat,
+            };
+            GatewayPlan::Cover { coverage: Box::new(Coverage::new(args)), merge_rule, writes }
+        }
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
         (Some(slot), _) if wait::may_block(command, args) => GatewayPlan::Block { slot, command },
         (Some(slot), _) => GatewayPlan::Forward { slot, writes, is_script: command.spec.script.is_some() },
@@ -141,7 +153,8 @@ fn split(command: &'static Command, merge: SlotMerge, args: Args<'_>, writes: bo
     GatewayPlan::Split { parts, merge_rule, writes }
 }
 
-fn part<W: AsRef<[u8]>>(target: PartTarget, requests: &[&[W]]) -> PlannedPart {
+/// Encodes requests to one node.
+pub(super) fn part<W: AsRef<[u8]>>(target: PartTarget, requests: &[&[W]]) -> PlannedPart {
     let mut bytes = Vec::new();
     for words in requests {
         OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
@@ -177,7 +190,6 @@ fn plan_all_nodes(
         NodeMerge::AnyOk => MergeRule::AnyOk,
         NodeMerge::Sum => MergeRule::Sum,
         NodeMerge::FewestReplicas => MergeRule::FewestReplicas,
-        NodeMerge::Concat => MergeRule::Concat,
         NodeMerge::Union => MergeRule::Union,
         NodeMerge::SumByName => MergeRule::SumByName,
         NodeMerge::RandomKey => MergeRule::RandomKey,
@@ -187,11 +199,12 @@ fn plan_all_nodes(
 
 fn parts_for_nodes(nodes: &[NodeId], merge_rule: MergeRule, args: Args<'_>, writes: bool) -> GatewayPlan {
     let words: Vec<&[u8]> = args.iter().collect();
-    let size: &[&[u8]] = &[b"DBSIZE"];
+    // A rejected request of another client may have left its slots on the link.
+    let size: &[&[&str]] = &[&["CLIENT", "CAPA", GATEWAY_COVERS], &["DBSIZE"]];
     let mut parts = Vec::new();
     for id in nodes {
         if merge_rule == MergeRule::RandomKey {
-            parts.push(part(PartTarget::Node(*id), &[size]));
+            parts.push(part(PartTarget::Node(*id), size));
         }
         parts.push(part(PartTarget::Node(*id), &[&words]));
     }
@@ -237,7 +250,7 @@ fn exec(session: &Session) -> GatewayPlan {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::core::spec::rules::{GatewayRule, NodeMerge, SlotMerge};
+    use crate::command::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge, SlotMerge};
     use crate::command::families;
 
     #[test]
@@ -247,13 +260,19 @@ mod tests {
             let tips = command.spec.tips;
             let rule = command.spec.gateway;
             let policy = tips.iter().find_map(|tip| tip.strip_prefix("response_policy:"));
-            let is_merged = matches!(rule, GatewayRule::EachSlot(_) | GatewayRule::AllNodes(_));
+            let is_merged = matches!(
+                rule,
+                GatewayRule::EachSlot(_) | GatewayRule::AllSlots(_) | GatewayRule::AllNodes(_)
+            );
             let Some(policy) = policy.filter(|_| is_merged) else { continue };
             let expected = match rule {
-                GatewayRule::EachSlot(SlotMerge::Sum) | GatewayRule::AllNodes(NodeMerge::Sum) => "agg_sum",
+                GatewayRule::EachSlot(SlotMerge::Sum)
+                | GatewayRule::AllSlots(CoverMerge::Sum)
+                | GatewayRule::AllNodes(NodeMerge::Sum) => "agg_sum",
                 GatewayRule::AllNodes(NodeMerge::FewestReplicas) => "agg_min",
                 GatewayRule::AllNodes(NodeMerge::AnyOk) => "one_succeeded",
                 GatewayRule::EachSlot(SlotMerge::AllOk)
+                | GatewayRule::AllSlots(CoverMerge::AllOk)
                 | GatewayRule::AllNodes(NodeMerge::AllOk | NodeMerge::LoadLibrary) => "all_succeeded",
                 _ => "special",
             };

@@ -56,7 +56,7 @@ impl SpecBuilder {
                 subcommands,
                 multi: MultiRule::Queue,
                 gateway: GatewayRule::ThisNode,
-                acks: AckRule::Async,
+                acks: AckRule::Held,
                 blocking: None,
                 script: None,
                 secret_args: None,
@@ -192,7 +192,7 @@ impl SpecBuilder {
         self
     }
 
-    /// Sets whether the reply waits for the replicas. By default it does not.
+    /// Sets whether the reply waits for the replicas. By default that of a write does.
     pub const fn acks(mut self, rule: AckRule) -> Self {
         self.spec.acks = rule;
         self

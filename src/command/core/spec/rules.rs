@@ -24,12 +24,16 @@ pub enum GatewayRule {
     EachSlot(SlotMerge),
     /// The owner of its two keys. If they have different slots, the gateway copies the value.
     TwoSlots(TransferRule),
+    /// The owners of all slots, until each slot is [covered](crate::command::core::cover) once.
+    AllSlots(CoverMerge),
     /// All nodes, or one after the other for a scan.
     AllNodes(NodeMerge),
     /// The node that the client is connected to. Not allowed in a transaction, which may run elsewhere.
     ThisNode,
     /// Any node, because effect and reply are the same everywhere and the connection keeps no state.
     AnyNode,
+    /// SELECT: as `AnyNode` for database 0. Any other request is rejected, and ends the connection.
+    OnlyDatabaseZero,
 }
 
 /// Effect of a command that gives the value of its first key to the second one.
@@ -52,6 +56,14 @@ pub enum SlotMerge {
     Elements,
 }
 
+/// Rule that merges the results for the sets of slots that nodes have covered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CoverMerge {
+    AllOk,
+    Sum,
+    Concat,
+}
+
 /// Rule that merges the replies of all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeMerge {
@@ -59,7 +71,6 @@ pub enum NodeMerge {
     /// One OK suffices.
     AnyOk,
     Sum,
-    Concat,
     /// Concatenated arrays without duplicates.
     Union,
     /// Sums for equal names.
@@ -76,21 +87,21 @@ pub enum NodeMerge {
 
 /// Whether the reply of a write waits until all in-sync replicas have the write, with `cluster-write-acks auto`.
 ///
-/// It does if the reply gives the client something exclusive: a lock, an element that only this client takes, or
-/// the next number of a counter. After a crash of this node, another client could otherwise get the same. Replies
-/// that only confirm a change do not wait, as in Redis.
+/// It does unless the write only stores a value. A failover that undoes such a write is like a write that came too late.
+/// One that undoes any other write brings back an invalidated value, grants a lock twice, or leaves a collection
+/// without some of its elements.
 #[derive(Clone, Copy, Debug)]
 pub enum AckRule {
-    /// The reply does not wait.
+    /// The reply waits only while a replica lags.
     Async,
-    /// The reply waits, because the client relies on it: it has taken a lock or an element, for example.
+    /// The reply waits if the command has written. This is the default.
     Held,
-    /// The reply waits if the function returns true for the request.
+    /// The reply waits if the function returns true for the request, and otherwise as with `Async`.
     HeldIf(fn(Args<'_>) -> bool),
 }
 
 impl AckRule {
-    /// Returns whether the reply to this request waits.
+    /// Returns whether the reply to this request waits although no replica lags.
     pub fn waits(self, args: Args<'_>) -> bool {
         match self {
             Self::Async => false,

@@ -10,7 +10,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, RO, RW, UPDATE, VARIABLE_FLAGS};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::bitmap::{bit_offset, find_for_growth, string_length, write_at};
@@ -31,7 +30,6 @@ pub const COMMANDS: &[Spec] = &[
             .flags(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
             .notes("If all operations are GET, the key is only read.")])
         .key_finder(bitfield_keys)
-        .acks(AckRule::HeldIf(has_increment))
         .group(CommandGroup::Bitmap)
         .since("3.2.0")
         .complexity("O(1) for each operation.")
@@ -95,11 +93,6 @@ const INCRBY_ARGS: &[Arg] = &[Arg::string("encoding"), Arg::integer("offset"), A
 const OPERATIONS_INLINE: usize = 4;
 /// Maximum number of bytes that a field of 64 bits touches.
 const WINDOW_BYTES: usize = 9;
-
-/// Whether BITFIELD increments a counter.
-fn has_increment(args: Args<'_>) -> bool {
-    args.from_index(2).iter().any(|word| word.eq_ignore_ascii_case(b"incrby"))
-}
 
 /// Visits BITFIELD's key, which is only read if no operation writes.
 fn bitfield_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {

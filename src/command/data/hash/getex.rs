@@ -5,7 +5,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::command::data::elements::write_element;
@@ -43,7 +42,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-6)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
-        .acks(AckRule::HeldIf(has_condition))
         .group(CommandGroup::Hash)
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")
@@ -76,12 +74,6 @@ pub const COMMANDS: &[Spec] = &[
         .reply(Shape::Integer)
         .finish(),
 ];
-
-/// Whether HSETEX has a condition.
-fn has_condition(args: Args<'_>) -> bool {
-    let mut options = args.from_index(2).iter().take_while(|word| !word.eq_ignore_ascii_case(b"fields"));
-    options.any(|word| word.eq_ignore_ascii_case(b"fnx") || word.eq_ignore_ascii_case(b"fxx"))
-}
 
 /// How HGETEX changes the expiration of fields.
 #[derive(Clone, Copy, Debug)]

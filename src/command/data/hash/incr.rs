@@ -6,7 +6,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::hub::pubsub::keyspace_events::EventClass;
@@ -22,7 +21,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(1).")
@@ -34,7 +32,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::Hash)
         .since("2.6.0")
         .complexity("O(1).")

@@ -4,7 +4,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, RW};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::command::data::elements::write_element;
@@ -49,7 +48,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | INSERT)])
-        .acks(AckRule::Held)
         .group(CommandGroup::Hash)
         .since("2.0.0")
         .complexity("O(1).")
@@ -73,7 +71,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-5)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::Hash)
         .since("8.0.0")
         .complexity("O(N) where N is the number of fields.")

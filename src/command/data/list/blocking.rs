@@ -6,7 +6,7 @@ use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{BLOCKING, DENYOOM, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::command::core::spec::rules::{AckRule, TimeoutArg};
+use crate::command::core::spec::rules::TimeoutArg;
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::command::data::list::lmove::{KEYS as SHIFT_KEYS, move_element};
 use crate::command::data::list::pop::{KEY_AND_ELEMENTS, LmpopRequest};
@@ -27,7 +27,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-5)
         .flags(WRITE | BLOCKING)
         .keys(&[KeySpec::key_num(2, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("7.0.0")
         .blocking(WaitKind::List, TimeoutArg::First)
@@ -46,7 +45,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(6)
         .flags(WRITE | DENYOOM | BLOCKING)
         .keys(SHIFT_KEYS)
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("6.2.0")
         .blocking(WaitKind::List, TimeoutArg::Last)
@@ -65,7 +63,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | DENYOOM | BLOCKING)
         .keys(SHIFT_KEYS)
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("2.2.0")
         .blocking(WaitKind::List, TimeoutArg::Last)
@@ -88,7 +85,6 @@ const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spe
         .arity(-3)
         .flags(WRITE | BLOCKING)
         .keys(KEYS)
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("2.0.0")
         .blocking(WaitKind::List, TimeoutArg::Last)

@@ -4,7 +4,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RW};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::CreateMissing;
 use crate::command::data::list::{ENDS, notify_popped, parse_end, push_event};
@@ -26,7 +25,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(5)
         .flags(WRITE | DENYOOM)
         .keys(KEYS)
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("6.2.0")
         .complexity("O(1).")
@@ -43,7 +41,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM)
         .keys(KEYS)
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("1.2.0")
         .complexity("O(1).")

@@ -5,7 +5,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::list::{ENDS, parse_end, pop_elements};
@@ -22,7 +21,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-4)
         .flags(WRITE)
         .keys(&[KeySpec::key_num(1, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("7.0.0")
         .complexity("O(N+M) where N is the number of keys and M is the number of elements returned.")
@@ -49,7 +47,6 @@ const fn row(name: &'static str, handler: Handler, summary: &'static str) -> Spe
         .arity(-2)
         .flags(WRITE | FAST)
         .keys(KEYS)
-        .acks(AckRule::Held)
         .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(N) where N is the number of elements returned.")

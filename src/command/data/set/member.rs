@@ -4,7 +4,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, RO, RW};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::command::data::elements::{ScanOptions, parse_scan_cursor, write_element, write_scan};
@@ -47,7 +46,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE), KeySpec::at(2).flags(RW | INSERT)])
-        .acks(AckRule::Held)
         .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(1).")

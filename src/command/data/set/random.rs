@@ -5,7 +5,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, RO, RW};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::elements::{RandomCount, write_element, write_repeated};
@@ -24,7 +23,6 @@ pub const COMMANDS: &[Spec] = &[
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
         .tips(&["nondeterministic_output"])
-        .acks(AckRule::Held)
         .group(CommandGroup::Set)
         .since("1.0.0")
         .complexity("O(N) where N is the number of members returned.")

@@ -8,7 +8,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, WRITE};
 use crate::command::core::spec::key_spec::{DELETE, RW, UPDATE};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::stream::{
@@ -38,7 +37,6 @@ pub const COMMANDS: &[Spec] = &[
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
         .tips(&["nondeterministic_output"])
-        .acks(AckRule::Held)
         .group(CommandGroup::Stream)
         .since("5.0.0")
         .complexity("O(log(N)) for each ID, where N is the number of pending entries.")
@@ -63,7 +61,6 @@ pub const COMMANDS: &[Spec] = &[
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | DELETE)])
         .tips(&["nondeterministic_output"])
-        .acks(AckRule::Held)
         .group(CommandGroup::Stream)
         .since("6.2.0")
         .complexity("O(N*log(M)) where N is the `COUNT` and M is the number of pending entries.")

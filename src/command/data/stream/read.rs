@@ -10,7 +10,7 @@ use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{BLOCKING, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, RO};
-use crate::command::core::spec::rules::{AckRule, TimeoutArg};
+use crate::command::core::spec::rules::TimeoutArg;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::elements::check_repeats;
 use crate::command::data::stream::{
@@ -51,7 +51,6 @@ pub const COMMANDS: &[Spec] = &[
         .flags(WRITE | BLOCKING)
         .keys(&[KeySpec::keyword("STREAMS", 4).find_range(-1, 1, 2).flags(RO | ACCESS)])
         .key_finder(keys)
-        .acks(AckRule::Held)
         .group(CommandGroup::Stream)
         .since("5.0.0")
         .blocking(WaitKind::StreamGroup, TimeoutArg::Option(find_timeout))

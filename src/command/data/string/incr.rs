@@ -9,7 +9,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::string::{find_string, store};
@@ -25,7 +24,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -37,7 +35,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -49,7 +46,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -61,7 +57,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -73,7 +68,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::String)
         .since("2.6.0")
         .complexity("O(1).")

@@ -6,7 +6,6 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, RW, UPDATE};
-use crate::command::core::spec::rules::AckRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::command::data::zset::parse_number;
@@ -24,7 +23,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | UPDATE)])
-        .acks(AckRule::HeldIf(has_nx_or_incr))
         .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity("O(log(N)) for each member added, where N is the size of the sorted set.")
@@ -52,7 +50,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(WRITE | DENYOOM | FAST)
         .keys(&[KEY.flags(RW | ACCESS | UPDATE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::SortedSet)
         .since("1.2.0")
         .complexity("O(log(N)) where N is the size of the sorted set.")
@@ -68,12 +65,6 @@ fn zadd(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn zincrby(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     add(cx, args, AddOptions { incr: true, ..AddOptions::default() })
-}
-
-/// Whether ZADD only adds new members, or increments a score.
-fn has_nx_or_incr(args: Args<'_>) -> bool {
-    let (options, ..) = parse_options(args, AddOptions::default());
-    options.nx || options.incr
 }
 
 /// Parses the options before the first score. Returns them, whether CH is among them, and the index of the score.

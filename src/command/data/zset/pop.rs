@@ -7,7 +7,7 @@ use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{BLOCKING, FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
-use crate::command::core::spec::rules::{AckRule, TimeoutArg};
+use crate::command::core::spec::rules::TimeoutArg;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::{CreateMissing, KEY};
 use crate::command::data::zset::{notify_removal, parse_at_least, to_small_bytes};
@@ -28,7 +28,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-2)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::SortedSet)
         .since("5.0.0")
         .complexity(
@@ -42,7 +41,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-2)
         .flags(WRITE | FAST)
         .keys(&[KEY.flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::SortedSet)
         .since("5.0.0")
         .complexity(
@@ -56,7 +54,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-4)
         .flags(WRITE)
         .keys(&[KeySpec::key_num(1, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::SortedSet)
         .since("7.0.0")
         .complexity("O(K+M*log(N)) with K keys, N members in the sorted set and M members removed.")
@@ -68,7 +65,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(WRITE | BLOCKING | FAST)
         .keys(&[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::SortedSet)
         .since("5.0.0")
         .blocking(WaitKind::SortedSet, TimeoutArg::Last)
@@ -84,7 +80,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(WRITE | BLOCKING | FAST)
         .keys(&[KeySpec::range(1, -2, 1).flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::SortedSet)
         .since("5.0.0")
         .blocking(WaitKind::SortedSet, TimeoutArg::Last)
@@ -100,7 +95,6 @@ pub const COMMANDS: &[Spec] = &[
         .arity(-5)
         .flags(WRITE | BLOCKING)
         .keys(&[KeySpec::key_num(2, 0, 1, 1).flags(RW | ACCESS | DELETE)])
-        .acks(AckRule::Held)
         .group(CommandGroup::SortedSet)
         .since("7.0.0")
         .blocking(WaitKind::SortedSet, TimeoutArg::First)

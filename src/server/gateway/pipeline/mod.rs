@@ -11,8 +11,8 @@
 //!   (`GatewaySession::pending_remote_view`).
 //! - A refused request is sent again when all earlier ones of its slot are done. The other node also refuses
 //!   the later ones that it received (see `Upstream`), and they follow.
-//! - Requests to all nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing starts before they are
-//!   done.
+//! - Requests to all slots or nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing starts before
+//!   they are done.
 //! - A read whose upstream was lost is not retried if a later write may have been executed.
 //!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
@@ -299,12 +299,17 @@ impl Pipeline {
             GatewayPlan::Split { parts, merge_rule, writes } => {
                 // WAIT must not delay the other clients of a shared upstream.
                 let kind = request_kind(merge_rule == MergeRule::FewestReplicas);
-                let parts = parts
-                    .into_iter()
-                    .map(|part| RequestPart::new(part.target, part.bytes.into_boxed_slice(), part.requests))
-                    .collect();
+                let parts = parts.into_iter().map(RequestPart::from).collect();
                 self.send_request(context, reply, PendingRequest::new(kind, parts, merge_rule, writes));
                 self.barrier |= is_exclusive;
+                true
+            }
+            GatewayPlan::Cover { mut coverage, merge_rule, writes } => {
+                let parts = coverage.begin_round(&self.current_view(&context.worker.hub));
+                let parts = parts.into_iter().map(RequestPart::from).collect();
+                let request = PendingRequest::new(RequestKind::Plain, parts, merge_rule, writes);
+                self.send_request(context, reply, PendingRequest { coverage: Some(coverage), ..request });
+                self.barrier = true;
                 true
             }
             GatewayPlan::Block { slot, command: entry } => {
@@ -314,11 +319,10 @@ impl Pipeline {
             }
             GatewayPlan::Watch { slot } => self.submit_watch(context, reply, slot, args),
             GatewayPlan::Exec { part, writes, is_script } => {
-                let part = RequestPart::new(part.target, part.bytes.into_boxed_slice(), part.requests);
                 self.submit_exec(
                     context,
                     reply,
-                    PendingRequest::single(request_kind(is_script), part, writes),
+                    PendingRequest::single(request_kind(is_script), part.into(), writes),
                 );
                 true
             }
@@ -525,6 +529,10 @@ impl Pipeline {
         }
         while let Some(front) = self.pending.front_mut() {
             if !front.collect_replies() {
+                break;
+            }
+            if front.begin_next_round(context.worker) {
+                self.schedule_retry();
                 break;
             }
             let Some(mut done) = self.pending.pop_front() else { break };

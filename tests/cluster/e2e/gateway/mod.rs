@@ -3,6 +3,7 @@
 
 mod blocking;
 mod caching;
+mod coverage;
 mod limits;
 mod order;
 mod scans;
@@ -132,14 +133,41 @@ fn the_gateway_looks_like_a_standalone_server() {
         client.check(line, "-ERR This instance has cluster support disabled");
     }
     client.check("SELECT 0", "OK");
-    let refusal = client.line("SELECT 1").to_string();
-    assert!(
-        refusal.starts_with("-ERR DB index is out of range: the gateway has only database 0."),
-        "{refusal}"
-    );
+    assert!(client.line("INFO replication").text().contains("connected_slaves:0\r\n"));
+    client.check("ROLE", "[\"master\", 0, []]");
     assert_eq!(list(&client.line("CONFIG GET databases"))[1], "1");
     client.check("PING", "PONG");
     assert!(client.line("CLIENT LIST").text().contains("cmd=client|list"));
+}
+
+/// Laravel ignores the error, and would flush database 0 in place of its cache.
+#[test]
+fn a_failed_select_closes_the_connection() {
+    const ONLY_ZERO: &str = "-ERR DB index is out of range: the gateway has only database 0.";
+    let cluster = start(&[]);
+    let key = key_of(&cluster, 1);
+    let mut other = connect(&cluster, 0);
+    other.check(&format!("SET {key} kept"), "OK");
+    other.check("ACL SETUSER app on >secret ~* +@all -select", "OK");
+    for (before, select, error) in [
+        ("PING", "SELECT 1", ONLY_ZERO),
+        (&format!("GET {key}"), "SELECT 1", ONLY_ZERO),
+        ("MULTI", "SELECT 1", ONLY_ZERO),
+        ("PING", "SELECT one", "-ERR value is not an integer"),
+        ("PING", "SELECT", "-ERR wrong number of arguments"),
+        ("AUTH app secret", "SELECT 1", "-NOPERM"),
+    ] {
+        let mut client = connect(&cluster, 0);
+        client.send_raw(format!("{before}\r\n{select}\r\nDEL {key}\r\nEXEC\r\nFLUSHDB\r\n").as_bytes());
+        assert!(!client.reply().is_error(), "{before}");
+        let refusal = client.reply().to_string();
+        assert!(refusal.starts_with(error), "{before}, {select}: {refusal}");
+        assert!(client.is_closed_by_server(), "{before}, {select}");
+        other.check(&format!("GET {key}"), "\"kept\"");
+    }
+    other.check_all("MULTI => OK\nSELECT 0 => QUEUED\nEXEC => [OK]\nAUTH app secret => OK");
+    assert!(other.line("SELECT 0").is_error());
+    other.check("PING", "PONG");
 }
 
 #[test]

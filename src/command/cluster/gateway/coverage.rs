@@ -1,0 +1,159 @@
+//! The gateway's side of a command that [covers slots](crate::command::core::cover): asks the owners of the missing
+//! slots in rounds, each with the latest slot table, until every slot is covered once.
+//!
+//! The command fails if a node refuses it and keeps its slots, if a slot has no owner for [`GATEWAY_RETRY_MAX_MS`], or
+//! if slots are still missing after [`MIGRATION_PAUSE_MAX_MS`].
+
+use std::collections::BTreeMap;
+use std::mem::take;
+
+use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, take_element};
+use super::plan::{PartTarget, PlannedPart, part};
+use crate::base::limits::{GATEWAY_RETRY_MAX_MS, MIGRATION_PAUSE_MAX_MS};
+use crate::base::rng::Rng;
+use crate::cluster::id::NodeId;
+use crate::cluster::routing::RoutingView;
+use crate::cluster::slot_set::SlotSet;
+use crate::command::core::cover::{GATEWAY_COVERS, format_ranges, parse_ranges};
+use crate::resp::args::{Args, OwnedArgs};
+use crate::resp::error::Error;
+use crate::resp::reply::Reply;
+use crate::resp::reply_framing::parse_array_header;
+
+/// Progress of one command over all slots.
+pub struct Coverage {
+    request: OwnedArgs,
+    missing: SlotSet,
+    /// The slots that each node was asked for in this round, in the order of the parts.
+    asked: BTreeMap<NodeId, SlotSet>,
+    /// The results for the covered slots.
+    results: Vec<Vec<u8>>,
+    /// The reply of a node that has ended the command.
+    failure: Option<Vec<u8>>,
+    /// Unix time at which the first round ended.
+    first_round_ms: Option<u64>,
+}
+
+impl Coverage {
+    /// Creates the state of a request that no node has received.
+    pub fn new(args: Args<'_>) -> Self {
+        Self {
+            request: args.to_owned(),
+            missing: SlotSet::all(),
+            asked: BTreeMap::new(),
+            results: Vec::new(),
+            failure: None,
+            first_round_ms: None,
+        }
+    }
+
+    /// Returns one part for each owner of missing slots.
+    pub fn begin_round(&mut self, view: &RoutingView) -> Vec<PlannedPart> {
+        for slot in self.missing.iter() {
+            if let Some(owner) = view.owner(slot) {
+                self.asked.entry(owner.id).or_default().insert(slot);
+            }
+        }
+        let request: Vec<&[u8]> = self.request.as_args().iter().collect();
+        let mut parts = Vec::new();
+        for (node, slots) in &self.asked {
+            let ranges = format_ranges(slots);
+            let limit = ["CLIENT", "CAPA", GATEWAY_COVERS, &ranges].map(str::as_bytes);
+            parts.push(part(PartTarget::Node(*node), &[&limit[..], &request]));
+        }
+        parts
+    }
+
+    /// Takes the replies to the parts of a round. Returns whether another round must follow.
+    pub fn end_round<'a>(
+        &mut self,
+        replies: impl Iterator<Item = &'a [u8]>,
+        view: &RoutingView,
+        now_ms: u64,
+    ) -> bool {
+        for ((node, asked), reply) in take(&mut self.asked).into_iter().zip(replies) {
+            if let Some((covered, result)) = split_reply(reply).filter(|(slots, _)| slots.is_subset(&asked)) {
+                self.missing = self.missing.without(&covered);
+                self.results.push(result.to_vec());
+                continue;
+            }
+            // The part has had its retries, so only new owners can help.
+            let is_kept = |slot| view.owner(slot).is_some_and(|owner| owner.id == node);
+            if !reply.starts_with(b"-CLUSTERDOWN ") || asked.iter().any(is_kept) {
+                self.failure = Some(reply.to_vec());
+                return false;
+            }
+        }
+        let has_owners = self.missing.iter().all(|slot| view.owner(slot).is_some());
+        let patience_ms = if has_owners { MIGRATION_PAUSE_MAX_MS } else { GATEWAY_RETRY_MAX_MS };
+        !self.missing.is_empty() && now_ms < *self.first_round_ms.get_or_insert(now_ms) + patience_ms
+    }
+
+    /// Writes the merged results, or an error unless all slots are covered.
+    pub fn write(&self, merge_rule: &MergeRule, rng: &mut Rng, reply: &mut Reply) {
+        match &self.failure {
+            Some(error) if error.starts_with(b"-") => reply.raw(error),
+            Some(_) => reply.error(&UNEXPECTED_REPLY),
+            None if !self.missing.is_empty() => reply.error(&Error::SlotNotServed),
+            None => merge_rule.write(&self.results.iter().map(Vec::as_slice).collect::<Vec<_>>(), rng, reply),
+        }
+    }
+}
+
+/// Splits the reply of a node into the covered slots and the result.
+fn split_reply(reply: &[u8]) -> Option<(SlotSet, &[u8])> {
+    let (2, at) = parse_array_header(reply)? else { return None };
+    let mut rest = &reply[at..];
+    let slots = parse_ranges(read_bulk(take_element(&mut rest)?)?)?;
+    Some((slots, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::cluster::slot_table::tests::{member, table_of};
+    use crate::resp::reply::Proto;
+
+    /// The view of a table in which one node owns all slots.
+    fn view_with_owner(number: u8) -> RoutingView {
+        let mut table = table_of(1);
+        table.members[0] = member(number);
+        RoutingView::new(Arc::new(table), NodeId::default())
+    }
+
+    /// Runs DBSIZE in rounds a second apart, each with a reply or none, and returns the reply to the client.
+    fn run(rounds: &[(&RoutingView, &str)]) -> String {
+        let mut coverage = Coverage::new(OwnedArgs::from_slices(&["DBSIZE"]).as_args());
+        for (number, (view, reply)) in rounds.iter().enumerate() {
+            let replies = coverage.begin_round(view).into_iter().map(|_| reply.as_bytes());
+            let next = rounds.get(number + 1);
+            let next_view = next.map_or(*view, |(view, _)| view);
+            assert_eq!(coverage.end_round(replies, next_view, number as u64 * 1000), next.is_some());
+        }
+        let mut reply = Reply::new(Proto::Resp2);
+        coverage.write(&MergeRule::Sum, &mut Rng::seeded(1), &mut reply);
+        let mut bytes = Vec::new();
+        reply.take_into(&mut bytes);
+        String::from_utf8(bytes).expect("text")
+    }
+
+    #[test]
+    fn a_command_succeeds_only_if_each_slot_is_covered_once() {
+        const NONE: &str = "*2\r\n$0\r\n\r\n:0\r\n";
+        const LOW: &str = "*2\r\n$3\r\n0-9\r\n:1\r\n";
+        const HIGH: &str = "*2\r\n$8\r\n10-16383\r\n:2\r\n";
+        const DOWN: &str = "-CLUSTERDOWN no lease\r\n";
+        let first = &view_with_owner(1);
+        let second = &view_with_owner(2);
+        let unowned = &RoutingView::new(Arc::default(), NodeId::default());
+        assert_eq!(run(&[(first, LOW), (first, NONE), (first, DOWN), (second, HIGH)]), ":3\r\n");
+        assert_eq!(run(&[(first, LOW), (first, DOWN)]), DOWN);
+        assert_eq!(run(&[(first, "-NOPERM no\r\n")]), "-NOPERM no\r\n");
+        assert!(run(&[(first, LOW), (second, LOW)]).starts_with("-ERR another node"));
+        assert!(run(&[(first, ":3\r\n")]).starts_with("-ERR another node"));
+        assert!(run(&[(first, NONE); 6]).starts_with("-CLUSTERDOWN"));
+        assert!(run(&[(first, LOW), (unowned, "")]).starts_with("-CLUSTERDOWN"));
+    }
+}

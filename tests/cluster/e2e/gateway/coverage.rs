@@ -1,0 +1,82 @@
+//! FLUSHALL, KEYS and DBSIZE cover each slot once, also while slots move.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use super::{connect, list, start};
+use crate::support::client::Client;
+use crate::support::cluster::{Cluster, LINGER};
+use crate::support::server::SetOnDrop;
+
+const KEYS: usize = 300;
+
+fn fill(client: &mut Client) {
+    let pairs = (0..KEYS).flat_map(|number| [format!("key:{number}"), "v".to_owned()]);
+    let request: Vec<String> = ["MSET".to_owned()].into_iter().chain(pairs).collect();
+    assert_eq!(client.cmd(&request).to_string(), "OK");
+}
+
+/// Calls `round` again and again while a node joins and another one leaves.
+fn repeat_while_slots_move(mut cluster: Cluster, mut round: impl FnMut() + Send) {
+    let stop = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let running = SetOnDrop(&stop);
+        let rounds = scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                round();
+            }
+        });
+        cluster.join();
+        cluster.wait_ok();
+        assert_eq!(cluster.stop(2), Some(0), "a drained node exits with status 0");
+        cluster.wait_ok();
+        drop(running);
+        rounds.join().unwrap_or_else(|_| panic!("a round failed\n{}", cluster.output()));
+    });
+}
+
+#[test]
+fn a_flush_follows_slots_that_leave_a_late_node() {
+    let cluster = start(LINGER);
+    let mut client = connect(&cluster, 0);
+    fill(&mut client);
+    let mut late = cluster.connect(2);
+    late.check("CLIENT PAUSE 600000 WRITE", "OK");
+    client.send_line("FLUSHALL");
+    let is_empty = |node| cluster.connect(node).line("DBSIZE").integer() == 0;
+    cluster.wait("the other nodes have flushed", || is_empty(0) && is_empty(1));
+    let written = super::key_of(&cluster, 1);
+    cluster.connect(1).check(&format!("SET {{{written}}}later v"), "OK");
+    late.check("CLUSTER DRAIN", "OK");
+    cluster.wait("the slots have left", || is_empty(2));
+    late.check("CLIENT UNPAUSE", "OK");
+    client.expect("OK");
+    assert_eq!(list(&client.line("KEYS *")), [format!("{{{written}}}later")], "no slot is flushed twice");
+}
+
+#[test]
+fn no_key_survives_a_flush_while_slots_move() {
+    let cluster = start(LINGER);
+    let mut client = connect(&cluster, 0);
+    let keys = (0..KEYS).map(|number| format!("key:{number}"));
+    let exists: Vec<String> = ["EXISTS".to_owned()].into_iter().chain(keys).collect();
+    repeat_while_slots_move(cluster, || {
+        fill(&mut client);
+        client.check("FLUSHDB", "OK");
+        assert_eq!(client.cmd(&exists).integer(), 0);
+    });
+}
+
+#[test]
+fn each_key_is_counted_and_listed_once_while_slots_move() {
+    let cluster = start(LINGER);
+    let mut client = connect(&cluster, 0).hello3();
+    fill(&mut client);
+    repeat_while_slots_move(cluster, || {
+        client.check("DBSIZE", &KEYS.to_string());
+        let keys = list(&client.line("KEYS *"));
+        assert_eq!(keys.len(), KEYS);
+        assert_eq!(keys.iter().collect::<HashSet<_>>().len(), KEYS);
+    });
+}
