@@ -10,6 +10,7 @@
 //! - `anti_entropy`: finds replicas whose copies have diverged
 //! - `error`: reasons why a copy or a hand-over fails
 //! - `streams`, `stream`: the slots and blocks that each replica has
+//! - `lag`: the blocks without which a replica lags
 //!
 //! Replica:
 //! - `receiver`: applies the changes of each primary, in order
@@ -39,6 +40,7 @@ pub mod copy_target;
 pub mod error;
 pub mod handover;
 pub mod in_sync;
+mod lag;
 pub mod receiver;
 pub mod sender;
 pub mod stream;
