@@ -92,6 +92,8 @@ struct Replica {
     waiting: SlotSet,
     ready_at: Vec<u64>,
     is_stalled: bool,
+    /// Last time at which it was not stalled, on the boot clock.
+    responsive_ns: u64,
     batches: CopyBatches,
 }
 
@@ -243,6 +245,9 @@ impl InSyncSets {
         let mut awaited = SlotSet::default();
         for (process, replica) in &mut self.replicas {
             replica.is_stalled = streams.is_stalled(*process, self.node.local().lease_ns() / 2);
+            if !replica.is_stalled {
+                replica.responsive_ns = self.node.clock().boot_ns();
+            }
             let attached = streams.slots(*process);
             let mut counted = replica.in_sync.union(&replica.proposed);
             if !counted.is_subset(&attached) {
@@ -281,7 +286,14 @@ impl InSyncSets {
         let now_ns = self.node.clock().mono_ns();
         let mut changes = Vec::new();
         let mut is_urgent = false;
+        let lease_ns = self.node.local().lease_ns();
+        let renewed_ns = self.node.hub().cluster.router.lease_until_ns().saturating_sub(lease_ns);
         for (process, replica) in &self.replicas {
+            // If the leader has not answered during the stall either, this node may be the one
+            // that receives nothing. It is about to fail then, and its replicas must stay to take over.
+            if replica.is_stalled && renewed_ns + lease_ns / 4 < replica.responsive_ns {
+                continue;
+            }
             let healthy =
                 if replica.is_stalled { SlotSet::default() } else { self.node.streams().slots(*process) };
             let listed = replica.in_sync.union(&replica.proposed);
