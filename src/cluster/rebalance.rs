@@ -159,7 +159,7 @@ impl Needs {
 /// The slots that a primary can hand over now, by their next owner.
 ///
 /// A slot goes to its target when that is in sync. A primary that is about to stop takes any in-sync replica.
-/// [Newcomers](crate::cluster::owner_ages::OwnerAges::newcomers) get a single slot from other primaries, and their
+/// [Newcomers](crate::cluster::owner_ages::OwnerAges::newcomers) get a single slot from one of the other primaries, and their
 /// share when clients know them.
 pub fn hand_overs(
     table: &SlotTable,
@@ -167,6 +167,10 @@ pub fn hand_overs(
     newcomers: &BTreeSet<NodeId>,
 ) -> BTreeMap<NodeProcess, SlotSet> {
     let mut hand_overs = BTreeMap::<NodeProcess, SlotSet>::new();
+    let gives_first_slot = |to: NodeId| {
+        let first = table.migrations().into_iter().find(|migration| migration.target == to);
+        first.is_some_and(|first| first.source == primary.id)
+    };
     for range in table.owned_ranges(primary.id) {
         let target = table.members.get(usize::from(range.target)).map(|target| target.id);
         let replicas = table.in_sync(range.start).filter(|replica| replica.accepts_slots());
@@ -175,7 +179,7 @@ pub fn hand_overs(
         let is_limited = primary.is_active() && newcomers.contains(&successor.id);
         if !is_limited {
             hand_overs.entry(successor.process()).or_default().insert_range(range.start, range.end);
-        } else if table.owned_ranges(successor.id).next().is_none() {
+        } else if table.owned_ranges(successor.id).next().is_none() && gives_first_slot(successor.id) {
             hand_overs
                 .entry(successor.process())
                 .or_insert_with(|| SlotSet::from_ranges(&[(range.start, range.start)]));
