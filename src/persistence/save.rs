@@ -11,6 +11,7 @@ use crate::base::rng::Rng;
 use crate::base::version;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
+use crate::command::core::cover::format_ranges;
 use crate::hub::Hub;
 use crate::hub::persistence::{Restriction, SavePace};
 use crate::rdb::writer::SnapshotWriter;
@@ -72,10 +73,9 @@ pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> 
     hub.persistence.set(Restriction::Saving, true);
     let slots = write_keys(hub, &mut writer, &mut records, options);
     hub.persistence.set(Restriction::Saving, false);
-    let ranges: Vec<String> =
-        slots?.to_ranges().iter().map(|(start, end)| format!("{start}-{end}")).collect();
+    let ranges = format_ranges(&slots?);
     writer.flush_records(&mut records)?;
-    writer.field(SLOTS_FIELD, ranges.join(" ").as_bytes())?;
+    writer.field(SLOTS_FIELD, ranges.as_bytes())?;
     let bytes = writer.finish(&mut records)?.1;
     Ok(Saved { keys: records.keys, bytes })
 }

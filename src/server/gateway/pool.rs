@@ -103,7 +103,7 @@ impl UpstreamPool {
             let is_same_address = |member: &Member| client_address(member) == upstream.address();
             let is_unusable = match upstream.awaited_slot() {
                 Some(slot) => upstream.is_wait_overdue(now_ns, view.owner(slot).is_some_and(is_same_address)),
-                None => upstream.is_stale(now_ns, view.table.members.iter().any(is_same_address)),
+                None => upstream.is_stale(now_ns, view.table.present().any(is_same_address)),
             };
             if is_unusable {
                 upstream.close();

@@ -341,9 +341,9 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     });
     // Unlike a real process, this one leaves the file in place. The next one must notice that it is outdated.
     let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load(), None)?)?;
-    restart::end_load(&hub);
     let settings = NodeConfig { saved: restored.map(|restored| restored.node), ..settings };
     let node = start(Arc::clone(&hub), settings, Arc::new(SimNet), rng).await?;
+    restart::end_load(&hub);
     let update = |change: &dyn Fn(&mut Process)| cell.borrow_mut().as_mut().map(change);
     update(&|process| process.node = Some(Arc::clone(&node)));
     hub.shutdown_signal.wait_requested(ShutdownMode::Graceful).await;
