@@ -100,6 +100,10 @@ async fn handle_request(
         RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request).await,
         RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
+        RpcRequest::ShareTable => decode_table(payload).map_or(RpcResponse::Malformed, |table| {
+            node.tables().install(Arc::new(table));
+            RpcResponse::Done
+        }),
         RpcRequest::Propose(change) => propose(node, change).await,
         RpcRequest::RelayProposal(change) => relay_proposal(node, change).await,
         RpcRequest::GetVoters => RpcResponse::Voters(node.consensus().status().borrow().voters.clone()),

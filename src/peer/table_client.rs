@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::base::clock::Clock;
@@ -132,6 +133,21 @@ impl TableClient {
         if timeout(Duration::from_millis(ARRIVAL_MS), wait).await.is_err() {
             self.refresh().await;
         }
+    }
+
+    /// Sends this node's table to the present members, and waits until each has it or has failed to respond. Those get
+    /// it with their next lease.
+    pub async fn share(&self) {
+        let table = self.ownership.table();
+        let encoded: Arc<[u8]> = postcard::to_allocvec(&*table).unwrap_or_default().into();
+        let limit = Duration::from_millis(RESPONSE_TIMEOUT_MS);
+        let mut requests = JoinSet::new();
+        for id in table.present().map(|member| member.id).filter(|id| *id != self.own_id) {
+            let rpc = Arc::clone(&self.rpc);
+            let encoded = Arc::clone(&encoded);
+            requests.spawn(async move { drop(rpc.call(id, &RpcRequest::ShareTable, &encoded, limit).await) });
+        }
+        requests.join_all().await;
     }
 
     /// Asks the probable leader for a newer table.

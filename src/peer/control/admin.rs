@@ -47,6 +47,7 @@ async fn set_replicas(node: &Node, replicas: u8) -> Result<(), AdminError> {
 }
 
 /// Changes agreed settings. Unless no leader answers, this node then has a table from after the decision.
+/// After a success, so have all members that answer: the client may use any of them next.
 async fn set_settings(node: &Node, changes: &SettingChanges) -> Result<(), AdminError> {
     match node.tables().submit(TableChange::SetSettings(changes.clone())).await {
         Ok(version) => node.tables().wait_for_version(version).await,
@@ -58,6 +59,7 @@ async fn set_settings(node: &Node, changes: &SettingChanges) -> Result<(), Admin
             }
         }
     }
+    node.tables().share().await;
     Ok(())
 }
 

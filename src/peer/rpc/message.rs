@@ -139,6 +139,8 @@ pub enum RpcRequest {
     },
     /// A change from a node that cannot reach the leader. The receiver proposes it there (R11).
     RelayProposal(TableChange),
+    /// A slot table in the payload, from any member. The response follows its installation.
+    ShareTable,
 }
 
 /// Response to a [`RpcRequest`].
