@@ -4,6 +4,7 @@
 
 use anyhow::Context;
 use larder::app;
+use larder::cli::health::{self, Output};
 use larder::cli::{self, Invocation, logging};
 use larder::config::store::ConfigStore;
 use std::io::{self, Write};
@@ -17,7 +18,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     match run() {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(why) => {
             eprintln!("larder: {why:#}");
             ExitCode::FAILURE
@@ -25,8 +26,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn run() -> anyhow::Result<()> {
-    match cli::parse(std::env::args_os(), std::env::vars_os())? {
+fn run() -> anyhow::Result<ExitCode> {
+    let outcome = match cli::parse(std::env::args_os(), std::env::vars_os())? {
         Invocation::Print(text) => print(&text),
         Invocation::Import(imported) => {
             for note in &imported.notes {
@@ -35,10 +36,16 @@ fn run() -> anyhow::Result<()> {
             print(&imported.toml)
         }
         Invocation::Probe(probe) => print(probe.run()?),
-        Invocation::Cluster(call) => print(&call.run()?),
+        Invocation::Status { target, json } => return report(&health::status(&target, json)?),
+        Invocation::Cluster(call) => return report(&call.run()?),
         Invocation::Transfer(server, transfer) => print(&transfer.run(&server, &|line| eprintln!("{line}"))?),
         Invocation::Serve(config) => serve(Arc::new(config)),
-    }
+    };
+    outcome.map(|()| ExitCode::SUCCESS)
+}
+
+fn report(output: &Output) -> anyhow::Result<ExitCode> {
+    print(&output.text).map(|()| ExitCode::from(output.exit_code))
 }
 
 fn serve(config: Arc<ConfigStore>) -> anyhow::Result<()> {

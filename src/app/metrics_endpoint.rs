@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::lock::Mutex;
+use crate::cluster::health::Verdict;
 use crate::command::cluster::{owned_slot_count, reachable_member_count};
 use crate::command::core::registry;
 use crate::config::Config;
@@ -85,9 +86,12 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         ledger.by_policy.clone()
     };
     let totals = Totals::of(hub.stats.threads());
+    let health = hub.health();
     MetricsSample {
         start_time_seconds: hub.process.started_ms as f64 / 1e3,
         ready: readiness(hub).is_ok(),
+        verdicts: Verdict::ALL.map(|verdict| (verdict.name(), verdict == health.verdict)).into(),
+        survivable_failures: health.survivable_failures as u64,
         scripts: scripts(hub, &totals, names),
         totals,
         command_names: Arc::clone(names),
@@ -176,6 +180,7 @@ fn cluster(hub: &Hub) -> ClusterSample {
     let left_ns = hub.cluster.router.lease_until_ns().saturating_sub(now_ns);
     ClusterSample {
         members: view.table.members.len() as u64,
+        members_down: (view.table.members.len() - view.table.present().count()) as u64,
         members_alive: reachable_member_count(&view.table, &vitals) as u64,
         serving: left_ns > 0,
         is_leader: vitals.leader == Some(vitals.node_id),

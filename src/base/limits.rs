@@ -296,8 +296,6 @@ pub const GATEWAY_PENDING_MIN: usize = 4;
 pub const GATEWAY_REPLY_GUESS_BYTES: usize = 64 * 1024;
 /// Links for scripts from one worker to one node, for each protocol. Beyond that, scripts share links.
 pub const GATEWAY_SCRIPT_UPSTREAMS: usize = 32;
-/// Attempts to load a script or library that a new node rejects, [`GATEWAY_TICK_MS`] apart.
-pub const GATEWAY_SCRIPT_SYNC_TRIES: u32 = 40;
 /// Scripts that share a link as long as it answers, so that short ones are sent together.
 pub const GATEWAY_SCRIPTS_PER_UPSTREAM: usize = 16;
 /// A script link that has been silent for this long gets further scripts only if all links are silent.

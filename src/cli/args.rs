@@ -17,6 +17,14 @@ pub enum Task {
     Ping(ProbeArgs),
     /// Exit with status 0 if a running server is ready, otherwise 1
     Healthcheck(ProbeArgs),
+    /// Show the health of a server or of its cluster; exit with 0 if ok, 2 if degraded, 3 if down
+    Status {
+        #[command(flatten)]
+        server: ServerFlags,
+        /// Print one JSON object
+        #[arg(long)]
+        json: bool,
+    },
     /// Administer a cluster through one of its nodes
     #[command(subcommand, arg_required_else_help = false)]
     Cluster(ClusterTask),

@@ -6,6 +6,8 @@
 //!
 //! - [`args`]: the subcommands and their flags
 //! - [`cluster`](mod@cluster): `larder cluster`
+//! - [`health`]: `larder status`
+//! - [`json`]: JSON output
 //! - [`probe`](mod@probe): `larder ping` and `larder healthcheck`
 //! - [`transfer`]: `larder import`, `larder export` and `larder upgrade`
 //! - [`redis_conf`]: `--import-config`, and `--check-config` for a `redis.conf`
@@ -13,6 +15,8 @@
 
 pub mod args;
 pub mod cluster;
+pub mod health;
+pub mod json;
 pub mod logging;
 pub mod probe;
 pub mod redis_conf;
@@ -82,6 +86,11 @@ pub enum Invocation {
     /// Prints a converted configuration file, and its notes on the standard error.
     Import(Imported),
     Probe(Probe),
+    /// Runs `larder status`.
+    Status {
+        target: ServerTarget,
+        json: bool,
+    },
     /// Runs a `larder cluster` subcommand.
     Cluster(ClusterCommand),
     /// Runs `larder import`, `export` or `upgrade` on this server.
@@ -120,6 +129,7 @@ pub fn parse(
     Ok(match Task::from_arg_matches(&matches)? {
         Task::Ping(args) => Invocation::Probe(Probe { health: None, ..healthcheck(&args, &environment)? }),
         Task::Healthcheck(args) => Invocation::Probe(healthcheck(&args, &environment)?),
+        Task::Status { server, json } => Invocation::Status { target: target_of(&server)?, json },
         Task::Cluster(task) => {
             Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task })
         }

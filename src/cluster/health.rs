@@ -173,3 +173,96 @@ fn names(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Opti
     }
     (!names.is_empty()).then(|| names.join(" and "))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::{Health, Observations, SLOT_COUNT, Verdict, assess};
+    use crate::cluster::id::{NodeId, NodeProcess};
+    use crate::cluster::slot_table::{Absence, Member, MembershipState, NO_REPLICAS, SlotRange, SlotTable};
+
+    fn id(number: u8) -> NodeId {
+        NodeId::parse(format!("{number:040}").as_bytes()).expect("an id")
+    }
+
+    /// Three members. The first one owns all slots.
+    fn table() -> SlotTable {
+        let member = |number: u8| Member {
+            name: format!("cache-{number}"),
+            ..Member::new(
+                NodeProcess { id: id(number), incarnation: 1 },
+                SocketAddr::from(([10, 0, 0, number], 1)),
+            )
+        };
+        let all = SlotRange {
+            start: 0,
+            end: (SLOT_COUNT - 1) as u16,
+            owner: 0,
+            target: 0,
+            epoch: 1,
+            continues: 0,
+            in_sync: NO_REPLICAS,
+            decided_at: 1,
+        };
+        SlotTable { members: (1..=3).map(member).collect(), ranges: vec![all], ..SlotTable::default() }
+    }
+
+    fn seen<'a>(table: &'a SlotTable, voters: &'a [NodeId]) -> Observations<'a> {
+        Observations {
+            table,
+            voters,
+            unreachable: &[],
+            unable_to_vote: &[],
+            refusing_logins: &[],
+            missing_lease: None,
+        }
+    }
+
+    #[track_caller]
+    fn check(health: &Health, verdict: Verdict, survivable_failures: usize, reason: &str) {
+        assert_eq!(
+            (health.verdict, health.survivable_failures),
+            (verdict, survivable_failures),
+            "{health:?}"
+        );
+        assert!(health.reason.contains(reason), "{health:?}");
+        assert_eq!(health.next_step.is_empty(), verdict == Verdict::Ok, "{health:?}");
+    }
+
+    #[test]
+    fn absent_members_are_named() {
+        let voters = [1, 2, 3].map(id);
+        let mut table = table();
+        check(&assess(&seen(&table, &voters)), Verdict::Ok, 1, "3 nodes serve");
+        table.members[2].absence = Some(Absence { wait_s: 10, ..Absence::default() });
+        check(&assess(&seen(&table, &voters)), Verdict::Degraded, 0, "2 of 3 nodes serve; cache-3 (");
+        table.members[2].state = MembershipState::Restarting;
+        check(&assess(&seen(&table, &voters)), Verdict::Degraded, 0, "stopped for a restart");
+        table.members[0].absence = table.members[2].absence.take();
+        check(
+            &assess(&seen(&table, &voters)),
+            Verdict::Down,
+            0,
+            "16384 slots are not served, because cache-1",
+        );
+    }
+
+    #[test]
+    fn observations_count_before_the_table_has_them() {
+        let voters = [1, 2, 3].map(id);
+        let table = table();
+        let all_well = seen(&table, &voters);
+        let last = &voters[2..];
+        check(&assess(&Observations { unreachable: &voters[..1], ..all_well }), Verdict::Down, 0, "cache-1");
+        check(
+            &assess(&Observations { unable_to_vote: last, ..all_well }),
+            Verdict::Degraded,
+            0,
+            "cannot write",
+        );
+        check(&assess(&Observations { refusing_logins: last, ..all_well }), Verdict::Degraded, 1, "log in");
+        let alone = Observations { unreachable: &voters[1..], missing_lease: Some("no leader"), ..all_well };
+        check(&assess(&alone), Verdict::Down, 0, "1 of 3 voters");
+    }
+}

@@ -1,13 +1,106 @@
-//! Agreed settings: they are changed at one node of a cluster and hold at all. The slot table carries them.
+//! Agreed settings: they are changed at one node of a cluster and hold at all. The slot table carries them, so a node
+//! has them before it gets a lease.
+//!
+//! A command derives its change from the settings of this node, proposes it, and is retried until the outcome is known.
+//! If another change came first, the command derives its own again. It replies when all reachable nodes have the result.
 
-use crate::cluster::slot_table::SlotTable;
+use std::sync::Arc;
+
+use crate::cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
+use crate::cluster::slot_table::{ChangeError, SlotTable};
 use crate::command::acl::sources;
+use crate::command::admin::config;
+use crate::command::core::context::Cx;
+use crate::command::core::session::Proposal;
+use crate::command::scripting::function::shared;
 use crate::hub::Hub;
+use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
+use crate::resp::error::Error;
 
 /// The kind of the ACL users: rules by the name of the user, with hashes in place of passwords.
 pub const USERS: &str = "users";
+/// The kind of the function libraries: source code and functions, by the name of the library.
+pub const LIBRARIES: &str = "libraries";
+/// The kind of the parameters that decide guarantees: values as CONFIG GET shows them, by name.
+pub const PARAMETERS: &str = "parameters";
 
-/// Takes over the settings of a new slot table.
-pub fn install(hub: &Hub, _before: &SlotTable, table: &SlotTable) {
+/// New values by name; `None` removes one.
+pub type Entries = Vec<(String, Option<Arc<[u8]>>)>;
+
+/// Takes over the settings of a new slot table. Runs on the thread of the cluster, so it must not take long.
+pub fn install(hub: &Hub, before: &SlotTable, table: &SlotTable) {
+    let changed = |kind: &str| {
+        let settings = table.settings_of(kind);
+        // A recovery may continue with an earlier table, and so use a version again.
+        let is_changed =
+            settings.version != before.settings_of(kind).version || table.generation != before.generation;
+        is_changed.then_some(settings)
+    };
     sources::install_agreed(hub, table.settings_of(USERS));
+    if let Some(libraries) = changed(LIBRARIES) {
+        shared::install(hub, libraries);
+    }
+    if let Some(parameters) = changed(PARAMETERS) {
+        config::install_agreed(hub, parameters);
+    }
+}
+
+/// Changes settings of one kind to the entries that `plan` derives from the state of this node. Returns the number of
+/// these entries, or `None` if the command must retry.
+///
+/// # Errors
+/// Those of `plan`; the command is part of a transaction; the settings would be too large; no leader responds.
+pub fn change(
+    cx: &mut Cx<'_>,
+    kind: &str,
+    plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
+) -> Result<Option<usize>, Error> {
+    if cx.data.keeps_locks {
+        return Err(Error::err(format_args!("{kind} of a cluster cannot change inside a transaction")));
+    }
+    if let Some(mut proposal) = cx.session.login.proposal.take() {
+        match proposal.outcome.poll() {
+            Some(Ok(())) => return Ok(Some(proposal.entries)),
+            // Another change came first, so the next plan starts from its result.
+            Some(Err(AdminError::Rejected(ChangeError::Outdated))) => {}
+            Some(Err(error)) => return Err(refusal(kind, &error)),
+            None => cx.session.login.proposal = Some(proposal),
+        }
+    } else if cx.session.pending_remote_view() == 0 {
+        // The requests that a gateway has forwarded before this one have run with the old settings by now.
+        cx.session.login.proposal = Some(Box::new(propose(cx, kind, plan)?));
+    }
+    cx.must_retry = true;
+    Ok(None)
+}
+
+fn propose(
+    cx: &mut Cx<'_>,
+    kind: &str,
+    plan: impl FnOnce(&mut Cx<'_>) -> Result<Entries, Error>,
+) -> Result<Proposal, Error> {
+    // Settings are installed before their table, so the plan sees those of this table or of a later one.
+    let view = cx.hub.cluster.router.view();
+    if !view.table.cluster.is_bootstrapped() {
+        return Err(Error::Fixed("CLUSTERDOWN This node has not joined a cluster yet"));
+    }
+    let present = view.table.settings_of(kind);
+    let mut entries = plan(cx)?;
+    let planned = entries.len();
+    // Without entries, the leader still checks that the plan has seen the latest settings.
+    entries.retain(|(name, value)| present.entries.get(name) != value.as_ref());
+    let changes = SettingChanges { kind: kind.to_owned(), entries, known: present.version };
+    view.table.changed_settings(&changes).map_err(|error| refusal(kind, &AdminError::Rejected(error)))?;
+    let outcome = cx.hub.cluster.request(AdminRequest::SetSettings(Arc::new(changes))).map_err(Error::err)?;
+    Ok(Proposal { outcome: AdminOutcome(outcome), entries: planned })
+}
+
+fn refusal(kind: &str, error: &AdminError) -> Error {
+    let why = match error {
+        AdminError::Rejected(ChangeError::SettingsTooLarge) => {
+            format!("users and function libraries together must not exceed {} KiB", SETTINGS_MAX_BYTES / 1024)
+        }
+        error => error.to_string(),
+    };
+    Error::err(format_args!("cannot change the {kind} of the cluster: {why}"))
 }

@@ -155,15 +155,14 @@ impl ConfigStore {
 
     /// CONFIG SET: changes all of the pairs or none.
     pub fn set(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
-        let settings = resolve_pairs(pairs)?;
-        self.change(|new| {
-            for change in settings {
-                change
-                    .apply(new)
-                    .map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name, why })?;
-            }
-            Ok(())
-        })
+        self.change(|new| assign_pairs(new, pairs))
+    }
+
+    /// The configuration that [`set`](Self::set) would publish, unless a listener rejects it. Changes nothing.
+    pub fn preview(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, ConfigError> {
+        let mut new = Config::clone(&self.load());
+        assign_pairs(&mut new, pairs)?;
+        Ok(new)
     }
 
     /// Publishes the present contents of the files with passwords, if they have changed.
@@ -238,6 +237,13 @@ impl ParamChange<'_> {
             std::str::from_utf8(self.value).map_err(|_| InvalidValue::new("argument must be UTF-8 text"))?;
         self.param.assign(config, text)
     }
+}
+
+fn assign_pairs(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
+    for change in resolve_pairs(pairs)? {
+        change.apply(config).map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name, why })?;
+    }
+    Ok(())
 }
 
 /// Looks up the names in `pairs`. The first mistake decides the error, as in Redis.

@@ -8,6 +8,7 @@
 //! cluster/         routing, node status and counters of the cluster
 //! security/        users, certificates, ACL LOG and the audit log
 //! stats/           statistics of INFO, SLOWLOG and LATENCY
+//! health           the verdict on this server or its cluster
 //! process          identity of this process, and its memory headroom
 //! memory_headroom  reserve of maxmemory against fragmentation
 //! replication      progress of the replicas, for replies that wait for them
@@ -18,6 +19,7 @@
 
 pub mod clients;
 pub mod cluster;
+mod health;
 pub mod import_monitor;
 pub mod memory_headroom;
 pub mod persistence;

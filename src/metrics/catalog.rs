@@ -49,6 +49,10 @@ catalog! {
     BUILD_INFO = Gauge "larder_build_info" ["version"] "Always 1; the label has the running version.";
     START_TIME = Gauge "process_start_time_seconds" [] "Start time of the process since the Unix epoch.";
     READY = Gauge "larder_ready" [] "Whether the server is ready, as /readyz reports: 1 or 0.";
+    HEALTH = Gauge "larder_health" ["verdict"]
+        "1 for this node's verdict on its cluster, or a single server's on itself: ok, degraded or down. 0 for the others.";
+    SURVIVABLE_FAILURES = Gauge "larder_health_survivable_failures" []
+        "Further nodes that may fail before the cluster has no quorum; 0 for a single server.";
     HITS = Counter "larder_keyspace_hits_total" [] "Lookups of keys that exist.";
     MISSES = Counter "larder_keyspace_misses_total" [] "Lookups of keys that do not exist.";
     EVICTED = Counter "larder_evicted_keys_total" ["policy"]
@@ -132,7 +136,9 @@ catalog! {
     PUBSUB_DROPPED = Counter "larder_pubsub_dropped_clients_total" []
         "Subscribers disconnected because they read their messages too slowly.";
     CLUSTER_MEMBERS = Gauge "larder_cluster_members" []
-        "Nodes in the slot table (cluster nodes only, like all metrics below).";
+        "Nodes in the slot table, also those that are down (cluster nodes only, like all metrics below).";
+    CLUSTER_MEMBERS_DOWN = Gauge "larder_cluster_members_down" []
+        "Nodes that the slot table lists as failed or stopped.";
     CLUSTER_MEMBERS_ALIVE = Gauge "larder_cluster_members_alive" []
         "Nodes that gossip reports as alive, including this one.";
     CLUSTER_LEASE_HELD = Gauge "larder_cluster_lease_held" []

@@ -85,6 +85,9 @@ pub struct MetricsSample {
     pub start_time_seconds: f64,
     /// The result of `/readyz`.
     pub ready: bool,
+    /// Each verdict on the health, and whether it applies.
+    pub verdicts: Vec<(&'static str, bool)>,
+    pub survivable_failures: u64,
     /// The workers' counters since the start. CONFIG RESETSTAT does not reset them, because Prometheus's counters
     /// must only grow.
     pub totals: Totals,
@@ -158,6 +161,8 @@ pub struct PubSubSample {
 pub struct ClusterSample {
     /// Nodes in the slot table.
     pub members: u64,
+    /// Members that are absent.
+    pub members_down: u64,
     /// Nodes that gossip reports as alive, including this one.
     pub members_alive: u64,
     /// Whether the node holds a lease and serves its slots.
@@ -251,6 +256,10 @@ impl Exporter {
         self.gauge(&catalog::OPEN_FDS, &[], sample.open_fds as f64);
         self.gauge(&catalog::MAX_FDS, &[], sample.max_fds as f64);
         self.gauge(&catalog::READY, &[], f64::from(u8::from(sample.ready)));
+        for (verdict, applies) in &sample.verdicts {
+            self.gauge(&catalog::HEALTH, &[verdict], f64::from(u8::from(*applies)));
+        }
+        self.gauge(&catalog::SURVIVABLE_FAILURES, &[], sample.survivable_failures as f64);
         self.snapshots(&sample.snapshots);
         for database in &sample.databases {
             let number = database.number.to_string();
@@ -341,6 +350,7 @@ impl Exporter {
     fn set_cluster(&self, cluster: &ClusterSample) {
         for (metric, number) in [
             (&catalog::CLUSTER_MEMBERS, cluster.members),
+            (&catalog::CLUSTER_MEMBERS_DOWN, cluster.members_down),
             (&catalog::CLUSTER_MEMBERS_ALIVE, cluster.members_alive),
             (&catalog::CLUSTER_LEASE_HELD, cluster.serving.into()),
             (&catalog::CLUSTER_IS_LEADER, cluster.is_leader.into()),

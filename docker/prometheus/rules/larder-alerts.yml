@@ -185,6 +185,30 @@ groups:
 
   - name: larder-cluster
     rules:
+      - alert: LarderHealthDown
+        # A node that is starting or cut off says "down" while the others serve; LarderNotReady reports that.
+        expr: min by (job) (larder_health{verdict="down"}) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The verdict of all nodes is "down", so commands on some or all keys fail.
+          description: >-
+            `larder status` at any node of {{ $labels.job }} gives the reason and the next step, and names the nodes that
+            are down. `larder cluster status` adds the state of each node.
+
+      - alert: LarderHealthDegraded
+        expr: max by (job) (larder_health{verdict="degraded"}) == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The verdict is "degraded", so all keys are served, but something needs attention.
+          description: >-
+            `larder status` gives the reason, the next step, and the number of failures that {{ $labels.job }} still
+            survives. Ask a node whose larder_health says "degraded". A failed node keeps this alert firing until it
+            returns, is replaced or is drained.
+
       - alert: LarderSlotsUnserved
         expr: job:larder_cluster_slots_served:sum < 16384
         for: 1m
@@ -222,26 +246,28 @@ groups:
             status` on each shows who belongs to whom; correct it and start the stray ones again.
 
       - alert: LarderMembersMissing
-        expr: max by (job) (larder_cluster_members - larder_cluster_members_alive) > 0
+        expr: max by (job) (larder_cluster_members - larder_cluster_members_down - larder_cluster_members_alive) > 0
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: Members of the cluster are not heard of by others.
           description: >-
-            {{ $value }} of them, as one node sees it. A dead member is removed within seconds, so either most voters are
-            gone (LarderLeaderMissing) or nodes reach each other one way only: compare `larder cluster status` of several
+            {{ $value }} of them, as one node sees it. A dead member counts as down within seconds, so either most voters
+            are gone (LarderLeaderMissing) or nodes reach each other one way only: compare `larder cluster status` of several
             nodes and see whether cluster-port is open in both directions.
 
       - alert: LarderMembershipMismatch
-        expr: max by (job) (larder_cluster_members) != count by (job) (larder_cluster_members)
+        expr: >-
+          max by (job) (larder_cluster_members - larder_cluster_members_down)
+          != count by (job) (larder_cluster_members)
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: The number of cluster members differs from the number of scraped nodes.
+          summary: The number of cluster members that are up differs from the number of scraped nodes.
           description: >-
-            It has {{ $value }} members. Fewer than are scraped: a node runs and does not join (LarderNotReady,
+            {{ $value }} members are up. Fewer than are scraped: a node runs and does not join (LarderNotReady,
             LarderPeerConnectionsRejected, LarderClusterSplit). More: members are missing in DNS, or down (LarderNodeDown).
 
       - alert: LarderSlotTableStale

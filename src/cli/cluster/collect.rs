@@ -1,15 +1,19 @@
-//! Collects the state of a cluster from all nodes: CLUSTER INFO, NODES and GETSLOTMIGRATIONS, and INFO.
+//! Collects the state of a cluster from all nodes: CLUSTER INFO, NODES and GETSLOTMIGRATIONS, INFO and CONFIG GET.
 
 use crate::base::slot::SLOT_COUNT;
+use crate::cli::health::{HealthReport, MemberHealth};
 use crate::client::connection::{Fields, ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 use crate::cluster::forecast::{NodeMemory, Shortfall, SlotCounts};
 use anyhow::anyhow;
 use redis_protocol::resp2::types::OwnedFrame;
 use std::thread;
+use std::time::Duration;
 
 /// Maximum number of nodes queried concurrently.
 const CONCURRENT_NODES_MAX: usize = 16;
+/// Timeout of each step for a node that probably cannot be reached.
+pub const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A node in CLUSTER NODES.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +24,10 @@ pub struct NodeEntry {
     pub address: String,
     /// Whether it is the contacted node.
     pub myself: bool,
+    /// Whether the slot table lists it as failed or stopped.
+    pub is_absent: bool,
+    /// Whether the contacted node does not hear from it.
+    pub is_suspected: bool,
     /// Slot ranges, such as `0-5460`.
     pub ranges: Vec<String>,
     pub slots: usize,
@@ -35,6 +43,8 @@ pub struct NodeReport {
     pub memory_bytes: Option<u64>,
     /// Memory for the forecast of a drain.
     pub memory: NodeMemory,
+    /// Empty if the user may not read them.
+    pub parameters: Fields,
     /// Migrations with this node as source.
     pub migrations: Vec<MigrationReport>,
 }
@@ -52,8 +62,6 @@ pub struct MigrationReport {
     /// Sent so far.
     pub keys: u64,
     pub keys_total: u64,
-    /// Sent so far.
-    pub bytes: u64,
     pub elapsed_ms: u64,
 }
 
@@ -72,8 +80,8 @@ pub struct ClusterReport {
     pub info: Fields,
     /// Each node with its report, or the reason why there is none.
     pub nodes: Vec<(NodeEntry, anyhow::Result<NodeReport>)>,
-    /// Nodes that have left for a restart, each with its progress in words.
-    pub restarting: Vec<(NodeEntry, String)>,
+    /// The verdict of the contacted node.
+    pub health: HealthReport,
 }
 
 impl ClusterReport {
@@ -82,37 +90,30 @@ impl ClusterReport {
         let mut connection = ServerConnection::open(target)?;
         let info = cluster_info(&mut connection)?;
         let seen = parse_nodes(&connection.call_text(&["CLUSTER", "NODES"])?);
-        let mut own = Some(query(&mut connection));
-        let mut report = Self { info, ..Self::default() };
-        for chunk in seen.chunks(CONCURRENT_NODES_MAX) {
-            let answers: Vec<Option<anyhow::Result<NodeReport>>> = thread::scope(|scope| {
-                let queries: Vec<_> = chunk
-                    .iter()
-                    .map(|node| (!node.myself).then(|| scope.spawn(|| query_node(target, node))))
-                    .collect();
-                queries.into_iter().map(|thread| thread?.join().ok()).collect()
-            });
-            for (node, answer) in chunk.iter().zip(answers) {
-                let answer = answer.or_else(|| own.take()).unwrap_or_else(|| Err(anyhow!("not queried")));
-                report.nodes.push((node.clone(), answer));
-            }
-        }
-        Ok(report)
+        let health = HealthReport::query(&mut connection)?;
+        let answers = at_each_node(target, &seen, query);
+        Ok(Self { info, nodes: seen.into_iter().zip(answers).collect(), health })
     }
 
-    /// Asks the nodes that have left for a restart for their progress.
-    pub fn query_restarting(&mut self, target: &ServerTarget) {
-        let nodes = self.field("cluster_restarting_nodes").split(' ').filter_map(|node| node.split_once('@'));
-        let progress = |(id, address): (&str, &str)| {
-            let node = NodeEntry { id: id.to_owned(), address: address.to_owned(), ..NodeEntry::default() };
-            let info = connect(target, &node).and_then(|mut connection| cluster_info(&mut connection));
-            (node, info.map_or_else(|why| format!("not reachable yet: {why:#}"), |info| node_state(&info)))
-        };
-        self.restarting = thread::scope(|scope| {
-            let queries: Vec<_> =
-                nodes.take(CONCURRENT_NODES_MAX).map(|node| scope.spawn(move || progress(node))).collect();
-            queries.into_iter().filter_map(|query| query.join().ok()).collect()
-        });
+    /// The name of a node; empty if it is no member.
+    pub fn name_of(&self, node: &NodeEntry) -> &str {
+        self.health.member(&node.id).map_or("", |member| &member.name)
+    }
+
+    /// The nodes that have stopped for a restart or are about to, each with its progress in words.
+    pub fn restarting(&self) -> impl Iterator<Item = (&MemberHealth, String)> {
+        self.nodes.iter().filter_map(|(node, node_report)| {
+            let member = self.health.member(&node.id).filter(|member| member.is_restarting())?;
+            Some(match node_report {
+                Ok(node_report) => (member, node_state(&node_report.info)),
+                Err(why) => (member, format!("not reachable yet: {why:#}")),
+            })
+        })
+    }
+
+    /// Number of nodes that are not absent.
+    pub fn present_nodes(&self) -> usize {
+        self.nodes.iter().filter(|(node, _)| !node.is_absent).count()
     }
 
     /// A field of the contacted node's CLUSTER INFO; empty if it is missing.
@@ -178,12 +179,16 @@ impl ClusterReport {
             let why = [self.field("cluster_node_state"), self.field("cluster_node_state_reason")].join(" ");
             return Some(format!("the contacted node is not serving: {}", why.trim()));
         }
-        if self.nodes.len() < size {
-            return Some(format!("{} of {size} nodes have joined", self.nodes.len()));
+        if self.present_nodes() < size {
+            return Some(format!("{} of {size} nodes have joined", self.present_nodes()));
         }
         let version = self.field("cluster_table_version");
         for (node, node_report) in &self.nodes {
             let node_report = match node_report {
+                _ if node.is_absent && node.slots == 0 => continue,
+                _ if node.is_absent => {
+                    return Some(format!("{} is down, and {} slots wait for it", node.address, node.slots));
+                }
                 Err(why) => return Some(format!("{}: {why:#}", node.address)),
                 Ok(node_report) => node_report,
             };
@@ -220,14 +225,36 @@ pub fn node_state(info: &Fields) -> String {
     }
 }
 
-fn query_node(target: &ServerTarget, node: &NodeEntry) -> anyhow::Result<NodeReport> {
-    query(&mut connect(target, node)?)
+/// Calls `ask` with a connection to each node, several at a time. Returns the results in the order of the nodes.
+pub fn at_each_node<T: Send>(
+    target: &ServerTarget,
+    nodes: &[NodeEntry],
+    ask: impl Fn(&mut ServerConnection) -> anyhow::Result<T> + Sync,
+) -> Vec<anyhow::Result<T>> {
+    let ask_node = |node: &NodeEntry| {
+        // The contacted node may announce an address that this program cannot reach.
+        let mut target = if node.myself { target.clone() } else { target_at(target, &node.address)? };
+        if node.is_absent || node.is_suspected {
+            target.timeout = SHORT_TIMEOUT;
+        }
+        ask(&mut ServerConnection::open(&target)?)
+    };
+    let mut results = Vec::new();
+    for chunk in nodes.chunks(CONCURRENT_NODES_MAX) {
+        thread::scope(|scope| {
+            let queries: Vec<_> = chunk.iter().map(|node| scope.spawn(|| ask_node(node))).collect();
+            let joined = queries.into_iter().map(|query| query.join());
+            results.extend(joined.map(|result| result.unwrap_or_else(|_| Err(anyhow!("not queried")))));
+        });
+    }
+    results
 }
 
-fn connect(target: &ServerTarget, node: &NodeEntry) -> anyhow::Result<ServerConnection> {
-    let (host, port) = node.address.rsplit_once(':').unwrap_or((&node.address, ""));
-    let port = port.parse().map_err(|_| anyhow!("'{}' is not an address", node.address))?;
-    ServerConnection::open(&target.at(host, port))
+/// The target with another `host:port`.
+pub fn target_at(target: &ServerTarget, address: &str) -> anyhow::Result<ServerTarget> {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let port = port.parse().map_err(|_| anyhow!("'{address}' is not an address"))?;
+    Ok(target.at(host, port))
 }
 
 /// Fields of CLUSTER INFO and INFO cluster. Only INFO has values with colons, since clients split CLUSTER INFO at
@@ -251,7 +278,8 @@ fn query(connection: &mut ServerConnection) -> anyhow::Result<NodeReport> {
         used_bytes: number("used_memory").saturating_sub(number("mem_reusable_bytes")),
         limit_bytes: number("maxmemory").saturating_sub(number("mem_reserved_bytes")),
     };
-    Ok(NodeReport { info, keys, memory_bytes, memory, migrations })
+    let parameters = connection.call(&["CONFIG", "GET", "*"]).map(|reply| map_of(&reply)).unwrap_or_default();
+    Ok(NodeReport { info, keys, memory_bytes, memory, parameters, migrations })
 }
 
 /// Parses CLUSTER NODES; invalid lines are skipped.
@@ -272,6 +300,8 @@ fn parse_node(line: &str) -> Option<NodeEntry> {
         id: (*id).to_owned(),
         address: address.split('@').next().unwrap_or_default().to_owned(),
         myself: flags.split(',').any(|flag| flag == "myself"),
+        is_absent: flags.split(',').any(|flag| flag == "fail"),
+        is_suspected: flags.split(',').any(|flag| flag == "fail?"),
         slots: ranges.iter().filter_map(slots).sum(),
         ranges: ranges.iter().map(|range| (*range).to_owned()).collect(),
     })
@@ -283,10 +313,14 @@ fn parse_migrations(reply: &OwnedFrame) -> Vec<MigrationReport> {
     migrations.iter().filter_map(parse_migration).collect()
 }
 
+/// The names and values in an array; empty for another reply.
+fn map_of(reply: &OwnedFrame) -> Fields {
+    let OwnedFrame::Array(items) = reply else { return Fields::new() };
+    items.chunks_exact(2).filter_map(|pair| text_of(&pair[0]).zip(text_of(&pair[1]))).collect()
+}
+
 fn parse_migration(reply: &OwnedFrame) -> Option<MigrationReport> {
-    let OwnedFrame::Array(items) = reply else { return None };
-    let fields: Fields =
-        items.chunks_exact(2).filter_map(|pair| text_of(&pair[0]).zip(text_of(&pair[1]))).collect();
+    let fields = map_of(reply);
     let text = |name: &str| fields.get(name).cloned().unwrap_or_default();
     let number = |name: &str| fields.get(name).and_then(|value| value.parse().ok()).unwrap_or(0);
     (text("operation") == "EXPORT").then(|| MigrationReport {
@@ -296,7 +330,6 @@ fn parse_migration(reply: &OwnedFrame) -> Option<MigrationReport> {
         target: text("target_node"),
         keys: number("keys"),
         keys_total: number("keys_total"),
-        bytes: number("bytes"),
         elapsed_ms: number("elapsed_ms"),
     })
 }
@@ -332,7 +365,7 @@ mod tests {
         let mut report = ClusterReport {
             info: info(good),
             nodes: vec![(NodeEntry::default(), node_report(good))],
-            restarting: Vec::new(),
+            ..ClusterReport::default()
         };
         assert_eq!(report.first_problem(1), None);
         assert!(report.first_problem(2).is_some_and(|why| why.contains("1 of 2 nodes")));
@@ -345,6 +378,12 @@ mod tests {
         assert_eq!(report.nodes_with_same_table(), 1);
         report.nodes[1].1 = node_report(good);
         assert_eq!((report.first_problem(2), report.nodes_with_same_table()), (None, 2));
+        let absent = NodeEntry { is_absent: true, slots: 9, ..NodeEntry::default() };
+        report.nodes.push((absent, Err(anyhow::anyhow!("gone"))));
+        assert!(report.first_problem(2).is_some_and(|why| why.contains("9 slots wait")));
+        report.nodes[2].0.slots = 0;
+        assert_eq!(report.first_problem(2), None);
+        assert!(report.first_problem(3).is_some_and(|why| why.contains("2 of 3 nodes")));
         report.info = info(&format!("{good}cluster_slots_under_replicated:5\r\n"));
         assert!(report.first_problem(2).is_some_and(|why| why.starts_with("5 slots")));
         report.info = info(&good.replace("misplaced:0", "misplaced:7"));

@@ -1,19 +1,21 @@
-//! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas` and `wait`: cluster administration through the
-//! nodes' client ports.
+//! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas`, `config` and `wait`: cluster administration
+//! through the nodes' client ports. A gateway port names the client port of its node.
 //!
 //! Flags name one node, which lists the others. A node that does not answer is shown with its error; the command
 //! continues.
 
 mod collect;
+mod parameters;
 mod render;
 
 use crate::base::clock::Clock;
 use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
 use crate::cli::args::ServerFlags;
-use crate::cli::cluster::collect::{ClusterReport, NodeEntry};
+use crate::cli::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
+use crate::cli::health::{HealthReport, Output};
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::{Subcommand, value_parser};
 use std::thread;
 use std::time::Duration;
@@ -24,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A subcommand and its arguments. The comments on variants and fields are the help texts.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum ClusterTask {
-    /// Show nodes, slots, migrations, leader and voters
+    /// Show health, nodes, slots and migrations; exit with 0 if ok, 2 if degraded, 3 if down
     Status {
         #[command(flatten)]
         server: ServerFlags,
@@ -32,11 +34,11 @@ pub enum ClusterTask {
         #[arg(long)]
         json: bool,
     },
-    /// Migrate a node's slots to the others, then remove the node
+    /// Migrate a node's slots to the others, then remove the node; forget a node that is down
     Drain {
         #[command(flatten)]
         server: ServerFlags,
-        /// Node id, unique prefix of it, or host:port
+        /// Node name, id, unique prefix of the id, or host:port
         node: String,
         /// Drain the node even if some of its keys do not fit into the others
         #[arg(long)]
@@ -46,7 +48,7 @@ pub enum ClusterTask {
     Undrain {
         #[command(flatten)]
         server: ServerFlags,
-        /// Node id, unique prefix of it, or host:port [default: the contacted node]
+        /// Node name, id, unique prefix of the id, or host:port [default: the contacted node]
         node: Option<String>,
     },
     /// Recover from quorum loss with the slot table of one node
@@ -65,11 +67,14 @@ pub enum ClusterTask {
         #[arg(value_parser = value_parser!(u64).range(0..=REPLICAS_MAX as u64))]
         count: u64,
     },
+    /// Change parameters at all nodes
+    #[command(subcommand, arg_required_else_help = false)]
+    Config(ConfigTask),
     /// Wait until all nodes serve and slots are balanced
     Wait {
         #[command(flatten)]
         server: ServerFlags,
-        /// Minimum number of nodes
+        /// Minimum number of nodes that are up
         #[arg(long, value_name = "N", default_value_t = 1)]
         #[arg(value_parser = value_parser!(u64).range(1..=CLUSTER_NODES_MAX as u64))]
         size: u64,
@@ -77,6 +82,19 @@ pub enum ClusterTask {
         #[arg(long, value_name = "SECONDS", default_value_t = 60)]
         #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
         timeout: u64,
+    },
+}
+
+/// A subcommand of `larder cluster config`.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+pub enum ConfigTask {
+    /// Run CONFIG SET at all nodes; fail if one is not reached
+    Set {
+        #[command(flatten)]
+        server: ServerFlags,
+        /// Pairs of a parameter and its value
+        #[arg(required = true, value_name = "NAME VALUE", allow_negative_numbers = true)]
+        pairs: Vec<String>,
     },
 }
 
@@ -88,6 +106,7 @@ impl ClusterTask {
         | Self::Undrain { server, .. }
         | Self::Recover { server, .. }
         | Self::Replicas { server, .. }
+        | Self::Config(ConfigTask::Set { server, .. })
         | Self::Wait { server, .. }) = self;
         server
     }
@@ -101,8 +120,8 @@ pub struct ClusterCommand {
 }
 
 impl ClusterCommand {
-    /// Runs the subcommand. Returns the text to print; the error is one line for the user.
-    pub fn run(&self) -> anyhow::Result<String> {
+    /// Runs the subcommand. The error is one line for the user.
+    pub fn run(&self) -> anyhow::Result<Output> {
         self.execute().map_err(|error| {
             let text = format!("{error:#}");
             if text.contains("cluster support disabled") {
@@ -113,51 +132,81 @@ impl ClusterCommand {
         })
     }
 
-    fn execute(&self) -> anyhow::Result<String> {
-        match &self.task {
-            ClusterTask::Status { json, .. } => {
-                let mut report = ClusterReport::collect(&self.target)?;
-                report.query_restarting(&self.target);
-                Ok(if *json { render::json(&report) } else { render::text(&report) })
-            }
+    fn execute(&self) -> anyhow::Result<Output> {
+        let text = match &self.task {
+            ClusterTask::Status { json, .. } => return self.status(*json),
             ClusterTask::Drain { node, force, .. } => self.drain(node, *force),
             ClusterTask::Undrain { node, .. } => self.undrain(node.as_deref()),
             ClusterTask::Recover { .. } => self.recover(),
             ClusterTask::Replicas { count, .. } => self.set_replicas(*count),
+            ClusterTask::Config(ConfigTask::Set { pairs, .. }) => parameters::set(&self.node()?, pairs),
             ClusterTask::Wait { size, timeout, .. } => {
                 self.wait(*size as usize, Duration::from_secs(*timeout))
             }
+        };
+        Ok(Output { text: text?, exit_code: 0 })
+    }
+
+    /// The client port of the contacted node.
+    fn node(&self) -> anyhow::Result<ServerTarget> {
+        // A user who may not run INFO can still administer the cluster through a client port.
+        let health = HealthReport::query(&mut ServerConnection::open(&self.target)?).unwrap_or_default();
+        self.client_port(&health)
+    }
+
+    fn client_port(&self, health: &HealthReport) -> anyhow::Result<ServerTarget> {
+        let Some(address) = &health.client_address else { return Ok(self.target.clone()) };
+        if address.is_empty() {
+            bail!("this is the gateway port of a node that has not joined; use its client port");
         }
+        let node = target_at(&self.target, address)?;
+        // A load balancer or a container often exposes nothing but the gateway port.
+        ServerConnection::open_without_login(&ServerTarget { timeout: SHORT_TIMEOUT, ..node.clone() })
+            .context("this is a gateway port, and the client port of its node is out of reach")?;
+        Ok(node)
+    }
+
+    fn status(&self, json: bool) -> anyhow::Result<Output> {
+        let health = HealthReport::query(&mut ServerConnection::open(&self.target)?)?;
+        let node = match self.client_port(&health) {
+            Ok(node) => node,
+            Err(_) if json => return Ok(health.output(health.render(true))),
+            Err(why) => return Ok(health.output(format!("{}\nno details: {why:#}\n", health.render(false)))),
+        };
+        let report = ClusterReport::collect(&node)?;
+        Ok(report.health.output(if json { render::json(&report) } else { render::text(&report) }))
     }
 
     fn drain(&self, node: &str, force: bool) -> anyhow::Result<String> {
-        let mut connection = ServerConnection::open(&self.target)?;
-        let nodes = collect::parse_nodes(&connection.call_text(&["CLUSTER", "NODES"])?);
-        let node = find_node(&nodes, node)?;
+        let target = self.node()?;
+        let report = ClusterReport::collect(&target)?;
+        let node = find_node(&report, node)?;
         let NodeEntry { id, address, .. } = node;
-        if !force && let Some(shortfall) = ClusterReport::collect(&self.target)?.shortfall(node) {
+        if !force
+            && !node.is_absent
+            && let Some(shortfall) = report.shortfall(node)
+        {
             bail!("{id} at {address} was not drained: {shortfall}, or use --force");
         }
-        connection.call(&["CLUSTER", "DRAIN", id])?;
-        Ok(format!("{id} at {address} is draining; `larder cluster status` shows the progress\n"))
+        ServerConnection::open(&target)?.call(&["CLUSTER", "DRAIN", id])?;
+        let effect = if node.is_absent { "is down, and the cluster forgets it" } else { "is draining" };
+        Ok(format!("{id} at {address} {effect}; `larder cluster status` shows the progress\n"))
     }
 
     fn undrain(&self, node: Option<&str>) -> anyhow::Result<String> {
-        let mut connection = ServerConnection::open(&self.target)?;
+        let target = self.node()?;
+        let mut connection = ServerConnection::open(&target)?;
         let id = match node {
             // The other nodes no longer list a node that has left, so ask the node itself.
             None => connection.call_text(&["CLUSTER", "MYID"])?,
-            Some(node) => {
-                let nodes = collect::parse_nodes(&connection.call_text(&["CLUSTER", "NODES"])?);
-                find_node(&nodes, node)?.id.clone()
-            }
+            Some(node) => find_node(&ClusterReport::collect(&target)?, node)?.id.clone(),
         };
         connection.call(&["CLUSTER", "UNDRAIN", &id])?;
         Ok(format!("{id} is no longer draining; `larder cluster status` shows the progress\n"))
     }
 
     fn recover(&self) -> anyhow::Result<String> {
-        ServerConnection::open(&self.target)?.call(&["CLUSTER", "RECOVER", "FORCE"])?;
+        ServerConnection::open(&self.node()?)?.call(&["CLUSTER", "RECOVER", "FORCE"])?;
         Ok(String::from(
             "recovering the cluster from this node's slot table; `larder cluster status` shows the progress\n",
         ))
@@ -165,17 +214,17 @@ impl ClusterCommand {
 
     fn set_replicas(&self, count: u64) -> anyhow::Result<String> {
         let count = count.to_string();
-        ServerConnection::open(&self.target)?.call(&["CLUSTER", "SET-REPLICAS", &count])?;
+        ServerConnection::open(&self.node()?)?.call(&["CLUSTER", "SET-REPLICAS", &count])?;
         Ok(format!("each slot will have {count} replicas; `larder cluster status` shows the progress\n"))
     }
 
     fn wait(&self, size: usize, limit: Duration) -> anyhow::Result<String> {
         let clock = Clock::system();
         loop {
-            let why = match ClusterReport::collect(&self.target) {
+            let why = match self.node().and_then(|node| ClusterReport::collect(&node)) {
                 Ok(report) => match report.first_problem(size) {
                     Some(problem) => problem,
-                    None => return Ok(format!("{} nodes serve all slots\n", report.nodes.len())),
+                    None => return Ok(format!("{} nodes serve all slots\n", report.present_nodes())),
                 },
                 // The node may not listen yet.
                 Err(error) => format!("{error:#}"),
@@ -188,34 +237,48 @@ impl ClusterCommand {
     }
 }
 
-/// Finds a node by id, unique prefix of an id, or address.
-fn find_node<'a>(nodes: &'a [NodeEntry], name: &str) -> anyhow::Result<&'a NodeEntry> {
-    let fits = |node: &&NodeEntry| node.address == name || (!name.is_empty() && node.id.starts_with(name));
-    let mut fitting = nodes.iter().filter(fits);
+/// Finds a node by name with or without its port, by id, by a unique prefix of an id, or by address.
+fn find_node<'a>(report: &'a ClusterReport, wanted: &str) -> anyhow::Result<&'a NodeEntry> {
+    let fits = |node: &&NodeEntry| {
+        let name = report.name_of(node);
+        let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
+        !wanted.is_empty()
+            && ([node.address.as_str(), name, host].contains(&wanted) || node.id.starts_with(wanted))
+    };
+    let mut fitting = report.nodes.iter().map(|(node, _)| node).filter(fits);
     match (fitting.next(), fitting.next()) {
         (Some(node), None) => Ok(node),
-        (None, _) => bail!("unknown node '{name}'; use its id, a unique prefix of it, or host:port"),
-        (Some(_), Some(_)) => bail!("'{name}' is a prefix of several node ids; use more digits"),
+        (None, _) => {
+            bail!("unknown node '{wanted}'; use its name, its id, a unique prefix of it, or host:port")
+        }
+        (Some(_), Some(_)) => bail!("'{wanted}' fits several nodes; use more digits of the id"),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::find_node;
-    use crate::cli::cluster::collect;
+    use crate::cli::cluster::collect::{self, ClusterReport, NodeReport};
+    use crate::cli::health::MemberHealth;
 
     #[test]
-    fn nodes_are_found_by_id_prefix_or_address() {
+    fn nodes_are_found_by_name_id_prefix_or_address() {
         let nodes = collect::parse_nodes(
             "aa11 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-8191\n\
              aa22 10.0.0.2:7000@17000,two.example master - 0 0 1 connected 8192-16383\n",
         );
+        let nodes = nodes.into_iter().map(|node| (node, Ok(NodeReport::default()))).collect();
+        let mut report = ClusterReport { nodes, ..ClusterReport::default() };
+        let named =
+            MemberHealth { id: "aa22".to_owned(), name: "two:7000".to_owned(), ..MemberHealth::default() };
+        report.health.members.push(named);
         let id_of = |name: &str| {
-            find_node(&nodes, name).map(|node| node.id.as_str()).map_err(|error| error.to_string())
+            find_node(&report, name).map(|node| node.id.as_str()).map_err(|error| error.to_string())
         };
-        assert_eq!(id_of("aa22"), Ok("aa22"));
+        for name in ["aa22", "10.0.0.2:7000", "two:7000", "two"] {
+            assert_eq!(id_of(name), Ok("aa22"), "{name}");
+        }
         assert_eq!(id_of("aa1"), Ok("aa11"));
-        assert_eq!(id_of("10.0.0.2:7000"), Ok("aa22"));
         assert!(id_of("aa").is_err_and(|why| why.contains("several")));
         assert!(id_of("bb").is_err_and(|why| why.contains("unknown node")));
         assert!(id_of("").is_err());

@@ -1,25 +1,25 @@
 //! Output of `larder cluster status`: text and JSON.
 
+use crate::base::clock::Clock;
 use crate::base::slot::SLOT_COUNT;
 use crate::cli::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport, node_state};
+use crate::cli::cluster::parameters::{self, Difference};
+use crate::cli::health::{self, MemberHealth, short};
+use crate::cli::json::{JsonObject, quoted};
 use crate::cluster::forecast::Shortfall;
-use std::fmt::Write;
 use std::ops::Range;
 
-/// Digits of a node id in tables.
-const ID_SHOWN: usize = 8;
 /// Columns of a cluster with replicas: the slots of which a node is a replica, and the lag of its own replicas.
-const REPLICA_COLUMNS: Range<usize> = 4..6;
+const REPLICA_COLUMNS: Range<usize> = 5..7;
 
-/// The human-readable report: a summary, a table of nodes and one of migrations.
+/// The human-readable report: the verdict, a summary, a table of nodes and one of migrations.
 pub fn text(report: &ClusterReport) -> String {
     let field = |name: &str| report.field(name);
-    let mut text = String::new();
-    let mut line = |name: &str, value: String| {
-        let _ = writeln!(text, "{name:<8} {value}");
-    };
+    let now_ms = Clock::system().wall_ms();
+    let mut text = report.health.text(now_ms);
+    let mut line = |name: &str, value: String| text.push_str(&health::line(name, &value));
     line("cluster", format!("{} ({})", field("cluster_name"), field("cluster_id")));
-    line("state", format!("{}, this node is {}", field("cluster_state"), node_state(&report.info)));
+    line("node", format!("this node is {}", node_state(&report.info)));
     line(
         "table",
         format!("version {}, generation {}", field("cluster_table_version"), field("cluster_generation")),
@@ -49,14 +49,18 @@ pub fn text(report: &ClusterReport) -> String {
         let lacking = field("cluster_slots_under_replicated");
         line("replicas", format!("{wanted} of each slot, {lacking} slots have fewer in sync"));
     }
-    for (node, progress) in &report.restarting {
-        line("restart", format!("{} at {} is {progress}", short(&node.id), node.address));
+    for (member, progress) in report.restarting() {
+        line("restart", format!("{} is {progress}", member.label()));
+    }
+    for Difference { name, values } in parameters::differences(report) {
+        let values = values.iter().map(|(value, nodes)| format!("'{value}' at {}", nodes.join(", ")));
+        line("differs", format!("{name} is {}", values.collect::<Vec<_>>().join("; ")));
     }
     if let Some((node, shortfall)) = largest_shortfall(report) {
         line("memory", format!("if {} leaves, {shortfall}", short(&node.id)));
     }
     text.push('\n');
-    text.push_str(&table(&node_rows(report)));
+    text.push_str(&table(&node_rows(report, now_ms)));
     let migrations: Vec<&MigrationReport> = report.migrations().collect();
     if !migrations.is_empty() {
         text.push('\n');
@@ -69,10 +73,6 @@ pub fn text(report: &ClusterReport) -> String {
 fn largest_shortfall(report: &ClusterReport) -> Option<(&NodeEntry, Shortfall)> {
     let known = report.nodes.iter().filter_map(|(node, _)| Some((node, report.shortfall(node)?)));
     known.max_by_key(|(_, shortfall)| shortfall.bytes)
-}
-
-fn short(id: &str) -> String {
-    id.chars().take(ID_SHOWN).collect()
 }
 
 fn leader(report: &ClusterReport) -> String {
@@ -89,18 +89,21 @@ fn voters(report: &ClusterReport) -> Vec<String> {
     report.field("cluster_voters").split(',').filter(|id| !id.is_empty()).map(short).collect()
 }
 
-fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
+fn node_rows(report: &ClusterReport, now_ms: u64) -> Vec<Vec<String>> {
     let mut rows = vec![row([
-        "node", "address", "slots", "share", "copies", "lag", "keys", "memory", "table", "role", "state",
+        "node", "name", "address", "slots", "share", "copies", "lag", "keys", "memory", "table", "role",
+        "state",
     ])];
     for (node, node_report) in &report.nodes {
         let share = format!("{:.1} %", node.slots as f64 * 100.0 / SLOT_COUNT as f64);
+        let member = report.health.member(&node.id);
         let known = node_report.as_ref().ok();
         let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
         let field =
             |name: &str| known.and_then(|node_report| node_report.info.get(name)).map_or("-", String::as_str);
         rows.push(vec![
             format!("{}{}", short(&node.id), if node.myself { "*" } else { "" }),
+            Some(report.name_of(node)).filter(|name| !name.is_empty()).unwrap_or("-").to_owned(),
             node.address.clone(),
             node.slots.to_string(),
             share,
@@ -112,7 +115,9 @@ fn node_rows(report: &ClusterReport) -> Vec<Vec<String>> {
             role(report, node).to_owned(),
             match node_report {
                 Ok(node_report) => node_state(&node_report.info),
-                Err(why) => format!("{why:#}"),
+                Err(why) => {
+                    member.and_then(|member| member.downtime(now_ms)).unwrap_or_else(|| format!("{why:#}"))
+                }
             },
         ]);
     }
@@ -134,7 +139,7 @@ fn role(report: &ClusterReport, node: &NodeEntry) -> &'static str {
 }
 
 fn migration_rows(migrations: &[&MigrationReport]) -> Vec<Vec<String>> {
-    let mut rows = vec![row(["id", "slots", "source", "target", "keys", "total", "sent", "elapsed", "left"])];
+    let mut rows = vec![row(["id", "slots", "source", "target", "keys", "total", "elapsed", "left"])];
     for migration in migrations {
         rows.push(vec![
             migration.id.clone(),
@@ -143,7 +148,6 @@ fn migration_rows(migrations: &[&MigrationReport]) -> Vec<Vec<String>> {
             short(&migration.target),
             migration.keys.to_string(),
             migration.keys_total.to_string(),
-            bytes(migration.bytes),
             seconds(migration.elapsed_ms),
             migration.left_ms().map_or_else(|| "-".to_owned(), seconds),
         ]);
@@ -195,6 +199,7 @@ pub fn json(report: &ClusterReport) -> String {
     cluster.text("state", report.field("cluster_state"));
     cluster.text("name", report.field("cluster_name"));
     cluster.text("id", report.field("cluster_id"));
+    report.health.write_json(&mut cluster);
     cluster.text("node_state", report.field("cluster_node_state"));
     cluster.text("node_state_reason", report.field("cluster_node_state_reason"));
     cluster.text("leader", report.field("cluster_leader"));
@@ -215,7 +220,8 @@ pub fn json(report: &ClusterReport) -> String {
     cluster.number("nodes_with_same_table", Some(report.nodes_with_same_table() as u64));
     cluster
         .list("nodes", report.nodes.iter().map(|(node, node_report)| node_json(report, node, node_report)));
-    cluster.list("restarting", report.restarting.iter().map(|(node, progress)| restart_json(node, progress)));
+    cluster.list("restarting", report.restarting().map(|(member, progress)| restart_json(member, &progress)));
+    cluster.list("differing_parameters", parameters::differences(report).iter().map(difference_json));
     cluster.list("migrations", report.migrations().map(migration_json));
     cluster.finish() + "\n"
 }
@@ -225,6 +231,7 @@ fn node_json(report: &ClusterReport, node: &NodeEntry, node_report: &anyhow::Res
     let field = |name: &str| known.and_then(|node_report| node_report.info.get(name)).map(String::as_str);
     let mut object = JsonObject::default();
     object.text("id", &node.id);
+    object.text("name", report.name_of(node));
     object.text("address", &node.address);
     object.text("role", role(report, node));
     object.number("slots", Some(node.slots as u64));
@@ -243,7 +250,20 @@ fn node_json(report: &ClusterReport, node: &NodeEntry, node_report: &anyhow::Res
     object.finish()
 }
 
-fn restart_json(node: &NodeEntry, progress: &str) -> String {
+fn difference_json(difference: &Difference<'_>) -> String {
+    let value_json = |(value, nodes): (&&str, &Vec<&str>)| {
+        let mut object = JsonObject::default();
+        object.text("value", value);
+        object.list("nodes", nodes.iter().map(|address| quoted(address)));
+        object.finish()
+    };
+    let mut object = JsonObject::default();
+    object.text("name", difference.name);
+    object.list("values", difference.values.iter().map(value_json));
+    object.finish()
+}
+
+fn restart_json(node: &MemberHealth, progress: &str) -> String {
     let mut object = JsonObject::default();
     object.text("id", &node.id);
     object.text("address", &node.address);
@@ -259,52 +279,9 @@ fn migration_json(migration: &MigrationReport) -> String {
     object.text("target", &migration.target);
     object.number("keys", Some(migration.keys));
     object.number("keys_total", Some(migration.keys_total));
-    object.number("bytes", Some(migration.bytes));
     object.number("elapsed_ms", Some(migration.elapsed_ms));
     object.number("left_ms", migration.left_ms());
     object.finish()
-}
-
-/// A JSON object under construction.
-#[derive(Default)]
-struct JsonObject(Vec<String>);
-
-impl JsonObject {
-    fn member(&mut self, name: &str, value: String) {
-        self.0.push(format!("{}:{value}", quoted(name)));
-    }
-
-    fn text(&mut self, name: &str, value: &str) {
-        self.member(name, quoted(value));
-    }
-
-    fn number(&mut self, name: &str, value: Option<u64>) {
-        self.member(name, value.map_or_else(|| "null".to_owned(), |value| value.to_string()));
-    }
-
-    fn list(&mut self, name: &str, values: impl Iterator<Item = String>) {
-        self.member(name, format!("[{}]", values.collect::<Vec<_>>().join(",")));
-    }
-
-    fn finish(self) -> String {
-        format!("{{{}}}", self.0.join(","))
-    }
-}
-
-/// A JSON string.
-fn quoted(text: &str) -> String {
-    let mut quoted = String::from('"');
-    for char in text.chars() {
-        match char {
-            '"' | '\\' => quoted.extend(['\\', char]),
-            control if control < ' ' => {
-                let _ = write!(quoted, "\\u{:04x}", u32::from(control));
-            }
-            other => quoted.push(other),
-        }
-    }
-    quoted.push('"');
-    quoted
 }
 
 #[cfg(test)]

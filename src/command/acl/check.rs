@@ -80,7 +80,7 @@ fn check_restricted(
     request: AclRequest<'_>,
 ) -> Result<(), Error> {
     let AclRequest { command, args, .. } = request;
-    // A command that waits for its own change of the users was checked before that change.
+    // A command that waits for its own change of agreed settings was checked before that change.
     if command.spec.has(NO_AUTH) || session.login.proposal.is_some() {
         return Ok(());
     }

@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::cluster::slot_table::ChangeError;
-use crate::cluster::slot_table::settings::SettingChanges;
 use crate::command::acl::{rules, sources};
-use crate::command::agreed::USERS;
+use crate::command::agreed::{self, USERS};
 use crate::command::core::context::Cx;
 use crate::command::core::session::Closing;
-use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
 use crate::hub::security::user::{DEFAULT_USER, User};
 use crate::hub::security::users::UserSources;
 use crate::resp::args::Args;
@@ -86,38 +83,14 @@ fn propose(
     cx: &mut Cx<'_>,
     plan: impl Fn(&UserSources) -> Result<Changes, Error>,
 ) -> Result<Option<usize>, Error> {
-    if cx.data.keeps_locks {
-        return Err(Error::Fixed("ERR users of a cluster cannot change inside a transaction"));
-    }
-    if let Some(mut proposal) = cx.session.login.proposal.take() {
-        match proposal.0.poll() {
-            Some(Ok(())) => return Ok(Some(proposal.1)),
-            // Another change came first, so the rules apply to its result.
-            Some(Err(AdminError::Rejected(ChangeError::Outdated))) => {}
-            Some(Err(error)) => {
-                return Err(Error::err(format_args!("cannot change the users of the cluster: {error}")));
-            }
-            None => cx.session.login.proposal = Some(proposal),
-        }
-    } else {
+    agreed::change(cx, USERS, |cx| {
         let users = cx.hub.security.users.read(UserSources::clone);
-        let known =
-            users.agreed_version.ok_or(Error::Fixed("CLUSTERDOWN This node has not joined a cluster yet"))?;
         let text = |(name, user): (String, Option<User>)| {
             let hidden = users.local.contains_key(&name).then(String::new);
             (name, user.map(|user| user.to_string()).or(hidden).map(|text| text.into_bytes().into()))
         };
-        let rules: Vec<_> = plan(&users)?.into_iter().map(text).collect();
-        let count = rules.len();
-        let outcome = cx.hub.cluster.request(AdminRequest::SetSettings(Arc::new(SettingChanges {
-            kind: USERS.to_owned(),
-            entries: rules,
-            known,
-        })));
-        cx.session.login.proposal = Some(Box::new((AdminOutcome(outcome.map_err(Error::err)?), count)));
-    }
-    cx.must_retry = true;
-    Ok(None)
+        Ok(plan(&users)?.into_iter().map(text).collect())
+    })
 }
 
 fn aclfile(cx: &Cx<'_>) -> Result<String, Error> {

@@ -1,6 +1,10 @@
 //! CONFIG: reads and changes the parameters of [`crate::config::params`] at run time.
 
+use tracing::{error, warn};
+
+use crate::cluster::slot_table::settings::AgreedSettings;
 use crate::command::admin::introspect::help_row;
+use crate::command::agreed::{self, PARAMETERS};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
@@ -8,10 +12,16 @@ use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::elements::checked_pattern;
 use crate::command::dispatch::locks;
 use crate::command::dispatch::redact;
+use crate::config::param::{self, Param};
+use crate::config::store::ConfigError;
+use crate::hub::Hub;
 use crate::metrics::workers::Totals;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
+
+/// The parameters that decide guarantees. In a cluster, CONFIG SET changes them at all nodes.
+const AGREED: [&str; 2] = ["cluster-write-acks", "maxmemory-policy"];
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
@@ -85,7 +95,13 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::wrong_arity("config|set"));
     }
     let words: Vec<&[u8]> = args.from_index(2).iter().collect();
-    let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let mut pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    if cx.hub.cluster.is_enabled() && pairs.iter().any(|(name, _)| is_agreed(name)) {
+        if agreed::change(cx, PARAMETERS, |cx| plan_agreed(cx.hub, &pairs))?.is_none() {
+            return Ok(());
+        }
+        pairs.retain(|(name, _)| !is_agreed(name));
+    }
     // A parameter may affect every shard.
     let hub = cx.hub;
     let outcome = locks::with_reservation(cx, || hub.config.set(&pairs));
@@ -94,6 +110,47 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.data.event_classes = hub.keyspace_events.enabled_classes();
     cx.reply.ok();
     Ok(())
+}
+
+fn find(name: &[u8]) -> Option<&'static Param> {
+    param::find(&String::from_utf8_lossy(name))
+}
+
+fn is_agreed(name: &[u8]) -> bool {
+    find(name).is_some_and(|param| AGREED.contains(&param.name))
+}
+
+/// Checks all pairs of a CONFIG SET, and returns the new values of the agreed parameters.
+fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, Error> {
+    let new = hub.config.preview(pairs).map_err(|error| Error::Custom(error.to_string()))?;
+    let mut entries = Vec::new();
+    for param in pairs.iter().filter_map(|(name, _)| find(name)) {
+        if AGREED.contains(&param.name) {
+            entries.push((param.name.to_owned(), Some(param.print(&new).into_bytes().into())));
+        } else if param.name == "maxclients" || param.name.starts_with("tls-") {
+            // A valid value of these can still fail, and the other nodes would have their part by then.
+            let why = format!("in a cluster, set it separately from {}", AGREED.join(" and "));
+            return Err(Error::Custom(ConfigError::Refused { name: param.name.to_owned(), why }.to_string()));
+        }
+    }
+    Ok(entries)
+}
+
+/// Takes over the parameters of a new slot table. A value that this release does not know costs only itself.
+pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
+    for (name, value) in &agreed.entries {
+        let text = String::from_utf8_lossy(value);
+        let own = param::find(name).map(|param| param.print(&hub.config.load())).unwrap_or_default();
+        if own == text {
+            continue;
+        }
+        match hub.config.set(&[(name.as_bytes(), value)]) {
+            Ok(()) => {
+                warn!("a CONFIG SET in the cluster overrides {name} of this node: {text} instead of {own}")
+            }
+            Err(why) => error!("this node ignores the cluster's value of {name}: {why}"),
+        }
+    }
 }
 
 fn resetstat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

@@ -160,8 +160,13 @@ pub struct SnapshotSession {
     pub port: u16,
 }
 
-/// The pending outcome of a change to the users of a cluster, and the number of changed users.
-pub type UserProposal = (AdminOutcome, usize);
+/// A change of agreed settings for which a command waits.
+#[derive(Debug)]
+pub struct Proposal {
+    pub outcome: AdminOutcome,
+    /// Number of the settings that the command sets or removes.
+    pub entries: usize,
+}
 
 /// The user of a session.
 #[derive(Debug, Default)]
@@ -176,7 +181,7 @@ pub struct Login {
     pub failures: u8,
     /// Unix time before which AUTH waits.
     pub next_attempt_ms: u64,
-    pub proposal: Option<Box<UserProposal>>,
+    pub proposal: Option<Box<Proposal>>,
 }
 
 /// Where the requests of a session come from.

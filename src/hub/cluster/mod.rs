@@ -234,6 +234,8 @@ pub struct ClusterHandle {
     pub gateway_upstreams: AtomicU64,
     /// Refusals by other nodes that the gateway's upstreams have acknowledged.
     pub gateway_refusal_acks: AtomicU64,
+    /// Unix time of the last warning that another node refuses the login of the gateway.
+    pub gateway_login_warned_ms: AtomicU64,
     /// Durations of the final pauses of migrations.
     pause_times: Histogram,
     status: RwLock<Arc<NodeStatus>>,
@@ -254,6 +256,7 @@ impl ClusterHandle {
             gateway: GatewayCounters::default(),
             gateway_upstreams: AtomicU64::new(0),
             gateway_refusal_acks: AtomicU64::new(0),
+            gateway_login_warned_ms: AtomicU64::new(0),
             pause_times: Histogram::default(),
             status: RwLock::default(),
             rebalance: Mutex::default(),

@@ -95,12 +95,6 @@ impl SharedScriptCache {
         self.cached.lock().scripts.get(digest).map(Arc::clone)
     }
 
-    /// The scripts from SCRIPT LOAD.
-    pub fn loaded(&self) -> Vec<Arc<Script>> {
-        let cached = self.cached.lock();
-        cached.scripts.values().filter(|script| script.is_loaded()).map(Arc::clone).collect()
-    }
-
     /// Adds a script, or returns the cached one with the same digest. `loaded` protects it from eviction.
     pub fn insert(&self, script: Script, loaded: bool, now_ns: u64) -> Arc<Script> {
         let mut cached = self.cached.lock();

@@ -6,11 +6,12 @@
 //!
 //! All libraries take at most [`LIBRARIES_MAX_BYTES`]. The lock is a leaf, held while the set is copied.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use ahash::RandomState;
+use serde::{Deserialize, Serialize};
 
 use crate::base::limits::LIBRARIES_MAX_BYTES;
 use crate::base::lock::Mutex;
@@ -18,9 +19,11 @@ use crate::script::functions::flags::ScriptFlags;
 
 /// Estimated memory of a library or function without its texts.
 const ENTRY_BYTES: usize = 128;
+/// Number of library names that [`ForeignChanges`] remembers.
+const FOREIGN_CHANGES_MAX: usize = 1024;
 
 /// A registered function, without its code.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Function {
     pub name: String,
     /// The description given by its author.
@@ -125,6 +128,32 @@ impl LibrarySet {
         self.by_name.contains_key(name)
     }
 
+    /// The library with this name.
+    pub fn get(&self, name: &str) -> Option<&Arc<Library>> {
+        self.by_name.get(name)
+    }
+
+    /// This set after the addition of libraries.
+    ///
+    /// # Errors
+    /// See [`LibraryError`].
+    pub fn with(&self, libraries: &[Arc<Library>], policy: RestorePolicy) -> Result<Self, LibraryError> {
+        let mut changed = match policy {
+            RestorePolicy::Flush => Self { version: self.version, ..Self::default() },
+            RestorePolicy::Append | RestorePolicy::Replace => self.clone(),
+        };
+        for library in libraries {
+            if changed.contains(&library.name) && policy != RestorePolicy::Replace {
+                return Err(LibraryError::Library(library.name.clone()));
+            }
+            changed.remove(&library.name);
+        }
+        for library in libraries {
+            changed.insert(Arc::clone(library))?;
+        }
+        Ok(changed)
+    }
+
     fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
         self.functions.retain(|_, (other, _)| other.id != library.id);
@@ -149,9 +178,35 @@ impl LibrarySet {
     }
 }
 
+/// Names of the libraries that have changed in the cluster, but not by a command at this node. The oldest are forgotten.
+#[derive(Default)]
+pub struct ForeignChanges(Mutex<VecDeque<String>>);
+
+impl ForeignChanges {
+    /// Remembers that a library was added, replaced or deleted.
+    pub fn insert(&self, name: &str) {
+        let mut names = self.0.lock();
+        names.retain(|other| other != name);
+        if names.len() == FOREIGN_CHANGES_MAX {
+            names.pop_front();
+        }
+        names.push_back(name.to_owned());
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.lock().iter().any(|other| other == name)
+    }
+
+    /// Forgets the libraries that a command at this node has covered.
+    pub fn forget(&self, is_covered: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|name| !is_covered(name));
+    }
+}
+
 /// The current libraries, and the memory of their interpreters.
 #[derive(Default)]
 pub struct FunctionLibraries {
+    pub foreign_changes: ForeignChanges,
     current: Mutex<Arc<LibrarySet>>,
     version: AtomicU64,
     last_library_id: AtomicU64,
@@ -188,20 +243,17 @@ impl FunctionLibraries {
     /// # Errors
     /// See [`LibraryError`]; the libraries are unchanged.
     pub fn restore(&self, libraries: Vec<Library>, policy: RestorePolicy) -> Result<(), LibraryError> {
+        let libraries: Vec<Arc<Library>> = libraries.into_iter().map(Arc::new).collect();
+        self.add(&libraries, policy)
+    }
+
+    /// As [`restore`](Self::restore), for libraries that may be among the current ones.
+    ///
+    /// # Errors
+    /// See [`LibraryError`]; the libraries are unchanged.
+    pub fn add(&self, libraries: &[Arc<Library>], policy: RestorePolicy) -> Result<(), LibraryError> {
         let mut current = self.current.lock();
-        let mut changed = match policy {
-            RestorePolicy::Flush => LibrarySet { version: current.version, ..LibrarySet::default() },
-            RestorePolicy::Append | RestorePolicy::Replace => LibrarySet::clone(&current),
-        };
-        for library in &libraries {
-            if changed.contains(&library.name) && policy != RestorePolicy::Replace {
-                return Err(LibraryError::Library(library.name.clone()));
-            }
-            changed.remove(&library.name);
-        }
-        for library in libraries {
-            changed.insert(Arc::new(library))?;
-        }
+        let changed = current.with(libraries, policy)?;
         self.publish(&mut current, changed);
         Ok(())
     }

@@ -1,7 +1,9 @@
 //! Flags that scripts and functions declare, such as `no-writes`.
 
-/// A set of flags.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+use serde::{Deserialize, Serialize};
+
+/// A set of flags. The slot table stores their bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScriptFlags(u8);
 
 impl ScriptFlags {

@@ -21,7 +21,7 @@
 //! - `remote_blocking`: blocking commands on other nodes.
 //! - `link`, `upstream`, `pool`: connections to other nodes.
 //! - `context`, `call`: access to the worker, and the result of a request.
-//! - `script_sync`, `new_nodes`: scripts and libraries that other nodes lack.
+//! - `script_sync`: scripts that other nodes lack.
 //! - `feeds`: invalidations of other nodes, for clients that cache keys.
 //! - `transfer`: RENAME and COPY between two nodes.
 
@@ -30,7 +30,6 @@ mod context;
 mod feeds;
 mod link;
 mod local;
-mod new_nodes;
 mod pending;
 mod pipeline;
 mod pool;
@@ -49,22 +48,17 @@ use tokio::time::sleep;
 use crate::base::limits::GATEWAY_TICK_MS;
 pub use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::feeds::maintain_feeds;
-use crate::server::gateway::new_nodes::NewNodes;
 pub use crate::server::gateway::pipeline::Pipeline;
 pub use crate::server::gateway::pool::UpstreamPool;
 
 /// Closes unused upstreams for as long as the worker runs. The `first` worker also receives the invalidations
-/// of other nodes, and sends scripts to new ones.
+/// of other nodes.
 pub async fn maintain(pool: &UpstreamPool, first: bool) {
     if first {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }
-    let mut new_nodes = NewNodes::default();
     loop {
         sleep(Duration::from_millis(GATEWAY_TICK_MS)).await;
-        if first {
-            new_nodes.sync_new(&pool.hub, pool);
-        }
         pool.close_stale();
     }
 }

@@ -31,7 +31,7 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::spawn_local;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::base::limits::{
     GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_REPLY_MAX_BYTES,
@@ -42,6 +42,7 @@ use crate::base::limits::{
 use crate::base::slot::Slot;
 use crate::command::admin::client::{GATEWAY_ORDER, GATEWAY_SHARES, GATEWAY_USER};
 use crate::hub::Hub;
+use crate::hub::cluster::counters::increment;
 use crate::hub::scripting::cache::ScriptDigest;
 use crate::resp::args::OwnedArgs;
 use crate::resp::reply::Proto;
@@ -50,18 +51,18 @@ use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall, is_
 use crate::server::gateway::link::{NodeStream, connect, login_request};
 use crate::server::yield_task::yield_task;
 
-/// Key of a script or library that was sent to a node. A changed one has another key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ScriptKey {
-    /// Number of SCRIPT FLUSH calls before it was loaded, and the digest.
-    Script(u64, ScriptDigest),
-    /// Unique number of the loaded library.
-    Library(u64),
-}
+/// Reply to the requests of an upstream whose login has failed.
+const LOGIN_REFUSED: &[u8] = b"-ERR The node that serves this slot refuses the gateway's password. \
+    Give all nodes the same requirepass, or the same masteruser and masterauth\r\n";
+/// Minimum time between two warnings of refused logins.
+const LOGIN_WARNING_MS: u64 = 10_000;
 
-/// Whether the node lacks a script or function.
-fn is_missing_script(reply: &[u8]) -> bool {
-    reply.starts_with(b"-NOSCRIPT ") || reply.starts_with(b"-ERR Function not found")
+/// Key of a script that was sent to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ScriptKey {
+    /// Number of SCRIPT FLUSH calls before it was loaded.
+    pub flushes: u64,
+    pub digest: ScriptDigest,
 }
 
 /// Sent requests whose replies are still missing.
@@ -118,7 +119,7 @@ struct UpstreamState {
     last_used_ns: u64,
     last_heard_ns: u64,
     wait: Option<UpstreamWait>,
-    /// Scripts and libraries that the other node has received.
+    /// Scripts that the other node has received.
     synced_scripts: HashSet<ScriptKey>,
     /// The user whose permissions the other node applies to scripts.
     script_user: Option<Rc<str>>,
@@ -128,6 +129,7 @@ struct UpstreamState {
     refusal_acks: u64,
     /// The acknowledgement was queued while the socket was being read, and must still be written.
     refusal_ack_unwritten: bool,
+    is_login_refused: bool,
     closed: bool,
 }
 
@@ -225,23 +227,21 @@ impl Upstream {
         }
     }
 
-    /// Whether the script or library was sent over this upstream.
+    /// Whether the script was sent over this upstream.
     pub fn has_script(&self, key: &ScriptKey) -> bool {
         self.state.borrow().synced_scripts.contains(key)
     }
 
-    /// Sends a script or library and returns false, as it had not been sent. Its reply is ignored: requests
-    /// that need it report a failure.
-    pub fn send_script(&self, notifier: &Rc<ReplyNotifier>, key: ScriptKey, words: &[&[u8]]) -> bool {
+    /// Sends a script. Its reply is ignored: requests that need it report a failure.
+    pub fn send_script(&self, notifier: &Rc<ReplyNotifier>, key: ScriptKey, body: &[u8]) {
         let mut request = Vec::new();
-        OwnedArgs::from_slices(words).as_args().encode_into(&mut request);
+        OwnedArgs::from_slices(&[&b"SCRIPT"[..], b"LOAD", body]).as_args().encode_into(&mut request);
         drop(self.send(notifier, &request, 1));
         let synced = &mut self.state.borrow_mut().synced_scripts;
         if synced.len() >= GATEWAY_SYNCED_SCRIPTS_MAX {
             synced.clear();
         }
         synced.insert(key);
-        false
     }
 
     /// Closes the connection. Pending requests fail at once, before any is sent over another upstream.
@@ -360,6 +360,7 @@ impl Upstream {
 
     /// Fails all pending requests, depending on whether they were sent.
     fn fail_pending(&self) {
+        let is_login_refused = self.state.borrow().is_login_refused;
         let (in_flight, sent) = {
             let mut state = self.state.borrow_mut();
             if state.closed {
@@ -372,7 +373,11 @@ impl Upstream {
         };
         self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
         for InFlight { call, start, .. } in in_flight {
-            if let Some(call) = call {
+            let Some(call) = call else { continue };
+            if is_login_refused {
+                increment(&self.hub.cluster.gateway.errors);
+                call.complete(CallOutcome::Reply(LOGIN_REFUSED.to_vec()));
+            } else {
                 call.complete(if start >= sent { CallOutcome::Unsent } else { CallOutcome::Lost });
             }
         }
@@ -486,8 +491,8 @@ impl UpstreamState {
         if refused {
             self.acknowledge_refusal();
         }
-        if refused || is_missing_script(reply) {
-            // The node may have refused a library, or other clients may have removed it.
+        if refused || reply.starts_with(b"-NOSCRIPT ") {
+            // The node may have refused a script, or other clients may have removed it.
             self.synced_scripts.clear();
         }
         if !is_last {
@@ -499,6 +504,7 @@ impl UpstreamState {
         match done.call {
             Some(call) => call.complete(CallOutcome::Reply(done.refusal.unwrap_or_else(|| reply.to_vec()))),
             None if reply.starts_with(b"-") => {
+                self.is_login_refused = reply.starts_with(b"-WRONGPASS ") || reply.starts_with(b"-NOAUTH ");
                 return Err(io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned()));
             }
             None => {}
@@ -519,8 +525,23 @@ async fn run(upstream: Rc<Upstream>) {
         && !upstream.is_closed()
     {
         debug!("gateway connection to {} failed: {error}", upstream.address);
+        if upstream.state.borrow().is_login_refused {
+            warn_of_refused_login(&upstream.hub, upstream.address);
+        }
     }
     upstream.fail_pending();
+}
+
+/// Each request opens another upstream, so the warning is limited in time.
+fn warn_of_refused_login(hub: &Hub, address: SocketAddr) {
+    let now_ms = hub.clock.wall_ms();
+    let renew = |last_ms: u64| (now_ms.abs_diff(last_ms) >= LOGIN_WARNING_MS).then_some(now_ms);
+    if hub.cluster.gateway_login_warned_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, renew).is_ok() {
+        warn!(
+            "the node at {address} refuses the gateway's password; \
+             give all nodes the same requirepass, or the same masteruser and masterauth"
+        );
+    }
 }
 
 async fn serve(upstream: &Upstream) -> io::Result<()> {

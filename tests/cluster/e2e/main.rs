@@ -4,6 +4,7 @@ mod acks;
 mod clock_skew;
 mod crashes_during_migration;
 mod gateway;
+mod health;
 mod leader_pauses;
 mod lifecycle;
 mod pauses;
@@ -11,6 +12,7 @@ mod pubsub;
 mod queues_during_migration;
 mod replicas;
 mod rollouts;
+mod settings;
 mod slot_loss_notices;
 mod status_reasons;
 #[path = "../../support/mod.rs"]

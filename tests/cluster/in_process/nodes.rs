@@ -1,6 +1,7 @@
 //! Nodes in this process whose slot table comes from the test.
 
 use larder::app;
+use larder::cluster::health::{Health, Verdict};
 use larder::cluster::id::{ClusterId, NodeId};
 use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_set::SlotSet;
@@ -75,6 +76,7 @@ impl Node {
             leader: table.members.first().map(|member| member.id),
             voters: table.members.iter().map(|member| member.id).collect(),
             term: 3,
+            health: Health::new(Verdict::Ok, "the test says so", ""),
             peers: others
                 .map(|member| PeerStatus {
                     id: member.id,

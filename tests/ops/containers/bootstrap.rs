@@ -46,7 +46,7 @@ fn five_containers_form_a_cluster_within_three_seconds() {
         let larder = |words: &[&str]| engine.docker(&[&["exec", &one.name, "/larder"], words].concat());
         assert_eq!(larder(&["cluster", "wait", "--size", "5", "--timeout", "10"]), "5 nodes serve all slots");
         let table = larder(&["cluster", "status"]);
-        assert!(table.contains("state    ok") && table.matches(" serving\n").count() >= 4, "{table}");
+        assert!(table.contains("health   ok") && table.matches(" serving\n").count() >= 4, "{table}");
         let json = larder(&["cluster", "status", "--json"]);
         assert_eq!(
             json.matches("\"node_state\":\"serving\"").count(),

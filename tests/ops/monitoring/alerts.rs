@@ -42,6 +42,7 @@ const PAUSED: &[&str] = &["LarderLeaseExpired", "LarderMessagesDropped", "Larder
 const WITHOUT_MAJORITY: &[&str] = &[
     "LarderClusterdownReplies",
     "LarderGatewayErrors",
+    "LarderHealthDown",
     "LarderLeaderMissing",
     "LarderLeaseRenewalFailing",
     "LarderMembersMissing",
@@ -52,8 +53,8 @@ const WITHOUT_MAJORITY: &[&str] = &[
 ];
 /// The alert for frequent leader changes.
 const UNSTABLE: &[&str] = &["LarderLeaderUnstable"];
-/// The alert for slots without enough replicas.
-const UNREPLICATED: &[&str] = &["LarderReplicasMissing"];
+/// Alerts for slots without enough replicas.
+const UNREPLICATED: &[&str] = &["LarderHealthDegraded", "LarderReplicasMissing"];
 /// The alert for missing targets, which the dashboard's test causes.
 pub const ALONE: &[&str] = &["LarderNoTargets"];
 /// Alerts whose condition is caused in a real cluster.

@@ -17,8 +17,11 @@ tests:
       - {series: 'larder_ready{job="larder", instance="b:9121"}', values: '1x200'}
       - {series: 'larder_ready{job="larder", instance="c:9121"}', values: '1x200'}
       - {series: 'larder_cluster_members{job="larder", instance="a:9121"}', values: '3x200'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="a:9121"}', values: '0x200'}
       - {series: 'larder_cluster_members{job="larder", instance="b:9121"}', values: '3x200'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="b:9121"}', values: '0x200'}
       - {series: 'larder_cluster_members{job="larder", instance="c:9121"}', values: '3x200'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="c:9121"}', values: '0x200'}
       - {series: 'larder_cluster_members_alive{job="larder", instance="a:9121"}', values: '3x200'}
       - {series: 'larder_cluster_members_alive{job="larder", instance="b:9121"}', values: '3x200'}
       - {series: 'larder_cluster_members_alive{job="larder", instance="c:9121"}', values: '3x200'}
@@ -294,13 +297,48 @@ tests:
         eval_time: 14m
         exp_samples:
           - {labels: '{alertname="LarderClusterSplit"}', value: 1}
+  - name: one node says that it is down, and later all do
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_health{job="larder", instance="a:9121", verdict="down"}', values: '1x30'}
+      - {series: 'larder_health{job="larder", instance="b:9121", verdict="down"}', values: '0x10 1x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 11m
+      - expr: *firing
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="LarderHealthDown"}', value: 1}
+  - name: a failed node stays a member
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_health{job="larder", instance="a:9121", verdict="degraded"}', values: '0x10 1x200'}
+      - {series: 'larder_cluster_members{job="larder", instance="a:9121"}', values: '3x200'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_cluster_members_alive{job="larder", instance="a:9121"}', values: '2x200'}
+      - {series: 'larder_health{job="larder", instance="b:9121", verdict="degraded"}', values: '0x10 1x200'}
+      - {series: 'larder_cluster_members{job="larder", instance="b:9121"}', values: '3x200'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="b:9121"}', values: '1x200'}
+      - {series: 'larder_cluster_members_alive{job="larder", instance="b:9121"}', values: '2x200'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+      - expr: *firing
+        eval_time: 22m
+        exp_samples:
+          - {labels: '{alertname="LarderHealthDegraded"}', value: 1}
   - name: a member is unreachable
     interval: 1m
     input_series:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_cluster_members{job="larder", instance="a:9121"}', values: '3x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="a:9121"}', values: '0x30'}
       - {series: 'larder_cluster_members{job="larder", instance="b:9121"}', values: '3x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="b:9121"}', values: '0x30'}
       - {series: 'larder_cluster_members{job="larder", instance="c:9121"}', values: '3x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="c:9121"}', values: '0x30'}
       - {series: 'larder_cluster_members_alive{job="larder", instance="a:9121"}', values: '3x10 2x20'}
       - {series: 'larder_cluster_members_alive{job="larder", instance="b:9121"}', values: '3x30'}
     promql_expr_test:
@@ -315,7 +353,9 @@ tests:
     input_series:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_cluster_members{job="larder", instance="a:9121"}', values: '3x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="a:9121"}', values: '0x30'}
       - {series: 'larder_cluster_members{job="larder", instance="b:9121"}', values: '3x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="b:9121"}', values: '0x30'}
     promql_expr_test:
       - expr: *firing
         eval_time: 4m
@@ -328,8 +368,11 @@ tests:
     input_series:
       - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
       - {series: 'larder_cluster_members{job="larder", instance="a:9121"}', values: '2x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="a:9121"}', values: '0x30'}
       - {series: 'larder_cluster_members{job="larder", instance="b:9121"}', values: '2x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="b:9121"}', values: '0x30'}
       - {series: 'larder_cluster_members{job="larder", instance="c:9121"}', values: '0x30'}
+      - {series: 'larder_cluster_members_down{job="larder", instance="c:9121"}', values: '0x30'}
     promql_expr_test:
       - expr: *firing
         eval_time: 4m

@@ -3,6 +3,7 @@
 //! redis-cli takes the first occurrence of a field name in the whole text. `used_memory:` therefore precedes
 //! similar names, and no value may contain the name of another field.
 
+mod health;
 mod larder;
 mod persistence;
 mod sections;
@@ -120,6 +121,12 @@ const SECTIONS: &[InfoSection] = &[
         title: "Keyspace",
         visibility: SectionVisibility::Always,
         write: sections::keyspace,
+    },
+    InfoSection {
+        name: "health",
+        title: "Health",
+        visibility: SectionVisibility::WithEverything,
+        write: health::write,
     },
     InfoSection {
         name: "larder",

@@ -21,8 +21,6 @@ pub enum MergeRule {
     AllOk,
     /// Replies OK if one part did. Any other error takes precedence over NOTBUSY.
     AnyOk,
-    /// As `AllOk`, but ignores "library already exists" unless all parts report it.
-    AllLoaded,
     /// Takes array elements in this order of parts.
     Reorder(Vec<u16>),
     Concat,
@@ -49,9 +47,7 @@ impl MergeRule {
             }
             return;
         }
-        let is_loaded = |part: &&&[u8]| *self == Self::AllLoaded && part.starts_with(b"-ERR Library ");
-        let is_failure = |part: &&&[u8]| is_error(part) && !is_loaded(part);
-        if let Some(error) = parts.iter().find(is_failure) {
+        if let Some(error) = parts.iter().find(is_error) {
             return reply.raw(error);
         }
         let mark = reply.mark();
@@ -64,7 +60,6 @@ impl MergeRule {
     fn try_write(&self, parts: &[&[u8]], rng: &mut Rng, reply: &mut Reply) -> Option<()> {
         match self {
             Self::AsIs | Self::Scan | Self::AllOk | Self::AnyOk => reply.raw(parts.first()?),
-            Self::AllLoaded => reply.raw(parts.iter().find(|part| part[0] != b'-').or(parts.first())?),
             Self::Sum => reply.integer(read_integers(parts)?.iter().sum()),
             Self::FewestReplicas => reply.integer(read_integers(parts)?.into_iter().min()?),
             Self::Reorder(order) => {
@@ -205,13 +200,6 @@ mod tests {
             (MergeRule::RandomKey, &[":0\r\n", "$-1\r\n", ":3\r\n", "$1\r\nk\r\n"], "$1\r\nk\r\n"),
             (MergeRule::RandomKey, &[":0\r\n", "$-1\r\n"], "$-1\r\n"),
             (MergeRule::Sum, &[":2\r\n", "-OOM no\r\n"], "-OOM no\r\n"),
-            (MergeRule::AllLoaded, &["-ERR Library 'l' already exists\r\n", "$1\r\nl\r\n"], "$1\r\nl\r\n"),
-            (MergeRule::AllLoaded, &["$1\r\nl\r\n", "-OOM no\r\n"], "-OOM no\r\n"),
-            (
-                MergeRule::AllLoaded,
-                &["-ERR Library 'l' already exists\r\n", "-ERR Library 'l' already exists\r\n"],
-                "-ERR Library 'l' already exists\r\n",
-            ),
             (MergeRule::AnyOk, &["-NOTBUSY no\r\n", "+OK\r\n", "-UNKILLABLE it\r\n"], "+OK\r\n"),
             (MergeRule::AnyOk, &["-NOTBUSY no\r\n", "-UNKILLABLE it\r\n"], "-UNKILLABLE it\r\n"),
             (MergeRule::AnyOk, &["-NOTBUSY no\r\n", "-NOTBUSY no\r\n"], "-NOTBUSY no\r\n"),

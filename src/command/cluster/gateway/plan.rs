@@ -16,7 +16,6 @@ use crate::command::core::spec::rules::{GatewayRule, MultiRule, NodeMerge, SlotM
 use crate::command::data::elements::parse_scan_cursor;
 use crate::command::data::scan::{OWNED, slot_of_cursor};
 use crate::command::dispatch::wait;
-use crate::hub::Hub;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
 
@@ -83,13 +82,7 @@ impl GatewayPlan {
 
 /// Plans a command that `admit` sent to other nodes. EXEC leaves the session's queue in
 /// place. `slot` is that of all keys, if `admit` has found that they share one.
-pub fn plan(
-    hub: &Hub,
-    view: &RoutingView,
-    session: &Session,
-    args: Args<'_>,
-    slot: Option<Slot>,
-) -> GatewayPlan {
+pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<Slot>) -> GatewayPlan {
     let command = match registry::table().resolve(args) {
         Ok(command) => command,
         Err(error) => return GatewayPlan::Refused(error),
@@ -99,7 +92,7 @@ pub fn plan(
         return exec(session);
     }
     if let GatewayRule::AllNodes(merge) = command.spec.gateway {
-        return plan_all_nodes(hub, view, merge, args, writes);
+        return plan_all_nodes(view, merge, args, writes);
     }
     match (slot, command.spec.gateway) {
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
@@ -149,19 +142,7 @@ fn part<W: AsRef<[u8]>>(target: PartTarget, requests: &[&[W]]) -> PlannedPart {
     PlannedPart { target, bytes, requests: requests.len() as u32 }
 }
 
-/// Returns whether this node has exactly the library that FUNCTION LOAD sends.
-fn has_library(hub: &Hub, args: Args<'_>) -> bool {
-    let source = args.get(args.len() - 1);
-    hub.scripting.functions.current().iter().any(|library| source == Some(&*library.source))
-}
-
-fn plan_all_nodes(
-    hub: &Hub,
-    view: &RoutingView,
-    merge: NodeMerge,
-    args: Args<'_>,
-    writes: bool,
-) -> GatewayPlan {
+fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: bool) -> GatewayPlan {
     let mut nodes: Vec<NodeId> = view.table.present().map(|member| member.id).collect();
     if matches!(merge, NodeMerge::FewestReplicas) {
         nodes.retain(|id| view.table.owned_ranges(*id).next().is_some());
@@ -171,9 +152,7 @@ fn plan_all_nodes(
     }
     let merge_rule = match merge {
         NodeMerge::Scan => return scan(args),
-        // This node may have a library that others lack, so only those that lack it load it.
-        NodeMerge::LoadLibrary if has_library(hub, args) => MergeRule::AllLoaded,
-        NodeMerge::LoadLibrary | NodeMerge::AllOk => MergeRule::AllOk,
+        NodeMerge::AllOk => MergeRule::AllOk,
         NodeMerge::AnyOk => MergeRule::AnyOk,
         NodeMerge::Sum => MergeRule::Sum,
         NodeMerge::FewestReplicas => MergeRule::FewestReplicas,
@@ -253,13 +232,14 @@ mod tests {
                 GatewayRule::EachSlot(SlotMerge::Sum) | GatewayRule::AllNodes(NodeMerge::Sum) => "agg_sum",
                 GatewayRule::AllNodes(NodeMerge::FewestReplicas) => "agg_min",
                 GatewayRule::AllNodes(NodeMerge::AnyOk) => "one_succeeded",
-                GatewayRule::EachSlot(SlotMerge::AllOk)
-                | GatewayRule::AllNodes(NodeMerge::AllOk | NodeMerge::LoadLibrary) => "all_succeeded",
+                GatewayRule::EachSlot(SlotMerge::AllOk) | GatewayRule::AllNodes(NodeMerge::AllOk) => {
+                    "all_succeeded"
+                }
                 _ => "special",
             };
             assert_eq!(policy, expected, "{}", command.full_name);
             merged += 1;
         }
-        assert!(merged > 10, "only {merged} commands have a response policy");
+        assert!(merged > 6, "only {merged} commands have a response policy");
     }
 }

@@ -68,8 +68,6 @@ pub enum NodeMerge {
     RandomKey,
     /// One node per call: the owner of the slot in the cursor.
     Scan,
-    /// As `AllOk`. If this node has the library already, others may load it all the same.
-    LoadLibrary,
     /// The smallest number of replicas among the nodes with slots.
     FewestReplicas,
 }

@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use crate::command::core::context::Cx;
 use crate::command::scripting::function::interpreter_cache::FunctionCache;
 use crate::command::scripting::function::manage::{conflict_error, library, with_cache};
+use crate::command::scripting::function::shared;
 use crate::hub::scripting::functions::{Library, LibraryError, RestorePolicy};
 use crate::rdb::function_dump::{self, InvalidFunctionDump};
 use crate::resp::args::Args;
@@ -32,6 +33,12 @@ pub fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(word) => policy(word)?,
     };
     let sources = function_dump::read(&args[2]).map_err(refusal_error)?;
+    if cx.hub.cluster.is_enabled() {
+        if shared::add(cx, &sources, policy, false)? {
+            cx.reply.ok();
+        }
+        return Ok(());
+    }
     with_cache(cx, |cx, cache| {
         let mut loaded = Vec::new();
         let outcome = load_all(cx, cache, &sources, &mut loaded).and_then(|new| {
@@ -74,9 +81,9 @@ fn refusal_error(error: InvalidFunctionDump) -> Error {
     })
 }
 
-/// Loads libraries whose names, and whose functions' names, must be unique. `made` collects the registered
+/// Loads libraries whose names, and whose functions' names, must be unique. `loaded` collects the registered
 /// functions by library ID, also on failure, so that the caller can unload them.
-fn load_all(
+pub(super) fn load_all(
     cx: &mut Cx<'_>,
     cache: &mut FunctionCache,
     sources: &[Vec<u8>],

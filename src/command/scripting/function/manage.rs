@@ -7,9 +7,9 @@ use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, Flags, NOSCRIPT, WR
 use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::command::scripting::function::interpreter_cache::FunctionCache;
-use crate::command::scripting::function::{dump, list};
+use crate::command::scripting::function::{dump, list, shared};
 use crate::hub::Hub;
-use crate::hub::scripting::functions::{Function, Library, LibraryError};
+use crate::hub::scripting::functions::{Function, Library, LibraryError, RestorePolicy};
 use crate::hub::scripting::running::ScriptKind;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -26,12 +26,14 @@ pub const COMMANDS: &[Spec] = &[Spec::container("function", SUBCOMMANDS)
     .summary("A container for function commands.")
     .finish()];
 
+pub(super) const LIBRARY_NOT_FOUND: Error = Error::Fixed("ERR Library not found");
+
 const ALL_SHARDS_TIPS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
 const SUBCOMMANDS: &[Spec] = &[
     row("load", load, -3, WRITE | DENYOOM)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::AllNodes(NodeMerge::LoadLibrary))
+        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the length of the library's source code.")
         .summary("Creates a library and returns its name.")
         .args(&[Arg::flag("replace", "REPLACE").optional(), Arg::string("function-code")])
@@ -39,7 +41,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("delete", delete, 3, WRITE)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
+        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the number of functions.")
         .summary("Deletes a library and its functions.")
         .args(&[Arg::string("library-name")])
@@ -47,7 +49,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("flush", flush, -2, WRITE)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
+        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the number of functions.")
         .summary("Deletes all libraries and functions.")
         .args(&[Arg::one_of("async", &[Arg::flag("async", "ASYNC"), Arg::flag("sync", "SYNC")]).optional()])
@@ -86,7 +88,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("restore", dump::restore, -3, WRITE | DENYOOM)
         .tips(ALL_SHARDS_TIPS)
-        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
+        .gateway(GatewayRule::ThisNode)
         .complexity("O(N) where N is the total length of the libraries' source code.")
         .summary("Restores all libraries from a payload.")
         .args(&[
@@ -159,8 +161,15 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         replaces = true;
     }
     let source = &args[args.len() - 1];
-    // Refuse a library that exists before loading it.
     let name = header::parse(source).map_err(Error::err)?;
+    if cx.hub.cluster.is_enabled() {
+        let policy = if replaces { RestorePolicy::Replace } else { RestorePolicy::Append };
+        if shared::add(cx, &[source.to_vec()], policy, true)? {
+            cx.reply.bulk(name.name.as_bytes());
+        }
+        return Ok(());
+    }
+    // Refuse a library that exists before loading it.
     if name.engine.eq_ignore_ascii_case("lua")
         && !replaces
         && cx.hub.scripting.functions.current().contains(&name.name)
@@ -185,8 +194,12 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn delete(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if !cx.hub.scripting.functions.delete(&args[2]) {
-        return Err(Error::Fixed("ERR Library not found"));
+    if cx.hub.cluster.is_enabled() {
+        if !shared::delete(cx, &args[2])? {
+            return Ok(());
+        }
+    } else if !cx.hub.scripting.functions.delete(&args[2]) {
+        return Err(LIBRARY_NOT_FOUND);
     }
     cx.reply.ok();
     Ok(())
@@ -200,7 +213,11 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         _ => {}
     }
-    cx.hub.scripting.functions.flush();
+    if !cx.hub.cluster.is_enabled() {
+        cx.hub.scripting.functions.flush();
+    } else if !shared::add(cx, &[], RestorePolicy::Flush, false)? {
+        return Ok(());
+    }
     clear_interpreter(cx.hub, cx.worker);
     cx.reply.ok();
     Ok(())

@@ -4,6 +4,7 @@
 //! - [`manage`]: FUNCTION LOAD, DELETE, FLUSH and KILL, and the table of subcommands.
 //! - [`list`]: FUNCTION LIST and STATS.
 //! - [`dump`]: FUNCTION DUMP and RESTORE.
+//! - [`shared`]: changes of the libraries in a cluster.
 //! - [`interpreter_cache`]: each worker's interpreter and the libraries loaded into it.
 //!
 //! The node's libraries are shared by all workers (`hub::scripting::functions`). A worker loads them on first
@@ -14,3 +15,4 @@ pub mod dump;
 pub mod interpreter_cache;
 pub mod list;
 pub mod manage;
+pub mod shared;

@@ -63,10 +63,10 @@ impl NetworkTarget {
             replies[*number] = OwnedFrame::Null;
         }
         for node in 0..self.topology.primaries.len() {
-            let is_own = |number: &usize| {
-                requests[*number]
-                    .slot
-                    .is_none_or(|slot| self.topology.owners[usize::from(slot.number())] == node)
+            let is_own = |number: &usize| match requests[*number].slot {
+                Some(slot) => self.topology.owners[usize::from(slot.number())] == node,
+                // All nodes share their libraries. A second node would repeat earlier changes after later ones.
+                None => node == 0 || !changes_libraries(&requests[*number]),
             };
             let own: Vec<usize> = numbers.iter().copied().filter(is_own).collect();
             let batch: Vec<&Request> = own.iter().map(|number| &requests[*number]).collect();
@@ -94,6 +94,10 @@ impl NetworkTarget {
             self.links = Vec::new();
         }
     }
+}
+
+fn changes_libraries(request: &Request) -> bool {
+    request.commands.iter().any(|command| command.as_args()[0].eq_ignore_ascii_case(b"function"))
 }
 
 /// Sends a pipeline, and returns the last reply of each request.

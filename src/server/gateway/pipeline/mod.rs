@@ -240,7 +240,7 @@ impl Pipeline {
         slot: Option<Slot>,
     ) -> bool {
         let view = self.current_view(&context.worker.hub);
-        let plan = plan(&context.worker.hub, &view, context.session, args, slot);
+        let plan = plan(&view, context.session, args, slot);
         let must_be_first = plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
         if must_be_first && self.wait_until_drained() {
             return false;

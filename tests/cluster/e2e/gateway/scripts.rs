@@ -276,41 +276,20 @@ fn commands_for_all_nodes_wait_for_a_script() {
     other.check(&format!("MGET {} {}", keys[0], keys[1]), r#"["client", "client"]"#);
 }
 
-const LIBRARY: &str =
-    "#!lua name=l\nredis.register_function('f', function(keys) return 'of ' .. keys[1] end)";
-
-/// Runs the test's script and function for a key. Returns whether the node knows both.
-fn runs_both(client: &mut Client, digest: &str, key: &str) -> bool {
-    let scripted = client.cmd(&["EVALSHA", digest, "1", key]).to_string();
-    let called = client.cmd(&["FCALL", "f", "1", key]).to_string();
-    (scripted, called) == ("7".to_owned(), format!(r#""of {key}""#))
-}
-
 #[test]
-fn missing_scripts_and_functions_are_loaded_on_demand() {
+fn missing_scripts_are_loaded_on_demand() {
     let mut cluster = start(&[]);
     let mut client = connect(&cluster, 0);
     let digest = client.cmd(&["SCRIPT", "LOAD", "return 7"]).text();
-    client.cmd(&["FUNCTION", "LOAD", LIBRARY]);
-    // Removes the script and the function from this node.
     let forgetful = key_of(&cluster, 1);
     cluster.connect(1).check("SCRIPT FLUSH", "OK");
-    cluster.connect(1).check("FUNCTION FLUSH", "OK");
     for _ in 0..2 {
-        assert!(runs_both(&mut client, &digest, &forgetful));
+        client.check(&format!("EVALSHA {digest} 1 {forgetful}"), "7");
     }
     cluster.join();
     cluster.wait_ok();
-    let new = key_of(&cluster, 3);
-    assert!(runs_both(&mut client, &digest, &new));
-    let mut client = connect(&cluster, 3);
-    cluster.wait("the new node has both", || runs_both(&mut client, &digest, &new));
-    client.check(&format!("SCRIPT EXISTS {digest}"), "[1]");
-    // A function missing on one node is loaded. A function missing on all nodes is an error.
-    cluster.connect(1).check("FUNCTION FLUSH", "OK");
-    assert_eq!(client.cmd(&["FUNCTION", "LOAD", LIBRARY]).to_string(), r#""l""#);
-    assert_eq!(client.cmd(&["FUNCTION", "LOAD", LIBRARY]).to_string(), "-ERR Library 'l' already exists");
-    client.cmd(&["FUNCTION", "LOAD", "REPLACE", LIBRARY]);
+    client.check(&format!("EVALSHA {digest} 1 {}", key_of(&cluster, 3)), "7");
+    cluster.connect(3).check(&format!("SCRIPT EXISTS {digest}"), "[1]");
 }
 
 #[test]

@@ -1,0 +1,172 @@
+//! `larder status`: the verdict of a server on itself or on its cluster, from `INFO health`. `larder cluster status` begins
+//! with the same.
+
+use anyhow::Context;
+
+use crate::base::clock::Clock;
+use crate::cli::json::JsonObject;
+use crate::client::connection::{Fields, ServerConnection};
+use crate::client::endpoint::ServerTarget;
+use crate::cluster::health::{Health, Verdict};
+
+/// Digits of a node id in reports.
+const ID_SHOWN: usize = 8;
+
+/// The result of a command that has reached its server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Output {
+    pub text: String,
+    /// 0, or for a status 2 if it is degraded and 3 if it is down. Errors have the exit code 1.
+    pub exit_code: u8,
+}
+
+/// A member of the cluster, as the contacted node knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberHealth {
+    pub id: String,
+    pub name: String,
+    pub address: String,
+    /// `up`, `down` or `restarting`.
+    pub state: String,
+    /// Unix time; `None` while it is present.
+    pub down_since_ms: Option<u64>,
+}
+
+impl MemberHealth {
+    fn parse(id: &str, line: &str) -> Option<Self> {
+        let mut values = line.splitn(4, ',').map(|pair| pair.split_once('=').map(|(_, value)| value));
+        let state = values.next()??.to_owned();
+        let down_since_ms = values.next()??.parse().ok().filter(|since_ms| *since_ms != 0);
+        let address = values.next()??.to_owned();
+        Some(Self { id: id.to_owned(), name: values.next()??.to_owned(), address, state, down_since_ms })
+    }
+
+    pub fn is_restarting(&self) -> bool {
+        self.state == "restarting"
+    }
+
+    /// Its name, id and address.
+    pub fn label(&self) -> String {
+        format!("{} ({}) at {}", self.name, short(&self.id), self.address)
+    }
+
+    /// For an absent member, such as `down since 09:41:07 UTC, for 75 s`.
+    pub fn downtime(&self, now_ms: u64) -> Option<String> {
+        let since_s = self.down_since_ms? / 1000;
+        let time = format!("{:02}:{:02}:{:02}", since_s / 3600 % 24, since_s / 60 % 60, since_s % 60);
+        Some(format!("down since {time} UTC, for {} s", (now_ms / 1000).saturating_sub(since_s)))
+    }
+}
+
+/// The content of `INFO health`.
+#[derive(Clone, Debug, Default)]
+pub struct HealthReport {
+    pub health: Health,
+    /// Ordered by name; empty for a single server.
+    pub members: Vec<MemberHealth>,
+    /// Set at a gateway port: the client port of the same node, or empty if the node has not joined.
+    pub client_address: Option<String>,
+}
+
+impl HealthReport {
+    /// Asks a server at any of its ports.
+    pub fn query(connection: &mut ServerConnection) -> anyhow::Result<Self> {
+        Self::parse(&connection.call_fields(&["INFO", "health"])?).context("the server reports no health")
+    }
+
+    fn parse(fields: &Fields) -> Option<Self> {
+        let verdict = fields.get("health_verdict")?;
+        let health = Health {
+            verdict: Verdict::ALL.into_iter().find(|known| known.name() == verdict)?,
+            reason: fields.get("health_reason")?.clone(),
+            next_step: fields.get("health_next_step")?.clone(),
+            survivable_failures: fields.get("health_survivable_failures")?.parse().ok()?,
+        };
+        let mut members: Vec<MemberHealth> = fields
+            .iter()
+            .filter_map(|(field, line)| MemberHealth::parse(field.strip_prefix("health_node_")?, line))
+            .collect();
+        members.sort_by_key(MemberHealth::label);
+        Some(Self { health, members, client_address: fields.get("health_client_address").cloned() })
+    }
+
+    pub fn member(&self, id: &str) -> Option<&MemberHealth> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// The verdict, the next step, the failures that a cluster survives, and its absent members.
+    pub fn text(&self, now_ms: u64) -> String {
+        let Health { verdict, reason, next_step, survivable_failures } = &self.health;
+        let mut text = line("health", &format!("{}: {reason}", verdict.name()));
+        if !next_step.is_empty() {
+            text += &line("next", next_step);
+        }
+        if !self.members.is_empty() {
+            let failures = if *survivable_failures == 1 { "failure" } else { "failures" };
+            text += &line("survives", &format!("{survivable_failures} more {failures} of a node"));
+        }
+        for member in &self.members {
+            if let Some(downtime) = member.downtime(now_ms) {
+                text += &line("down", &format!("{} is {downtime}", member.label()));
+            }
+        }
+        text
+    }
+
+    /// Adds the same as [`text`](Self::text) has.
+    pub fn write_json(&self, object: &mut JsonObject) {
+        object.text("health", self.health.verdict.name());
+        object.text("reason", &self.health.reason);
+        object.text("next_step", &self.health.next_step);
+        object.number("survivable_failures", Some(self.health.survivable_failures as u64));
+        let absent = self.members.iter().filter(|member| member.down_since_ms.is_some());
+        object.list(
+            "down",
+            absent.map(|member| {
+                let mut object = JsonObject::default();
+                object.text("id", &member.id);
+                object.text("name", &member.name);
+                object.text("address", &member.address);
+                object.text("state", &member.state);
+                object.number("down_since_ms", member.down_since_ms);
+                object.finish()
+            }),
+        );
+    }
+
+    /// This report alone, as text or as one JSON object.
+    pub fn render(&self, json: bool) -> String {
+        if !json {
+            return self.text(Clock::system().wall_ms());
+        }
+        let mut object = JsonObject::default();
+        self.write_json(&mut object);
+        object.finish() + "\n"
+    }
+
+    /// A text with the exit code of the verdict.
+    pub fn output(&self, text: String) -> Output {
+        let exit_code = match self.health.verdict {
+            Verdict::Ok => 0,
+            Verdict::Degraded => 2,
+            Verdict::Down => 3,
+        };
+        Output { text, exit_code }
+    }
+}
+
+/// Runs `larder status`. The error is one line for the user.
+pub fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
+    let report = HealthReport::query(&mut ServerConnection::open(target)?)?;
+    Ok(report.output(report.render(json)))
+}
+
+/// A line of a summary.
+pub fn line(name: &str, value: &str) -> String {
+    format!("{name:<8} {value}\n")
+}
+
+/// The start of a node id.
+pub fn short(id: &str) -> String {
+    id.chars().take(ID_SHOWN).collect()
+}

@@ -1,0 +1,43 @@
+//! The INFO section with the verdict on this server or its cluster, and a line for each member. INFO shows it on
+//! request, and with `everything`. The gateway port shows it too, although it hides the cluster otherwise.
+
+use crate::cluster::slot_table::Member;
+use crate::command::admin::info::{InfoContext, InfoText};
+
+pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let cx = &context.cx;
+    let health = cx.hub.health();
+    text.field("health_verdict", health.verdict.name());
+    text.field("health_reason", health.reason);
+    text.field("health_next_step", health.next_step);
+    text.field("health_survivable_failures", health.survivable_failures);
+    if !cx.hub.cluster.is_enabled() {
+        return;
+    }
+    let view = cx.hub.cluster.router.view();
+    let address = |member: &Member| {
+        let (host, port) = member.client_address.endpoint_for(cx.session.network);
+        format!("{host}:{port}")
+    };
+    if cx.session.via_gateway() {
+        // Tools continue there. It is empty before the node has joined.
+        text.field("health_client_address", view.table.member(view.node_id).map(address).unwrap_or_default());
+    }
+    for member in &view.table.members {
+        let state = match member.absence {
+            _ if member.is_restarting() => "restarting",
+            Some(_) => "down",
+            None => "up",
+        };
+        let since_ms = member.absence.map_or(0, |absence| absence.since_ms);
+        // The name comes last, because it may contain a comma.
+        text.field(
+            &format!("health_node_{}", member.id),
+            format_args!(
+                "state={state},down_since_ms={since_ms},address={},name={}",
+                address(member),
+                member.name
+            ),
+        );
+    }
+}

@@ -1,0 +1,67 @@
+//! The verdict on a single server, or on the cluster of a node. INFO, the metrics and the command line show this one.
+
+use crate::cluster::health::{Health, Verdict};
+use crate::config::choices::EvictionPolicy;
+use crate::hub::Hub;
+use crate::hub::persistence::ImportPhase;
+
+impl Hub {
+    /// The worst problem of this process and of its cluster, if it has one. The caller may hold shard locks.
+    pub fn health(&self) -> Health {
+        let whole = match self.cluster.is_enabled() {
+            true => self.cluster_health(),
+            false => Health::new(Verdict::Ok, "the server serves all keys", ""),
+        };
+        match self.own_problem() {
+            // A node that is loading cannot judge its cluster. Otherwise the cluster's problem matters more.
+            Some(own) if own.verdict == Verdict::Down || whole.verdict == Verdict::Ok => {
+                Health { survivable_failures: whole.survivable_failures, ..own }
+            }
+            _ => whole,
+        }
+    }
+
+    fn cluster_health(&self) -> Health {
+        let health = self.cluster.status().health.clone();
+        if health.reason.is_empty() {
+            return Health::new(Verdict::Down, "this node is starting", "wait");
+        }
+        // The published verdict may be older than the end of the lease, for example after a pause of the process.
+        if health.verdict != Verdict::Down && !self.cluster.router.is_leased(self.clock.boot_ns()) {
+            return Health::new(Verdict::Down, "this node has no lease", "ask another node");
+        }
+        health
+    }
+
+    fn own_problem(&self) -> Option<Health> {
+        let degraded =
+            |reason: String, next_step: &str| Some(Health::new(Verdict::Degraded, reason, next_step));
+        let subject = if self.cluster.is_enabled() { "this node" } else { "the server" };
+        if let Some(progress) = self.persistence.load_progress(self.clock.wall_ms()) {
+            return Some(Health::new(Verdict::Down, format!("{subject} is {progress}"), "wait"));
+        }
+        if self.shutdown_signal.requested().is_some() {
+            // Other nodes take over the slots of a node.
+            let verdict = if self.cluster.is_enabled() { Verdict::Degraded } else { Verdict::Down };
+            return Some(Health::new(verdict, format!("{subject} is shutting down"), "wait for its end"));
+        }
+        if self.config.load().maxmemory_policy == EvictionPolicy::NoEviction && self.keyspace.is_over_limit()
+        {
+            return degraded(
+                format!("{subject} is full and rejects writes"),
+                "raise maxmemory, delete keys, or choose a maxmemory-policy that evicts",
+            );
+        }
+        let status = self.persistence.status();
+        if let Some(error) = &status.save.error {
+            return degraded(
+                format!("the last snapshot of {subject} failed: {error}"),
+                "check the space and the permissions of dir, then run BGSAVE",
+            );
+        }
+        let primary = status.primary.clone()?;
+        drop(status);
+        let ImportPhase::Failed(why) = primary.progress.phase.lock().clone() else { return None };
+        degraded(format!("the replication of {} has stopped: {why}", primary.host), "run REPLICAOF again")
+    }
+}

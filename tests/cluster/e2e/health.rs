@@ -1,0 +1,140 @@
+//! The verdict on a cluster or a single server, at the command line, in INFO and in the metrics.
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use crate::support::client::Client;
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use crate::support::http;
+use crate::support::server::{Server, wait_until};
+use crate::support::tool::{self, Finished};
+
+/// Flags for a gateway and the metrics.
+pub const PORTS: &[&str] = &["--gateway-port", "6380", "--metrics-bind", "{ip}", "--metrics-port", "9121"];
+
+pub fn gateway(cluster: &Cluster, number: usize) -> SocketAddr {
+    SocketAddr::new(cluster.address(number).ip(), 6380)
+}
+
+/// Runs a subcommand for the server at this address.
+pub fn larder(address: SocketAddr, words: &[&str]) -> Finished {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+    command.args(words).args(["--host", &address.ip().to_string(), "--port", &address.port().to_string()]);
+    tool::run(&mut command, b"")
+}
+
+fn page(cluster: &Cluster, number: usize, path: &str) -> String {
+    http::get(SocketAddr::new(cluster.address(number).ip(), 9121), path).unwrap_or_default().1
+}
+
+#[track_caller]
+fn check(finished: &Finished, exit_code: i32, start: &str, parts: &[&str]) {
+    let has_all =
+        finished.stdout.starts_with(start) && parts.iter().all(|part| finished.stdout.contains(part));
+    assert!(finished.status.code() == Some(exit_code) && has_all, "{start} {parts:?}: {}", finished.all());
+}
+
+/// Waits until `larder status` at node 0 has this text.
+#[track_caller]
+fn wait_for_status(cluster: &Cluster, text: &str) {
+    cluster.wait(text, || larder(cluster.address(0), &["status"]).stdout.contains(text));
+}
+
+#[test]
+fn a_failed_node_stays_listed_until_it_is_drained() {
+    let mut cluster = Cluster::start(2, &[PORTS, SHORT_TIMEOUT].concat());
+    let failing = cluster.join_with(&["--cluster-announce-hostname", "third"]);
+    cluster.wait_ok();
+    wait_for_status(&cluster, "survives 1 more failure");
+    let ports = [cluster.address(0), gateway(&cluster, 0)];
+    for port in ports {
+        check(
+            &larder(port, &["cluster", "status"]),
+            0,
+            "health   ok: 3 nodes serve all slots\n",
+            &["third:"],
+        );
+    }
+
+    cluster.kill(failing);
+    wait_for_status(&cluster, "down since");
+    wait_for_status(&cluster, "degraded");
+    for port in ports {
+        let parts = ["\nnext     start the node", "\nsurvives 0 more", "\ndown     third:", "is down since"];
+        for words in [&["cluster", "status"][..], &["status"]] {
+            check(&larder(port, words), 2, "health   degraded: 2 of 3 nodes serve; third:", &parts);
+            let parts = [
+                r#""health":"degraded""#,
+                r#""survivable_failures":0"#,
+                r#""state":"down","down_since_ms":1"#,
+            ];
+            check(&larder(port, &[words, &["--json"]].concat()), 2, "{", &parts);
+        }
+    }
+    let metrics = page(&cluster, 0, "/metrics");
+    for series in [
+        r#"larder_health{verdict="degraded"} 1"#,
+        r#"larder_health{verdict="ok"} 0"#,
+        "larder_cluster_members_down 1",
+    ] {
+        assert!(metrics.lines().any(|line| line == series), "{series} not in\n{metrics}");
+    }
+    check(&larder(cluster.address(failing), &["cluster", "status"]), 1, "", &[]);
+    check(&larder(ports[0], &["cluster", "wait", "--size", "2"]), 0, "2 nodes serve", &[]);
+    let too_few = larder(ports[0], &["cluster", "wait", "--size", "3", "--timeout", "1"]);
+    assert!(too_few.stderr.contains("2 of 3 nodes"), "{}", too_few.all());
+
+    check(&larder(ports[1], &["cluster", "drain", "third"]), 0, "", &["the cluster forgets it"]);
+    wait_for_status(&cluster, "health   ok: 2 nodes");
+}
+
+#[test]
+fn a_cluster_without_a_quorum_is_down() {
+    let mut cluster = Cluster::start(3, &[PORTS, SHORT_TIMEOUT].concat());
+    cluster.wait_ok();
+    wait_for_status(&cluster, "survives 1 more failure");
+    cluster.kill(1);
+    cluster.kill(2);
+    wait_for_status(&cluster, "1 of 3 voters");
+    for port in [cluster.address(0), gateway(&cluster, 0)] {
+        check(&larder(port, &["cluster", "status"]), 3, "health   down: ", &["larder cluster recover"]);
+    }
+}
+
+#[test]
+fn a_single_server_has_a_verdict() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Server::start(&["--dir", &dir.path().to_string_lossy()]);
+    let status = || larder(server.address(), &["status"]);
+    check(&status(), 0, "health   ok: ", &[]);
+    std::fs::remove_dir_all(dir.path()).expect("the directory is removed");
+    server.connect().line("BGSAVE");
+    wait_until("the snapshot has failed", || !status().status.success());
+    check(&status(), 2, "health   degraded: the last snapshot of the server failed", &["\nnext "]);
+}
+
+#[test]
+fn a_node_with_another_password_gets_no_slots() {
+    let mut cluster = Cluster::prepare(&[PORTS, &["--requirepass", "right"]].concat());
+    cluster.password = Some("right".to_owned());
+    cluster.bootstrap(3);
+    cluster.wait_ok();
+    let odd = cluster.join_with(&["--requirepass", "wrong"]);
+    let status = || larder(cluster.address(0), &["cluster", "status", "-a", "right"]);
+    cluster.wait("the verdict names the login", || status().stdout.contains("other nodes cannot log in at"));
+    check(&status(), 2, "health   degraded: ", &["the same requirepass"]);
+    cluster.wait("the node says why it is not ready", || page(&cluster, odd, "/readyz").contains("log in"));
+    assert_eq!(cluster.info(0, "cluster_known_nodes"), "4");
+    assert_eq!(cluster.info(0, "cluster_size"), "3");
+    assert_eq!(cluster.info(0, "cluster_slots_misplaced"), "0");
+
+    // The other nodes refuse the gateway of this node.
+    let mut client = Client::connect(gateway(&cluster, odd)).expect("a connection");
+    client.check("AUTH wrong", "OK");
+    for request in ["SET key value", "GET key"] {
+        let reply = client.line(request).to_string();
+        assert!(reply.contains("refuses the gateway's password"), "{reply}");
+    }
+    cluster
+        .wait("the log names the password", || cluster.output().contains("refuses the gateway's password"));
+}

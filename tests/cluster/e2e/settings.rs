@@ -1,0 +1,169 @@
+//! Function libraries and the parameters that decide guarantees are changed at one node, and hold at all.
+
+use crate::health::{PORTS, gateway, larder};
+use crate::support::client::Client;
+use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+
+/// A library with one function of the same name, which returns `result`.
+fn library(name: &str, result: usize) -> String {
+    format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)")
+}
+
+#[track_caller]
+fn load(client: &mut Client, name: &str) {
+    assert_eq!(client.cmd(&["FUNCTION", "LOAD", &library(name, 1)]).to_string(), format!("\"{name}\""));
+}
+
+fn parameter(cluster: &Cluster, number: usize, name: &str) -> String {
+    cluster.connect(number).cmd(&["CONFIG", "GET", name]).to_string()
+}
+
+#[test]
+fn libraries_and_keys_survive_a_restart_of_all_nodes() {
+    let mut cluster = Cluster::start(3, &["--dir", "{dir}"]);
+    cluster.wait_ok();
+    load(&mut cluster.connect(0), "kept");
+    load(&mut cluster.connect(1), "deleted");
+    cluster.fill((0..9_000).map(|number| (format!("key:{number}"), "value".to_owned())));
+    // The snapshot of this node has a library that is deleted later.
+    assert_eq!(cluster.stop(2), Some(0));
+    cluster.connect(0).check("FUNCTION DELETE deleted", "OK");
+    cluster.run(2, 3);
+    cluster.wait_ok();
+    for number in 0..3 {
+        cluster.signal(number, "TERM");
+    }
+    for number in 0..3 {
+        assert_eq!(cluster.wait_exit(number), Some(0));
+    }
+    for number in 0..3 {
+        cluster.run(number, 3);
+    }
+    cluster.wait_ok();
+    assert_eq!(cluster.key_count(), 9_000, "{}", cluster.output());
+    for number in 0..3 {
+        cluster.connect(number).check_all("FCALL kept 0 => 1\nFCALL deleted 0 => -ERR Function not found");
+    }
+}
+
+#[test]
+fn new_and_crashed_nodes_have_the_settings() {
+    let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
+    cluster.wait_ok();
+    load(&mut cluster.connect(0), "lib");
+    cluster.connect(1).check("CONFIG SET cluster-write-acks ALL", "OK");
+    cluster.kill(2);
+    cluster.run(2, 3);
+    let new = cluster.join_with(&["--cluster-write-acks", "none", "--maxmemory-policy", "allkeys-lfu"]);
+    cluster.wait_ok();
+    for number in 0..4 {
+        cluster.connect(number).check("FCALL lib 0", "1");
+        assert_eq!(parameter(&cluster, number, "cluster-write-acks"), r#"["cluster-write-acks", "all"]"#);
+    }
+    assert!(cluster.output().contains("overrides cluster-write-acks of this node: all instead of none"));
+    assert!(
+        parameter(&cluster, new, "maxmemory-policy").contains("allkeys-lfu"),
+        "no CONFIG SET has named it"
+    );
+}
+
+#[test]
+fn a_client_may_send_each_change_to_every_primary() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.wait_ok();
+    let mut clients = [0, 1, 2].map(|number| cluster.connect(number));
+    let source = library("lib", 1);
+    load(&mut clients[0], "lib");
+    clients[0].line("FUNCTION DUMP");
+    let raw = clients[0].last_raw();
+    let payload =
+        raw[raw.iter().position(|byte| *byte == b'\n').expect("a header") + 1..raw.len() - 2].to_vec();
+    let other = clients[1].cmd(&["FUNCTION", "LOAD", &library("lib", 2)]).to_string();
+    assert_eq!(other, "-ERR Library 'lib' already exists");
+    for is_parallel in [false, true, true, true] {
+        let mut at_all = |words: &[&[u8]], reply: &str| {
+            for client in &mut clients {
+                client.send(words);
+                if !is_parallel {
+                    client.expect(reply);
+                }
+            }
+            for client in clients.iter_mut().filter(|_| is_parallel) {
+                client.expect(reply);
+            }
+        };
+        at_all(&[b"FUNCTION", b"FLUSH"], "OK");
+        at_all(&[b"FUNCTION", b"DELETE", b"lib"], "-ERR Library not found");
+        at_all(&[b"FUNCTION", b"LOAD", source.as_bytes()], r#""lib""#);
+        at_all(&[b"FUNCTION", b"LOAD", source.as_bytes()], "-ERR Library 'lib' already exists");
+        at_all(&[b"FUNCTION", b"DELETE", b"lib"], "OK");
+        at_all(&[b"FUNCTION", b"DELETE", b"lib"], "-ERR Library not found");
+        at_all(&[b"FUNCTION", b"RESTORE", &payload], "OK");
+        at_all(&[b"FUNCTION", b"RESTORE", &payload], "-ERR Library lib already exists");
+        at_all(&[b"FCALL", b"lib", b"0"], "1");
+    }
+}
+
+#[test]
+fn a_change_at_a_gateway_holds_at_once_for_all_keys() {
+    let cluster = Cluster::start(3, PORTS);
+    cluster.wait_ok();
+    let mut clients =
+        [0, 1, 2].map(|number| Client::connect(gateway(&cluster, number)).expect("a connection"));
+    for round in 0..12 {
+        // One pipeline, in which each call must run the version before it.
+        let client = &mut clients[round % 3];
+        for version in [round, round + 100] {
+            client.send(&["FUNCTION", "LOAD", "REPLACE", &library("lib", version)]);
+            for key in 0..10 {
+                client.send_line(&format!("FCALL lib 1 key:{key}"));
+            }
+        }
+        for version in [round, round + 100] {
+            client.expect(r#""lib""#);
+            for _ in 0..10 {
+                client.expect(&version.to_string());
+            }
+        }
+    }
+    let [first, second, _] = &mut clients;
+    let again = first.cmd(&["FUNCTION", "LOAD", &library("lib", 111)]).to_string();
+    assert_eq!(again, "-ERR Library 'lib' already exists");
+    first.check("FUNCTION DELETE lib", "OK");
+    second.check("FUNCTION DELETE lib", "-ERR Library not found");
+    let large = format!("{} --{}", library("lib", 1), "x".repeat(700_000));
+    let refusal = first.cmd(&["FUNCTION", "LOAD", &large]).to_string();
+    assert!(refusal.contains("must not exceed 640 KiB"), "{refusal}");
+}
+
+#[test]
+fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
+    let mut cluster = Cluster::start(3, PORTS);
+    cluster.wait_ok();
+    let mut client = Client::connect(gateway(&cluster, 0)).expect("a connection");
+    for wrong in ["timeout never", "maxclients 100"] {
+        assert!(client.line(&format!("CONFIG SET maxmemory-policy volatile-ttl {wrong}")).is_error());
+        assert!(parameter(&cluster, 0, "maxmemory-policy").contains("allkeys-lru"));
+    }
+    client.check("CONFIG SET maxmemory-policy noeviction timeout 777", "OK");
+    for number in 0..3 {
+        assert!(parameter(&cluster, number, "maxmemory-policy").contains("noeviction"));
+    }
+    let own = cluster.address(0);
+    let status = larder(own, &["cluster", "status"]).stdout;
+    let differences: Vec<&str> = status.lines().filter(|line| line.starts_with("differs")).collect();
+    assert!(differences.len() == 1 && differences[0].starts_with("differs  timeout is '0' at "), "{status}");
+    assert!(differences[0].ends_with(&format!("'777' at {own}")), "{status}");
+    let json = larder(own, &["cluster", "status", "--json"]).stdout;
+    assert!(json.contains(&format!(r#"{{"value":"777","nodes":["{own}"]}}"#)), "{json}");
+
+    let words = ["cluster", "config", "set", "timeout", "888", "slowlog-log-slower-than", "-1"];
+    assert_eq!(larder(gateway(&cluster, 0), &words).stdout, "changed at 3 nodes\n");
+    assert!(parameter(&cluster, 2, "timeout").contains("888"));
+    assert!(!larder(own, &["cluster", "status"]).stdout.contains("differs"));
+    let lost = cluster.address(2);
+    cluster.kill(2);
+    let failed = larder(own, &words);
+    let names_it = failed.stderr.contains(&format!("changed at 2 of 3 nodes, but not at {lost}"));
+    assert!(failed.status.code() == Some(1) && names_it, "{}", failed.all());
+}
