@@ -180,7 +180,8 @@ mod tests {
 
     use super::{Health, Observations, SLOT_COUNT, Verdict, assess};
     use crate::cluster::id::{NodeId, NodeProcess};
-    use crate::cluster::slot_table::{Absence, Member, MembershipState, NO_REPLICAS, SlotRange, SlotTable};
+    use crate::cluster::slot_table::in_sync::NO_REPLICAS;
+    use crate::cluster::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable};
 
     fn id(number: u8) -> NodeId {
         NodeId::parse(format!("{number:040}").as_bytes()).expect("an id")

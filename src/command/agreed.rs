@@ -1,19 +1,15 @@
 //! Agreed settings: they are changed at one node of a cluster and hold at all. The slot table carries them, so a node
-//! has them before it gets a lease.
+//! has them before it gets a lease; [`new_settings`](super::new_settings) installs them.
 //!
 //! A command derives its change from the settings of this node, proposes it, and is retried until the outcome is known.
 //! If another change came first, the command derives its own again. It replies when all reachable nodes have the result.
 
 use std::sync::Arc;
 
+use crate::cluster::slot_table::ChangeError;
 use crate::cluster::slot_table::settings::{SETTINGS_MAX_BYTES, SettingChanges};
-use crate::cluster::slot_table::{ChangeError, SlotTable};
-use crate::command::acl::sources;
-use crate::command::admin::config;
 use crate::command::core::context::Cx;
 use crate::command::core::session::Proposal;
-use crate::command::scripting::function::shared;
-use crate::hub::Hub;
 use crate::hub::cluster::{AdminError, AdminOutcome, AdminRequest};
 use crate::resp::error::Error;
 
@@ -26,24 +22,6 @@ pub const PARAMETERS: &str = "parameters";
 
 /// New values by name; `None` removes one.
 pub type Entries = Vec<(String, Option<Arc<[u8]>>)>;
-
-/// Takes over the settings of a new slot table. Runs on the thread of the cluster, so it must not take long.
-pub fn install(hub: &Hub, before: &SlotTable, table: &SlotTable) {
-    let changed = |kind: &str| {
-        let settings = table.settings_of(kind);
-        // A recovery may continue with an earlier table, and so use a version again.
-        let is_changed =
-            settings.version != before.settings_of(kind).version || table.generation != before.generation;
-        is_changed.then_some(settings)
-    };
-    sources::install_agreed(hub, table.settings_of(USERS));
-    if let Some(libraries) = changed(LIBRARIES) {
-        shared::install(hub, libraries);
-    }
-    if let Some(parameters) = changed(PARAMETERS) {
-        config::install_agreed(hub, parameters);
-    }
-}
 
 /// Changes settings of one kind to the entries that `plan` derives from the state of this node. Returns the number of
 /// these entries, or `None` if the command must retry.

@@ -8,6 +8,7 @@
 //! - `scripting`: EVAL, SCRIPT, FUNCTION, and the host that runs their commands.
 //! - `pubsub`: PUBLISH, SUBSCRIBE, PUBSUB.
 //! - `acl`: users and their permissions.
+//! - `agreed`, `new_settings`: change and install the settings that all nodes of a cluster share.
 //! - `admin`: commands for connections, statistics, configuration and diagnosis.
 //! - `import_client`: runs commands for a snapshot or a primary, without a socket.
 //! - `cluster`: CLUSTER, and the gateway's plans for commands on several nodes.
@@ -21,6 +22,7 @@ pub mod data;
 pub mod dispatch;
 pub mod families;
 pub mod import_client;
+pub mod new_settings;
 pub mod pubsub;
 pub mod scripting;
 pub mod transaction;

@@ -127,7 +127,7 @@ impl SlotOwnership {
         if !is_successor(&table, &state.view.table, self.known_cluster) {
             return false;
         }
-        crate::command::agreed::install(&self.hub, &state.view.table, &table);
+        crate::command::new_settings::install(&self.hub, &state.view.table, &table);
         let router = &self.hub.cluster.router;
         if table.generation > state.view.table.generation {
             router.end_lease();
