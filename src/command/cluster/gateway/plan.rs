@@ -17,7 +17,6 @@ use crate::command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, Node
 use crate::command::data::elements::parse_scan_cursor;
 use crate::command::data::scan::{OWNED, slot_of_cursor};
 use crate::command::dispatch::wait;
-use crate::hub::Hub;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
 
@@ -87,13 +86,7 @@ impl GatewayPlan {
 
 /// Plans a command that `admit` sent to other nodes. EXEC leaves the session's queue in
 /// place. `slot` is that of all keys, if `admit` has found that they share one.
-pub fn plan(
-    hub: &Hub,
-    view: &RoutingView,
-    session: &Session,
-    args: Args<'_>,
-    slot: Option<Slot>,
-) -> GatewayPlan {
+pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<Slot>) -> GatewayPlan {
     let command = match registry::table().resolve(args) {
         Ok(command) => command,
         Err(error) => return GatewayPlan::Refused(error),
@@ -103,7 +96,7 @@ pub fn plan(
         return exec(session);
     }
     if let GatewayRule::AllNodes(merge) = command.spec.gateway {
-        return plan_all_nodes(hub, view, merge, args, writes);
+        return plan_all_nodes(view, merge, args, writes);
     }
     match (slot, command.spec.gateway) {
         (_, GatewayRule::AllSlots(merge)) => {
@@ -162,19 +155,7 @@ pub(super) fn part<W: AsRef<[u8]>>(target: PartTarget, requests: &[&[W]]) -> Pla
     PlannedPart { target, bytes, requests: requests.len() as u32 }
 }
 
-/// Returns whether this node has exactly the library that FUNCTION LOAD sends.
-fn has_library(hub: &Hub, args: Args<'_>) -> bool {
-    let source = args.get(args.len() - 1);
-    hub.scripting.functions.current().iter().any(|library| source == Some(&*library.source))
-}
-
-fn plan_all_nodes(
-    hub: &Hub,
-    view: &RoutingView,
-    merge: NodeMerge,
-    args: Args<'_>,
-    writes: bool,
-) -> GatewayPlan {
+fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: bool) -> GatewayPlan {
     let mut nodes: Vec<NodeId> = view.table.present().map(|member| member.id).collect();
     if matches!(merge, NodeMerge::FewestReplicas) {
         nodes.retain(|id| view.table.owned_ranges(*id).next().is_some());
@@ -184,9 +165,7 @@ fn plan_all_nodes(
     }
     let merge_rule = match merge {
         NodeMerge::Scan => return scan(args),
-        // This node may have a library that others lack, so only those that lack it load it.
-        NodeMerge::LoadLibrary if has_library(hub, args) => MergeRule::AllLoaded,
-        NodeMerge::LoadLibrary | NodeMerge::AllOk => MergeRule::AllOk,
+        NodeMerge::AllOk => MergeRule::AllOk,
         NodeMerge::AnyOk => MergeRule::AnyOk,
         NodeMerge::Sum => MergeRule::Sum,
         NodeMerge::FewestReplicas => MergeRule::FewestReplicas,
@@ -273,12 +252,12 @@ mod tests {
                 GatewayRule::AllNodes(NodeMerge::AnyOk) => "one_succeeded",
                 GatewayRule::EachSlot(SlotMerge::AllOk)
                 | GatewayRule::AllSlots(CoverMerge::AllOk)
-                | GatewayRule::AllNodes(NodeMerge::AllOk | NodeMerge::LoadLibrary) => "all_succeeded",
+                | GatewayRule::AllNodes(NodeMerge::AllOk) => "all_succeeded",
                 _ => "special",
             };
             assert_eq!(policy, expected, "{}", command.full_name);
             merged += 1;
         }
-        assert!(merged > 10, "only {merged} commands have a response policy");
+        assert!(merged > 6, "only {merged} commands have a response policy");
     }
 }
