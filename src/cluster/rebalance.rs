@@ -12,7 +12,7 @@ use crate::cluster::placement::{self, Candidate, NO_OWNER};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
 
-/// Chooses the target of each slot, and new owners for the slots that nobody serves and that need not wait.
+/// Chooses the target of each slot, and new owners for the slots that no node serves and that need not wait.
 pub fn place(table: &SlotTable) -> Placement {
     let slots = table.slots();
     // A drain must not wait for a member that restarts.
@@ -50,7 +50,7 @@ fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> V
     placement::place(&targets, candidates)
 }
 
-/// The in-sync member that takes over a slot that nobody serves; [`NO_OWNER`] if the slot waits for its owner.
+/// The in-sync member that takes over a slot that no node serves; [`NO_OWNER`] if the slot waits for its owner.
 fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
     let awaited = table.members.get(usize::from(slot.owner)).filter(|owner| owner.is_awaited());
     let is_fit = |replica: &Member| match awaited {

@@ -243,7 +243,7 @@ fn has_place_of(new: &Member, old: &Member) -> bool {
 
 /// Records that a new node takes the place of an absent one.
 fn replace(absent: &mut Member, new: &Member) {
-    // The old process has given up its port. A node with a directory may still return at another address, unless the
+    // The old process has closed its port. A node with a directory may still return at another address, unless the
     // new one has its name, too: then it has lost its directory.
     let is_gone = new.peer_address == absent.peer_address && (!absent.has_dir || new.name == absent.name);
     if let Some(absence) = &mut absent.absence {

@@ -13,7 +13,7 @@ use crate::cluster::slot_set::SlotSet;
 pub struct Placement {
     /// New targets. Other slots keep theirs.
     pub targets: Vec<Assignment>,
-    /// New owners of slots that nobody serves.
+    /// New owners of slots that no node serves.
     pub owners: Vec<Assignment>,
     /// Version of the table on which it is based.
     pub known: u64,

@@ -14,7 +14,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("peer", 5),
     ("persistence", 5),
     ("persistence/jobs", 3),
-    ("persistence/restart", 3),
+    ("persistence/restart", 4),
     ("persistence/upgrade", 2),
     ("persistence/redis", 2),
     ("persistence/redis/follow", 0),
