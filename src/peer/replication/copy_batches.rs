@@ -41,10 +41,11 @@ impl CopyBatches {
         }
         self.failed.take_if(|failed| missing.iter().all(|slot| slot <= *failed));
         let mut bytes = 0;
+        let mut is_first = true;
+        // A larger slot is a batch of its own, so that its failure is logged at once and delays no other slot.
         let fits = |slot: &Slot| {
-            let before = bytes;
             bytes += keyspace.slot_bytes(*slot);
-            before < BATCH_BYTES_MAX
+            std::mem::take(&mut is_first) || bytes <= BATCH_BYTES_MAX
         };
         let behind = missing.iter().filter(|slot| Some(*slot) > self.failed);
         self.current = behind.take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX)).take_while(fits).collect();
