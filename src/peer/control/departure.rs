@@ -116,10 +116,15 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
     node.local().set_left(true);
     node.ownership().stop();
     let keeps_keys = node.hub().keeps_keys_at_shutdown();
-    match node.ownership().table().owned_slots(node.id()).len() {
+    let table = node.ownership().table();
+    match table.owned_slots(node.id()).len() {
         0 => {}
         slots if keeps_keys => {
             tracing::info!("{slots} slots stay with this node, and are not served until it returns")
+        }
+        // The end of a whole cluster is no fault.
+        _ if !table.has_successor_for(node.id()) => {
+            tracing::info!("no slots are handed over: {}", AdminError::NoDrainTarget)
         }
         slots => tracing::warn!("no other node has taken {slots} slots over; their keys are lost"),
     }
