@@ -40,11 +40,11 @@ fn fill(cluster: &Cluster, keys: usize) {
     cluster.fill((0..keys).map(|number| (format!("key:{number}"), "v".repeat(1_000))));
 }
 
-/// Stops the nodes together, runs `meanwhile`, starts them, and waits until the cluster has settled.
-fn restart(cluster: &mut Cluster, nodes: &[usize], meanwhile: impl FnOnce(&Cluster)) {
+/// Stops the nodes together, runs `in_between`, starts them, and waits until the cluster has settled.
+fn restart(cluster: &mut Cluster, nodes: &[usize], in_between: impl FnOnce(&Cluster)) {
     let members = cluster.members(0);
     cluster.stop_together(nodes);
-    meanwhile(cluster);
+    in_between(cluster);
     let began = Instant::now();
     for &node in nodes {
         cluster.run(node, 3);
@@ -56,7 +56,7 @@ fn restart(cluster: &mut Cluster, nodes: &[usize], meanwhile: impl FnOnce(&Clust
         assert_eq!(cluster.members(0), members, "slots have moved\n{}", cluster.output());
         let sent = |node| cluster.info(node, "cluster_stats_migrated_keys").parse::<i64>().expect("a number");
         let sent: i64 = (0..3).map(sent).sum();
-        // The replicas get the keys that clients change meanwhile, some of them several times.
+        // The replicas get the keys that clients change during the copy, some of them several times.
         let limit = if cluster.info(0, "cluster_replicas") == "0" { 0 } else { cluster.key_count() / 4 };
         assert!(sent <= limit, "{sent} keys were sent\n{}", cluster.output());
     }

@@ -151,7 +151,7 @@ impl Writers {
     /// Number of keys that they use.
     pub const KEYS: i64 = (WRITERS * GROUPS * 4) as i64;
 
-    /// Creates the keys anew, and starts to write. The cluster needs [`PORTS`].
+    /// Replaces the keys of earlier writers, and starts to write. The cluster needs [`PORTS`].
     pub fn start(cluster: &Cluster) -> Self {
         let progress = Arc::new(Progress::default());
         let mut client = cluster.client();

@@ -133,7 +133,7 @@ fn a_restarted_voter_with_a_disk_restores_quorum() {
     }
 }
 
-/// A node that restarts stays a voter, so the leader is no single point of failure meanwhile.
+/// A node that restarts stays a voter, so the leader is no single point of failure in that time.
 #[test]
 fn two_of_three_nodes_serve_after_a_restart_and_a_crash() {
     let mut cluster = Cluster::start(3, &[SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
