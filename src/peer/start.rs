@@ -24,7 +24,8 @@ use crate::hub::shutdown_signal::ShutdownMode;
 use crate::peer::control::bootstrap::{self, BootstrapContext};
 use crate::peer::control::bootstrap_files::{self, BootstrapFileError};
 use crate::peer::control::{
-    admin, advertised_address, cleanup, controller, departure, reconnect, recovery, registration, status,
+    admin, advertised_address, cleanup, clock_steps, controller, departure, reconnect, recovery,
+    registration, status,
 };
 use crate::peer::dispatch::RpcServer;
 use crate::peer::gossip::membership::{Gossip, GossipConfig};
@@ -35,7 +36,7 @@ use crate::peer::lease::{expiry, holder};
 use crate::peer::pubsub;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::node_identity;
-use crate::peer::replication::{anti_entropy, clock_steps, handover, in_sync, sender};
+use crate::peer::replication::{anti_entropy, handover, in_sync, sender};
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::RpcRequest;
 use crate::peer::slots::client_notices;

@@ -209,6 +209,9 @@ impl ClusterReport {
         if migrations != "0" || misplaced != "0" {
             return Some(format!("{misplaced} slots are misplaced, {migrations} migrations are in progress"));
         }
+        if self.field("cluster_placement_pending") == "1" {
+            return Some("the members have changed, and the slots have not been placed again".to_owned());
+        }
         let lacking = self.field("cluster_slots_under_replicated");
         (!matches!(lacking, "" | "0")).then(|| format!("{lacking} slots have too few replicas in sync"))
     }

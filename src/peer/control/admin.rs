@@ -1,4 +1,4 @@
-//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN`, `RECOVER`, `SET-REPLICAS` shutdowns
+//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN`, `RECOVER`, `SET-REPLICAS`, shutdowns
 //! and changes of settings.
 
 use std::sync::Arc;

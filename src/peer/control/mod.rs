@@ -14,6 +14,7 @@
 //! - `linger`: the time for which a node without slots still redirects clients
 //! - `admin`: performs the requests of operators
 //! - `cleanup`: purges the keys of lost slots
+//! - `clock_steps`: has all copies compared again after a step of the wall clock
 //! - `status`: publishes the status of this node
 
 pub(super) mod admin;
@@ -21,6 +22,7 @@ pub mod advertised_address;
 pub mod bootstrap;
 pub(super) mod bootstrap_files;
 pub(super) mod cleanup;
+pub(super) mod clock_steps;
 pub mod controller;
 pub(super) mod departure;
 mod linger;

@@ -40,9 +40,9 @@ const LAST_ROUND_MAX_BYTES: u64 = 512 * 1024;
 const STALLED_ROUNDS_MAX: u32 = 4;
 /// Time limit for the last step. The stream holds the changes of other slots for as long.
 const JOIN_TIMEOUT_MS: u64 = 1_000;
-/// Changes from which the scan pauses the slots and sends them. The set of dirty keys has room for many more.
+/// Changes from which the copy pauses the slots to send them. The set of dirty keys has room for many more.
 const WAITING_CHANGES_MAX: usize = 8_192;
-/// Longest pause for the rest of a migration whose rounds do not shrink.
+/// Longest pause for the rest of a copy whose rounds do not shrink.
 const LONG_PAUSE_MAX_MS: u64 = 4_000;
 // Paused clients wait no longer than this.
 const _: () = assert!(LONG_PAUSE_MAX_MS + 2 * PAUSE_MAX_MS < MIGRATION_PAUSE_MAX_MS);
@@ -128,10 +128,9 @@ impl<'a> FirstCopy<'a> {
     /// A message failed, or clients write too fast.
     pub async fn send(mut self) -> Result<(), TransferError> {
         let Some(round) = self.send_rounds().await? else { return self.join().await };
-        // A slot that must move is worth a long pause. A replica is not, and its log may keep up without one.
-        let is_migration = self.slots.is_subset(&self.table.slots_due_to(self.to.id));
-        let longest = Duration::from_millis(if is_migration { LONG_PAUSE_MAX_MS } else { PAUSE_MAX_MS });
+        let longest = Duration::from_millis(LONG_PAUSE_MAX_MS);
         if 2 * round > longest {
+            // The log may keep up even if the rounds do not shrink.
             return self.join().await;
         }
         let slots = self.slots.clone();
@@ -201,44 +200,51 @@ impl<'a> FirstCopy<'a> {
         Ok(Some(Duration::from_nanos((took_ns as f64 * share) as u64)))
     }
 
-    /// Sends the rest of the scan, and the keys that changed before this round.
+    /// Sends the rest of the scan, and the keys that changed until its end.
     async fn send_round(&mut self) -> Result<(), TransferError> {
         let keyspace = &self.node.hub().keyspace;
-        wait_for_shards(keyspace, self.shards).await;
-        let changes = self.export.changes_left(keyspace);
-        self.scan().await?;
-        self.send_changes(changes).await?;
-        // The changes may include large collections, which are sent in parts.
-        self.scan().await?;
-        self.send_messages(1).await
+        loop {
+            wait_for_shards(keyspace, self.shards).await;
+            let changes = self.export.changes_left(keyspace);
+            let was_scanning = self.export.is_scanning();
+            if changes >= WAITING_CHANGES_MAX {
+                self.hold_back_writers(changes).await?;
+            } else if was_scanning {
+                self.scan(1).await?;
+            } else {
+                self.send_changes(changes).await?;
+            }
+            if !was_scanning {
+                // The changes may include large collections, which are sent in parts.
+                self.scan(u64::MAX).await?;
+                return self.send_messages(1).await;
+            }
+        }
     }
 
-    async fn scan(&mut self) -> Result<(), TransferError> {
+    /// Continues the scan for this number of messages, or to its end.
+    async fn scan(&mut self, messages: u64) -> Result<(), TransferError> {
         let keyspace = &self.node.hub().keyspace;
-        while self.export.is_scanning() {
+        let until = self.sent_messages.saturating_add(messages);
+        while self.export.is_scanning() && self.sent_messages < until {
             wait_for_shards(keyspace, self.shards).await;
             self.export.scan_step(keyspace, self.node.clock().wall_ms(), &mut self.send_buffer);
             yield_to_others().await;
-            let before = self.sent_messages;
             self.send_messages(MESSAGE_BYTES).await?;
-            if self.sent_messages > before {
-                self.hold_back_writers().await?;
-            }
         }
         Ok(())
     }
 
-    /// Sends the changes in a short pause if they pile up. An overflow would start the scan again.
-    async fn hold_back_writers(&mut self) -> Result<(), TransferError> {
-        let node = self.node;
-        wait_for_shards(&node.hub().keyspace, self.shards).await;
-        let changes = self.export.changes_left(&node.hub().keyspace);
-        if changes < WAITING_CHANGES_MAX {
-            return Ok(());
-        }
+    /// Sends changes that have piled up in a short pause, because their overflow would start the scan again. The scan
+    /// gets as many messages, so that it ends however fast clients write.
+    async fn hold_back_writers(&mut self, changes: usize) -> Result<(), TransferError> {
         let slots = self.slots.clone();
-        let pause = Pause::begin(node.ownership(), &slots);
-        let mut sending = pin!(self.send_changes(changes));
+        let pause = Pause::begin(self.node.ownership(), &slots);
+        let mut sending = pin!(async {
+            let before = self.sent_messages;
+            self.send_changes(changes).await?;
+            self.scan(1 + self.sent_messages - before).await
+        });
         let in_pause = timeout(Duration::from_millis(PAUSE_MAX_MS), &mut sending).await;
         drop(pause);
         match in_pause {
@@ -303,6 +309,8 @@ impl<'a> FirstCopy<'a> {
         let hub = self.node.hub();
         let streams = self.node.streams();
         let shards = self.shards;
+        let slots = self.slots.clone();
+        let mut pause = None;
         for shard in (0..hub.keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
             loop {
                 wait_for_shards(&hub.keyspace, 1 << shard).await;
@@ -313,10 +321,13 @@ impl<'a> FirstCopy<'a> {
                 {
                     break streams.hold(self.to, &self.slots, shard, first);
                 }
+                // Otherwise, busy clients would leave too many changes after each round.
+                pause = pause.or_else(|| Pause::begin(self.node.ownership(), &slots));
                 sleep(Duration::from_millis(RETRY_MS)).await;
                 self.send_round().await?;
             }
         }
+        drop(pause);
         self.send_messages(1).await?;
         let stream = streams.open_stream(self.to);
         let request = RpcRequest::CompleteCopy { copy: self.number, messages: self.sent_messages };

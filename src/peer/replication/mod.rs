@@ -18,7 +18,6 @@
 //!
 //! Both:
 //! - `blocks`: format of the changes in a message
-//! - `clock_steps`: has all copies compared again after a step of the wall clock
 //! - `checksum`: checksums of slots
 //!
 //! | Step | Primary | Replica |
@@ -33,7 +32,6 @@
 pub mod anti_entropy;
 pub mod blocks;
 pub mod checksum;
-pub mod clock_steps;
 mod copy_batches;
 pub mod copy_source;
 pub mod copy_target;

@@ -434,7 +434,6 @@ mod tests {
                 );
             }
             let evicted = keyspace.removals().evicted;
-            println!("{policy:?}: {} locks for {evicted}", foreign_locks.get());
             assert!(
                 foreign_locks.get() < evicted / 4,
                 "{policy:?}: {} locks for {evicted}",
