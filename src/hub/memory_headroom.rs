@@ -101,6 +101,9 @@ impl MemoryHeadroom {
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
         let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));
+        if evicted > 0 {
+            keyspace.set_rebalanced(false);
+        }
         let is_full = evicted > 0 || free_bytes < limit_bytes / FULL_DIVISOR;
         let next_bytes = next_reserved_bytes(before_bytes, grown_bytes, limit_bytes, is_full);
         keyspace.reserve_bytes(limit_bytes, next_bytes + client_bytes);

@@ -14,6 +14,10 @@ pub(in crate::store) struct Roles {
     pub(super) shards_with_copies: AtomicU64,
     /// Whether the followed slots are fuller than the node's own.
     pub(super) spares_own: AtomicBool,
+    /// Whether the node has enough keys of its own to make room for the changes of its primaries.
+    pub(super) has_own_keys: AtomicBool,
+    /// Whether no key was evicted since the slots of the cluster last changed.
+    pub(super) is_rebalanced: AtomicBool,
     /// See `Keyspace::begin_restore`.
     pub(super) is_restoring: AtomicBool,
     /// Unix time of the last change of the slot table.

@@ -17,6 +17,8 @@
 //! cache are usually full, and slots must not stay without replicas for good. So a node that has refused copies
 //! for some minutes evicts its own keys for them.
 //!
+//! After a change of the slot table, writes may use the excess, too, until the first eviction. So a full cluster keeps all
+//! keys while its nodes are replaced, unless the data grows. Without that, a rolling restart costs one key in a hundred.
 //! A node that restarts may use the excess for its snapshot, too ([`Keyspace::begin_restore`]).
 
 use std::sync::atomic::Ordering;
@@ -27,6 +29,8 @@ use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// The excess that a node with copies tolerates: the limit divided by this.
 const TOLERATED_SHARE: i64 = 64;
+/// A node has few keys of its own if its copies have this many times more.
+const OWN_SHARE_MIN: u64 = 8;
 /// Time for which copies are refused before they displace keys.
 const CROWDED_MAX_MS: u64 = 5 * 60 * 1000;
 /// Time without a refused copy after which this time starts again.
@@ -79,6 +83,7 @@ impl Keyspace {
                 self.roles.shards_with_copies.fetch_and(!(1 << number), Ordering::Relaxed);
             }
         }
+        self.roles.has_own_keys.store(own.entries > copies.entries / OWN_SHARE_MIN, Ordering::Relaxed);
         self.roles.spares_own.store(own.is_below(copies), Ordering::Relaxed);
     }
 
@@ -87,7 +92,16 @@ impl Keyspace {
         self.roles.table_changed_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Lets the keys of a snapshot take as much memory as they may have had before the restart: the whole limit
+    /// Begins or ends the time after a change of the slot table in which writes may use the excess.
+    pub fn set_rebalanced(&self, is_rebalanced: bool) {
+        self.roles.is_rebalanced.store(is_rebalanced, Ordering::Relaxed);
+    }
+
+    fn is_rebalanced(&self) -> bool {
+        self.roles.is_rebalanced.load(Ordering::Relaxed)
+    }
+
+    /// Allows the keys of a snapshot as much memory as they may have had before the restart: the whole limit
     /// without a reserve, and the excess of a node with copies. Neither [`Keyspace::load_keys`] nor maintenance
     /// evicts below that until [`Keyspace::end_restore`].
     pub fn begin_restore(&self) {
@@ -125,7 +139,8 @@ impl Keyspace {
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
     /// of its primaries, at least ten times per second while there are any.
     pub fn pressure_bytes(&self) -> u64 {
-        let is_asking = self.roles.spares_own.load(Ordering::Relaxed);
+        let can_evict_own = self.is_rebalanced() && self.roles.has_own_keys.load(Ordering::Relaxed);
+        let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !can_evict_own;
         if is_asking { self.excess_bytes().max(0).cast_unsigned() } else { 0 }
     }
 
@@ -141,7 +156,7 @@ impl Keyspace {
 
     /// The excess up to which clients' writes evict nothing.
     pub(in crate::store) fn tolerated_bytes(&self) -> i64 {
-        let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed);
+        let is_tolerant = self.roles.spares_own.load(Ordering::Relaxed) || self.is_rebalanced();
         if is_tolerant && self.evicts() { self.excess_max() } else { 0 }
     }
 
@@ -149,7 +164,7 @@ impl Keyspace {
     pub(in crate::store) fn tolerated_import_bytes(&self) -> i64 {
         if self.roles.is_restoring.load(Ordering::Relaxed) {
             self.excess_max() + self.reserved_bytes().cast_signed()
-        } else if self.roles.has_copies() {
+        } else if self.roles.has_copies() || self.is_rebalanced() {
             self.excess_max()
         } else {
             0
