@@ -183,8 +183,8 @@ pub async fn start(
 ) -> Result<Arc<Node>, StartError> {
     let dir = config.dir.as_deref();
     let levels = hub.config.load().format_levels();
-    let storage =
-        node_identity::open(dir, config.write_mode, levels, &mut rng).map_err(StartError::StateFile)?;
+    let storage = node_identity::open(dir, config.write_mode, levels, hub.clock.wall_ms(), &mut rng)
+        .map_err(StartError::StateFile)?;
     let (id, incarnation) = storage.identity();
     let listeners = listen(&*net, &config.listen).await?;
     let member = config.member(id, incarnation, levels);

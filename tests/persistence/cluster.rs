@@ -370,3 +370,28 @@ fn the_status_shows_the_progress_of_a_restart() {
     let text = larder(cluster.address(0), &["cluster", "status"]).all();
     assert!(!text.contains("restart "), "{text}");
 }
+
+/// The backup has the state file, too, so nothing in the directory shows that another process has run since.
+#[test]
+fn a_directory_from_a_backup_brings_no_old_value_back() {
+    let mut cluster = filled("0", &["--cluster-linger", "0"]);
+    let node = (cluster.leader() + 1) % 3;
+    stop(&mut cluster, node);
+    let mut backup = Vec::new();
+    for file in fs::read_dir(cluster.dir(node)).expect("the directory") {
+        let path = file.expect("a file").path();
+        backup.push((fs::read(&path).expect("its contents"), path));
+    }
+    cluster.run(node, 3);
+    cluster.wait_ok();
+    cluster.fill((0..KEYS).map(|number| (name(number), "1".to_owned())));
+    stop(&mut cluster, node);
+    for (contents, path) in backup {
+        fs::write(path, contents).expect("the file is restored");
+    }
+    cluster.run(node, 3);
+    cluster.wait_ok();
+    let mut client = cluster.client();
+    let old = (0..KEYS).filter(|number| read(&mut client, *number).as_deref() == Some("0")).count();
+    assert_eq!(old, 0, "{}", cluster.output());
+}

@@ -89,6 +89,8 @@ impl Timing {
             enable_pre_vote: Some(true),
             // A restarted leader does not know the leases that it granted. It must win an election and wait.
             enable_leader_restore: Some(false),
+            // A node whose directory was restored from a backup has a shorter log than it has acknowledged.
+            allow_log_reversion: Some(true),
             backoff: "50ms 100ms 200ms ...500ms".to_owned(),
             ..Config::default()
         }

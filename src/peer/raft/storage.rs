@@ -74,6 +74,7 @@ impl RaftStorage {
         writing: WriteMode,
         known: FormatLevels,
         new_id: NodeId,
+        incarnation_min: u64,
     ) -> Result<Self, StateFileError> {
         let (file, stored) = StateFile::open(dir, known)?;
         let mut state = stored.unwrap_or_else(|| StoredState {
@@ -81,7 +82,7 @@ impl RaftStorage {
             node: new_id,
             ..StoredState::default()
         });
-        state.incarnation += 1;
+        state.incarnation = incarnation_min.max(state.incarnation + 1);
         file.write(&encode(&state)?)?;
         Ok(Self::new(state, Some((Arc::new(file), writing))))
     }

@@ -19,7 +19,7 @@ fn open(dir: &Path, seed: u64) -> Result<RaftStorage, String> {
 
 /// Opens a directory as a release that reads these levels.
 fn open_as(known: FormatLevels, dir: &Path, seed: u64) -> Result<RaftStorage, String> {
-    let storage = node_identity::open(Some(dir), WriteMode::Background, known, &mut Rng::seeded(seed));
+    let storage = node_identity::open(Some(dir), WriteMode::Background, known, 0, &mut Rng::seeded(seed));
     storage.map_err(|error| error.to_string())
 }
 
