@@ -42,6 +42,8 @@ const STALLED_ROUNDS_MAX: u32 = 4;
 const JOIN_TIMEOUT_MS: u64 = 1_000;
 /// Changes from which the copy pauses the slots to send them. The set of dirty keys has room for many more.
 const WAITING_CHANGES_MAX: usize = 8_192;
+/// Time between two such pauses, in which the waiting commands run.
+const BETWEEN_PAUSES_MS: u64 = 20;
 /// Longest pause for the rest of a copy whose rounds do not shrink.
 const LONG_PAUSE_MAX_MS: u64 = 4_000;
 // Paused clients wait no longer than this.
@@ -235,21 +237,25 @@ impl<'a> FirstCopy<'a> {
         Ok(())
     }
 
-    /// Sends changes that have piled up in a short pause, because their overflow would start the scan again. The scan
+    /// Sends changes that have piled up in short pauses, because their overflow would start the scan again. The scan
     /// gets as many messages, so that it ends however fast clients write.
     async fn hold_back_writers(&mut self, changes: usize) -> Result<(), TransferError> {
+        let node = self.node;
         let slots = self.slots.clone();
-        let pause = Pause::begin(self.node.ownership(), &slots);
         let mut sending = pin!(async {
             let before = self.sent_messages;
             self.send_changes(changes).await?;
             self.scan(1 + self.sent_messages - before).await
         });
-        let in_pause = timeout(Duration::from_millis(PAUSE_MAX_MS), &mut sending).await;
-        drop(pause);
-        match in_pause {
-            Ok(result) => result,
-            Err(_) => sending.await,
+        loop {
+            let pause = Pause::begin(node.ownership(), &slots);
+            if let Ok(result) = timeout(Duration::from_millis(PAUSE_MAX_MS), &mut sending).await {
+                return result;
+            }
+            drop(pause);
+            if let Ok(result) = timeout(Duration::from_millis(BETWEEN_PAUSES_MS), &mut sending).await {
+                return result;
+            }
         }
     }
 
