@@ -49,6 +49,16 @@ impl RetryPolicy<'_> {
             part.retry_deadline_ms = 0;
             return PartState::Unsent;
         }
+        if let CallOutcome::Reply(reply) = &outcome
+            && reply.starts_with(b"-MOVED ")
+            && part.redirects < GATEWAY_REDIRECTS_MAX
+        {
+            part.redirects += 1;
+            part.moved_to = redirect_address(self.view, reply);
+            // The part may wait long behind earlier ones of its slot, and the slot may move again in that time.
+            part.retry_deadline_ms = 0;
+            return PartState::Unsent;
+        }
         if part.retry_deadline_ms == 0 {
             part.retry_deadline_ms = now_ms + GATEWAY_RETRY_MAX_MS;
         }
@@ -58,13 +68,6 @@ impl RetryPolicy<'_> {
                 CallOutcome::Reply(reply) if !reply.starts_with(b"-MOVED ") => reply,
                 _ => UNREACHABLE.to_vec(),
             });
-        }
-        if let CallOutcome::Reply(reply) = &outcome
-            && reply.starts_with(b"-MOVED ")
-            && part.redirects < GATEWAY_REDIRECTS_MAX
-        {
-            part.redirects += 1;
-            part.moved_to = redirect_address(self.view, reply);
         }
         PartState::Unsent
     }
