@@ -33,7 +33,9 @@ pub async fn register(node: Arc<Node>) {
             continue;
         }
         // A node that has slots keeps them, because passwords differ for a moment while an operator changes them.
-        is_admitted |= !refuses_logins;
+        // That also holds for the slots of its last process.
+        let has_had_slots = |last: &Member| last.process() != node.process() && last.weight > 0;
+        is_admitted |= !refuses_logins || table.member(node.id()).is_some_and(has_had_slots);
         if !is_admitted && !local.is_locked_out() {
             tracing::warn!("this node takes no slots: {LOCKED_OUT}");
         }

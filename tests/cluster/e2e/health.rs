@@ -138,3 +138,19 @@ fn a_node_with_another_password_gets_no_slots() {
     cluster
         .wait("the log names the password", || cluster.output().contains("refuses the gateway's password"));
 }
+
+/// The gateways know no password, so each restarted node refuses the logins of all others.
+#[test]
+fn a_restarted_node_keeps_its_slots_although_it_refuses_the_gateways() {
+    let mut cluster = Cluster::start(3, &[PORTS, SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
+    cluster.wait_ok();
+    cluster.connect(0).check("ACL SETUSER default >secret", "OK");
+    cluster.password = Some("secret".to_owned());
+    let members = cluster.members(0);
+    cluster.stop_together(&[0, 1, 2]);
+    for node in 0..3 {
+        cluster.run(node, 3);
+    }
+    cluster.wait_ok();
+    assert_eq!(cluster.members(0), members, "{}", cluster.output());
+}
