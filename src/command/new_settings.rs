@@ -9,14 +9,13 @@ use crate::hub::Hub;
 
 /// Takes over the settings of a new slot table. Runs on the thread of the cluster, so it must not take long.
 pub fn install(hub: &Hub, before: &SlotTable, table: &SlotTable) {
+    // A recovery may continue with an earlier table, and so use a version again.
+    let is_recovery = table.generation != before.generation;
     let changed = |kind: &str| {
         let settings = table.settings_of(kind);
-        // A recovery may continue with an earlier table, and so use a version again.
-        let is_changed =
-            settings.version != before.settings_of(kind).version || table.generation != before.generation;
-        is_changed.then_some(settings)
+        (settings.version != before.settings_of(kind).version || is_recovery).then_some(settings)
     };
-    sources::install_agreed(hub, table.settings_of(USERS));
+    sources::install_agreed(hub, table.settings_of(USERS), is_recovery);
     if let Some(libraries) = changed(LIBRARIES) {
         shared::install(hub, libraries);
     }

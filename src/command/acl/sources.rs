@@ -131,9 +131,10 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
 }
 
 /// Takes over the users of a new slot table. Empty rules hide a user that this node has in its `aclfile`.
-pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
+/// After a recovery, a known version may stand for other users.
+pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings, is_recovery: bool) {
     let known = hub.security.users.read(|users| users.agreed_version);
-    if known == Some(agreed.version) {
+    if known == Some(agreed.version) && !is_recovery {
         return;
     }
     let user = |(name, text): (&String, &Arc<[u8]>)| {
