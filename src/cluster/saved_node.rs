@@ -26,7 +26,9 @@ impl SavedNode {
     pub fn encode(&self) -> String {
         let bytes = postcard::to_allocvec(self).unwrap_or_default();
         let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{}:{digits}", self.table.level)
+        // The table has no level before the bootstrap.
+        let level = self.table.level.max(FormatLevels::default().oldest);
+        format!("{level}:{digits}")
     }
 
     /// The reverse of [`Self::encode`]; `None` for invalid text.
@@ -82,5 +84,11 @@ mod tests {
         for text in ["", "00", "x:00", &text[..text.len() - 2], &text.replace('0', "é"), &node.encode()] {
             assert_eq!(SavedNode::decode(text.as_bytes(), FormatLevels::default()), Ok(None), "{text}");
         }
+    }
+
+    #[test]
+    fn a_node_that_stops_before_the_bootstrap_can_start_again() {
+        let text = SavedNode::default().encode();
+        assert!(SavedNode::decode(text.as_bytes(), FormatLevels::default()).is_ok());
     }
 }
