@@ -225,7 +225,7 @@ impl World {
         }
     }
 
-    /// Lets frozen processes continue when their time is over, and removes those that have shut down.
+    /// Continues frozen processes when their time is over, and removes those that have shut down.
     fn update_processes(&mut self) {
         let now_ms = self.now_ms();
         for number in 0..self.hosts.len() {
@@ -610,8 +610,10 @@ fn a_seed_is_reproducible() -> Result<(), Failed> {
         let [one, other] = [(); 2].map(|()| process::start(case_of(seed, &VERBOSE), seed));
         let one = one?;
         let other = other?;
+        // The name of a data directory contains the id of the process.
+        let differ = |one: &str, other: &str| one.split("/larder-").next() != other.split("/larder-").next();
         if let Some((line, (one, other))) =
-            one.lines().zip(other.lines()).enumerate().find(|(_, (one, other))| one != other)
+            one.lines().zip(other.lines()).enumerate().find(|(_, (one, other))| differ(one, other))
         {
             return Err(format!("seed {seed}, line {line}:\n{one}\nand not\n{other}").into());
         }
