@@ -57,7 +57,7 @@ const OWN_FLAGS: [&str; 9] = [
     "version",
 ];
 /// Parameters in `--help`; `--help-all` lists all.
-const COMMON: [&str; 15] = [
+const COMMON: [&str; 14] = [
     "bind",
     "port",
     "requirepass",
@@ -67,7 +67,6 @@ const COMMON: [&str; 15] = [
     "cluster-seeds",
     "cluster-bootstrap-expect",
     "cluster-secret",
-    "cluster-port",
     "dir",
     "gateway-port",
     "loglevel",

@@ -30,7 +30,7 @@ pub struct Shard {
     expiry_origin_ms: u64,
     pub(super) policy: Policy,
     pub(super) rng: Rng,
-    /// What eviction may still take from the small and from the main queues in their present rounds.
+    /// The amounts that eviction may still take from the small and from the main queues in their present rounds.
     pub(super) quotas: [Quota; 2],
     pub(super) removals: RemovalStats,
     /// Whether databases record keyspace events ([`crate::store::observe::events`]).

@@ -37,7 +37,7 @@ pub(in crate::store) struct Rounds {
     reports: Box<[Report]>,
 }
 
-/// What a shard last published for writers that do not hold its lock.
+/// The state that a shard last published for writers that do not hold its lock.
 #[derive(Debug, Default)]
 struct Report {
     /// Bytes by which its small queues exceed their share; negative if they are below.

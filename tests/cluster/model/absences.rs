@@ -259,7 +259,7 @@ impl Absences {
             .find(|node| usize::from(state.range().owner) == *node && self.is_working(state, *node))
     }
 
-    /// Lets a running node follow the table, as `SlotOwnership::install` does.
+    /// Installs the table at a running node, as `SlotOwnership::install` does.
     fn install(&self, state: &mut State, node: usize) {
         let range = state.range();
         let is_owner = usize::from(range.owner) == node;

@@ -36,7 +36,7 @@ fn its_commands_work() {
         }
         assert_eq!(failed, None, "{printed}");
         for part in
-            ["5 nodes serve all slots", "state    ok", "4 nodes serve", "3 nodes serve", "OK\n", "hello\n"]
+            ["5 nodes serve all slots", "health   ok", "4 nodes serve", "3 nodes serve", "OK\n", "hello\n"]
         {
             assert!(printed.contains(part), "no {part:?} in\n{printed}");
         }
