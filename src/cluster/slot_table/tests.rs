@@ -381,6 +381,7 @@ fn a_recovery_outranks_every_version() {
 
 /// Something that happens to a cluster. The table at that time determines the change.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a test has only some hundred")]
 enum Event {
     /// A change that may be for any process, and is often refused.
     Any(TableChange),

@@ -185,7 +185,7 @@ impl Faults {
     pub fn end(&mut self, world: &mut World) {
         heal(world);
         world.sim.set_max_message_latency(Duration::from_millis(10));
-        while world.hosts.iter().any(|host| !host.has_left && !(host.is_up() && host.is_steady())) {
+        while !world.hosts.iter().all(|host| host.has_left || host.is_up() && host.is_steady()) {
             start_all(world);
             world.pass(100);
         }

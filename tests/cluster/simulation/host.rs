@@ -175,9 +175,6 @@ impl Host {
     /// Sets the clock to the time when `elapsed` has passed, one step later than before. A frozen process sees that
     /// only when it continues.
     pub fn set_clock(&mut self, elapsed: Duration) {
-        // The clock of a frozen process stands still, so its lease seems to last.
-        let is_heard = self.is_leased() && self.frozen_until_ms.is_none();
-        self.silent_ms = if is_heard { 0 } else { self.silent_ms + STEP_MS };
         let process = self.process.borrow();
         if let Some(process) = process.as_ref().filter(|_| self.frozen_until_ms.is_none()) {
             let now_ms = shown_ms(elapsed, self.rate, self.offset_ms);
@@ -189,6 +186,9 @@ impl Host {
                 self.holder = Some(NodeProcess { id: node.id(), incarnation });
             }
         }
+        // The clock of a frozen process stands still, so its lease seems to last.
+        let is_heard = self.is_leased() && self.frozen_until_ms.is_none();
+        self.silent_ms = if is_heard { 0 } else { self.silent_ms + STEP_MS };
     }
 
     /// Does the periodic work of the workers for expiry and eviction.
