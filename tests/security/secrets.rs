@@ -62,10 +62,12 @@ fn an_overridden_requirepass_is_reported() {
 fn the_gateway_follows_masterauth_file() {
     let dir = tempfile::tempdir().expect("a folder");
     let path = write(dir.path(), "password", "old");
+    // The login must work at first, because a new node that refuses it gets no slots.
+    let users = write(dir.path(), "users", "user link on >old +@all ~*\n");
     let flags = ["--gateway-port", "6380", "--masteruser", "link", "--masterauth-file", &path];
-    let cluster = Cluster::start(2, &flags);
+    let cluster = Cluster::start(2, &[&flags[..], &["--aclfile", &users]].concat());
     cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER link on >new +@all ~*", "OK");
+    cluster.connect(0).check("ACL SETUSER link reset on >new +@all ~*", "OK");
     let reaches_all = || {
         let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
         (0..20).all(|number| !client.line(&format!("SET key:{number} value")).is_error())

@@ -267,12 +267,12 @@ fn the_gateway_checks_the_keys_of_other_nodes() {
 
 #[test]
 fn a_script_keeps_its_user_although_the_link_may_not_announce_one() {
-    let links = ["--masteruser", "link", "--masterauth", "pw"];
+    let dir = tempfile::tempdir().expect("a folder");
+    let users = write(dir.path(), "users", "user link on >pw +@all -client|capa ~*\n");
+    let links = ["--masteruser", "link", "--masterauth", "pw", "--aclfile", &users];
     let cluster = Cluster::start(2, &[&["--gateway-port", "6380"][..], &links].concat());
     cluster.wait_ok();
-    let users =
-        "ACL SETUSER link on >pw +@all -client|capa ~* => OK\nACL SETUSER ann on >pw +@all ~own:* => OK";
-    cluster.connect(0).check_all(users);
+    cluster.connect(0).check("ACL SETUSER ann on >pw +@all ~own:*", "OK");
     cluster.wait("both nodes have the users", || !cluster.connect(1).line("AUTH ann pw").is_error());
     for number in 0..10 {
         let mut ann = Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
