@@ -141,7 +141,9 @@ impl SlotOwnership {
             self.hub.cluster.wake_waiting_clients();
             return true;
         }
-        self.hub.keyspace.set_rebalanced(table.replicas > 0);
+        if table.replicas > 0 {
+            self.hub.keyspace.set_rebalanced(true);
+        }
         self.hub.keyspace.note_table_change(self.hub.clock.wall_ms());
         self.drop_flushed_copies(&mut state);
         let lost = self.revoke(&mut state, &table);

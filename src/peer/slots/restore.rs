@@ -70,6 +70,8 @@ impl SlotOwnership {
             return;
         }
         state.predecessor = Some(saved.incarnation);
+        // The loaded keys may need a little more memory than before, which must not cost any of them.
+        keyspace.set_rebalanced(true);
         let [complete, outdated] =
             [&saved.complete, &saved.outdated].map(|slots| SlotSet::from_ranges(slots).intersection(&others));
         let copies = complete.union(&outdated);
