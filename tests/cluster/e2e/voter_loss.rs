@@ -151,7 +151,9 @@ fn two_of_three_nodes_serve_after_a_restart_and_a_crash() {
     cluster.run(restarted, 3);
     let mut client = cluster.client();
     for key in &kept {
-        assert_eq!(client.cmd(&["SET", key, "after", "GET"]).text(), "before", "{}", cluster.output());
+        // Two commands, because the client repeats a write whose connection was closed during the failover.
+        assert_eq!(client.cmd(&["GET", key]).text(), "before", "{}", cluster.output());
+        assert_eq!(client.cmd(&["SET", key, "after"]).text(), "OK", "{}", cluster.output());
     }
     cluster.run(crashed, 3);
     cluster.wait_ok();
@@ -221,7 +223,8 @@ fn a_voter_that_cannot_write_is_replaced_but_keeps_serving() {
         cluster.info(1, "cluster_node_state_reason")
     );
     assert!(!served_by(&cluster, 1, 300).is_empty());
-    let voters = cluster.info(1, "cluster_voters");
+    // The node that cannot write learns of the new voters later, with its next lease.
+    let voters = cluster.info(2, "cluster_voters");
     let victim = voters.split(',').find(|id| **id != other).expect("another voter");
     cluster.kill(number_of(&cluster, victim));
     let took = cluster.wait("three nodes serve all slots", || {
