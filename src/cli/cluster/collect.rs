@@ -5,6 +5,7 @@ use crate::cli::health::{HealthReport, MemberHealth};
 use crate::client::connection::{Fields, ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 use crate::cluster::forecast::{NodeMemory, Shortfall, SlotCounts};
+use crate::cluster::health::{Health, Verdict};
 use anyhow::anyhow;
 use redis_protocol::resp2::types::OwnedFrame;
 use std::thread;
@@ -173,7 +174,8 @@ impl ClusterReport {
             .count()
     }
 
-    /// The first reason why fewer than `size` nodes serve, or why slots are not balanced or lack replicas.
+    /// The first reason why fewer than `size` nodes serve, or why slots are not balanced or lack replicas, or
+    /// why the verdict is not `ok` although all nodes are present.
     pub fn first_problem(&self, size: usize) -> Option<String> {
         if self.field("cluster_state") != "ok" {
             let why = [self.field("cluster_node_state"), self.field("cluster_node_state_reason")].join(" ");
@@ -213,7 +215,12 @@ impl ClusterReport {
             return Some("the members have changed, and the slots have not been placed again".to_owned());
         }
         let lacking = self.field("cluster_slots_under_replicated");
-        (!matches!(lacking, "" | "0")).then(|| format!("{lacking} slots have too few replicas in sync"))
+        if !matches!(lacking, "" | "0") {
+            return Some(format!("{lacking} slots have too few replicas in sync"));
+        }
+        // A script may ask for the status next. With an absent node, the verdict stays degraded until it is replaced.
+        let Health { verdict, reason, .. } = &self.health.health;
+        (*verdict != Verdict::Ok && self.present_nodes() == self.nodes.len()).then(|| reason.clone())
     }
 }
 
@@ -339,7 +346,7 @@ fn parse_migration(reply: &OwnedFrame) -> Option<MigrationReport> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ClusterReport, MigrationReport, NodeEntry, NodeReport, parse_nodes};
+    use super::{ClusterReport, Health, MigrationReport, NodeEntry, NodeReport, Verdict, parse_nodes};
 
     #[test]
     fn invalid_lines_of_cluster_nodes_are_skipped() {
@@ -370,6 +377,9 @@ mod tests {
             nodes: vec![(NodeEntry::default(), node_report(good))],
             ..ClusterReport::default()
         };
+        report.health.health = Health::new(Verdict::Degraded, "one is not heard", "");
+        assert_eq!(report.first_problem(1).as_deref(), Some("one is not heard"));
+        report.health.health.verdict = Verdict::Ok;
         assert_eq!(report.first_problem(1), None);
         assert!(report.first_problem(2).is_some_and(|why| why.contains("1 of 2 nodes")));
         assert_eq!(report.nodes_with_same_table(), 1);
@@ -385,6 +395,7 @@ mod tests {
         report.nodes.push((absent, Err(anyhow::anyhow!("gone"))));
         assert!(report.first_problem(2).is_some_and(|why| why.contains("9 slots wait")));
         report.nodes[2].0.slots = 0;
+        report.health.health.verdict = Verdict::Degraded;
         assert_eq!(report.first_problem(2), None);
         assert!(report.first_problem(3).is_some_and(|why| why.contains("2 of 3 nodes")));
         report.info = info(&format!("{good}cluster_slots_under_replicated:5\r\n"));
