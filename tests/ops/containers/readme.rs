@@ -4,6 +4,10 @@ use super::support::docker::{Engine, IMAGE, build_options, compose_program, path
 use super::support::pages;
 use super::support::tool::{self, Finished};
 use std::process::Command;
+use std::time::Duration;
+
+/// Longest run of a block. One of them replaces three containers, which takes minutes on a busy machine.
+const BLOCK_LIMIT: Duration = Duration::from_secs(420);
 
 /// Runs a block of commands, with the image and the project of this test.
 fn run(engine: &Engine, block: &str) -> Finished {
@@ -13,8 +17,11 @@ fn run(engine: &Engine, block: &str) -> Finished {
     command.args(["-exc", &block.replace("docker compose", &compose)]).current_dir(path(""));
     command.env("LARDER_IMAGE", IMAGE);
     command.env("COMPOSE_PROJECT_NAME", format!("larder-test-{}", std::process::id()));
+    let mut command = engine.at(command);
     // A shell would keep these from the first block.
-    tool::run(engine.at(command).env("LARDER_REQUIREPASS", "hush").env("REDISCLI_AUTH", "hush"), b"")
+    command.env("LARDER_REQUIREPASS", "hush").env("REDISCLI_AUTH", "hush");
+    tool::run_for(&mut command, b"", BLOCK_LIMIT)
+        .unwrap_or_else(|partial| panic!("{block} still runs after {BLOCK_LIMIT:?}:\n{partial}"))
 }
 
 #[test]
