@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgAction, Args, Subcommand, value_parser};
 
 use crate::cli::cluster::ClusterTask;
-use crate::cli::transfer::ImportArgs;
+use crate::cli::transfer::{ExportArgs, ImportArgs};
 
 /// Default timeout of a subcommand's steps.
 pub const STEP_SECONDS: u64 = 5;
@@ -37,8 +37,8 @@ pub enum Task {
     },
     /// Write the keys of a server or of a whole cluster to one RDB file
     Export {
-        /// The file to write
-        file: PathBuf,
+        #[command(flatten)]
+        export: ExportArgs,
         #[command(flatten)]
         server: ServerFlags,
     },

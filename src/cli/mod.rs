@@ -135,7 +135,9 @@ pub fn parse(
         Task::Import { import, server } => {
             Invocation::Transfer(target_of(&server)?, Transfer::import(&import)?)
         }
-        Task::Export { file, server } => Invocation::Transfer(target_of(&server)?, Transfer::Export(file)),
+        Task::Export { export, server } => {
+            Invocation::Transfer(target_of(&server)?, Transfer::Export(export))
+        }
         Task::Upgrade(server) => Invocation::Transfer(target_of(&server)?, Transfer::Upgrade),
     })
 }

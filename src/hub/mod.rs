@@ -13,6 +13,7 @@
 //! memory_headroom  reserve of maxmemory against fragmentation
 //! replication      progress of the replicas, for replies that wait for them
 //! persistence      requests and progress of snapshots, and of replication with Redis
+//! replica_feed     messages and WAIT for a Redis that replicates this server
 //! import_monitor   warns of imports that do not fit into memory
 //! shutdown_signal  requests to shut down
 //! ```
@@ -25,6 +26,7 @@ pub mod memory_headroom;
 pub mod persistence;
 pub mod process;
 pub mod pubsub;
+pub mod replica_feed;
 pub mod replication;
 pub mod scripting;
 pub mod security;

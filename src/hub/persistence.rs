@@ -4,6 +4,7 @@
 //! While no snapshot is loaded or saved and the server replicates no other, this costs one load for each batch of
 //! requests. The holder of the lock never locks a shard.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,6 +12,12 @@ use std::time::Duration;
 use crate::base::lock::{Condvar, Mutex, MutexGuard};
 use crate::base::slot::Slot;
 use crate::hub::clients::Client;
+use crate::hub::replica_feed::ReplicaFeed;
+use crate::rdb::version::RdbVersion;
+use crate::store::capture::field_ttls::FieldTtlKeys;
+
+/// Time for which the next attempt expects field TTLs, after one has ended at them. A replica retries each second.
+const FIELD_TTLS_EXPECTED_MS: u64 = 5_000;
 
 /// A condition that commands must check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +40,9 @@ pub struct Persistence {
     requested: Condvar,
     /// Held during a walk over the keys, of which only one may run.
     pub walk_turn: Mutex<()>,
+    pub replica_feed: ReplicaFeed,
+    /// Unix ms at which a snapshot or a replication last ended at a field TTL that its RDB version lacks.
+    met_field_ttl_ms: AtomicU64,
 }
 
 /// Requests and progress.
@@ -47,6 +57,8 @@ pub struct PersistenceStatus {
     pub upgrade: Option<Result<String, String>>,
     /// Clients that get a snapshot over their connection, or are about to.
     pub receivers: Vec<Arc<SnapshotReceiver>>,
+    /// Unix ms at which a replica last left before it had loaded a snapshot for Redis 7.4.
+    pub unloaded_ms: u64,
     /// The server that this one replicates.
     pub primary: Option<Arc<PrimaryLink>>,
 }
@@ -132,6 +144,8 @@ pub struct SnapshotReceiver {
     pub client: Arc<Client>,
     /// The port on which a replica listens; 0 if unknown.
     pub port: u16,
+    /// The version of its snapshot, and of the values after it.
+    pub version: RdbVersion,
     /// Whether it gets the changes after the snapshot.
     pub is_replica: bool,
     /// Whether a thread serves it.
@@ -224,6 +238,26 @@ impl Persistence {
                 load.eta_seconds(now_ms)
             ),
         })
+    }
+
+    /// The RDB version for an unknown reader: the lowest of Redis that holds these keys.
+    pub fn lowest_version(&self, keys: &FieldTtlKeys, now_ms: u64) -> RdbVersion {
+        // Short TTLs come and go. They must not end one attempt after the other.
+        let has_met = now_ms < self.met_field_ttl_ms.load(Ordering::Relaxed) + FIELD_TTLS_EXPECTED_MS;
+        if keys.is_empty() && !has_met { RdbVersion::Redis70 } else { RdbVersion::Redis74 }
+    }
+
+    /// Checks that a reader of this version can be sent these keys.
+    ///
+    /// # Errors
+    /// One that names the keys, of the kind [`io::ErrorKind::Interrupted`]: [`Self::lowest_version`] now holds them.
+    pub fn check_version(&self, version: RdbVersion, keys: &FieldTtlKeys, now_ms: u64) -> io::Result<()> {
+        if keys.is_empty() || version.has_field_ttls() {
+            return Ok(());
+        }
+        self.met_field_ttl_ms.store(now_ms, Ordering::Relaxed);
+        let reason = format!("{keys} now, which needs a snapshot in a later RDB version");
+        Err(io::Error::new(io::ErrorKind::Interrupted, reason))
     }
 
     /// Locks the status. After a request, call [`Self::notify`].

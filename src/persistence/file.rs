@@ -17,7 +17,7 @@ use crate::persistence::save::{SaveOptions, write_snapshot};
 /// Bytes after which a background snapshot syncs its file and drops it from the page cache. Dirty pages count
 /// towards a container's memory.
 const SYNC_BYTES: usize = 16 << 20;
-/// Attempts of a snapshot that FLUSHDB or SWAPDB interrupts.
+/// Attempts of a snapshot that FLUSHDB, SWAPDB or the first TTL of a hash field interrupts.
 const ATTEMPTS: usize = 3;
 
 /// A file that replaces another when it is complete. Dropping it before removes it.

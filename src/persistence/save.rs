@@ -14,9 +14,10 @@ use crate::cluster::slot_set::SlotSet;
 use crate::command::core::cover::format_ranges;
 use crate::hub::Hub;
 use crate::hub::persistence::{Restriction, SavePace};
+use crate::rdb::version::RdbVersion;
 use crate::rdb::writer::SnapshotWriter;
 use crate::store::capture::records::RecordBuffer;
-use crate::store::capture::walk::{SnapshotWalk, WalkStep};
+use crate::store::capture::walk::{SnapshotWalk, WalkStep, find_field_ttl_keys};
 
 /// The auxiliary field with the state of a cluster node that has shut down.
 pub const NODE_FIELD: &str = "larder-node";
@@ -39,24 +40,39 @@ pub struct SaveOptions<'a> {
 }
 
 /// The result of a snapshot.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Saved {
     pub keys: u64,
     pub bytes: u64,
+    pub slots: SlotSet,
+}
+
+/// Writes a snapshot in the lowest RDB version of Redis that holds the keys.
+///
+/// # Errors
+/// As for [`write_snapshot_as`].
+pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> io::Result<Saved> {
+    let version = hub.persistence.lowest_version(&find_field_ttl_keys(&hub.keyspace), hub.clock.wall_ms());
+    write_snapshot_as(hub, sink, version, options)
 }
 
 /// Writes a snapshot to `sink`, after any other one has ended.
 ///
 /// # Errors
 /// Those of the sink and of `progress`. The kind is [`io::ErrorKind::Interrupted`] if another attempt may succeed.
-pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> io::Result<Saved> {
+pub fn write_snapshot_as(
+    hub: &Hub,
+    sink: impl Write,
+    rdb_version: RdbVersion,
+    options: SaveOptions<'_>,
+) -> io::Result<Saved> {
     let _turn = loop {
         (options.progress)(0)?;
         if let Some(turn) = hub.persistence.walk_turn.try_lock_for(WAIT) {
             break turn;
         }
     };
-    let mut writer = SnapshotWriter::begin(sink, Rng::from_entropy().next_u64())?;
+    let mut writer = SnapshotWriter::begin(sink, rdb_version, Rng::from_entropy().next_u64())?;
     let mut records = RecordBuffer::default();
     writer.field("redis-ver", version::REDIS_VERSION.as_bytes())?;
     writer.field("larder-ver", version::LARDER_VERSION.as_bytes())?;
@@ -71,13 +87,14 @@ pub fn write_snapshot(hub: &Hub, sink: impl Write, options: SaveOptions<'_>) -> 
     // The loader reads this section before it decides on the others.
     writer.end_section(&mut records, 0)?;
     hub.persistence.set(Restriction::Saving, true);
-    let slots = write_keys(hub, &mut writer, &mut records, options);
+    let slots = write_keys(hub, &mut writer, &mut records, rdb_version, options);
     hub.persistence.set(Restriction::Saving, false);
-    let ranges = format_ranges(&slots?);
+    let slots = slots?;
+    let ranges = format_ranges(&slots);
     writer.flush_records(&mut records)?;
     writer.field(SLOTS_FIELD, ranges.as_bytes())?;
     let bytes = writer.finish(&mut records)?.1;
-    Ok(Saved { keys: records.keys, bytes })
+    Ok(Saved { keys: records.keys, bytes, slots })
 }
 
 /// Returns the slots that were saved.
@@ -85,9 +102,10 @@ fn write_keys(
     hub: &Hub,
     writer: &mut SnapshotWriter<impl Write>,
     records: &mut RecordBuffer,
+    version: RdbVersion,
     options: SaveOptions<'_>,
 ) -> io::Result<SlotSet> {
-    let mut walk = SnapshotWalk::new(&hub.keyspace);
+    let mut walk = SnapshotWalk::new(&hub.keyspace, version.dialect());
     let mut slots = SlotSet::default();
     let router = &hub.cluster.router;
     let mut pacer = Pacer { due_ns: hub.clock.mono_ns(), bytes: writer.written_bytes() };
@@ -105,6 +123,7 @@ fn write_keys(
             let reason = "clients flushed or rewrote the keys of a slot while it was saved";
             io::Error::new(io::ErrorKind::Interrupted, reason)
         })?;
+        hub.persistence.check_version(version, &records.field_ttl_keys, now_ms)?;
         longest_step_ns = longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
         match step {
             WalkStep::Done => {

@@ -14,14 +14,23 @@ const CHECKSUM_VERSION: u32 = 5;
 /// The RDB format of a file. The reader accepts a newer RDB version until it meets an unknown opcode or type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
-    /// Valkey 9 and later have type numbers of their own.
-    pub is_valkey: bool,
+    pub vendor: Vendor,
     pub has_checksum: bool,
+}
+
+/// The program that defines the type numbers of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Vendor {
+    /// Also Valkey before 9.
+    Redis,
+    Valkey,
+    /// A section of a file for either of them. It is readable without the header.
+    Larder,
 }
 
 impl Format {
     /// The format of Larder's own files.
-    pub const OWN: Self = Self { is_valkey: false, has_checksum: true };
+    pub const OWN: Self = Self { vendor: Vendor::Larder, has_checksum: true };
 
     /// Parses the first [`HEADER_BYTES`] of a file.
     ///
@@ -32,7 +41,8 @@ impl Format {
         let valkey = header.strip_prefix(b"VALKEY");
         let version = redis.or(valkey).and_then(|digits| str::from_utf8(digits).ok()?.parse::<u32>().ok());
         let version = version.filter(|version| *version > 0).ok_or(FormatError::NotRdb)?;
-        Ok(Self { is_valkey: valkey.is_some(), has_checksum: version >= CHECKSUM_VERSION })
+        let vendor = if valkey.is_some() { Vendor::Valkey } else { Vendor::Redis };
+        Ok(Self { vendor, has_checksum: version >= CHECKSUM_VERSION })
     }
 }
 
@@ -133,7 +143,7 @@ fn read_key<'a>(
     meta: KeyMeta,
     format: Format,
 ) -> Result<Item<'a>, FormatError> {
-    if !skip::is_known(kind, format.is_valkey) {
+    if !skip::is_known(kind, format.vendor) {
         return Err(FormatError::UnknownType(kind));
     }
     let name = reader.string()?;

@@ -1,6 +1,7 @@
 //! Finds the end of an encoded value without decoding it. Each loop reads at least one byte in each round, so the work
 //! is linear in the input.
 
+use crate::rdb::item::Vendor;
 use crate::store::value::rdb::{MalformedValue, RdbReader, kind};
 use crate::store::value::stream::ID_BYTES;
 
@@ -12,11 +13,11 @@ const MODULE_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopq
 type Skipped = Result<(), MalformedValue>;
 
 /// Whether [`value`] knows a type.
-pub(super) fn is_known(kind: u8, is_valkey: bool) -> bool {
+pub(super) fn is_known(kind: u8, vendor: Vendor) -> bool {
     match kind {
         kind::STRING..=kind::ZSET_2 | kind::MODULE | kind::HASH_ZIPMAP..=kind::STREAM_LISTPACKS_3 => true,
-        kind::VALKEY_HASH => is_valkey,
-        kind::HASH_METADATA..=kind::ARRAY => !is_valkey,
+        kind::VALKEY_HASH => vendor != Vendor::Redis,
+        kind::HASH_METADATA..=kind::ARRAY => vendor != Vendor::Valkey,
         _ => false,
     }
 }

@@ -6,6 +6,7 @@ use crate::base::crc64::{continue_crc64, crc64};
 use crate::rdb::item::{self, Format, FormatError, Item};
 use crate::rdb::reader::{Batch, BatchReader, ReadError};
 use crate::rdb::section::{self, SectionReader};
+use crate::rdb::version::RdbVersion;
 use crate::rdb::writer::SnapshotWriter;
 use crate::store::capture::records::{KeyMeta, RecordBuffer};
 use crate::store::value::ValueRef;
@@ -13,7 +14,7 @@ use crate::store::value::rdb::{self, Dialect};
 
 /// A file with one section for each value. The keys are `0`, `1` and so on.
 fn file_of(id: u64, values: &[&[u8]]) -> Vec<u8> {
-    let mut writer = SnapshotWriter::begin(Vec::new(), id).expect("memory");
+    let mut writer = SnapshotWriter::begin(Vec::new(), RdbVersion::Redis70, id).expect("memory");
     let mut records = RecordBuffer::default();
     for (number, value) in values.iter().enumerate() {
         records.select(number);

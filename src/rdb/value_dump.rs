@@ -24,7 +24,7 @@ impl From<MalformedValue> for InvalidDump {
     }
 }
 
-/// Encodes a value as a DUMP payload. Redis 7.0 can restore it; a hash with field TTLs needs Redis 7.4.
+/// Encodes a value as a DUMP payload. Redis 7.0 and Valkey can restore it; a hash with field TTLs needs Redis 7.4.
 pub fn write(value: ValueRef<'_>) -> Vec<u8> {
     let mut payload = body(value);
     close_body(&mut payload);

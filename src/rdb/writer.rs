@@ -1,15 +1,14 @@
-//! Writes an RDB file in [sections](super::section) with checksums of their own. Other programs see an ordinary file
-//! of Redis 7.0. Only hashes with field TTLs need Redis 7.4.
+//! Writes an RDB file in [sections](super::section) with checksums of their own. Other programs see an ordinary file.
 
 use std::io::{self, Write};
 
 use crate::base::crc64::continue_crc64;
 use crate::base::slot::SLOT_COUNT;
 use crate::rdb::section::{FILE_FIELD, Trailer};
+use crate::rdb::version::RdbVersion;
 use crate::store::capture::records::RecordBuffer;
 use crate::store::value::rdb::{opcode, put_text};
 
-const HEADER: &[u8] = b"REDIS0010";
 /// Bytes from which a section ends after the next record. A damaged byte costs the keys of one section.
 const SECTION_BYTES: u64 = 1 << 20;
 /// Bytes of records that are collected for one write. A longer write would delay a worker on the same CPU.
@@ -30,10 +29,10 @@ impl<W: Write> SnapshotWriter<W> {
     ///
     /// # Errors
     /// Those of the sink, as for all methods.
-    pub fn begin(sink: W, file_id: u64) -> io::Result<Self> {
+    pub fn begin(sink: W, version: RdbVersion, file_id: u64) -> io::Result<Self> {
         let mut writer =
             Self { sink, trailer: Trailer { file_id, ..Trailer::default() }, checksum: 0, written_bytes: 0 };
-        writer.write(HEADER)?;
+        writer.write(version.header())?;
         writer.field(FILE_FIELD, format!("{file_id:016x}").as_bytes())?;
         Ok(writer)
     }

@@ -39,7 +39,10 @@ fn deliver_some(hub: &Hub, scope: Scope, records: &mut Records<'_>) -> bool {
         // An invalid record also ends the batch.
         let Some((channel, message)) = records.next() else { return false };
         receivers += match scope {
-            Scope::Cluster => hub.pubsub.publish(channel, message, &limits, now_ms),
+            Scope::Cluster => {
+                hub.persistence.replica_feed.publish("PUBLISH", channel, message);
+                hub.pubsub.publish(channel, message, &limits, now_ms)
+            }
             Scope::Shard => hub.pubsub.publish_shard(channel, message, &limits, now_ms),
         };
         if receivers >= PUBSUB_DELIVERY_SUBSCRIBERS {

@@ -5,7 +5,6 @@ use crate::support::client::Client;
 use crate::support::frame::Frame;
 use crate::support::line;
 use crate::support::server::{Server, both_protocols, reserve_port, wait_until};
-use crate::support::tool;
 
 /// The payload that DUMP returns for a key.
 #[track_caller]
@@ -168,9 +167,8 @@ fn values_are_exchanged_with_redis() {
 
 #[test]
 fn values_are_exchanged_with_valkey() {
-    if tool::is_installed("valkey-server", &["--version"]) {
-        exchange_values(&Server::start_program("valkey-server", &[]));
-    }
+    let Some(theirs) = Server::start_valkey(&[]) else { return };
+    exchange_values(&theirs);
 }
 
 fn exchange_values(theirs: &Server) {

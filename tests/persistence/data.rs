@@ -109,6 +109,29 @@ pub fn fill_all_types(client: &mut Client) {
     assert_eq!(client.cmd(&["FUNCTION", "LOAD", LIBRARY]).text(), "answers");
 }
 
+/// Fields of a packed hash, of a table, and of one that takes several steps of a snapshot.
+const HASH_SIZES: [usize; 3] = [3, 600, 9_000];
+
+/// Stores `prefix:3` and two larger hashes, in which two of three fields have a TTL.
+pub fn fill_field_ttls(client: &mut Client, prefix: &str) {
+    for size in HASH_SIZES {
+        pipeline(client, (0..size).map(|n| format!("HSET {prefix}:{size} field:{n} value:{n:030}")));
+        let expire = |n| format!("HPEXPIREAT {prefix}:{size} {} FIELDS 1 field:{n}", 9_000_000_000_000 - n);
+        pipeline(client, (0..size).filter(|n| n % 3 != 0).map(expire));
+    }
+}
+
+/// The expiration times of all fields of [`fill_field_ttls`].
+pub fn field_ttls(client: &mut Client, prefix: &str) -> Vec<i64> {
+    let mut times = Vec::new();
+    for size in HASH_SIZES {
+        let fields: String = (0..size).map(|n| format!(" field:{n}")).collect();
+        let reply = client.line(&format!("HPEXPIRETIME {prefix}:{size} FIELDS {size}{fields}"));
+        times.extend(reply.items().iter().map(Frame::integer));
+    }
+    times
+}
+
 /// The keys of the first databases of a server or node.
 pub fn contents(client: &mut Client, databases: usize) -> Contents {
     let mut found = Contents::new();

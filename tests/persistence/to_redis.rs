@@ -1,16 +1,39 @@
 //! The ways back to Redis: a Redis as a replica, `redis-cli --rdb`, and `larder export`.
 
+use std::fs;
+use std::net::SocketAddr;
 use std::process::Command;
 
 use crate::data::{
-    assert_equal, contents, fill_all_types, info, larder, start_loaded, wait_for_info, wait_for_writes,
-    while_writing,
+    assert_equal, contents, field_ttls, fill_all_types, fill_field_ttls, fill_strings, info, larder,
+    start_loaded, wait_for_info, wait_for_writes, while_writing,
 };
 use crate::from_redis::cluster_contents;
 use crate::snapshots::directory;
+use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::server::{Server, wait_until};
 use crate::support::tool;
+
+/// Starts the replication, and waits until the replica has loaded its snapshot.
+fn follow(replica: &Server, primary: SocketAddr) -> Client {
+    let mut client = replica.connect();
+    client.check(&format!("REPLICAOF {} {}", primary.ip(), primary.port()), "OK");
+    wait_for_info(&mut client, "master_link_status", "up");
+    client
+}
+
+/// The magic word and the RDB version of the `dump.rdb` in a directory.
+fn header(dir: &str) -> String {
+    fs::read(format!("{dir}/dump.rdb")).expect("a file")[..9].escape_ascii().to_string()
+}
+
+/// Sends the commands of a replica with further options of REPLCONF. Returns the reply to PSYNC.
+fn introduce(client: &mut Client, options: &str) -> String {
+    client.check(&format!("REPLCONF capa eof capa psync2 {options}"), "OK");
+    client.send_line("PSYNC ? -1");
+    client.reply().to_string()
+}
 
 #[test]
 fn redis_replicates_a_server_under_load() {
@@ -95,4 +118,226 @@ fn an_export_finds_the_slots_of_a_node_that_leaves_before_its_turn() {
     }
     let output = export.join().expect("the export ends");
     assert!(output.contains("exported 20000 keys"), "{output}");
+}
+
+#[test]
+fn replicas_get_field_ttls_in_the_snapshot_and_after_it() {
+    for peer in [Server::start_redis(&[]), Server::start_valkey(&[])].into_iter().flatten() {
+        let server = Server::start(&[]);
+        let mut client = server.connect();
+        fill_field_ttls(&mut client, "before");
+        let mut replica = follow(&peer, server.address());
+        fill_field_ttls(&mut client, "after");
+        client.check("WAIT 1 0", "1");
+        for prefix in ["before", "after"] {
+            assert_eq!(field_ttls(&mut replica, prefix), field_ttls(&mut client, prefix));
+        }
+        assert_equal(&contents(&mut replica, 1), &contents(&mut client, 1));
+    }
+}
+
+/// Without this capability, Redis 8 introduces itself as Redis 7.0 does. That one would skip the hash and stay connected.
+#[test]
+fn the_first_field_ttl_brings_an_unknown_replica_a_snapshot_of_a_later_version() {
+    let (_dir, dir) = directory();
+    let flags = ["--repl-rdb-channel", "no", "--dir", &dir];
+    let Some(redis) = Server::start_redis(&flags) else { return };
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    client.check("HSET session user ada token 1", "2");
+    let mut replica = follow(&redis, server.address());
+    assert_eq!(header(&dir), "REDIS0010");
+    client.check("HPEXPIREAT session 9000000000000 FIELDS 1 token", "[1]");
+    let mut expiry = || replica.line("HPEXPIRETIME session FIELDS 1 token").to_string();
+    wait_until("the replica has the TTL", || expiry() == "[9000000000000]");
+    assert_eq!(header(&dir), "REDIS0012");
+    let warning = "must be Redis 7.4 or later, because hash fields have a TTL in \"session\"";
+    wait_until("the log names the key", || server.output().contains(warning));
+}
+
+#[test]
+fn valkey_8_is_refused_with_the_names_of_the_hashes_that_it_cannot_load() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    client.check("HSET session user ada token 1", "2");
+    let mut replica = server.connect();
+    assert!(introduce(&mut replica, "version 8.1.3").contains("FULLRESYNC"));
+    replica.send_line("REPLCONF ACK 0");
+    wait_until("the replica is online", || info(&mut client, "slave0").contains("state=online"));
+    client.check("HPEXPIREAT session 9000000000000 FIELDS 1 token", "[1]");
+    wait_for_info(&mut client, "connected_slaves", "0");
+    assert_eq!(
+        introduce(&mut server.connect(), "version 8.1.3"),
+        "-NOMASTERLINK hash fields have a TTL in \"session\": use Valkey 9 or later, or remove these TTLs with \
+         HPERSIST"
+    );
+    client.check("HPERSIST session FIELDS 1 token", "[1]");
+    assert!(introduce(&mut server.connect(), "version 8.1.3").contains("FULLRESYNC"));
+}
+
+/// Redis 7.0 and 7.2 close the connection at the header, and connect again at once.
+#[test]
+fn an_unknown_replica_that_has_not_loaded_field_ttls_is_refused_with_their_keys() {
+    let server = Server::start(&[]);
+    server.connect().check_all("HSET session token 1 => 1\nHEXPIRE session 100000 FIELDS 1 token => [1]");
+    assert!(introduce(&mut server.connect(), "").contains("FULLRESYNC"));
+    let refusal = "-NOMASTERLINK hash fields have a TTL in \"session\", and the last snapshot was not loaded";
+    wait_until("the replica is refused", || introduce(&mut server.connect(), "").starts_with(refusal));
+}
+
+/// After a refusal with ERR, Redis would send SYNC, and could then wait forever for the end of the snapshot.
+#[test]
+fn a_second_replica_waits_for_the_end_of_the_first() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let server = Server::start(&[]);
+    let mut first = server.connect();
+    assert!(introduce(&mut first, "").contains("FULLRESYNC"));
+    let mut second = redis.connect();
+    second.check(&format!("REPLICAOF 127.0.0.1 {}", server.port()), "OK");
+    wait_until("Redis logs the refusal", || redis.output().contains("has a replica already"));
+    drop(first);
+    wait_for_info(&mut second, "master_link_status", "up");
+    assert!(!redis.output().contains("Retrying with SYNC"), "{}", redis.output());
+}
+
+#[test]
+fn an_export_has_field_ttls_in_the_format_of_its_reader() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    let (_dir, dir) = directory();
+    let file = format!("{dir}/dump.rdb");
+    let export = |flags: &[&str]| larder(server.address(), &[&["export", &file], flags].concat());
+    client.check("SET plain value", "OK");
+    assert!(export(&["--for", "valkey"]).status.success());
+    assert_eq!(header(&dir), "REDIS0010");
+
+    fill_field_ttls(&mut client, "hash");
+    let refused = export(&[]);
+    assert!(!refused.status.success());
+    for text in ["\"hash:3\"", "\"hash:600\"", "\"hash:9000\"", "--for valkey"] {
+        assert!(refused.stderr.contains(text), "{}", refused.all());
+    }
+    assert_eq!(header(&dir), "REDIS0010", "the earlier file stays");
+
+    let start_peer = [Server::start_redis, Server::start_valkey];
+    for ((reader, version), start_peer) in
+        [("redis", "REDIS0012"), ("valkey", "VALKEY080")].into_iter().zip(start_peer)
+    {
+        let exported = export(&["--for", reader]);
+        assert!(exported.stdout.contains("exported 4 keys"), "{}", exported.all());
+        assert_eq!(header(&dir), version);
+        for loader in start_peer(&["--dir", &dir]).into_iter().chain([Server::start(&["--dir", &dir])]) {
+            let mut loaded = loader.connect();
+            wait_for_info(&mut loaded, "loading", "0");
+            assert_eq!(field_ttls(&mut loaded, "hash"), field_ttls(&mut client, "hash"));
+            assert_equal(&contents(&mut loaded, 1), &contents(&mut client, 1));
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_names_the_lowest_version_that_holds_its_keys() {
+    let (_dir, dir) = directory();
+    let server = Server::start(&["--dir", &dir]);
+    let mut client = server.connect();
+    for (command, version) in [
+        ("HSET session token 1", "REDIS0010"),
+        ("HEXPIRE session 100000 FIELDS 1 token", "REDIS0012"),
+        ("HPERSIST session FIELDS 1 token", "REDIS0010"),
+    ] {
+        client.line(command);
+        client.check("SAVE", "OK");
+        assert_eq!(header(&dir), version, "{command}");
+    }
+}
+
+#[test]
+fn a_snapshot_starts_again_if_it_meets_the_first_field_ttl() {
+    let (_dir, dir) = directory();
+    let server = Server::start(&["--dir", &dir, "--save-max-rate", "1kb"]);
+    let mut client = server.connect();
+    fill_strings(&mut client, 20_000, 'v');
+    client.line("BGSAVE");
+    wait_until("the snapshot has begun", || info(&mut client, "current_save_keys_processed") != "0");
+    // The slot of this key is the last one.
+    client.check("HSET {39296} token 1", "1");
+    client.check_all("HEXPIRE {39296} 100000 FIELDS 1 token => [1]\nCONFIG SET save-max-rate 0 => OK");
+    wait_for_info(&mut client, "rdb_bgsave_in_progress", "0");
+    assert_eq!(header(&dir), "REDIS0012");
+}
+
+#[test]
+fn subscribers_of_a_replica_get_messages_after_the_writes_before_them() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    let mut replica = follow(&redis, server.address());
+    let mut subscriber = redis.connect();
+    subscriber.check("SUBSCRIBE news", r#"["subscribe", "news", 1]"#);
+    subscriber.check("SSUBSCRIBE local", r#"["ssubscribe", "local", 1]"#);
+    fill_strings(&mut client, 20_000, 'v');
+    client.check_all("PUBLISH news filled => 0\nSPUBLISH local too => 0");
+    subscriber.expect(r#"["message", "news", "filled"]"#);
+    replica.check("DBSIZE", "20000");
+    subscriber.expect(r#"["smessage", "local", "too"]"#);
+}
+
+#[test]
+fn wait_counts_a_redis_replica_when_it_has_the_writes() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    let mut replica = follow(&redis, server.address());
+    fill_strings(&mut client, 20_000, 'v');
+    client.check("WAIT 1 0", "1");
+    replica.check("DBSIZE", "20000");
+    redis.signal("STOP");
+    // The signal takes effect a little later.
+    wait_until("a stopped replica does not count", || {
+        client.line("INCR counter");
+        client.line("WAIT 1 100").integer() == 0
+    });
+    client.send_line("WAIT 1 0");
+    redis.signal("KILL");
+    client.expect("0");
+}
+
+#[test]
+fn a_replica_of_a_cluster_node_counts_in_wait_and_gets_the_messages_of_all_nodes() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let cluster = Cluster::start(2, &[]);
+    cluster.wait_ok();
+    follow(&redis, cluster.address(0));
+    let mut client = cluster.connect(0);
+    wait_for_info(&mut client, "connected_slaves", "2");
+    let is_own = |number: &usize| !client.line(&format!("SET key:{number} value")).is_error();
+    let number = (0..100).find(is_own).expect("a key of this node");
+    client.check("WAIT 2 0", "2");
+    let mut subscriber = redis.connect();
+    subscriber.check(&format!("GET key:{number}"), "\"value\"");
+    subscriber.check("SUBSCRIBE news", r#"["subscribe", "news", 1]"#);
+    cluster.connect(1).check("PUBLISH news hello", "0");
+    subscriber.expect(r#"["message", "news", "hello"]"#);
+}
+
+#[test]
+fn hello_names_the_role() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    for (primary, role) in [("127.0.0.1 1", "replica"), ("NO ONE", "master")] {
+        client.check(&format!("REPLICAOF {primary}"), "OK");
+        let hello = client.line("HELLO").to_string();
+        assert!(hello.contains(&format!("\"role\", \"{role}\"")), "{hello}");
+    }
+}
+
+#[test]
+fn an_export_at_the_gateway_names_the_client_port() {
+    let cluster = Cluster::start(1, &["--gateway-port", "6380"]);
+    let (_dir, dir) = directory();
+    cluster.wait_ok();
+    let node = cluster.address(0);
+    let refused = larder(SocketAddr::new(node.ip(), 6380), &["export", &format!("{dir}/dump.rdb")]);
+    let advice = format!("connect to the client port of a node, which is {} on this one", node.port());
+    assert!(!refused.status.success() && refused.stderr.contains(&advice), "{}", refused.all());
 }

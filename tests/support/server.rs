@@ -63,6 +63,13 @@ impl Server {
         has_redis().then(|| Server::start_program("redis-server", flags))
     }
 
+    /// Starts Valkey. Skips the test and returns `None` if it is not installed.
+    #[track_caller]
+    pub fn start_valkey(flags: &[&str]) -> Option<Server> {
+        tool::is_installed("valkey-server", &["--version"])
+            .then(|| Server::start_program("valkey-server", flags))
+    }
+
     pub fn address(&self) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port.number))
     }

@@ -2,14 +2,18 @@
 //!
 //! Slots may migrate during the export. Each snapshot says which slots it has, so a slot is taken from the first node
 //! that has it. Further rounds fetch the slots that no node had, or whose node has left since the round began.
+//!
+//! The file has the RDB version that all servers read, if it can. At the first hash with field TTLs, the export starts
+//! again in the version of the server that `--for` names.
 
 use std::collections::HashSet;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::{Args, ValueEnum};
 
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
@@ -24,15 +28,41 @@ use crate::hub::persistence::SavePace;
 use crate::persistence::file::ReplacingFile;
 use crate::persistence::redis::follow::source::ReplicationLink;
 use crate::persistence::save::SLOTS_FIELD;
-use crate::rdb::item::Item;
+use crate::rdb::item::{Item, KeyRecord};
+use crate::rdb::version::RdbVersion;
 use crate::rdb::writer::SnapshotWriter;
 use crate::store::capture::records::RecordBuffer;
+use crate::store::value::Thresholds;
+use crate::store::value::rdb::{self, kind};
 
 /// Rounds over the nodes, and the pause between two.
 const ROUNDS_MAX: usize = 10;
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
+/// The arguments of `larder export`. The comments on fields are the help texts.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// The file to write
+    file: PathBuf,
+    /// The server that will load the file; needed if hash fields have a TTL
+    #[arg(long = "for", value_name = "SERVER")]
+    reader: Option<Reader>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Reader {
+    Redis,
+    Valkey,
+}
+
+/// Ends an attempt at once: the export must start again in this version.
+#[derive(Debug, thiserror::Error)]
+#[error("hash fields have a TTL, so the export starts again for {}", .0.readers())]
+struct NeedsVersion(RdbVersion);
+
 struct Export<'a> {
+    version: RdbVersion,
+    reader: Option<Reader>,
     writer: SnapshotWriter<ReplacingFile>,
     records: RecordBuffer,
     /// Slots that the file has.
@@ -42,11 +72,28 @@ struct Export<'a> {
     report: Report<'a>,
 }
 
-pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> anyhow::Result<String> {
-    let unwritable = || format!("cannot write {}", path.display());
-    let file = ReplacingFile::create(path, SavePace::Full).with_context(unwritable)?;
-    let writer = SnapshotWriter::begin(file, Rng::from_entropy().next_u64()).with_context(unwritable)?;
+pub(super) fn run(server: &ServerTarget, args: &ExportArgs, report: Report<'_>) -> anyhow::Result<String> {
+    write_file(server, args, RdbVersion::Redis70, report).or_else(|error| {
+        let needs: NeedsVersion = error.downcast()?;
+        report(&needs.to_string());
+        write_file(server, args, needs.0, report)
+    })
+}
+
+fn write_file(
+    server: &ServerTarget,
+    args: &ExportArgs,
+    version: RdbVersion,
+    report: Report<'_>,
+) -> anyhow::Result<String> {
+    let path = args.file.display();
+    let unwritable = || format!("cannot write {path}");
+    let file = ReplacingFile::create(&args.file, SavePace::Full).with_context(unwritable)?;
+    let writer =
+        SnapshotWriter::begin(file, version, Rng::from_entropy().next_u64()).with_context(unwritable)?;
     let mut export = Export {
+        version,
+        reader: args.reader,
         writer,
         records: RecordBuffer::default(),
         slots: SlotSet::default(),
@@ -78,9 +125,15 @@ pub(super) fn run(server: &ServerTarget, path: &Path, report: Report<'_>) -> any
             _ => thread::sleep(ROUND_PAUSE),
         }
     }
+    let field_ttl_keys = &export.records.field_ttl_keys;
+    ensure!(
+        version.has_field_ttls() || field_ttl_keys.is_empty(),
+        "{field_ttl_keys}, which Redis and Valkey store differently: add `--for redis` or `--for valkey`"
+    );
     let (file, bytes) = export.writer.finish(&mut export.records).with_context(unwritable)?;
     file.commit().with_context(unwritable)?;
-    Ok(format!("exported {} keys ({}) to {}\n", export.records.keys, human_memory(bytes), path.display()))
+    let keys = export.records.keys;
+    Ok(format!("exported {keys} keys ({}) to {path}, for {}\n", human_memory(bytes), version.readers()))
 }
 
 impl Export<'_> {
@@ -94,9 +147,7 @@ impl Export<'_> {
             for (db, item) in batch.items().flatten() {
                 let written = match item {
                     Item::Key(key) if !self.slots.contains(slot_of(&key.name)) => {
-                        self.records.select(db as usize);
-                        self.records
-                            .push(key.meta, &key.name, |out| out.extend([key.kind].iter().chain(key.body)));
+                        self.add_key(db, &key)?;
                         self.writer.complete_records(&mut self.records, 0)
                     }
                     Item::Function(source) if is_first => self.writer.function(&source),
@@ -115,6 +166,24 @@ impl Export<'_> {
         });
         copied.and_then(|copied| copied).with_context(|| node.endpoint.to_string())?;
         self.slots = self.slots.union(&added);
+        Ok(())
+    }
+
+    fn add_key(&mut self, db: u64, key: &KeyRecord<'_>) -> anyhow::Result<()> {
+        self.records.select(db as usize);
+        if !kind::has_field_ttls(key.kind) {
+            self.records.push(key.meta, &key.name, |out| out.extend([key.kind].iter().chain(key.body)));
+            return Ok(());
+        }
+        // Without `--for`, the export goes on, so that its refusal counts all such keys.
+        match self.reader.filter(|_| !self.version.has_field_ttls()) {
+            Some(Reader::Redis) => bail!(NeedsVersion(RdbVersion::Redis74)),
+            Some(Reader::Valkey) => bail!(NeedsVersion(RdbVersion::Valkey9)),
+            None => {}
+        }
+        let hash = rdb::decode_body(key.kind, key.body, &Thresholds::default());
+        let hash = hash.map_err(|_| anyhow!("the hash {} is invalid", key.name.escape_ascii()))?;
+        self.records.push(key.meta, &key.name, |out| rdb::encode(hash.as_ref(), self.version.dialect(), out));
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ use anyhow::Context;
 use clap::{Args, value_parser};
 
 use crate::client::endpoint::ServerTarget;
+pub use export::ExportArgs;
 
 /// Limit for each step with a server. A large value takes long.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +32,7 @@ pub type Report<'a> = &'a (dyn Fn(&str) + Sync);
 pub enum Transfer {
     ImportFile(PathBuf),
     ImportLive(LiveImport),
-    Export(PathBuf),
+    Export(ExportArgs),
     Upgrade,
 }
 
@@ -99,7 +100,7 @@ impl Transfer {
         match self {
             Self::ImportFile(path) => import::from_file(path, server, report),
             Self::ImportLive(import) => import.run(server, report),
-            Self::Export(path) => export::run(server, path, report),
+            Self::Export(args) => export::run(server, args, report),
             Self::Upgrade => upgrade::run(server, report),
         }
     }

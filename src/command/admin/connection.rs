@@ -230,6 +230,7 @@ fn switch_protocol(cx: &mut Cx<'_>, protocol: Proto) {
 
 fn describe_server(cx: &mut Cx<'_>) {
     let clustered = cx.shows_cluster();
+    let is_replica = cx.hub.persistence.status().primary.is_some();
     let reply = &mut *cx.reply;
     reply.map(7);
     reply.bulk_str("server");
@@ -243,7 +244,7 @@ fn describe_server(cx: &mut Cx<'_>) {
     reply.bulk_str("mode");
     reply.bulk_str(if clustered { "cluster" } else { "standalone" });
     reply.bulk_str("role");
-    reply.bulk_str("master");
+    reply.bulk_str(if is_replica { "replica" } else { "master" });
     reply.bulk_str("modules");
     reply.array(0);
 }

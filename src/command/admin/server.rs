@@ -98,15 +98,15 @@ fn time(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replies at once within a transaction or script, and if no node replicates this one.
+/// Replies at once within a transaction or script, and if neither a node nor a Redis replicates this server.
 ///
 /// Otherwise the connection repeats the command until enough replicas have the writes, or the timeout expires.
 fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut wanted = parse_i64(&args[1]).ok_or(Error::NotAnInteger)?;
     let timeout_ms = parse_timeout_ms(&args[2])?;
+    let redis_copies = redis_copies(cx);
     if !cx.hub.replication.is_active() {
-        cx.reply.integer(0);
-        return Ok(());
+        return reply_or_retry(cx, redis_copies, wanted, timeout_ms);
     }
     let view = cx.hub.cluster.router.view();
     let in_sync = fewest_replicas(&view).len();
@@ -129,6 +129,23 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(copies_max))
         }
     };
+    // A Redis takes over no slots in a failover, so it must not stand in for a node.
+    let copies = copies.map(|copies| copies + redis_copies.filter(|_| copies >= in_sync).unwrap_or(0));
+    reply_or_retry(cx, copies, wanted, timeout_ms)
+}
+
+/// 1 if a Redis that replicates this server has all writes before WAIT, else 0. `None` if the client sees no such replica.
+fn redis_copies(cx: &mut Cx<'_>) -> Option<usize> {
+    let feed = &cx.hub.persistence.replica_feed;
+    if !feed.is_open() || cx.session.via_gateway() {
+        return None;
+    }
+    let awaited = &mut cx.session.snapshots.get_or_insert_default().awaited_ticket;
+    Some(feed.is_confirmed(*awaited.get_or_insert_with(|| feed.new_ticket())).into())
+}
+
+/// Ends an attempt of WAIT. `copies` is `None` if waiting does not help.
+fn reply_or_retry(cx: &mut Cx<'_>, copies: Option<usize>, wanted: i64, timeout_ms: u64) -> Result<(), Error> {
     let since_ms = &mut cx.session.retrying_since_ms;
     if *since_ms == 0 {
         *since_ms = cx.now_ms.max(1);
@@ -138,6 +155,9 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if is_waiting && !has_expired && !cx.data.keeps_locks {
         cx.must_retry = true;
         return Err(Error::SlotNotServed);
+    }
+    if let Some(snapshots) = &mut cx.session.snapshots {
+        snapshots.awaited_ticket = None;
     }
     // After a failover, the writes may be lost, and waiting does not help.
     cx.reply.integer(copies.unwrap_or(0) as i64);

@@ -13,6 +13,7 @@ use crate::command::core::subscriptions::Subscriptions;
 use crate::hub::clients::{Client, flag};
 use crate::hub::cluster::AdminOutcome;
 use crate::hub::security::user::User;
+use crate::rdb::version::RdbVersion;
 use crate::resp::args::OwnedArgs;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -158,6 +159,10 @@ pub struct SnapshotSession {
     pub is_snapshot_only: bool,
     /// From REPLCONF LISTENING-PORT.
     pub port: u16,
+    /// The latest RDB version that the client reads, if REPLCONF has shown it.
+    pub rdb_version: Option<RdbVersion>,
+    /// WAIT waits until a Redis replica has the writes of this ticket.
+    pub awaited_ticket: Option<u64>,
 }
 
 /// A change of agreed settings for which a command waits.
@@ -265,7 +270,7 @@ pub struct Session {
     pub caching: CachingState,
     /// Present after the first command on a replicated slot.
     pub replicated_writes: Option<Box<ReplicatedWrites>>,
-    /// Present after SAVE or REPLCONF.
+    /// Present after SAVE or REPLCONF, and after WAIT for a Redis replica.
     pub snapshots: Option<Box<SnapshotSession>>,
 }
 

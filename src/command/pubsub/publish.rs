@@ -43,6 +43,7 @@ fn publish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let limits = cx.worker.config().client_output_buffer_limit;
     let receivers = cx.hub.pubsub.publish(&args[1], &args[2], &limits, cx.now_ms);
     cx.hub.pubsub.forward.publish(&args[1], &args[2]);
+    cx.hub.persistence.replica_feed.publish("PUBLISH", &args[1], &args[2]);
     cx.reply.integer(receivers as i64);
     Ok(())
 }
@@ -51,6 +52,7 @@ fn spublish(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let limits = cx.worker.config().client_output_buffer_limit;
     let receivers = cx.hub.pubsub.publish_shard(&args[1], &args[2], &limits, cx.now_ms);
     cx.hub.pubsub.forward.publish_shard(&args[1], &args[2]);
+    cx.hub.persistence.replica_feed.publish("SPUBLISH", &args[1], &args[2]);
     cx.reply.integer(receivers as i64);
     Ok(())
 }

@@ -3,6 +3,9 @@
 //! A change travels as RESTORE or DEL with the key's current state. So the replica converges within milliseconds, but
 //! does not see transactions as a whole. The connection closes if changes cannot be sent this way, as after FLUSHALL.
 //! Redis then asks for a new snapshot.
+//!
+//! A replica skips a RESTORE that it cannot read, and stays connected. So it gets only values of its snapshot's RDB
+//! version: by loading the snapshot, it has proved that it reads them.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -17,10 +20,13 @@ use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::clients::OutputBufferLimit;
 use crate::hub::persistence::{SavePace, SnapshotReceiver};
-use crate::persistence::save::{SaveOptions, write_snapshot};
+use crate::persistence::save::{SaveOptions, write_snapshot_as};
+use crate::rdb::version::RdbVersion;
 use crate::rdb::{function_dump, value_dump};
 use crate::resp::reply::{Proto, Reply};
-use crate::store::capture::changed_keys::{ChangedKey, ChangedKeys};
+use crate::store::capture::changed_keys::{ChangedKey, ChangedKeys, ChangesLost};
+use crate::store::capture::field_ttls::FieldTtlKeys;
+use crate::store::value::rdb::kind;
 
 /// Unsent bytes above which this thread waits for the client. It is also the longest frame.
 const UNSENT_MAX_BYTES: usize = 256 * 1024;
@@ -48,18 +54,25 @@ struct Link<'a> {
 /// Serves a receiver until it has its snapshot, or as a replica until its connection or the server ends.
 pub fn send_snapshot(hub: &Hub, receiver: &SnapshotReceiver, is_stopping: &AtomicBool) {
     let peer = &receiver.client.peer;
-    tracing::info!("sending a snapshot to {peer}");
+    tracing::info!("sending a snapshot to {peer}, for {}", receiver.version.readers());
     if let Err(error) = (Link { hub, receiver, is_stopping }).run() {
         tracing::info!("replication to {peer} has ended: {error}");
         receiver.client.kill();
     }
-    hub.persistence.status().receivers.retain(|other| other.client.id != receiver.client.id);
+    let mut status = hub.persistence.status();
+    if receiver.is_replica {
+        hub.persistence.replica_feed.set_open(false);
+        if receiver.version == RdbVersion::Redis74 && !receiver.is_online.load(Ordering::Acquire) {
+            status.unloaded_ms = hub.clock.wall_ms();
+        }
+    }
+    status.receivers.retain(|other| other.client.id != receiver.client.id);
 }
 
 impl Link<'_> {
     fn run(self) -> io::Result<()> {
         if !self.receiver.is_replica {
-            return self.send_snapshot();
+            return self.send_snapshot(&SlotSet::default());
         }
         let config = self.hub.config.load();
         let router = &self.hub.cluster.router;
@@ -68,13 +81,16 @@ impl Link<'_> {
         let changed = ChangedKeys::begin(&self.hub.keyspace, config.databases as usize, max_bytes);
         let slots = router.served();
         let functions = self.hub.scripting.functions.version();
-        self.send_snapshot()?;
+        self.send_snapshot(&slots)?;
         // Redis finds the end mark only at the end of a read, so no change may follow before it has loaded.
         self.wait_until(|| self.receiver.is_online.load(Ordering::Acquire), u64::MAX)?;
-        self.send_changes(&changed, &slots, functions)
+        let commands = Reply::new(Proto::Resp2);
+        let request = AckRequest::default();
+        ChangeStream { link: self, changed, slots, functions, commands, db: None, alive_ms: 0, request }.run()
     }
 
-    fn send_snapshot(mut self) -> io::Result<()> {
+    /// Fails before the end mark unless the snapshot has the `needed` slots.
+    fn send_snapshot(mut self, needed: &SlotSet) -> io::Result<()> {
         let mut rng = Rng::from_entropy();
         let mark: String = (0..5).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
         let has_begun = Cell::new(false);
@@ -90,64 +106,13 @@ impl Link<'_> {
             link.check()
         };
         let sink = Prefixed { prefix: Some(format!("$EOF:{mark}\r\n")), link: self, has_begun: &has_begun };
-        write_snapshot(
-            self.hub,
-            sink,
-            SaveOptions { pace: SavePace::Background, node: None, progress: &progress },
-        )?;
-        self.write_all(mark.as_bytes())
-    }
-
-    fn send_changes(self, changed: &ChangedKeys<'_>, slots: &SlotSet, mut functions: u64) -> io::Result<()> {
-        let hub = self.hub;
-        let mut commands = Reply::new(Proto::Resp2);
-        let mut db = None;
-        let mut alive_ms = 0;
-        loop {
-            self.check()?;
-            if hub.cluster.router.served() != *slots {
-                return Err(io::Error::other("the slots of this node have changed"));
-            }
-            let now_ms = hub.clock.wall_ms();
-            let mut is_idle = true;
-            for shard in 0..hub.keyspace.shards() {
-                let began_ns = hub.clock.mono_ns();
-                let keys = changed.take(shard, now_ms).map_err(|_| {
-                    io::Error::other(
-                        "a database was flushed, or the changed keys exceed client-output-buffer-limit",
-                    )
-                })?;
-                let took_ns = hub.clock.mono_ns() - began_ns;
-                is_idle &= keys.is_empty();
-                for key in keys {
-                    push_change(&mut commands, &mut db, key);
-                }
-                self.send_commands(&mut commands)?;
-                if took_ns > LONG_STEP_NS {
-                    thread::sleep(Duration::from_nanos(took_ns * PAUSE_PER_LONG_STEP));
-                }
-            }
-            let libraries = hub.scripting.functions.current();
-            if std::mem::replace(&mut functions, libraries.version()) != functions {
-                let payload = function_dump::write(libraries.iter().map(|library| &*library.source));
-                push_command(&mut commands, &[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
-            }
-            if now_ms >= alive_ms + KEEPALIVE_MS {
-                alive_ms = now_ms;
-                push_command(&mut commands, &[b"PING"]);
-            }
-            self.send_commands(&mut commands)?;
-            if is_idle {
-                thread::sleep(IDLE_POLL);
-            }
+        let options = SaveOptions { pace: SavePace::Background, node: None, progress: &progress };
+        let saved = write_snapshot_as(self.hub, sink, self.receiver.version, options)?;
+        // A slot is left out while the node has no lease, too.
+        if !needed.is_subset(&saved.slots) {
+            return Err(io::Error::other("this node has not served all its slots during the snapshot"));
         }
-    }
-
-    fn send_commands(mut self, commands: &mut Reply) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        commands.take_into(&mut bytes);
-        self.receiver.sent_offset.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.write_all(&bytes)
+        self.write_all(mark.as_bytes())
     }
 
     fn check(self) -> io::Result<()> {
@@ -187,6 +152,145 @@ impl Write for Link<'_> {
     }
 }
 
+/// A REPLCONF GETACK that was sent for WAIT.
+#[derive(Clone, Copy, Default)]
+struct AckRequest {
+    ticket: u64,
+    /// The offset at which the replica has the writes of this ticket.
+    offset: u64,
+}
+
+/// The commands after the snapshot, in rounds. A round has all changes from before its start.
+struct ChangeStream<'a> {
+    link: Link<'a>,
+    changed: ChangedKeys<'a>,
+    /// The slots of the snapshot.
+    slots: SlotSet,
+    /// The version of the function libraries that the replica has.
+    functions: u64,
+    /// Commands that are not sent yet.
+    commands: Reply,
+    /// The database that the replica has selected.
+    db: Option<usize>,
+    /// Unix ms of the last heartbeat.
+    alive_ms: u64,
+    request: AckRequest,
+}
+
+impl ChangeStream<'_> {
+    fn run(mut self) -> io::Result<()> {
+        let hub = self.link.hub;
+        loop {
+            let ticket = hub.persistence.replica_feed.last_ticket();
+            let messages = hub.persistence.replica_feed.take_messages();
+            let mut is_idle = messages.commands.is_empty();
+            for shard in 0..hub.keyspace.shards() {
+                is_idle &= self.send_keys(shard)? == 0;
+            }
+            if hub.cluster.router.served() != self.slots {
+                return Err(io::Error::other("the slots of this node have changed"));
+            }
+            let libraries = hub.scripting.functions.current();
+            if std::mem::replace(&mut self.functions, libraries.version()) != self.functions {
+                let payload = function_dump::write(libraries.iter().map(|library| &*library.source));
+                push_command(&mut self.commands, &[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
+            }
+            // A subscriber may read the keys that were written before its message.
+            self.commands.raw(&messages.commands);
+            if messages.dropped > 0 {
+                let peer = &self.link.receiver.client.peer;
+                tracing::warn!("the replica {peer} lags, and misses {} published messages", messages.dropped);
+            }
+            self.send_commands()?;
+            self.confirm_tickets(ticket)?;
+            if is_idle {
+                thread::sleep(IDLE_POLL);
+            }
+        }
+    }
+
+    /// Sends the changed keys of a shard, and returns their number.
+    fn send_keys(&mut self, shard: usize) -> io::Result<usize> {
+        let hub = self.link.hub;
+        let lost = |_: ChangesLost| {
+            io::Error::other("a database was flushed, or the changed keys exceed client-output-buffer-limit")
+        };
+        let mut changes = self.changed.take(shard).map_err(lost)?;
+        let mut count = 0;
+        while !changes.is_empty() {
+            let began_ns = hub.clock.mono_ns();
+            let keys =
+                changes.read(self.link.receiver.version.dialect(), hub.clock.wall_ms()).map_err(lost)?;
+            let took_ns = hub.clock.mono_ns() - began_ns;
+            let is_reserved = keys.is_empty();
+            count += keys.len();
+            for key in keys {
+                self.push_change(key)?;
+            }
+            self.send_commands()?;
+            if is_reserved {
+                thread::sleep(IDLE_POLL);
+            } else if took_ns > LONG_STEP_NS {
+                thread::sleep(Duration::from_nanos(took_ns * PAUSE_PER_LONG_STEP));
+            }
+        }
+        Ok(count)
+    }
+
+    fn push_change(&mut self, mut key: ChangedKey) -> io::Result<()> {
+        let commands = &mut self.commands;
+        if self.db.replace(key.db) != Some(key.db) {
+            push_command(commands, &[b"SELECT", key.db.to_string().as_bytes()]);
+        }
+        let Some(&value_kind) = key.value.first() else {
+            push_command(commands, &[b"DEL", &key.name]);
+            return Ok(());
+        };
+        if kind::has_field_ttls(value_kind) {
+            let mut keys = FieldTtlKeys::default();
+            keys.add(&key.name);
+            let Link { hub, receiver, .. } = self.link;
+            hub.persistence.check_version(receiver.version, &keys, hub.clock.wall_ms())?;
+        }
+        value_dump::close_body(&mut key.value);
+        let expires_at_ms = key.expires_at_ms.unwrap_or(0).to_string();
+        push_command(
+            commands,
+            &[b"RESTORE", &key.name, expires_at_ms.as_bytes(), &key.value, b"REPLACE", b"ABSTTL"],
+        );
+        Ok(())
+    }
+
+    /// Confirms the last request if it is answered, and then makes the next. All writes of `ticket` must have been sent.
+    fn confirm_tickets(&mut self, ticket: u64) -> io::Result<()> {
+        let Link { hub, receiver, .. } = self.link;
+        if receiver.acked_offset.load(Ordering::Relaxed) < self.request.offset {
+            return Ok(());
+        }
+        hub.persistence.replica_feed.confirm(self.request.ticket);
+        if ticket == self.request.ticket {
+            return Ok(());
+        }
+        self.request = AckRequest { ticket, offset: receiver.sent_offset.load(Ordering::Relaxed) };
+        push_command(&mut self.commands, &[b"REPLCONF", b"GETACK", b"*"]);
+        self.send_commands()
+    }
+
+    /// Sends the commands, with a heartbeat if it is time for one.
+    fn send_commands(&mut self) -> io::Result<()> {
+        self.link.check()?;
+        let now_ms = self.link.hub.clock.wall_ms();
+        if now_ms >= self.alive_ms + KEEPALIVE_MS {
+            self.alive_ms = now_ms;
+            push_command(&mut self.commands, &[b"PING"]);
+        }
+        let mut bytes = Vec::new();
+        self.commands.take_into(&mut bytes);
+        self.link.receiver.sent_offset.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.link.write_all(&bytes)
+    }
+}
+
 /// Writes a line before the first byte of a snapshot.
 struct Prefixed<'a> {
     prefix: Option<String>,
@@ -213,19 +317,4 @@ fn push_command(commands: &mut Reply, words: &[&[u8]]) {
     for word in words {
         commands.bulk(word);
     }
-}
-
-fn push_change(commands: &mut Reply, selected: &mut Option<usize>, mut key: ChangedKey) {
-    if selected.replace(key.db) != Some(key.db) {
-        push_command(commands, &[b"SELECT", key.db.to_string().as_bytes()]);
-    }
-    if key.value.is_empty() {
-        return push_command(commands, &[b"DEL", &key.name]);
-    }
-    value_dump::close_body(&mut key.value);
-    let expires_at_ms = key.expires_at_ms.unwrap_or(0).to_string();
-    push_command(
-        commands,
-        &[b"RESTORE", &key.name, expires_at_ms.as_bytes(), &key.value, b"REPLACE", b"ABSTTL"],
-    );
 }

@@ -27,19 +27,34 @@ pub struct ChangedKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangesLost;
 
+/// The keys of one shard that had changed at one moment, and are not read yet.
+#[derive(Debug)]
+pub struct ShardChanges<'a> {
+    keyspace: &'a Keyspace,
+    shard: usize,
+    /// The keys of each database that has any, with its number.
+    keys: Vec<(usize, Box<DirtyKeys>)>,
+}
+
 /// The record of changed keys. Dropping it ends the record.
 #[derive(Debug)]
 pub struct ChangedKeys<'a> {
     keyspace: &'a Keyspace,
     databases: usize,
+    /// Bound for the names in one database of one shard.
+    shard_max_bytes: usize,
 }
 
 impl<'a> ChangedKeys<'a> {
     /// Begins the record in the first `databases`. The names take at most `max_bytes` in each of them.
     pub fn begin(keyspace: &'a Keyspace, databases: usize, max_bytes: usize) -> Self {
-        let record = Self { keyspace, databases };
-        record.set_all(|| Some(Box::new(DirtyKeys::with_limit(max_bytes / keyspace.shards()))));
+        let record = Self { keyspace, databases, shard_max_bytes: max_bytes / keyspace.shards() };
+        record.set_all(|| Some(record.empty_set()));
         record
+    }
+
+    fn empty_set(&self) -> Box<DirtyKeys> {
+        Box::new(DirtyKeys::with_limit(self.shard_max_bytes))
     }
 
     fn set_all(&self, keys: impl Fn() -> Option<Box<DirtyKeys>>) {
@@ -53,37 +68,59 @@ impl<'a> ChangedKeys<'a> {
         }
     }
 
-    /// Takes some changed keys of a shard, under one hold of its lock. A large value is encoded as a whole.
+    /// Takes the names of all changed keys of a shard, in constant time.
     ///
     /// # Errors
     /// See [`ChangesLost`].
-    pub fn take(&self, shard: usize, now_ms: u64) -> Result<Vec<ChangedKey>, ChangesLost> {
+    pub fn take(&self, shard: usize) -> Result<ShardChanges<'a>, ChangesLost> {
         let mut guard = self.keyspace.lock(shard);
-        let mut changed = Vec::new();
-        let mut bytes = 0;
-        if self.keyspace.reserved_shards() >> shard & 1 != 0 {
-            return Ok(changed);
-        }
+        let mut changes = ShardChanges { keyspace: self.keyspace, shard, keys: Vec::new() };
         for number in 0..self.databases {
             let db = guard.db(number);
-            for _ in 0..KEYS_PER_STEP {
-                let keys = db.observers.as_mut().and_then(|observers| observers.changed_keys.as_mut());
-                let keys = keys.ok_or(ChangesLost)?;
-                if keys.len() == 0 || bytes >= BYTES_PER_STEP {
-                    break;
-                }
-                let mut batch = keys.take(1);
-                let name =
-                    batch.keys.pop().filter(|_| !batch.flushed && !batch.overflowed).ok_or(ChangesLost)?;
-                let found = db.peek_live(&db.shard_map.key(&name), now_ms);
-                let mut value = Vec::new();
-                if let Some(found) = found {
-                    rdb::encode(db.value(found), Dialect::Redis, &mut value);
-                }
-                let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));
-                bytes += value.len();
+            let keys = db.observers.as_mut().and_then(|observers| observers.changed_keys.as_mut());
+            let keys = keys.ok_or(ChangesLost)?;
+            if keys.len() > 0 {
+                changes.keys.push((number, std::mem::replace(keys, self.empty_set())));
                 db.has_changed = true;
-                changed.push(ChangedKey { db: number, name, value, expires_at_ms });
+            }
+        }
+        Ok(changes)
+    }
+}
+
+impl ShardChanges<'_> {
+    /// Whether all keys are read.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Reads the next keys under one hold of the shard's lock, and none while a script has reserved the shard. A large
+    /// value is encoded as a whole.
+    ///
+    /// # Errors
+    /// See [`ChangesLost`].
+    pub fn read(&mut self, dialect: Dialect, now_ms: u64) -> Result<Vec<ChangedKey>, ChangesLost> {
+        let mut guard = self.keyspace.lock(self.shard);
+        let mut changed = Vec::new();
+        let mut bytes = 0;
+        if self.keyspace.reserved_shards() >> self.shard & 1 != 0 {
+            return Ok(changed);
+        }
+        while changed.len() < KEYS_PER_STEP && bytes < BYTES_PER_STEP {
+            let Some((number, keys)) = self.keys.last_mut() else { break };
+            let mut batch = keys.take(1);
+            let name = batch.keys.pop().filter(|_| !batch.flushed && !batch.overflowed).ok_or(ChangesLost)?;
+            let db = guard.db(*number);
+            let found = db.peek_live(&db.shard_map.key(&name), now_ms);
+            let mut value = Vec::new();
+            if let Some(found) = found {
+                rdb::encode(db.value(found), dialect, &mut value);
+            }
+            let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));
+            bytes += value.len();
+            changed.push(ChangedKey { db: *number, name, value, expires_at_ms });
+            if keys.len() == 0 {
+                self.keys.pop();
             }
         }
         Ok(changed)

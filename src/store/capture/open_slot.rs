@@ -6,7 +6,7 @@ use ahash::RandomState;
 
 use crate::store::capture::records::RecordBuffer;
 use crate::store::local_slot::LocalSlot;
-use crate::store::value::rdb::StepStart;
+use crate::store::value::rdb::{Dialect, StepStart};
 
 /// Old states of keys, in bytes, from which writers wait for the walk.
 pub(super) const PRESERVED_WAIT_BYTES: usize = 4 << 20;
@@ -18,6 +18,7 @@ pub(super) const OPEN_SLOT_MAX_BYTES: usize = 64 << 20;
 #[derive(Debug, Default)]
 pub(in crate::store) struct OpenSlot {
     pub(super) slot: LocalSlot,
+    pub(super) dialect: Dialect,
     /// Unix time at which the slot was opened. Keys that had expired by then are left out.
     pub(super) now_ms: u64,
     /// The walk has passed all keys with a lower hash; `None` if it has passed all.
@@ -37,8 +38,8 @@ pub(in crate::store) struct OpenSlot {
 }
 
 impl OpenSlot {
-    pub(super) fn new(slot: LocalSlot, now_ms: u64) -> Self {
-        Self { slot, now_ms, next_hash: Some(0), ..Self::default() }
+    pub(super) fn new(slot: LocalSlot, dialect: Dialect, now_ms: u64) -> Self {
+        Self { slot, dialect, now_ms, next_hash: Some(0), ..Self::default() }
     }
 
     /// Whether the snapshot still needs the present state of the key with this hash.

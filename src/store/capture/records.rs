@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use crate::store::capture::field_ttls::FieldTtlKeys;
 use crate::store::entry::{FREQUENCY_MAX, Queue};
 use crate::store::value::rdb::{self, kind, opcode};
 
@@ -48,6 +49,8 @@ pub struct RecordBuffer {
     pub(in crate::store) tail: Vec<u8>,
     /// Number of keys since the buffer was created.
     pub keys: u64,
+    /// The hashes with field TTLs among them.
+    pub field_ttl_keys: FieldTtlKeys,
     /// The database that the last SELECTDB names.
     selected: Option<usize>,
 }
@@ -104,6 +107,9 @@ impl RecordBuffer {
         rdb::put_text(out, key);
         let type_at = out.len();
         let result = encode(out);
+        if kind::has_field_ttls(out[type_at]) {
+            self.field_ttl_keys.add(key);
+        }
         // A file has the type before the key.
         out[start..=type_at].rotate_right(1);
         result
@@ -121,6 +127,7 @@ impl RecordBuffer {
     /// Moves the items of `other`, which selects no database, behind these.
     pub(in crate::store) fn append(&mut self, other: Self) {
         self.keys += other.keys;
+        self.field_ttl_keys.merge(other.field_ttl_keys);
         for chunk in other.chunks.into_iter().chain([other.tail.into()]) {
             self.push_chunk(chunk);
         }

@@ -57,12 +57,13 @@ impl Db {
             } else if open.needs(hashed.hash) {
                 open.is_broken = open.bytes() > OPEN_SLOT_MAX_BYTES;
                 open.handled.insert(hashed.hash);
-                let begun =
-                    handle.and_then(|handle| db.begin_record(handle, open.now_ms, &mut open.preserved));
+                let begun = handle.and_then(|handle| {
+                    db.begin_record(handle, open.dialect, open.now_ms, &mut open.preserved)
+                });
                 let mut next = begun;
                 let value = handle.and_then(|handle| db.large_value(handle));
                 while let (Some(from), Some(value)) = (next, value) {
-                    next = rdb::encode_step(value, Some(from), &mut open.preserved.tail);
+                    next = rdb::encode_step(value, open.dialect, Some(from), &mut open.preserved.tail);
                 }
             }
         });
@@ -125,8 +126,9 @@ impl Db {
         let key = self.shard_map.key(&name);
         let Some(found) = self.peek(&key).filter(|_| open.needs(key.hashed.hash)) else { return false };
         open.handled.insert(key.hashed.hash);
-        open.current =
-            self.begin_record(self.handle(found), open.now_ms, out).map(|next| (name.clone(), next));
+        open.current = self
+            .begin_record(self.handle(found), open.dialect, open.now_ms, out)
+            .map(|next| (name.clone(), next));
         true
     }
 
@@ -146,7 +148,7 @@ impl Db {
                 if !open.needs(hash_of(handle)) {
                     return false;
                 }
-                let next = self.begin_record(*handle, open.now_ms, out);
+                let next = self.begin_record(*handle, open.dialect, open.now_ms, out);
                 open.current = next.map(|next| (self.key_of(*handle).into(), next));
                 open.current.is_some() || out.bytes() >= end_bytes
             });
@@ -168,7 +170,13 @@ impl Db {
 
     /// Appends the record of an entry, unless it has expired. Returns the start of the next step if the value is a
     /// large collection.
-    fn begin_record(&self, handle: Handle, now_ms: u64, out: &mut RecordBuffer) -> Option<StepStart> {
+    fn begin_record(
+        &self,
+        handle: Handle,
+        dialect: Dialect,
+        now_ms: u64,
+        out: &mut RecordBuffer,
+    ) -> Option<StepStart> {
         let cell = self.arena.cell(handle);
         let expires_at_ms = self.handle_expires_at_ms(handle);
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
@@ -183,9 +191,9 @@ impl Db {
                 out.push_shared(meta, key, string.clone())
             }
             Some(value) if rdb::needs_parts(value) => {
-                return out.push(meta, key, |out| rdb::encode_step(value, None, out));
+                return out.push(meta, key, |out| rdb::encode_step(value, dialect, None, out));
             }
-            _ => out.push(meta, key, |out| rdb::encode(self.value_at(handle), Dialect::Redis, out)),
+            _ => out.push(meta, key, |out| rdb::encode(self.value_at(handle), dialect, out)),
         }
         None
     }
@@ -196,7 +204,8 @@ impl Db {
         let found = self.peek(&self.shard_map.key(&name));
         let object = found.and_then(|found| self.object_of(self.arena.cell(self.handle(found))));
         open.is_broken |= object.is_none();
-        let next = object.and_then(|object| rdb::encode_step(&object.value, Some(from), &mut out.tail));
+        let next = object
+            .and_then(|object| rdb::encode_step(&object.value, open.dialect, Some(from), &mut out.tail));
         open.current = next.map(|next| (name, next));
         open.current.is_some()
     }

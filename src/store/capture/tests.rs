@@ -13,7 +13,7 @@ use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
 use crate::store::value::Thresholds;
 use crate::store::value::digest::of_value;
-use crate::store::value::rdb::{self, RdbReader, kind, opcode};
+use crate::store::value::rdb::{self, Dialect, RdbReader, kind, opcode};
 use crate::store::value::set::Set;
 
 /// Keys of the slot under test in each of two databases. They need several steps.
@@ -119,7 +119,7 @@ fn decode(records: &mut RecordBuffer) -> Contents {
 
 /// Steps until the slot of the keys is open.
 fn open<'a>(keyspace: &'a Keyspace, records: &mut RecordBuffer) -> SnapshotWalk<'a> {
-    let mut walk = SnapshotWalk::new(keyspace);
+    let mut walk = SnapshotWalk::new(keyspace, Dialect::Redis);
     while walk.step(NOW_MS, |_| true, records) == Ok(WalkStep::AfterSlot) {}
     walk
 }
@@ -183,11 +183,12 @@ fn a_changed_key_is_reported_once_and_within_the_bound() {
     for value in &[b"old", b"new"] {
         set_string(keyspace.lock(0).db(1), b"key", *value);
     }
-    let keys = changed.take(0, 0).expect("no loss");
+    let read = || changed.take(0)?.read(Dialect::Redis, 0);
+    let keys = read().expect("no loss");
     assert_eq!(Vec::from_iter(keys.iter().map(|key| (key.db, &key.value[..]))), [(1, &b"\x00\x03new"[..])]);
-    assert_eq!(changed.take(0, 0), Ok(Vec::new()));
+    assert_eq!(read(), Ok(Vec::new()));
     for number in 0..100 {
         set_string(keyspace.lock(0).db(0), &name(number), b"");
     }
-    assert_eq!(changed.take(0, 0), Err(ChangesLost));
+    assert_eq!(read(), Err(ChangesLost));
 }

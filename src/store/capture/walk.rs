@@ -1,12 +1,14 @@
 //! The walk of a snapshot over all slots in ascending order. One walk runs at a time.
 
 use crate::base::slot::Slot;
+use crate::store::capture::field_ttls::FieldTtlKeys;
 use crate::store::capture::open_slot::OpenSlot;
 use crate::store::capture::records::RecordBuffer;
 use crate::store::capture::steps::SlotProgress;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
 use crate::store::shard::Shard;
+use crate::store::value::rdb::Dialect;
 
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +33,7 @@ pub struct WalkInterrupted;
 #[derive(Debug)]
 pub struct SnapshotWalk<'a> {
     keyspace: &'a Keyspace,
+    dialect: Dialect,
     next_slot: u16,
     /// Databases in which that slot is open, as bits.
     open_dbs: u16,
@@ -38,8 +41,8 @@ pub struct SnapshotWalk<'a> {
 
 impl<'a> SnapshotWalk<'a> {
     /// Begins at slot 0.
-    pub fn new(keyspace: &'a Keyspace) -> Self {
-        Self { keyspace, next_slot: 0, open_dbs: 0 }
+    pub fn new(keyspace: &'a Keyspace, dialect: Dialect) -> Self {
+        Self { keyspace, dialect, next_slot: 0, open_dbs: 0 }
     }
 
     /// Number of slots that are complete.
@@ -92,7 +95,7 @@ impl<'a> SnapshotWalk<'a> {
         let mut progress = SlotProgress::Done;
         for &number in &used {
             let db = shard.db(number);
-            let mut open = OpenSlot::new(slot, now_ms);
+            let mut open = OpenSlot::new(slot, self.dialect, now_ms);
             if number == used[0] {
                 out.select(number);
                 progress = db.capture_step(&mut open, out);
@@ -135,4 +138,19 @@ impl Drop for SnapshotWalk<'_> {
         }
         self.keyspace.set_open_slot(None);
     }
+}
+
+/// The hashes with field TTLs in all databases, without a walk. It includes slots that this node only replicates. The
+/// caller must hold no shard's lock.
+pub fn find_field_ttl_keys(keyspace: &Keyspace) -> FieldTtlKeys {
+    let mut found = FieldTtlKeys::default();
+    for shard in 0..keyspace.shards() {
+        for (_, db) in keyspace.lock(shard).dbs() {
+            found.add_all(
+                db.hashes_with_field_ttl(),
+                db.field_expiry.handles().map(|handle| db.key_of(handle)),
+            );
+        }
+    }
+    found
 }

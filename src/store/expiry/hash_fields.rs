@@ -138,6 +138,11 @@ impl Db {
 }
 
 impl ExpiryIndex {
+    /// All entries.
+    pub(in crate::store) fn handles(&self) -> impl Iterator<Item = Handle> {
+        self.sets.values().flat_map(|set| set.iter())
+    }
+
     /// An entry that expired by `now_ms`, from the first non-empty set.
     fn first_expired(&self, now_ms: u64, expiry_of: impl Fn(Handle) -> u64) -> Option<Handle> {
         self.first_set(now_ms)?.find(|&handle| expiry_of(handle) <= now_ms)

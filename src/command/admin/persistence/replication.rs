@@ -12,12 +12,16 @@ use crate::command::core::spec::flags::{
 };
 use crate::command::core::spec::{CommandGroup, Spec, SpecBuilder, category};
 use crate::hub::persistence::{ImportPhase, Restriction, SnapshotReceiver};
+use crate::rdb::version::RdbVersion;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
+use crate::store::capture::walk::find_field_ttl_keys;
 
 /// Clients that receive a snapshot or wait for one. Each has a thread.
 const RECEIVERS_MAX: usize = 4;
+/// Time for which an unknown replica gets no snapshot with field TTLs, after one was not loaded.
+const UNLOADED_PAUSE_MS: u64 = 10_000;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -197,9 +201,14 @@ fn replconf(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             }
             b"getack" => return Ok(()),
             b"listening-port" => options.port = port_of(value).ok_or(Error::NotAnInteger)?,
+            // Redis never names its version. Only Redis 8 and later have this capability.
+            b"capa" if value.eq_ignore_ascii_case(b"rdb-channel-repl") => {
+                options.rdb_version = Some(RdbVersion::Redis74);
+            }
+            b"version" => options.rdb_version = options.rdb_version.or(Some(version_of_valkey(value))),
             b"capa" => options.reads_end_mark |= value.eq_ignore_ascii_case(b"eof"),
             b"rdb-only" => options.is_snapshot_only = value == b"1",
-            b"ip-address" | b"version" | b"rdb-no-compress" => {}
+            b"ip-address" | b"rdb-no-compress" => {}
             _ => {
                 let option = String::from_utf8_lossy(&args[at]);
                 return Err(Error::err(format_args!("Unrecognized REPLCONF option: {option}")));
@@ -208,6 +217,12 @@ fn replconf(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     cx.reply.ok();
     Ok(())
+}
+
+/// The RDB version for a release of Valkey, such as `9.1.0`.
+fn version_of_valkey(release: &[u8]) -> RdbVersion {
+    let major = release.split(|byte| *byte == b'.').next().and_then(parse_i64);
+    if major >= Some(9) { RdbVersion::Valkey9 } else { RdbVersion::Redis70 }
 }
 
 /// REPLCONF ACK has no reply.
@@ -224,9 +239,15 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.hub.persistence.has(Restriction::Loading) {
         return Err(Error::Loading);
     }
+    // After this code, Redis logs the text and repeats PSYNC a second later. After ERR, it falls back to SYNC, and tries
+    // again without a pause.
+    let code = if args.len() > 1 { "NOMASTERLINK" } else { "ERR" };
+    let refuse = |reason: &str| Err(Error::Custom(format!("{code} {reason}")));
     if cx.session.via_gateway() {
-        return Err(Error::err(
-            "the gateway sends no snapshot: use `larder export`, or the client port of each node",
+        let config = cx.worker.config();
+        let port = if config.port == 0 { config.tls_port } else { config.port };
+        return refuse(&format!(
+            "the gateway sends no snapshot: connect to the client port of a node, which is {port} on this one"
         ));
     }
     let options = cx.session.snapshots.as_ref().filter(|options| options.reads_end_mark);
@@ -234,6 +255,7 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         .ok_or(Error::Fixed("ERR snapshots are sent without a length: send REPLCONF CAPA EOF first"))?;
     let client = Arc::clone(&cx.session.client);
     let is_replica = !options.is_snapshot_only;
+    let field_ttl_keys = find_field_ttl_keys(&cx.hub.keyspace);
     let mut status = cx.hub.persistence.status();
     if status.receivers.iter().any(|other| other.client.id == client.id) {
         return Ok(());
@@ -241,12 +263,37 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if status.receivers.len() >= RECEIVERS_MAX
         || is_replica && status.receivers.iter().any(|other| other.is_replica)
     {
-        return Err(Error::err(
-            "this server has a replica already, or sends too many snapshots: try again later",
-        ));
+        return refuse("this server has a replica already, or sends too many snapshots: try again later");
+    }
+    if !field_ttl_keys.is_empty() {
+        let cure = "or remove these TTLs with HPERSIST";
+        match options.rdb_version {
+            Some(RdbVersion::Redis70) => {
+                return refuse(&format!("{field_ttl_keys}: use Valkey 9 or later, {cure}"));
+            }
+            // Redis 7.4 introduces itself just as the releases before it. Those refuse the header of the snapshot.
+            None if is_replica && cx.now_ms < status.unloaded_ms + UNLOADED_PAUSE_MS => {
+                return refuse(&format!(
+                    "{field_ttl_keys}, and the last snapshot was not loaded: use Redis 7.4 or later, {cure}"
+                ));
+            }
+            None if is_replica => {
+                tracing::warn!(
+                    "the replica {} must be Redis 7.4 or later, because {field_ttl_keys}",
+                    client.peer
+                );
+            }
+            _ => {}
+        }
+    }
+    let version =
+        options.rdb_version.unwrap_or_else(|| cx.hub.persistence.lowest_version(&field_ttl_keys, cx.now_ms));
+    if is_replica {
+        cx.hub.persistence.replica_feed.set_open(true);
     }
     status.receivers.push(Arc::new(SnapshotReceiver {
         client,
+        version,
         port: options.port,
         is_replica,
         is_served: false.into(),

@@ -6,8 +6,8 @@
 //! If the collection does not change, its parts hold each element once. If it does, they hold the elements that
 //! stayed, and [`delta`](super::delta) sends the rest.
 
-use super::write::{put_element, put_length};
-use super::{MalformedValue, decode, kind};
+use super::write::{FieldLayout, put_element, put_length};
+use super::{Dialect, MalformedValue, decode, kind};
 use crate::store::value::hash::{FieldExpiryUpdate, HashRef};
 use crate::store::value::list::List;
 use crate::store::value::rdb::list_delta;
@@ -72,13 +72,15 @@ pub fn encode_part(value: &mut Value, from: Option<PartStart>, out: &mut Vec<u8>
         return encode_members(set, from, out);
     }
     let from = if let Some(PartStart::Element(from)) = from { from } else { 0 };
-    encode_elements(value, from, out).map(PartStart::Element)
+    encode_elements(value, Dialect::Internal, from, out).map(PartStart::Element)
 }
 
-pub(super) fn encode_elements(value: &Value, from: u64, out: &mut Vec<u8>) -> Option<u64> {
+pub(super) fn encode_elements(value: &Value, dialect: Dialect, from: u64, out: &mut Vec<u8>) -> Option<u64> {
+    let mut head = Vec::new();
     let mut body = Vec::new();
-    let (kind, count, next) = match value.as_ref() {
+    let (count, next) = match value.as_ref() {
         ValueRef::Set(set) => {
+            head.push(kind::SET);
             let mut count = 0;
             let mut at = from;
             loop {
@@ -87,21 +89,21 @@ pub(super) fn encode_elements(value: &Value, from: u64, out: &mut Vec<u8>) -> Op
                     count += 1;
                 });
                 if at == 0 || is_full(count, &body) {
-                    break (kind::SET, count, (at != 0).then_some(at));
+                    break (count, (at != 0).then_some(at));
                 }
             }
         }
-        ValueRef::Hash(hash) => encode_fields(value, hash, from, &mut body),
+        ValueRef::Hash(hash) => {
+            let layout = FieldLayout::of(hash, dialect);
+            layout.put_head(&mut head);
+            encode_fields(value, hash, layout, from, &mut body)
+        }
         ValueRef::Str(_) | ValueRef::List(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => return None,
     };
     if count == 0 {
         return next;
     }
-    out.push(kind);
-    if kind == kind::HASH_METADATA {
-        // The base of the field TTLs that follow.
-        out.extend_from_slice(&first_expiry_ms(value).unwrap_or(0).to_le_bytes());
-    }
+    out.extend_from_slice(&head);
     put_length(out, count);
     out.extend_from_slice(&body);
     next
@@ -133,35 +135,25 @@ pub(super) fn encode_members(
     (rank + (count as usize) < set.len()).then(|| PartStart::After(score, member.to_vec().into()))
 }
 
-fn encode_fields(value: &Value, hash: HashRef<'_>, from: u64, body: &mut Vec<u8>) -> (u8, u64, Option<u64>) {
-    let first_ms = hash.next_expiry_ms();
-    let kind = if first_ms.is_some() { kind::HASH_METADATA } else { kind::HASH };
+fn encode_fields(
+    value: &Value,
+    hash: HashRef<'_>,
+    layout: FieldLayout,
+    from: u64,
+    body: &mut Vec<u8>,
+) -> (u64, Option<u64>) {
     let mut count = 0;
     let mut at = from;
     // At time 0 no field has expired.
     let fields = hash.len(0);
     loop {
         at = hash.scan_fields(at, elements_per_step(value, fields), |name, value, expires_at_ms| {
-            if let Some(first_ms) = first_ms {
-                put_length(
-                    body,
-                    expires_at_ms.map_or(0, |expires_at_ms| expires_at_ms.saturating_sub(first_ms) + 1),
-                );
-            }
-            put_element(body, name);
-            put_element(body, value);
+            layout.put_field(body, name, value, expires_at_ms);
             count += 1;
         });
         if at == 0 || is_full(count, body) {
-            return (kind, count, (at != 0).then_some(at));
+            return (count, (at != 0).then_some(at));
         }
-    }
-}
-
-fn first_expiry_ms(value: &Value) -> Option<u64> {
-    match value.as_ref() {
-        ValueRef::Hash(hash) => hash.next_expiry_ms(),
-        _ => None,
     }
 }
 

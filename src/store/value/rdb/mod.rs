@@ -1,7 +1,7 @@
 //! Values in Redis's RDB format: a type byte and a body. Used by DUMP, RESTORE, snapshots and slot migration.
 //!
 //! ```text
-//! write         encodes values for Redis 7.0 and later, or for other nodes
+//! write         encodes values for Redis 7.0 and later, for Valkey, or for other nodes
 //! read          decodes every format that Redis ever wrote
 //! streams       streams with their consumer groups
 //! ziplist       packed encodings older than listpacks
@@ -34,10 +34,13 @@ pub use stepwise::{StepStart, encode_step};
 pub use write::{encode, put_length, put_string as put_text};
 
 /// The readers that must understand the encoded value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
-    /// Redis 7.0 and later; hashes with field TTLs need Redis 7.4.
+    /// Redis 7.0 and later, and Valkey. Only Redis 7.4 and later read hashes with field TTLs.
+    #[default]
     Redis,
+    /// The same, but only Valkey 9 and later read hashes with field TTLs.
+    Valkey,
     /// Nodes of this version and later; encodes without any loss.
     Internal,
 }
@@ -91,6 +94,11 @@ pub mod kind {
     pub const LIST_DELTA: u8 = 201;
     /// Changes of a list, sent between nodes only.
     pub const LIST_EDIT: u8 = 202;
+
+    /// Whether a type is one of a hash with field TTLs.
+    pub fn has_field_ttls(kind: u8) -> bool {
+        matches!(kind, VALKEY_HASH | HASH_METADATA | HASH_LISTPACK_EX)
+    }
 }
 
 /// Bytes of an RDB file that begin other items than keys (`RDB_OPCODE_…` in Redis).
@@ -153,6 +161,7 @@ mod container {
 /// The first RDB version that supports the type of `body`. DUMP appends it to the payload.
 pub fn version_of(body: &[u8]) -> u16 {
     match body.first() {
+        Some(&kind::VALKEY_HASH) => VALKEY_VERSION,
         Some(&(kind::HASH_METADATA | kind::HASH_LISTPACK_EX)) => 12,
         Some(&(kind::SET_LISTPACK | kind::STREAM_LISTPACKS_3)) => 11,
         _ => 10,

@@ -19,9 +19,14 @@ pub enum StepStart {
     Part(PartStart),
 }
 
-/// Appends the next bytes of a value for Redis 7.0; the first step, `None`, begins with the type byte. Returns the
+/// Appends the next bytes of a value; the first step, `None`, begins with the type byte. Returns the
 /// start of the next step, or `None` after the last. Call it only for values that [need parts](super::needs_parts).
-pub fn encode_step(value: &Value, from: Option<StepStart>, out: &mut Vec<u8>) -> Option<StepStart> {
+pub fn encode_step(
+    value: &Value,
+    dialect: Dialect,
+    from: Option<StepStart>,
+    out: &mut Vec<u8>,
+) -> Option<StepStart> {
     let (node, start) = match from {
         None => (0, None),
         Some(StepStart::Node(node)) => (node, None),
@@ -31,18 +36,20 @@ pub fn encode_step(value: &Value, from: Option<StepStart>, out: &mut Vec<u8>) ->
     let mut part = Vec::new();
     let cursor = if let Some(PartStart::Element(cursor)) = start { cursor } else { 0 };
     let (elements, next) = match value.as_ref() {
-        ValueRef::Set(set) => (set.len(), encode_elements(value, cursor, &mut part).map(PartStart::Element)),
+        ValueRef::Set(set) => {
+            (set.len(), encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element))
+        }
         // At time 0 no field has expired.
         ValueRef::Hash(hash) => {
-            (hash.len(0), encode_elements(value, cursor, &mut part).map(PartStart::Element))
+            (hash.len(0), encode_elements(value, dialect, cursor, &mut part).map(PartStart::Element))
         }
         ValueRef::SortedSet(set) => (set.len(), encode_members(set, start, &mut part)),
         ValueRef::Stream(stream) => {
-            return streams::encode_from(stream, Dialect::Redis, node, NODES_BYTES, out).map(StepStart::Node);
+            return streams::encode_from(stream, dialect, node, NODES_BYTES, out).map(StepStart::Node);
         }
         ValueRef::List(_) => return encode_nodes(value, node, out).map(StepStart::Node),
         string @ ValueRef::Str(_) => {
-            encode(string, Dialect::Redis, out);
+            encode(string, dialect, out);
             return None;
         }
     };

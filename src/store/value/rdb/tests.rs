@@ -31,7 +31,7 @@ fn content(value: ValueRef<'_>) -> Vec<String> {
 }
 
 fn check_round_trip(value: &Value) {
-    for dialect in [Dialect::Redis, Dialect::Internal] {
+    for dialect in [Dialect::Redis, Dialect::Valkey, Dialect::Internal] {
         let mut bytes = Vec::new();
         encode(value.as_ref(), dialect, &mut bytes);
         let back = decode(&bytes, &Thresholds::default()).unwrap();

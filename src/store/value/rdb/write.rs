@@ -39,7 +39,7 @@ pub fn encode(value: ValueRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
                 out.extend_from_slice(&score.to_le_bytes());
             }
         }
-        ValueRef::Hash(hash) => encode_hash(hash, out),
+        ValueRef::Hash(hash) => encode_hash(hash, dialect, out),
         ValueRef::Stream(stream) => streams::encode(stream, dialect, out),
     }
 }
@@ -64,40 +64,78 @@ fn encode_set(set: SetRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
     }
 }
 
-fn encode_hash(hash: HashRef<'_>, out: &mut Vec<u8>) {
-    let first_expiry_ms = hash.next_expiry_ms();
-    match (hash, first_expiry_ms) {
+fn encode_hash(hash: HashRef<'_>, dialect: Dialect, out: &mut Vec<u8>) {
+    match (hash, FieldLayout::of(hash, dialect)) {
         (HashRef::Packed(pack), _) => {
             out.push(kind::HASH_LISTPACK);
             put_string(out, pack.bytes());
-            return;
         }
-        (HashRef::WithTtl(pack), Some(first_ms)) => {
+        (HashRef::WithTtl(pack), FieldLayout::TtlFirst { first_ms }) => {
             out.push(kind::HASH_LISTPACK_EX);
             out.extend_from_slice(&first_ms.to_le_bytes());
             put_string(out, pack.bytes());
-            return;
         }
-        (_, Some(first_ms)) => {
-            out.push(kind::HASH_METADATA);
-            out.extend_from_slice(&first_ms.to_le_bytes());
+        (_, layout) => {
+            layout.put_head(out);
+            let mut count = 0;
+            hash.for_each_field(|_, _, _| count += 1);
+            put_length(out, count);
+            hash.for_each_field(|name, value, expires_at_ms| {
+                layout.put_field(out, name, value, expires_at_ms)
+            });
         }
-        (_, None) => out.push(kind::HASH),
     }
-    let mut count = 0;
-    hash.for_each_field(|_, _, _| count += 1);
-    put_length(out, count);
-    hash.for_each_field(|name, value, expires_at_ms| {
-        if let Some(first_ms) = first_expiry_ms {
-            // Offset from the first expiration time, plus 1; 0 stands for no TTL.
-            put_length(
-                out,
-                expires_at_ms.map_or(0, |expires_at_ms| expires_at_ms.saturating_sub(first_ms) + 1),
-            );
+}
+
+/// The encoding of a hash that is written field by field.
+#[derive(Clone, Copy)]
+pub(super) enum FieldLayout {
+    WithoutTtl,
+    /// Redis's: each field follows its offset from the first expiration time, plus 1, or 0 without a TTL.
+    TtlFirst {
+        first_ms: u64,
+    },
+    /// Valkey's: the expiration time follows each value, or -1 without a TTL.
+    TtlLast,
+}
+
+impl FieldLayout {
+    pub(super) fn of(hash: HashRef<'_>, dialect: Dialect) -> Self {
+        match hash.next_expiry_ms() {
+            None => Self::WithoutTtl,
+            Some(_) if dialect == Dialect::Valkey => Self::TtlLast,
+            Some(first_ms) => Self::TtlFirst { first_ms },
+        }
+    }
+
+    /// Encodes the type byte, and all else before the number of fields.
+    pub(super) fn put_head(self, out: &mut Vec<u8>) {
+        match self {
+            Self::WithoutTtl => out.push(kind::HASH),
+            Self::TtlFirst { first_ms } => {
+                out.push(kind::HASH_METADATA);
+                out.extend_from_slice(&first_ms.to_le_bytes());
+            }
+            Self::TtlLast => out.push(kind::VALKEY_HASH),
+        }
+    }
+
+    pub(super) fn put_field(
+        self,
+        out: &mut Vec<u8>,
+        name: Element<'_>,
+        value: Element<'_>,
+        expires_at_ms: Option<u64>,
+    ) {
+        if let Self::TtlFirst { first_ms } = self {
+            put_length(out, expires_at_ms.map_or(0, |at_ms| at_ms.saturating_sub(first_ms) + 1));
         }
         put_element(out, name);
         put_element(out, value);
-    });
+        if let Self::TtlLast = self {
+            out.extend_from_slice(&expires_at_ms.unwrap_or(u64::MAX).to_le_bytes());
+        }
+    }
 }
 
 /// Encodes a length or another unsigned number.
