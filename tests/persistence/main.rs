@@ -12,6 +12,7 @@ mod full_disks;
 #[expect(dead_code, reason = "the tests with partitions use the other checks")]
 #[path = "../cluster/partitions/history.rs"]
 mod history;
+mod payloads;
 mod snapshots;
 mod subsets;
 #[path = "../support/mod.rs"]
