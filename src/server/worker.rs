@@ -157,9 +157,7 @@ impl WorkerContext {
             let client = &slot.client;
             let idle_ms = client.idle_ms(now_ms);
             let may_be_idle = client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED);
-            let is_late = auth_ms > 0
-                && client.has(flag::AWAITS_AUTH | flag::HANDSHAKE)
-                && now_ms > client.connected_ms + auth_ms;
+            let is_late = auth_ms > 0 && client.has(flag::STRANGER) && now_ms > client.connected_ms + auth_ms;
             self.hub.clients.count_memory(client, memory_bytes);
             if is_late {
                 self.hub.audit(client, AuditEvent::Denial, "did not authenticate within auth-timeout");

@@ -45,6 +45,44 @@ fn the_largest_clients_are_evicted() {
 }
 
 #[test]
+fn clients_without_the_password_are_evicted_before_larger_ones() {
+    let server = Server::start(&["--maxmemory-clients", "4mb", "--requirepass", "pw"]);
+    let mut user = server.connect();
+    user.check("AUTH pw", "OK");
+    let request = encode(&[[b'x'; 16_000]; 10]);
+    let stranger = |_| {
+        let mut stranger = server.connect();
+        // The server may close the connection before the end.
+        let _ = stranger.try_send_raw(&request[..request.len() - 10]);
+        stranger
+    };
+    let _strangers: Vec<Client> = (0..40).map(stranger).collect();
+    wait_until("they fill the limit", || !user.line("INFO stats").text().contains("evicted_clients:0\r"));
+    // A transaction keeps the value in the client's memory.
+    user.check("MULTI", "OK");
+    assert_eq!(user.cmd(&[b"SET".as_slice(), b"key", &vec![b'x'; MEGABYTE]]).text(), "QUEUED");
+    user.check_all("PING => QUEUED\nEXEC => [OK, PONG]");
+}
+
+#[test]
+fn clients_without_the_password_make_room_at_maxclients() {
+    let server = Server::start(&["--requirepass", "pw"]);
+    let mut first = server.connect();
+    first.check("AUTH pw", "OK");
+    wait_until("it is the only client", || {
+        first.line("INFO clients").text().contains("connected_clients:1\r")
+    });
+    first.check("CONFIG SET maxclients 2", "OK");
+    let mut stranger = server.connect();
+    stranger.check("PING", "-NOAUTH Authentication required.");
+    let mut second = server.connect();
+    second.check("AUTH pw", "OK");
+    assert!(stranger.is_closed_by_server());
+    server.connect().expect("-ERR max number of clients reached");
+    first.check("PING", "PONG");
+}
+
+#[test]
 fn a_transaction_is_bounded() {
     let server = Server::start(&["--client-query-buffer-limit", "1mb"]);
     let mut client = server.connect();

@@ -1,4 +1,5 @@
-//! `maxmemory-clients`: the sum of the memory of all clients, and the eviction of the largest ones.
+//! `maxmemory-clients`: the sum of the memory of all clients, and their eviction: first those that have not
+//! authenticated, then the largest ones.
 //!
 //! A connection reports its size whenever it waits with a buffer. The workers' periodic checks report the rest, and
 //! the memory that clients share: cached scripts and tracked keys. Those have bounds of their own, because no
@@ -100,7 +101,9 @@ impl Clients {
         self.for_each_killed(|client| _ = self.memory.release(client));
         let mut clients = self.list();
         clients.retain(|client| client.counted_bytes.load(Ordering::Relaxed) != 0);
-        clients.sort_by_cached_key(|client| Reverse(client.counted_bytes.load(Ordering::Relaxed)));
+        clients.sort_by_cached_key(|client| {
+            Reverse((client.has(flag::STRANGER), client.counted_bytes.load(Ordering::Relaxed)))
+        });
         for client in clients.iter().take_while(|_| self.memory.exceeds(limit_bytes)) {
             self.evict_client(client, self.memory.release(client));
         }

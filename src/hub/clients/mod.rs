@@ -69,6 +69,12 @@ pub mod flag {
     pub const AWAITS_AUTH: u32 = 1 << 14;
     /// The TLS handshake has not ended.
     pub const HANDSHAKE: u32 = 1 << 15;
+    /// One of these marks a client that has not proved anything yet.
+    pub const STRANGER: u32 = AWAITS_AUTH | HANDSHAKE;
+    /// Connected to `admin-port`.
+    pub const ADMIN_PORT: u32 = 1 << 20;
+    /// Its user may not read all keys, so broadcasting mode must not name all.
+    pub const READS_SOME_KEYS: u32 = 1 << 21;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.
@@ -254,6 +260,11 @@ impl Client {
     /// A copy of the labels.
     pub fn labels(&self) -> Labels {
         self.labels.lock().clone()
+    }
+
+    /// The name of its user.
+    pub fn user_name(&self) -> String {
+        self.labels.lock().user.clone()
     }
 
     /// Changes the labels in place.

@@ -134,6 +134,14 @@ impl Clients {
         all
     }
 
+    /// The clients that have not authenticated and are not killed, oldest first.
+    pub fn strangers(&self) -> Vec<Arc<Client>> {
+        let found = self.by_id.iter().filter(|client| client.has(flag::STRANGER) && !client.is_killed());
+        let mut strangers: Vec<_> = found.map(|entry| Arc::clone(entry.value())).collect();
+        strangers.sort_unstable_by_key(|client| client.id);
+        strangers
+    }
+
     pub(super) fn for_each_killed(&self, visit: impl Fn(&Client)) {
         for entry in self.by_id.iter().filter(|entry| entry.is_killed()) {
             visit(entry.value());
@@ -181,6 +189,11 @@ impl Clients {
     /// Whether any client uses MONITOR; one relaxed load.
     pub fn has_monitors(&self) -> bool {
         self.monitor_count.load(Ordering::Relaxed) != 0
+    }
+
+    /// The clients that use MONITOR.
+    pub fn monitors(&self) -> Vec<Arc<Client>> {
+        self.monitors.lock().clone()
     }
 
     /// Number of clients that use MONITOR.

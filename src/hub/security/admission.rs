@@ -2,9 +2,12 @@
 //! oldest one. So neither idle connections nor a flood from one host can lock other hosts out.
 
 use std::collections::{HashMap, VecDeque};
+use std::hash::Hash;
 use std::net::IpAddr;
 
 use tokio::sync::oneshot;
+
+use crate::hub::clients::Clients;
 
 /// The admitted connections, oldest first.
 pub struct Admission {
@@ -25,24 +28,34 @@ impl Admission {
         if self.admitted.len() >= self.max {
             self.admitted.retain(|(_, place)| !place.is_closed());
         }
-        if self.admitted.len() >= self.max {
-            self.displace();
+        if self.admitted.len() >= self.max
+            && let Some(oldest) = oldest_of_most(self.admitted.iter().map(|(from, _)| from))
+        {
+            self.admitted.remove(oldest);
         }
         let (place, displaced) = oneshot::channel();
         self.admitted.push_back((from, place));
         displaced
     }
+}
 
-    fn displace(&mut self) {
-        let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-        for (from, _) in &self.admitted {
-            *counts.entry(*from).or_default() += 1;
-        }
-        let most = counts.values().max();
-        if let Some(oldest) = self.admitted.iter().position(|(from, _)| counts.get(from) == most) {
-            self.admitted.remove(oldest);
-        }
+/// Disconnects a client that has not authenticated, to make room for a new one. Returns whether there was one.
+pub fn displace_stranger(clients: &Clients) -> bool {
+    let strangers = clients.strangers();
+    let hosts = strangers.iter().map(|client| client.peer.rsplit_once(':').map(|(host, _)| host));
+    let Some(oldest) = oldest_of_most(hosts) else { return false };
+    strangers[oldest].kill();
+    true
+}
+
+/// The first position of an address that no other one outnumbers.
+fn oldest_of_most<A: Eq + Hash>(mut addresses: impl Iterator<Item = A> + Clone) -> Option<usize> {
+    let mut counts: HashMap<A, usize> = HashMap::new();
+    for address in addresses.clone() {
+        *counts.entry(address).or_default() += 1;
     }
+    let most = counts.values().max();
+    addresses.position(|address| counts.get(&address) == most)
 }
 
 #[cfg(test)]

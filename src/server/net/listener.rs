@@ -29,6 +29,7 @@ use crate::config::choices::ClientAuth;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, NewClient, flag};
+use crate::hub::security::admission::displace_stranger;
 use crate::server::connection::transfer::MovedConnection;
 use crate::server::net::stream::AcceptedSocket;
 use crate::server::net::tls::TlsSocket;
@@ -397,7 +398,11 @@ impl Acceptor {
             now_ms: self.hub.clock.wall_ms(),
         };
         let is_admin = self.listener_kind == ListenerKind::Admin;
-        let limit = if is_admin { usize::MAX } else { config.maxclients as usize };
+        let maxclients = config.maxclients as usize;
+        // The place of a displaced client is free in a moment.
+        let has_place =
+            is_admin || self.hub.clients.connected() >= maxclients && displace_stranger(&self.hub.clients);
+        let limit = if has_place { usize::MAX } else { maxclients };
         let Some(client) = self.hub.clients.register(new, limit) else {
             self.count_rejected();
             connection.reject(TOO_MANY_CLIENTS);
