@@ -1,6 +1,7 @@
 //! Audit log: lines in the server's log with a client's address, its user and an event.
 //!
-//! Each kind of event has its own rate limit, so a flood of connections cannot hide an administrative command.
+//! Each kind of event has its own rate limit, so a flood of one kind cannot hide another. Administrative commands have
+//! none, because their sender could use it up first.
 
 use std::fmt;
 
@@ -21,10 +22,10 @@ pub enum AuditEvent {
     Authentication,
     /// A wrong password, or a denied command. Without `audit-log`, one line a second is written.
     Denial,
-    /// An administrative command or a flush.
+    /// A command of little consequence: SCRIPT FLUSH, or one that has failed.
+    MinorCommand,
+    /// An administrative command, a flush of keys, or a change of functions. It is never omitted.
     Command,
-    /// A command that leaves `audit-log` off.
-    End,
 }
 
 /// The lines of one kind in the current second.
@@ -69,7 +70,11 @@ impl AuditLog {
         if !is_enabled && event != AuditEvent::Denial {
             return;
         }
-        let max = if is_enabled { LINES_PER_SECOND } else { 1 };
+        let max = match event {
+            AuditEvent::Command => u64::MAX,
+            _ if is_enabled => LINES_PER_SECOND,
+            _ => 1,
+        };
         let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else { return };
         let address = &client.peer;
         let user = client.labels().user;
