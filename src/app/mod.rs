@@ -2,11 +2,13 @@
 //!
 //! - [`cluster`]: starts the cluster node
 //! - `cluster_secret`: checks the secrets of the cluster, and reloads them
+//! - `cluster_users`: keeps the cluster's users in `dir`
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
 //! - `security`: loads users and certificates, and reloads them
 
 pub mod cluster;
 mod cluster_secret;
+mod cluster_users;
 pub mod metrics_endpoint;
 mod security;
 
@@ -50,17 +52,18 @@ use crate::store::keyspace::Keyspace;
 /// Runs the server until shutdown; SIGHUP calls `reopen_log`, and reloads users and certificates.
 /// The error is one line with the reason why the start failed.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
-    let config = store.load();
     allocator::set_page_release(allocator::PageRelease::Delayed);
     for warning in store.warnings() {
         tracing::warn!("{warning}");
     }
-    warn_of_maxmemory(&config);
+    warn_of_maxmemory(&store.load());
     let program = Program::of_this_process();
-    let inherited = upgrade::inherit();
+    let inherited = upgrade::inherit()?;
     let hub = build(store);
-    hub.persistence.status().upgrade = inherited.failure.map(Err);
-    let reload = security::start(&hub)?;
+    let refused = upgrade::restore_parameters(&hub.config, &inherited.parameters);
+    hub.persistence.status().upgrade = inherited.failure.or(refused).map(Err);
+    let config = hub.config.load();
+    let reload = security::start(&hub, inherited.users)?;
     // The request fails if one is pending, or if there is nothing to reload.
     let on_hangup = move || {
         reopen_log();

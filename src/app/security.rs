@@ -8,11 +8,13 @@ use std::time::Duration;
 use anyhow::Context;
 use tracing::{error, info, warn};
 
-use crate::command::acl::sources::{self, NO_CALLER};
+use crate::app::cluster_users;
+use crate::command::acl::sources::{self, LocalUsers, NO_CALLER};
 use crate::config::Config;
 use crate::config::choices::CertificateUser;
 use crate::config::tls::{TlsConfigs, TlsFiles};
 use crate::hub::Hub;
+use crate::hub::persistence::Restriction;
 
 /// Time between two looks at the files. Their contents are compared, because a mounted secret changes by a link.
 pub(super) const FILE_CHECK: Duration = Duration::from_secs(1);
@@ -39,15 +41,22 @@ pub fn follow_config(hub: &Arc<Hub>) {
     }));
 }
 
-/// Loads the files, and starts the thread that reloads them. A message to it also reloads `aclfile`.
+/// Loads the files, and starts the thread that reloads them. A message to it also loads the changes of `aclfile`.
+/// `inherited` has the users of the program that this one has replaced.
 ///
 /// # Errors
 /// One line with the parameter or the line at fault.
-pub fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
+pub fn start(hub: &Arc<Hub>, inherited: Option<LocalUsers>) -> anyhow::Result<SyncSender<()>> {
     let config = hub.config.load();
     *hub.security.tls.write() = TlsConfigs::load(&config, hub.clock.wall_ms())?;
-    sources::load_lines(hub, &config.user.0)?;
-    load_users(hub)?;
+    sources::load(hub, NO_CALLER)?;
+    if let Some(users) = inherited {
+        users.restore(hub);
+    }
+    if config.is_clustered() {
+        hub.persistence.set(Restriction::Joining, true);
+        cluster_users::load(hub)?;
+    }
     warn_if_open(hub, &config);
     let (sender, requests) = sync_channel(1);
     if !config.uses_tls()
@@ -62,7 +71,7 @@ pub fn start(hub: &Arc<Hub>) -> anyhow::Result<SyncSender<()>> {
     let run = move || {
         while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(FILE_CHECK) {
             let Some(hub) = Weak::upgrade(&weak) else { return };
-            let users = if request.is_ok() { load_users(&hub) } else { Ok(()) };
+            let users = if request.is_ok() { reload_users(&hub) } else { Ok(()) };
             let results =
                 [reload_certificates(&hub), hub.config.reload_passwords().map_err(Into::into), users];
             let errors: Vec<String> =
@@ -100,11 +109,11 @@ fn warn_if_open(hub: &Hub, config: &Config) {
     }
 }
 
-fn load_users(hub: &Hub) -> anyhow::Result<()> {
+fn reload_users(hub: &Hub) -> anyhow::Result<()> {
     let path = &hub.config.load().aclfile;
     if !path.is_empty() {
-        sources::load_file(hub, path, NO_CALLER)?;
-        info!("loaded the users of {path}");
+        sources::load_changes(hub)?;
+        info!("loaded the users that have changed in {path}");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Layer 0: pure building blocks for all other layers, without Redis commands, sockets or storage.
+//! Layer 0: building blocks for all other layers, without Redis commands, sockets or keys.
 //!
 //! ```text
 //! clock    wall, monotonic and boot time     num          integers and doubles as Redis formats them
@@ -7,12 +7,13 @@
 //! slot     hash tag, CRC16, hash slot        glob         patterns of KEYS, SCAN and PSUBSCRIBE
 //! limits   every fixed bound                 version      versions of Redis and Larder
 //! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
-//! format   levels of the cluster's formats
+//! format   levels of the cluster's formats   file         creates files with safe modes
 //! ```
 
 pub mod clock;
 pub mod cpu_yield;
 pub mod crc64;
+pub mod file;
 pub mod format;
 pub mod geohash;
 pub mod glob;

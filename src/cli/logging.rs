@@ -3,14 +3,16 @@
 //! Each line is one write to a file opened for appending, so lines of several threads do not mix. Failed writes,
 //! as to a closed terminal, are ignored. Values sent by clients are never logged.
 
+use crate::base::file;
 use crate::base::lock::RwLock;
 use crate::config::choices::{LogFormat, LogLevel};
 use crate::config::{Config, store::ChangeListener};
 use crate::hub::security::audit;
 use anyhow::{Context, anyhow};
 use std::fmt;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
@@ -38,7 +40,7 @@ struct LogFile {
 }
 
 fn open(path: &str) -> anyhow::Result<Arc<File>> {
-    let file = OpenOptions::new().create(true).append(true).open(path);
+    let file = file::append(Path::new(path));
     file.map(Arc::new).with_context(|| format!("cannot open the log file {path} (parameter logfile)"))
 }
 

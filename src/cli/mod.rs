@@ -309,11 +309,14 @@ fn server(
         return redis_conf::read(path).map(Invocation::Import);
     }
     let path = file_of(matches.get_one("config").or(matches.get_one("FILE")), environment);
-    let mut settings = sources::gather(path.as_deref(), &environment.settings, &flags(matches))?;
+    let flags = flags(matches);
+    let overridden: Vec<&str> =
+        environment.settings.iter().chain(&flags).map(|setting| setting.param.name).collect();
+    let mut settings = sources::gather(path.as_deref(), &environment.settings, &flags)?;
     settings.extend(ignored);
     let config = sources::configure(&settings)?;
     if matches.get_flag("print-config") {
-        return Ok(Invocation::Print(file::render(&config)));
+        return Ok(Invocation::Print(file::render(&config, &overridden)));
     }
     if matches.get_flag("print-formats") {
         return Ok(Invocation::Print(format!("{}\n", config.format_levels())));
@@ -321,7 +324,7 @@ fn server(
     let explicit = settings.iter().map(|setting| setting.param.name).collect();
     let warnings = settings.iter().filter_map(Setting::warning).collect();
     let store = ConfigStore::new(config, path.as_deref().map(absolute));
-    Ok(Invocation::Serve(store.with_explicit(explicit).with_warnings(warnings)))
+    Ok(Invocation::Serve(store.with_explicit(explicit).with_overridden(overridden).with_warnings(warnings)))
 }
 
 /// Makes the path independent of later changes of the working directory.

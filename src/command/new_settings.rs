@@ -1,11 +1,12 @@
 //! Hands the settings in a new slot table to the parts of the server that use them.
 
 use crate::cluster::slot_table::SlotTable;
-use crate::command::acl::sources;
+use crate::command::acl::sources::{self, AgreedUsers};
 use crate::command::admin::config;
-use crate::command::agreed::{LIBRARIES, PARAMETERS, USERS};
+use crate::command::agreed::{LIBRARIES, PARAMETERS};
 use crate::command::scripting::function::shared;
 use crate::hub::Hub;
+use crate::hub::persistence::Restriction;
 
 /// Takes over the settings of a new slot table. Runs on the thread of the cluster, so it must not take long.
 pub fn install(hub: &Hub, before: &SlotTable, table: &SlotTable) {
@@ -15,11 +16,24 @@ pub fn install(hub: &Hub, before: &SlotTable, table: &SlotTable) {
         let settings = table.settings_of(kind);
         (settings.version != before.settings_of(kind).version || is_recovery).then_some(settings)
     };
-    sources::install_agreed(hub, table.settings_of(USERS), is_recovery);
+    // A restarted node may have saved later users than those of its first tables.
+    if AgreedUsers::version_in(table) > hub.security.users.read(|users| users.agreed_version) {
+        sources::install_agreed(hub, &AgreedUsers::of(table));
+    }
     if let Some(libraries) = changed(LIBRARIES) {
         shared::install(hub, libraries);
     }
     if let Some(parameters) = changed(PARAMETERS) {
         config::install_agreed(hub, parameters);
     }
+}
+
+/// Records that the table has the present users of the cluster, because the leader has granted a lease for it.
+pub fn confirm(hub: &Hub, table: &SlotTable) {
+    // The saved users may be those of another cluster, whose versions mean nothing here.
+    if AgreedUsers::version_in(table) != hub.security.users.read(|users| users.agreed_version) {
+        sources::install_agreed(hub, &AgreedUsers::of(table));
+    }
+    hub.security.users.confirm_logins();
+    hub.persistence.set(Restriction::Joining, false);
 }

@@ -3,18 +3,22 @@
 //! Reading reports every mistake in one pass, each with file, line number and expected value. Writing is atomic: a
 //! temporary file is synced, then renamed over the old one.
 
+use crate::base::file;
 use crate::config::error::SettingError;
 use crate::config::param::{self, Param, ValueKind};
 use crate::config::params::{Config, PARAMS};
+use crate::config::secret::HIDDEN;
 use crate::config::sources::Setting;
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::ops::Range;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use toml_edit::{Document, DocumentMut, Item, Value};
 
 /// Maximum size of a configuration file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
+/// The bits of a file's mode for its owner and its group.
+const OWNER_AND_GROUP: u32 = 0o770;
 /// Maximum line length of written comments.
 const COMMENT_WIDTH: usize = 110;
 
@@ -29,11 +33,8 @@ pub fn contents(path: &Path) -> Result<String, SettingError> {
     let cannot = |why: &dyn std::fmt::Display| {
         SettingError(format!("cannot read the configuration file {}: {why}", path.display()))
     };
-    let size = fs::metadata(path).map_err(|error| cannot(&error))?.len();
-    if size > FILE_BYTES_MAX {
-        return Err(cannot(&format!("longer than {FILE_BYTES_MAX} bytes")));
-    }
-    fs::read_to_string(path).map_err(|error| cannot(&error))
+    let bytes = file::read(path, FILE_BYTES_MAX).map_err(|error| cannot(&error))?;
+    String::from_utf8(bytes).map_err(|_| cannot(&"not UTF-8 text"))
 }
 
 /// Parses settings from `text`. Errors call the file `name`.
@@ -111,8 +112,8 @@ fn word(value: &Value) -> Option<String> {
 }
 
 /// A complete file for `config`, with each parameter's documentation. Parameters without effect are commented out
-/// while they have their default.
-pub fn render(config: &Config) -> String {
+/// while they have their default. So are the secrets among `overridden`, without their values.
+pub fn render(config: &Config, overridden: &[&str]) -> String {
     let defaults = Config::default();
     let mut text = String::from(
         "# Configuration of Larder with every parameter, as printed by `larder --print-config`.\n\
@@ -125,8 +126,9 @@ pub fn render(config: &Config) -> String {
             section = param.section;
             text.push_str(&format!("\n# ==== {section} ====\n"));
         }
-        let value = param.toml(config);
-        let idle = !param.effective && value.to_string() == param.toml(&defaults).to_string();
+        let is_hidden = is_withheld(param, overridden) && !param.print(config).is_empty();
+        let value = if is_hidden { Value::from(HIDDEN) } else { param.toml(config) };
+        let idle = is_hidden || !param.effective && value.to_string() == param.toml(&defaults).to_string();
         text.push('\n');
         for line in wrapped(&comment_for(param, &value)) {
             text.push_str(&format!("# {line}\n"));
@@ -135,6 +137,11 @@ pub fn render(config: &Config) -> String {
         text.push_str(&format!("{mark}{} = {value}\n", param.name));
     }
     text
+}
+
+/// Whether the parameter is a secret from the environment or from a flag. The operator keeps it out of the file.
+fn is_withheld(param: &Param, overridden: &[&str]) -> bool {
+    param.secret && overridden.contains(&param.name)
 }
 
 /// The comment above a parameter. It omits the type where the value shows it.
@@ -162,20 +169,25 @@ fn wrapped(text: &str) -> Vec<String> {
 }
 
 /// CONFIG REWRITE: writes `config` into the file at `path`.
-/// Changed values are replaced; missing ones are appended unless they are the default. Comments, order and
-/// permissions stay.
-pub fn rewrite(path: &Path, config: &Config) -> Result<(), SettingError> {
-    // Resolve a symbolic link, so that the rename replaces its target and not the link.
-    let path = fs::canonicalize(path).map_err(|error| SettingError(error.to_string()))?;
-    let text = contents(&path)?;
-    let document: DocumentMut =
-        text.parse().map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
-    replace(&path, &updated(document, config)).map_err(|error| SettingError(error.to_string()))
+/// Changed values are replaced; missing ones are appended unless they are the default. Comments and order stay.
+/// `overridden` has the parameters that the environment or flags define; their secrets are not written.
+pub fn rewrite(path: &Path, config: &Config, overridden: &[&str]) -> Result<(), SettingError> {
+    let document: DocumentMut = contents(path)?
+        .parse()
+        .map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
+    let written = || PARAMS.iter().filter(|param| !is_withheld(param, overridden));
+    let has_secrets = written().any(|param| param.secret && !param.print(config).is_empty());
+    let text = updated(document, config, written());
+    replace(path, &text, has_secrets).map_err(|error| SettingError(error.to_string()))
 }
 
-fn updated(mut document: DocumentMut, config: &Config) -> String {
+fn updated(
+    mut document: DocumentMut,
+    config: &Config,
+    params: impl Iterator<Item = &'static Param>,
+) -> String {
     let defaults = Config::default();
-    for param in PARAMS {
+    for param in params {
         let value = param.toml(config);
         let present = document.iter().map(|(key, _)| String::from(key)).find(|key| param.is_named(key));
         match present {
@@ -206,25 +218,15 @@ fn effective_value(param: &Param, value: &Value) -> Option<String> {
     Some(param.print(&config))
 }
 
-/// Atomically replaces the file at `path`, and keeps its permissions.
+/// Atomically replaces an operator's file, or the target of such a link. It keeps its mode, except that only its owner
+/// and its group keep their access to a text with secrets.
 ///
 /// # Errors
 /// Those of the system. The file is unchanged.
-pub fn replace(path: &Path, text: &str) -> std::io::Result<()> {
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    let temporary = path.with_extension(format!("rewrite-{}", std::process::id()));
-    let written = File::create(&temporary).and_then(|mut file| {
-        file.set_permissions(fs::metadata(path)?.permissions())?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    });
-    if written.is_err() {
-        // Report the first error, not that of the cleanup.
-        let _ = fs::remove_file(&temporary);
-    }
-    written?;
-    File::open(folder)?.sync_all()
+pub fn replace(path: &Path, text: &str, has_secrets: bool) -> std::io::Result<()> {
+    let target = fs::canonicalize(path)?;
+    let mode = file::open(&target)?.metadata()?.permissions().mode();
+    file::replace(&target, text.as_bytes(), if has_secrets { mode & OWNER_AND_GROUP } else { mode })
 }
 
 #[cfg(test)]
@@ -292,7 +294,7 @@ mod tests {
             param.assign(&mut config, text).expect(name);
         }
         let mut read = Config::default();
-        let settings = parse("f", &render(&config)).expect("our own file");
+        let settings = parse("f", &render(&config, &[])).expect("our own file");
         sources::apply(&mut read, &settings).expect("our own values");
         assert_eq!(read, config);
     }
@@ -306,12 +308,12 @@ mod tests {
         let mut config = Config::default();
         let settings = parse("f", text).expect("settings");
         sources::apply(&mut config, &settings).expect("values");
-        rewrite(&path, &config).expect("nothing to change");
+        rewrite(&path, &config, &[]).expect("nothing to change");
         assert_eq!(fs::read_to_string(&path).expect("text"), text);
         config.hz = 30;
         config.replica_read_only = false;
         config.timeout = 7;
-        rewrite(&path, &config).expect("three changes");
+        rewrite(&path, &config, &[]).expect("three changes");
         let after = fs::read_to_string(&path).expect("text");
         for line in [
             "# top",
@@ -332,7 +334,7 @@ mod tests {
 
     #[test]
     fn every_parameter_is_in_the_file() {
-        let text = render(&Config::default());
+        let text = render(&Config::default(), &[]);
         for param in PARAMS {
             let line = format!("{} = ", param.name);
             assert!(text.lines().any(|known| known.trim_start_matches('#').starts_with(&line)), "{line}");

@@ -11,6 +11,8 @@ use crate::config::param::{self, Param};
 use crate::config::params::{Config, PARAMS};
 use crate::config::secret::HIDDEN;
 
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,6 +46,15 @@ pub enum ConfigError {
     Rewrite(String),
 }
 
+/// A parameter that CONFIG SET has changed. Its values are in the words of that command, also secret ones.
+#[derive(Serialize, Deserialize)]
+pub struct ChangedParameter {
+    pub name: String,
+    /// The value from file, environment and flags.
+    pub configured: String,
+    pub current: String,
+}
+
 /// The current configuration, shared by all threads.
 pub struct ConfigStore {
     version: AtomicU64,
@@ -54,6 +65,10 @@ pub struct ConfigStore {
     file: Option<PathBuf>,
     /// Parameters that file, environment or flags define.
     explicit: Vec<&'static str>,
+    /// Parameters that environment or flags define, so that the file does not decide them.
+    overridden: Vec<&'static str>,
+    /// The values that a restart would give to the mutable parameters, unless the operator has edited their sources.
+    configured: Mutex<BTreeMap<&'static str, String>>,
     warnings: Vec<String>,
 }
 
@@ -71,6 +86,8 @@ impl ConfigStore {
     /// Publishes `config`. CONFIG REWRITE writes to `file`.
     pub fn new(config: Config, file: Option<PathBuf>) -> Self {
         Self {
+            configured: Mutex::new(mutable_values(&config).collect()),
+            overridden: Vec::new(),
             version: AtomicU64::new(1),
             current: RwLock::new(Arc::new(config)),
             listeners: Mutex::new(Vec::new()),
@@ -84,6 +101,11 @@ impl ConfigStore {
     /// Sets the parameters that file, environment or flags define.
     pub fn with_explicit(self, explicit: Vec<&'static str>) -> Self {
         Self { explicit, ..self }
+    }
+
+    /// Sets the parameters that environment or flags define.
+    pub fn with_overridden(self, overridden: Vec<&'static str>) -> Self {
+        Self { overridden, ..self }
     }
 
     /// Sets the warnings about ignored settings, one line each.
@@ -211,8 +233,29 @@ impl ConfigStore {
     pub fn rewrite(&self) -> Result<(), ConfigError> {
         let path = self.file.as_deref().ok_or(ConfigError::NoFile)?;
         let _one_at_a_time = self.listeners.lock();
-        file::rewrite(path, &self.load()).map_err(|error| ConfigError::Rewrite(error.0))
+        let config = self.load();
+        file::rewrite(path, &config, &self.overridden).map_err(|error| ConfigError::Rewrite(error.0))?;
+        self.configured
+            .lock()
+            .extend(mutable_values(&config).filter(|(name, _)| !self.overridden.contains(name)));
+        Ok(())
     }
+
+    /// The parameters whose values a restart would lose.
+    pub fn changed_parameters(&self) -> Vec<ChangedParameter> {
+        let config = self.load();
+        let values = self.configured.lock();
+        let changed = |(name, current): (&str, String)| {
+            let configured = values.get(name).filter(|configured| **configured != current)?.clone();
+            Some(ChangedParameter { name: name.to_owned(), configured, current })
+        };
+        mutable_values(&config).filter_map(changed).collect()
+    }
+}
+
+/// Names and values of the parameters that CONFIG SET can change.
+fn mutable_values(config: &Config) -> impl Iterator<Item = (&'static str, String)> {
+    PARAMS.iter().filter(|param| param.mutable).map(|param| (param.name, param.print(config)))
 }
 
 /// A value for CONFIG GET.

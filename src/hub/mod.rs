@@ -186,6 +186,12 @@ impl Hub {
 
     fn with_delivery(&self, now_ms: u64, run: impl FnOnce(&mut tracking::DeliveryContext<'_>)) {
         let limits = self.config.load().client_output_buffer_limit;
-        run(&mut tracking::DeliveryContext { clients: &self.clients, limits, now_ms, current_client: None });
+        run(&mut tracking::DeliveryContext {
+            clients: &self.clients,
+            users: &self.security.users,
+            limits,
+            now_ms,
+            current_client: None,
+        });
     }
 }

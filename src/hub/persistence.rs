@@ -28,6 +28,8 @@ pub enum Restriction {
     ReadOnly = 2,
     /// A snapshot is being taken, for which some writes wait.
     Saving = 4,
+    /// This cluster node has not had a lease yet, so its users may be outdated.
+    Joining = 8,
 }
 
 /// The state of snapshots and replication; see the module.

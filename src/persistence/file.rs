@@ -1,14 +1,14 @@
 //! Replaces a snapshot file. The new one is written beside it, synced and renamed, so a crash or a full disk never
 //! harms the last one.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use rustix::fs::{Advice, fadvise};
 
+use crate::base::file::{create, sync_directory_of, with_suffix};
 use crate::config::types::human_memory;
 use crate::hub::Hub;
 use crate::hub::persistence::SavePace;
@@ -31,13 +31,6 @@ pub struct ReplacingFile {
     unsynced_bytes: usize,
 }
 
-/// A path with a further extension.
-pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
-}
-
 impl ReplacingFile {
     /// Creates `path` with the suffix `.tmp`, for its owner only. It replaces the remains of a crash.
     ///
@@ -45,12 +38,7 @@ impl ReplacingFile {
     /// The file cannot be created, or another process writes it.
     pub fn create(path: &Path, pace: SavePace) -> io::Result<Self> {
         let temporary = with_suffix(path, ".tmp");
-        let file =
-            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&temporary)?;
-        if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
-            return Err(io::Error::other("another process saves the same file"));
-        }
-        file.set_len(0)?;
+        let file = create(&temporary)?;
         Ok(Self { file, path: path.to_owned(), temporary: Some(temporary), pace, unsynced_bytes: 0 })
     }
 
@@ -64,8 +52,7 @@ impl ReplacingFile {
             fs::rename(temporary, &self.path)?;
         }
         self.temporary = None;
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+        sync_directory_of(&self.path)
     }
 }
 

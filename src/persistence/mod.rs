@@ -7,7 +7,7 @@
 //!
 //! jobs     starts snapshots, replication with Redis and upgrades when they are requested
 //!
-//! upgrade  replaces the program, and passes sockets and keys on
+//! upgrade  replaces the program, and passes sockets, settings and keys on
 //! redis/   follows a Redis as its replica, and serves a Redis as its primary
 //!
 //! file     replaces the snapshot in `dir` without ever harming the last one

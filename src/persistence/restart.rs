@@ -10,13 +10,14 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, bail};
 use tracing::{error, info, warn};
 
+use crate::base::file::{create, create_directory, open, with_suffix};
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::config::Config;
 use crate::config::types::human_memory;
 use crate::hub::Hub;
 use crate::hub::persistence::{Ending, Restriction, SavePace};
-use crate::persistence::file::{self, ReplacingFile, with_suffix};
+use crate::persistence::file::{self, ReplacingFile};
 use crate::persistence::jobs::JobRunner;
 use crate::persistence::load::{self, Loaded};
 use crate::persistence::save::SaveOptions;
@@ -83,7 +84,8 @@ fn keep_original(path: &Path) -> io::Result<PathBuf> {
     // The link fails if an earlier one cannot be removed.
     let _ = fs::remove_file(&original);
     // Some file systems have no hard links.
-    fs::hard_link(path, &original).or_else(|_| fs::copy(path, &original).map(drop))?;
+    fs::hard_link(path, &original)
+        .or_else(|_| io::copy(&mut open(path)?, &mut create(&original)?).map(drop))?;
     Ok(original)
 }
 
@@ -111,7 +113,7 @@ pub fn find_snapshot(
     let (file, path) = match (inherited, config.snapshot_path()) {
         (Some(file), _) => (file, None),
         (None, None) => return Ok(None),
-        (None, Some(path)) => match File::open(&path) {
+        (None, Some(path)) => match open(&path) {
             Ok(file) => (file, Some(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => {
@@ -128,7 +130,7 @@ pub fn find_snapshot(
 
 /// Checks that a file can be created beside `path`. A full disk passes, because it may have room again later.
 fn check_writable(path: &Path) -> io::Result<()> {
-    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    create_directory(path.parent().unwrap_or(path))?;
     match ReplacingFile::create(&with_suffix(path, &format!(".{}", std::process::id())), SavePace::Full) {
         Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
         _ => Ok(()),
@@ -230,5 +232,5 @@ pub fn end(
     }
     // The old binary may reject the new configuration and exit, which would lose the snapshot in memory.
     let on_failure = || is_in_memory.then(save_or_log).unwrap_or_default();
-    Err(anyhow!("cannot restart: {}", program.replace_this_process(in_memory, listeners, on_failure)))
+    Err(anyhow!("cannot restart: {}", program.replace_this_process(hub, in_memory, listeners, on_failure)))
 }

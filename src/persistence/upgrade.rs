@@ -1,13 +1,14 @@
 //! Upgrade in place: the server replaces itself by the program that is installed now.
 //!
-//! The process keeps its id, so a supervisor or a container does not notice. The new program receives the TCP listeners
-//! and a snapshot in memory (memfd) through a socket that is its standard input. Connections close, and new ones wait
-//! in the backlog for the time of the snapshot. If the new program cannot start, the running one restarts in the same way.
+//! The process keeps its id, so a supervisor or a container does not notice. The new program receives the TCP listeners,
+//! the settings that commands have changed, and a snapshot. They come through a socket that is its standard input, the
+//! last two as files in memory (memfd). Connections close, and new ones wait in the backlog for the time of the
+//! snapshot. If the new program cannot start, the running one restarts in the same way.
 
 use std::env;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice, IoSliceMut, Read, Seek, Write};
 use std::mem::MaybeUninit;
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -22,12 +23,17 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
 };
+use serde::{Deserialize, Serialize};
+use tracing::{error, info, warn};
 
+use crate::base::file;
 use crate::base::format::FormatLevels;
 use crate::base::version::LARDER_VERSION;
-use crate::config::container;
+use crate::command::acl::sources::LocalUsers;
 use crate::config::sources::UPGRADE_VARIABLE;
+use crate::config::store::{ChangedParameter, ConfigStore};
 use crate::config::types::human_memory;
+use crate::config::{container, param};
 use crate::hub::Hub;
 use crate::hub::persistence::{Ending, Restriction};
 use crate::metrics::process;
@@ -35,7 +41,7 @@ use crate::persistence::save::{SaveOptions, write_snapshot};
 
 /// Descriptors that one message can pass on Linux.
 const DESCRIPTORS_MAX: usize = 253;
-/// The first byte of the message if its last descriptor is the snapshot.
+/// The first byte of the message if it has a snapshot. The descriptors are the listeners, the snapshot and the settings.
 const WITH_SNAPSHOT: u8 = b'S';
 const WITHOUT_SNAPSHOT: u8 = b'-';
 /// Longest message. The reason of a failed upgrade follows its first byte.
@@ -50,11 +56,20 @@ pub struct Program {
     arguments: Vec<OsString>,
 }
 
-/// The sockets and keys of the program that this one has replaced.
-#[derive(Debug, Default)]
+/// The settings that the configuration of the new program may lack.
+#[derive(Serialize, Deserialize)]
+struct Settings {
+    parameters: Vec<ChangedParameter>,
+    users: LocalUsers,
+}
+
+/// The sockets, keys and settings of the program that this one has replaced.
+#[derive(Default)]
 pub struct Inherited {
     pub listeners: Vec<TcpListener>,
     pub snapshot: Option<File>,
+    pub parameters: Vec<ChangedParameter>,
+    pub users: Option<LocalUsers>,
     /// The reason why the earlier program has restarted instead of the new one.
     pub failure: Option<String>,
 }
@@ -103,11 +118,9 @@ impl Program {
                 bail!("{memory}; free some memory, or restart the server with --dir");
             }
         };
-        let changed =
-            if hub.config.version() > 1 { "; CONFIG SET is undone, except after CONFIG REWRITE" } else { "" };
         Ok((
             Ending::Upgrade { through_memory: needed <= free },
-            format!("upgrading to {}: {way}{changed}", version.trim()),
+            format!("upgrading to {}: {way}", version.trim()),
         ))
     }
 
@@ -147,13 +160,23 @@ impl Program {
     /// `on_failure` runs between the two attempts.
     pub fn replace_this_process(
         &self,
+        hub: &Hub,
         snapshot: Option<File>,
         listeners: Vec<TcpListener>,
         on_failure: impl FnOnce(),
     ) -> io::Error {
         let kind = if snapshot.is_some() { WITH_SNAPSHOT } else { WITHOUT_SNAPSHOT };
-        let listeners = listeners.iter().map(AsFd::as_fd).take(DESCRIPTORS_MAX - 1);
-        let descriptors: Vec<BorrowedFd<'_>> = listeners.chain(snapshot.iter().map(AsFd::as_fd)).collect();
+        let settings = match save_settings(hub) {
+            Ok(settings) => settings,
+            // No program may start without them, because it could admit clients that this one refuses.
+            Err(error) => {
+                on_failure();
+                return error;
+            }
+        };
+        let listeners = listeners.iter().map(AsFd::as_fd).take(DESCRIPTORS_MAX - 2);
+        let files = snapshot.iter().chain([&settings]).map(AsFd::as_fd);
+        let descriptors: Vec<BorrowedFd<'_>> = listeners.chain(files).collect();
         let execute = |path: &Path, failure: &str| match send_descriptors(
             &[&[kind], failure.as_bytes()].concat(),
             &descriptors,
@@ -167,10 +190,53 @@ impl Program {
             Err(error) => error,
         };
         let failure = format!("cannot start {}: {}", self.path.display(), execute(&self.path, ""));
-        tracing::error!("{failure}; restarting the running program instead");
+        error!("{failure}; restarting the running program instead");
         on_failure();
         execute(Path::new(RUNNING_PROGRAM), &failure)
     }
+}
+
+fn save_settings(hub: &Hub) -> io::Result<File> {
+    let settings = Settings { parameters: hub.config.changed_parameters(), users: LocalUsers::of(hub) };
+    let mut file = File::from(memfd_create("larder-settings", MemfdFlags::CLOEXEC)?);
+    file.write_all(&postcard::to_allocvec(&settings).map_err(io::Error::other)?)?;
+    file.rewind()?;
+    Ok(file)
+}
+
+fn load_settings(descriptor: Option<OwnedFd>) -> anyhow::Result<Settings> {
+    let mut bytes = Vec::new();
+    File::from(descriptor.context("they are missing")?).read_to_end(&mut bytes)?;
+    Ok(postcard::from_bytes(&bytes)?)
+}
+
+/// Repeats the CONFIG SET of the earlier program, except for parameters that have changed in the configuration since.
+/// Returns the reason if a value is refused.
+pub fn restore_parameters(store: &ConfigStore, parameters: &[ChangedParameter]) -> Option<String> {
+    let config = store.load();
+    let mut pairs = Vec::new();
+    for ChangedParameter { name, configured, current } in parameters {
+        match param::find(name).map(|param| param.print(&config)) {
+            Some(own) if own == *current => {}
+            Some(own) if own != *configured => {
+                warn!("the configuration of {name} has changed, which undoes its CONFIG SET");
+            }
+            _ => pairs.push((name.as_bytes(), current.as_bytes())),
+        }
+    }
+    // A certificate and its key are valid only together.
+    if pairs.is_empty() || store.set(&pairs).is_ok() {
+        return None;
+    }
+    let mut failure = None;
+    for pair in pairs {
+        if let Err(why) = store.set(&[pair]) {
+            let text = format!("the new program runs, but has lost a CONFIG SET: {why}");
+            error!("{text}");
+            failure = Some(text);
+        }
+    }
+    failure
 }
 
 /// Returns a socket from which the message and the descriptors can be received.
@@ -184,18 +250,21 @@ fn send_descriptors(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Resul
 }
 
 /// Receives the descriptors of an upgrade. There are none after an ordinary start.
-pub fn inherit() -> Inherited {
+///
+/// # Errors
+/// The settings cannot be read. The server must not start, because it could admit clients that were locked out.
+pub fn inherit() -> anyhow::Result<Inherited> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut message = [0; MESSAGE_BYTES_MAX];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
     let receive = |_| recvmsg(io::stdin(), &mut [IoSliceMut::new(&mut message)], &mut control, flags).ok();
     let length = env::var_os(UPGRADE_VARIABLE).and_then(receive).map_or(0, |received| received.bytes);
-    let Some((&kind, failure)) = message[..length].split_first() else { return Inherited::default() };
+    let Some((&kind, failure)) = message[..length].split_first() else { return Ok(Inherited::default()) };
     let failure = (!failure.is_empty()).then(|| String::from_utf8_lossy(failure).into_owned());
     if failure.is_some() {
         // The kernel has named the process "exe". The name matters only to tools such as `pkill`.
-        let _ = std::fs::write("/proc/self/comm", "larder");
+        let _ = file::append(Path::new("/proc/self/comm")).and_then(|mut name| name.write_all(b"larder"));
     }
     let mut descriptors: Vec<OwnedFd> = Vec::new();
     for message in control.drain() {
@@ -203,14 +272,17 @@ pub fn inherit() -> Inherited {
             descriptors.extend(received);
         }
     }
+    let Settings { parameters, users } =
+        load_settings(descriptors.pop()).context("cannot read the settings of the earlier program")?;
     let snapshot = descriptors.pop_if(|_| kind == WITH_SNAPSHOT).map(File::from);
-    Inherited { listeners: descriptors.into_iter().map(TcpListener::from).collect(), snapshot, failure }
+    let listeners = descriptors.into_iter().map(TcpListener::from).collect();
+    Ok(Inherited { listeners, snapshot, parameters, users: Some(users), failure })
 }
 
 /// Writes a snapshot to a file without a name, in memory.
 pub fn save_in_memory(hub: &Hub, options: SaveOptions<'_>) -> io::Result<File> {
     let file = File::from(memfd_create("larder-snapshot", MemfdFlags::CLOEXEC)?);
     let saved = write_snapshot(hub, &file, options)?;
-    tracing::info!("passing {} keys ({}) on to the new program", saved.keys, human_memory(saved.bytes));
+    info!("passing {} keys ({}) on to the new program", saved.keys, human_memory(saved.bytes));
     Ok(file)
 }

@@ -210,8 +210,7 @@ fn names_in_the_text_are_those_of_the_program() {
 /// Parses a command line of the program.
 fn parse(line: &str) -> Result<(), String> {
     let words = line.split_whitespace().map(|word| match word {
-        "redis.conf" => OsString::from("/dev/null"),
-        "larder.toml" => OsString::from("config/larder.toml"),
+        "redis.conf" | "larder.toml" => OsString::from("config/larder.toml"),
         word => OsString::from(word),
     });
     cli::parse(words, iter::empty()).map(drop).map_err(|why| format!("{line}: {why:#}"))

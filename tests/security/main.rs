@@ -2,6 +2,8 @@
 
 mod bounds;
 mod doubling;
+mod files;
+mod restarts;
 mod rotation;
 mod scripts;
 mod secrets;

@@ -82,6 +82,37 @@ fn a_change_reaches_connections_transactions_waits_and_subscriptions() {
     assert!(ann.is_closed_by_server());
 }
 
+#[test]
+fn a_monitor_ends_with_its_permission() {
+    let (_server, mut admin, mut ann) = with_ann("+@all");
+    ann.check("MONITOR", "OK");
+    admin.check_all("ACL SETUSER ann -get => OK\nECHO seen => \"seen\"");
+    assert!(ann.reply().text().contains("seen"));
+    admin.check("ACL SETUSER ann -monitor", "OK");
+    assert!(ann.is_closed_by_server());
+}
+
+#[test]
+fn broadcast_tracking_names_only_readable_keys() {
+    let (_server, mut admin, ann) = with_ann("+@all ~cart:* %W~log:* (%R~shared:*)");
+    let mut ann = ann.hello3();
+    ann.check("CLIENT TRACKING ON BCAST", "OK");
+    admin.check_all("SET session:1 a => OK\nMSET log:1 a cart:1 a shared:1 a => OK");
+    assert_eq!(ann.receive().items()[1].to_string(), r#"["cart:1", "shared:1"]"#);
+    // Its cache would miss the later changes of these keys.
+    admin.check("ACL SETUSER ann clearselectors", "OK");
+    assert!(ann.is_closed_by_server());
+}
+
+#[test]
+fn scripts_cannot_administer_the_cluster() {
+    let server = Server::start(&[]);
+    for words in ["'set-replicas', '0'", "'drain'", "'undrain'", "'recover', 'force'"] {
+        let reply = server.connect().cmd(&["EVAL", &format!("return redis.call('cluster', {words})"), "0"]);
+        assert!(reply.to_string().contains("not allowed from script"), "{reply}");
+    }
+}
+
 /// Redis decides each request in the same way, for users with random rules.
 #[test]
 fn random_rules_mean_what_they_mean_in_redis() {
@@ -172,14 +203,23 @@ fn the_audit_log_cannot_be_silenced_unnoticed() {
     for line in ["ACL SETUSER eve on hush-1", "CONFIG SET requirepas hush-2"] {
         assert!(client.line(line).is_error());
     }
-    // These commands exhaust the rate limit.
-    for _ in 0..300 {
-        client.check("CONFIG RESETSTAT", "OK");
+    let rules = format!("{}~{} +get", "~a ".repeat(40), "k".repeat(200));
+    let library = "#!lua name=audited\\nredis.register_function('f', function() end)";
+    let changes = [format!("ACL SETUSER bob {rules}"), format!("FUNCTION LOAD \"{library}\"")];
+    // One pipeline exhausts every rate limit before each change.
+    let flood = "CONFIG RESETSTAT\r\nSCRIPT FLUSH\r\n".repeat(150);
+    for change in &changes {
+        client.send_raw(format!("{flood}{change}\r\n").as_bytes());
+        assert!((0..=300).all(|_| !client.reply().is_error()));
     }
     client.check("CONFIG SET audit-log no", "OK");
     wait_until("the end is logged", || server.output().contains("ran CONFIG SET audit-log no"));
     let output = server.output();
     assert!(logged.iter().all(|line| output.contains(&format!("ran {line}"))), "{output}");
+    assert!(
+        output.contains(&changes[0]) && output.contains("ran FUNCTION LOAD #!lua name=audited"),
+        "{output}"
+    );
     assert!(output.contains("failed to run CONFIG SET") && !output.contains("hush"), "{output}");
 }
 

@@ -4,12 +4,13 @@ use crate::base::glob;
 use crate::command::core::client_line::client_line;
 use crate::command::core::context::WorkerState;
 use crate::command::core::keys;
-use crate::command::core::registry::Command;
+use crate::command::core::registry::{self, Command};
 use crate::command::core::session::{Closing, Session};
 use crate::command::core::spec::flags::NO_AUTH;
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
 use crate::command::core::spec::rules::{ChannelArgs, MultiRule};
 use crate::hub::Hub;
+use crate::hub::clients::{Client, flag};
 use crate::hub::security::audit::AuditEvent;
 use crate::hub::security::denials::{Denial, DenialReason};
 use crate::hub::security::user::{Selector, User, permission};
@@ -93,10 +94,12 @@ fn check_restricted(
     let is_gateway = session.via_gateway() && worker.is_cluster_member;
     let login = &mut session.login;
     if let Some(user) = login.user.as_mut().filter(|_| login.version != worker.users_version) {
-        let Some(current) = hub.security.users.get(&user.name) else {
+        // The change may have deleted the user, or refuted the login.
+        let Some(current) = hub.security.users.get(&user.name).filter(|_| !session.client.is_killed()) else {
             session.closing = Some(Closing::AfterReply);
             return Err(Error::NoAuth);
         };
+        session.client.set(flag::READS_SOME_KEYS, !current.reads_all_keys());
         *user = current;
         login.version = worker.users_version;
     }
@@ -194,6 +197,25 @@ pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_
     let named =
         session.link.script_user.as_ref().map(|name| hub.security.users.get(name).unwrap_or_default());
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
+}
+
+/// Disconnects monitors and replicas whose user may no longer run the command that has started their feed.
+pub(super) fn end_denied_feeds(hub: &Hub) {
+    let may_run = |client: &Client, name: &str| {
+        let user = hub.security.users.get(&client.user_name()).unwrap_or_default();
+        let is_allowed =
+            |command| denial(&user, command, OwnedArgs::from_slices(&[name]).as_args()).is_none();
+        registry::table().find(name.as_bytes()).is_some_and(is_allowed)
+    };
+    for monitor in hub.clients.monitors().iter().filter(|monitor| !may_run(monitor, "monitor")) {
+        monitor.kill();
+    }
+    let receivers = hub.persistence.status().receivers.clone();
+    for receiver in receivers {
+        if !may_run(&receiver.client, "psync") && !may_run(&receiver.client, "sync") {
+            receiver.client.kill();
+        }
+    }
 }
 
 /// The most specific reason among those of all selectors; `None` if one of them allows the request.

@@ -9,7 +9,8 @@ use crate::hub::Hub;
 use crate::hub::clients::flag;
 use crate::hub::security::audit::AuditEvent;
 use crate::hub::security::denials::DenialReason;
-use crate::hub::security::user::User;
+use crate::hub::security::user::{Credential, DEFAULT_USER, User};
+use crate::hub::security::users::LoginAttempt;
 use crate::resp::error::Error;
 
 /// Wrong passwords of a connection that cost no time.
@@ -19,9 +20,10 @@ const ATTEMPT_DELAY_MS: u64 = 100;
 
 /// Makes the session that of the default user, as after a connect. It has authenticated if that needs no password.
 pub fn reset(hub: &Hub, session: &mut Session) {
-    let user = hub.security.users.default_user();
-    let is_open = user.is_open();
-    set_user(session, user, is_open);
+    if !log_in(hub, session, DEFAULT_USER, Credential::None) {
+        session.client.update_labels(|labels| DEFAULT_USER.clone_into(&mut labels.user));
+        set_user(session, hub.security.users.default_user(), false);
+    }
 }
 
 /// Prepares the session of a new connection. `auth-timeout` applies to it if it needs a password.
@@ -34,17 +36,28 @@ pub fn connect(hub: &Hub, session: &mut Session) {
 /// Authenticates the session as the user that its verified certificate names. Without such an enabled user, the
 /// session stays as it is.
 pub fn authenticate_certificate(hub: &Hub, session: &mut Session, name: &str) {
-    let Some(user) = hub.security.users.get(name).filter(|user| user.is_enabled) else {
+    if !log_in(hub, session, name, Credential::Certificate) {
         let line = format_args!("the certificate of {} names no enabled user", name.escape_debug());
         return hub.audit(&session.client, AuditEvent::Denial, line);
-    };
-    set_user(session, user, true);
-    session.client.set(flag::AWAITS_AUTH, false);
+    }
     hub.audit(&session.client, AuditEvent::Authentication, "authenticated by certificate");
 }
 
+/// Authenticates the session as a user, if that accepts the credential. Returns whether it does.
+fn log_in(hub: &Hub, session: &mut Session, name: &str, credential: Credential) -> bool {
+    let is_unconfirmed = hub.cluster.is_enabled() && !hub.cluster.router.is_leased(hub.clock.boot_ns());
+    let attempt = LoginAttempt { client: &session.client, name, credential, is_unconfirmed };
+    let Some(user) = hub.security.users.log_in(&hub.clients, attempt) else { return false };
+    set_user(session, user, true);
+    session.client.set(flag::AWAITS_AUTH, false);
+    true
+}
+
 fn set_user(session: &mut Session, user: Arc<User>, is_authenticated: bool) {
-    session.client.update_labels(|labels| labels.user.clone_from(&user.name));
+    // A new connection gets the flag with its first command, before it can track keys.
+    if session.client.has(flag::TRACKING) {
+        session.client.set(flag::READS_SOME_KEYS, !user.reads_all_keys());
+    }
     session.authenticated = is_authenticated;
     session.login.user = Some(user);
     session.login.version = 0;
@@ -61,8 +74,8 @@ pub fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(),
         cx.must_retry = !cx.data.keeps_locks;
         return Err(Error::WrongPass);
     }
-    let user = std::str::from_utf8(name).ok().and_then(|name| cx.hub.security.users.get(name));
-    let Some(user) = user.filter(|user| user.accepts(password)) else {
+    let credential = Credential::password(password);
+    if !std::str::from_utf8(name).is_ok_and(|name| log_in(cx.hub, cx.session, name, credential)) {
         let login = &mut cx.session.login;
         login.failures = login.failures.saturating_add(1);
         login.next_attempt_ms = if login.failures > FREE_ATTEMPTS { cx.now_ms + ATTEMPT_DELAY_MS } else { 0 };
@@ -72,9 +85,7 @@ pub fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(),
         };
         record_denial(cx.hub, cx.worker, cx.session, context, DenialReason::Auth, b"AUTH", name);
         return Err(Error::WrongPass);
-    };
-    set_user(cx.session, user, true);
-    cx.session.client.set(flag::AWAITS_AUTH, false);
+    }
     cx.hub.audit(&cx.session.client, AuditEvent::Authentication, "authenticated");
     Ok(())
 }

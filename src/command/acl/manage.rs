@@ -55,7 +55,7 @@ fn change(
     let count = if hub.cluster.is_enabled() {
         propose(cx, plan)?
     } else {
-        Some(hub.security.users.change(&hub.clients, cx.session.client.id, |users| {
+        Some(sources::change(hub, cx.session.client.id, |users| {
             let changes = plan(users)?;
             let count = changes.len();
             for (name, user) in changes {
@@ -86,7 +86,9 @@ fn propose(
     agreed::change(cx, USERS, |cx| {
         let users = cx.hub.security.users.read(UserSources::clone);
         let text = |(name, user): (String, Option<User>)| {
-            let hidden = users.local.contains_key(&name).then(String::new);
+            // After ACL SAVE, the next start would find the user in the file.
+            let is_local = users.local.contains_key(&name) || users.configured.contains_key(&name);
+            let hidden = is_local.then(String::new);
             (name, user.map(|user| user.to_string()).or(hidden).map(|text| text.into_bytes().into()))
         };
         Ok(plan(&users)?.into_iter().map(text).collect())
@@ -100,7 +102,8 @@ fn aclfile(cx: &Cx<'_>) -> Result<String, Error> {
 }
 
 pub(super) fn load(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    sources::load_file(cx.hub, &aclfile(cx)?, cx.session.client.id)
+    aclfile(cx)?;
+    sources::load(cx.hub, cx.session.client.id)
         .map_err(|why| Error::err(format_args!("{why}. The users are unchanged")))?;
     notice_change(cx);
     cx.reply.ok();

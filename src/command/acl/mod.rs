@@ -3,7 +3,7 @@
 //! - `specs`: the rows of ACL
 //! - `inspect`, `manage`: the subcommands that read users, and those that change them
 //! - `rules`: the language of ACL SETUSER
-//! - `sources`: users from `aclfile` and from the slot table
+//! - `sources`: users from `aclfile`, from the slot table, and from the program before an upgrade
 //! - `check`: decides whether a session may run a request
 //! - `login`: AUTH, and the user of a new connection
 

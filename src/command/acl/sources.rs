@@ -1,21 +1,104 @@
-//! Users from `aclfile` or `user`, from `requirepass` and from the slot table.
+//! Users from `aclfile` or `user`, from `requirepass`, from the slot table, and from the program before an upgrade.
 
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
+use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
 
-use crate::cluster::slot_table::settings::AgreedSettings;
+use crate::cluster::slot_table::{SlotTable, TableVersion};
+use crate::command::acl::check;
 use crate::command::acl::rules::{self, AclError};
+use crate::command::agreed::USERS;
 use crate::config::choices::InitialChannels;
 use crate::config::file;
 use crate::hub::Hub;
-use crate::hub::clients::signal;
-use crate::hub::security::user::{DEFAULT_USER, User};
-use crate::hub::security::users::{UserMap, UserSources};
+use crate::hub::security::user::{Credential, DEFAULT_USER, User};
+use crate::hub::security::users::{UserMap, UserRules, UserSources};
 
 /// The ID of no client.
 pub const NO_CALLER: u64 = 0;
+
+/// The users in a slot table. Empty rules hide a user that a node has in its `aclfile`.
+#[derive(Serialize, Deserialize)]
+pub struct AgreedUsers {
+    /// See [`UserSources::agreed_version`].
+    pub version: TableVersion,
+    rules: UserRules,
+}
+
+impl AgreedUsers {
+    pub fn of(table: &SlotTable) -> Self {
+        let entries = table.settings_of(USERS).entries.iter();
+        let rules = entries.map(|(name, text)| (name.clone(), String::from_utf8_lossy(text).into_owned()));
+        Self { version: Self::version_in(table), rules: rules.collect() }
+    }
+
+    /// The version of a table's users. It has the generation, because a recovery may use a version again.
+    pub fn version_in(table: &SlotTable) -> TableVersion {
+        TableVersion { generation: table.generation, version: table.settings_of(USERS).version }
+    }
+}
+
+/// The local users of a program, for the one that replaces it in an upgrade.
+#[derive(Serialize, Deserialize)]
+pub struct LocalUsers {
+    current: UserRules,
+    /// See [`UserSources::configured`].
+    configured: UserRules,
+    requirepass: String,
+}
+
+impl LocalUsers {
+    pub fn of(hub: &Hub) -> Self {
+        let requirepass = hub.config.load().requirepass.expose().to_owned();
+        hub.security.users.read(|users| Self {
+            current: rules_of(&users.local),
+            configured: users.configured.clone(),
+            requirepass,
+        })
+    }
+
+    /// Takes over these users, and then the changes that their sources have had since. Call it after [`load`].
+    pub fn restore(self, hub: &Hub) {
+        let config = hub.config.load();
+        let password = config.requirepass.expose();
+        change(hub, NO_CALLER, |users| {
+            let mut loaded = std::mem::take(&mut users.local);
+            loaded.retain(|name, _| users.configured.contains_key(name));
+            users.local =
+                self.current.iter().map(|(name, text)| (name.clone(), parse_user(name, text))).collect();
+            users.configured = self.configured;
+            if password != self.requirepass && !loaded.contains_key(DEFAULT_USER) {
+                replace_default_password(users, password);
+            }
+            merge(users, &loaded, password);
+        });
+    }
+}
+
+/// Changes the users, and disconnects the clients that have lost their grounds, except for the one with the ID `caller`.
+pub(super) fn change<T>(hub: &Hub, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
+    let result = hub.security.users.change(&hub.clients, caller, change);
+    check::end_denied_feeds(hub);
+    warn_if_nodes_need_no_secret(hub);
+    result
+}
+
+/// Warns once if clients need a password, but any process may join the cluster.
+fn warn_if_nodes_need_no_secret(hub: &Hub) {
+    static WARNING: Once = Once::new();
+    let has_secret = !hub.config.load().cluster_secret.expose().is_empty();
+    if hub.cluster.is_enabled() && !has_secret && !hub.security.users.default_user().is_open() {
+        WARNING.call_once(|| {
+            warn!(
+                "clients need a password, but every process that reaches cluster-port can join, read all keys and \
+                create users; set cluster-secret"
+            );
+        });
+    }
+}
 
 /// Parses the lines of `aclfile`.
 ///
@@ -40,53 +123,117 @@ pub fn parse_file(text: &str, initial: InitialChannels) -> Result<UserMap, (usiz
     Ok(users)
 }
 
-/// Replaces the local users by those of a file. The default user follows `requirepass` unless the file has it.
+/// Parses rules that another program has written. A later release may know more commands, and the user must not get
+/// more permissions than intended. So invalid rules give a disabled user.
+fn parse_user(name: &str, text: &str) -> Arc<User> {
+    let report = |why: &AclError| error!("the user {name} cannot log in at this server: {why}");
+    let user = rules::parse(name, text, InitialChannels::None).inspect_err(report).unwrap_or_default();
+    Arc::new(User { name: name.to_owned(), ..user })
+}
+
+fn rules_of(users: &UserMap) -> UserRules {
+    users.iter().map(|(name, user)| (name.clone(), user.to_string())).collect()
+}
+
+/// Reads the users of `aclfile`, or else those of the parameter `user`.
+fn read_configured(hub: &Hub) -> Result<UserMap, AclError> {
+    let config = hub.config.load();
+    let path = &config.aclfile;
+    let (text, place) = if path.is_empty() {
+        (config.user.0.iter().map(|line| format!("user {line}\n")).collect(), "user: line ".to_owned())
+    } else {
+        (file::contents(Path::new(path)).map_err(|error| AclError(error.0))?, format!("{path}:"))
+    };
+    parse_file(&text, config.acl_pubsub_default)
+        .map_err(|(line, why)| AclError(format!("{place}{line}: {why}")))
+}
+
+/// Replaces the local users by the configured ones. The default user follows `requirepass` unless it is among them.
 ///
 /// # Errors
 /// One line with the place of the mistake. The users are unchanged.
-pub fn load_file(hub: &Hub, path: &str, caller: u64) -> Result<(), AclError> {
-    let text = file::contents(Path::new(path)).map_err(|error| AclError(error.0))?;
-    set_local(hub, &text, caller).map_err(|(line, why)| AclError(format!("{path}:{line}: {why}")))
-}
-
-/// As [`load_file`], for the lines of the parameter `user`.
-///
-/// # Errors
-/// One line with the place of the mistake.
-pub fn load_lines(hub: &Hub, lines: &[String]) -> Result<(), AclError> {
-    let text: String = lines.iter().map(|line| format!("user {line}\n")).collect();
-    set_local(hub, &text, NO_CALLER).map_err(|(line, why)| AclError(format!("user: line {line}: {why}")))
-}
-
-fn set_local(hub: &Hub, text: &str, caller: u64) -> Result<(), (usize, String)> {
-    let mut local = parse_file(text, hub.config.load().acl_pubsub_default)?;
-    let default = User::with_all_permissions(hub.config.load().requirepass.expose());
-    local.entry(DEFAULT_USER.to_owned()).or_insert(Arc::new(default));
-    hub.security.users.change(&hub.clients, caller, |users| users.local = local);
+pub fn load(hub: &Hub, caller: u64) -> Result<(), AclError> {
+    let loaded = read_configured(hub)?;
+    let config = hub.config.load();
+    change(hub, caller, |users| {
+        users.configured = rules_of(&loaded);
+        users.local = loaded;
+        add_default_user(users, config.requirepass.expose());
+    });
     warn_if_requirepass_is_overridden(hub);
     Ok(())
 }
 
-/// Replaces a file by the users in effect.
+/// Takes over the users that have changed in `aclfile`. The others stay as commands have left them.
+///
+/// # Errors
+/// As for [`load`].
+pub fn load_changes(hub: &Hub) -> Result<(), AclError> {
+    let loaded = read_configured(hub)?;
+    let config = hub.config.load();
+    change(hub, NO_CALLER, |users| merge(users, &loaded, config.requirepass.expose()));
+    warn_if_requirepass_is_overridden(hub);
+    Ok(())
+}
+
+/// Applies the differences between the users that were configured before and the `loaded` ones.
+fn merge(users: &mut UserSources, loaded: &UserMap, requirepass: &str) {
+    let configured = rules_of(loaded);
+    let names: BTreeSet<&String> = users.configured.keys().chain(configured.keys()).collect();
+    for name in names {
+        let earlier = users.configured.get(name);
+        let new = configured.get(name);
+        if earlier == new {
+            continue;
+        }
+        let replaced = match loaded.get(name) {
+            Some(user) => users.local.insert(name.clone(), Arc::clone(user)),
+            None => users.local.remove(name),
+        };
+        let unchanged = match earlier {
+            None if name == DEFAULT_USER => Some(User::with_all_permissions(requirepass).to_string()),
+            _ => earlier.cloned(),
+        };
+        let replaced = replaced.map(|user| user.to_string());
+        if replaced != unchanged && replaced.as_ref() != new {
+            warn!(
+                "the configuration of the user {name} has changed, which undoes the changes that commands have made"
+            );
+        }
+    }
+    users.configured = configured;
+    add_default_user(users, requirepass);
+}
+
+fn add_default_user(users: &mut UserSources, requirepass: &str) {
+    let default = || Arc::new(User::with_all_permissions(requirepass));
+    users.local.entry(DEFAULT_USER.to_owned()).or_insert_with(default);
+}
+
+/// Replaces a file by the users in effect. Other users of the machine lose their access, because it has hashes.
 ///
 /// # Errors
 /// One line with the reason. The file is unchanged.
 pub(super) fn save_file(hub: &Hub, path: &str) -> Result<(), AclError> {
-    let users = hub.security.users.read(UserSources::all);
-    let text: String = users.iter().map(|(name, user)| format!("user {name} {user}\n")).collect();
-    let replaced = std::fs::canonicalize(path).and_then(|target| file::replace(&target, &text));
-    replaced.map_err(|error| AclError(format!("cannot write {path}: {error}")))
+    let saved = rules_of(&hub.security.users.read(UserSources::all));
+    let text: String = saved.iter().map(|(name, rules)| format!("user {name} {rules}\n")).collect();
+    file::replace(Path::new(path), &text, true)
+        .map_err(|error| AclError(format!("cannot write {path}: {error}")))?;
+    change(hub, NO_CALLER, |users| users.configured = saved);
+    Ok(())
 }
 
 /// Replaces the passwords of the local default user after a change of `requirepass`.
 pub fn set_default_password(hub: &Hub, password: &str) {
-    hub.security.users.change(&hub.clients, NO_CALLER, |users| {
-        if let Some(user) = users.local.get_mut(DEFAULT_USER) {
-            *user = Arc::new(User::clone(user).with_password(password));
-        }
-    });
+    change(hub, NO_CALLER, |users| replace_default_password(users, password));
     warn_if_requirepass_is_overridden(hub);
     warn_if_old_password_remains(hub);
+}
+
+fn replace_default_password(users: &mut UserSources, password: &str) {
+    if let Some(user) = users.local.get_mut(DEFAULT_USER) {
+        *user = Arc::new(User::clone(user).with_password(password));
+    }
 }
 
 /// Warns if a change of `requirepass` has not revoked the earlier passwords for good.
@@ -101,12 +248,11 @@ fn warn_if_old_password_remains(hub: &Hub) {
         }
         return;
     }
-    let saved = file::contents(Path::new(&config.aclfile)).ok();
-    let saved =
-        saved.and_then(|text| parse_file(&text, config.acl_pubsub_default).ok()?.remove(DEFAULT_USER));
+    let saved = read_configured(hub).ok().filter(|_| !config.aclfile.is_empty());
+    let saved = saved.and_then(|mut users| users.remove(DEFAULT_USER));
     if saved.is_some_and(|saved| saved.passwords != user.passwords) {
         warn!(
-            "aclfile has the old password of the user default, which returns with the next load; run ACL SAVE"
+            "aclfile has the old password of the user default, which returns with ACL LOAD or a restart; run ACL SAVE"
         );
     }
 }
@@ -120,7 +266,10 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
     let config = hub.config.load();
     let user = hub.security.users.default_user();
     let password = config.requirepass.expose();
-    if password.is_empty() || !user.is_enabled || !user.is_open() && user.accepts(password.as_bytes()) {
+    if password.is_empty()
+        || !user.is_enabled
+        || !user.is_open() && user.accepts(&Credential::password(password.as_bytes()))
+    {
         return;
     }
     let source =
@@ -130,30 +279,14 @@ fn warn_if_requirepass_is_overridden(hub: &Hub) {
     );
 }
 
-/// Takes over the users of a new slot table. Empty rules hide a user that this node has in its `aclfile`.
-/// After a recovery, a known version may stand for other users.
-pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings, is_recovery: bool) {
-    let known = hub.security.users.read(|users| users.agreed_version);
-    if known == Some(agreed.version) && !is_recovery {
-        return;
-    }
-    let user = |(name, text): (&String, &Arc<[u8]>)| {
-        let text = &String::from_utf8_lossy(text);
-        // A later version may know more commands. The user must not get more permissions than intended.
-        let report = |why: &AclError| error!("the user {name} cannot log in at this node: {why}");
-        let parsed = (!text.is_empty())
-            .then(|| rules::parse(name, text, InitialChannels::None).inspect_err(report).unwrap_or_default());
-        (name.clone(), parsed.map(|user| Arc::new(User { name: name.clone(), ..user })))
-    };
-    let users = agreed.entries.iter().map(user).collect();
-    let was_open = hub.security.users.default_user().is_open();
-    hub.security.users.change(&hub.clients, NO_CALLER, |sources| {
+/// Replaces the users of the cluster.
+pub fn install_agreed(hub: &Hub, agreed: &AgreedUsers) {
+    let user =
+        |(name, text): (&String, &String)| (name.clone(), (!text.is_empty()).then(|| parse_user(name, text)));
+    let users = agreed.rules.iter().map(user).collect();
+    change(hub, NO_CALLER, |sources| {
         sources.agreed = users;
-        sources.agreed_version = Some(agreed.version);
+        sources.agreed_version = agreed.version;
     });
     warn_if_requirepass_is_overridden(hub);
-    if known.is_none() && was_open && !hub.security.users.default_user().is_open() {
-        // These clients have connected before this node knew that they need a password.
-        hub.clients.signal_all(signal::KILL);
-    }
 }

@@ -35,6 +35,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("get", get)
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
+        .runs_while_joining()
         .group(CommandGroup::Server)
         .since("2.0.0")
         .complexity("O(N) where N is the number of parameters times the number of patterns.")

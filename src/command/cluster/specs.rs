@@ -165,41 +165,38 @@ pub const SUBCOMMANDS: &[Spec] = &[
         .summary("Lists the slot migrations from and to this node, with their progress.")
         .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
         .finish(),
-    admin_spec(
+    own_spec(
         "drain",
         admin::drain,
         -2,
-        "0.1.0",
         "Starts to move all slots off a node (by default this one), which then leaves the cluster.",
     )
     .args(&[Arg::string("node-id").optional()])
     .reply(Shape::Ok)
     .finish(),
-    admin_spec(
+    own_spec(
         "undrain",
         admin::undrain,
         -2,
-        "0.1.0",
         "Cancels the drain of a node (by default this one), which joins again if it has left.",
     )
     .args(&[Arg::string("node-id").optional()])
     .reply(Shape::Ok)
     .finish(),
-    admin_spec(
+    own_spec(
         "recover",
         admin::recover,
         -2,
-        "0.1.0",
         "Rebuilds the cluster from this node's slot table after most voters are lost for good.",
     )
     .args(&[Arg::flag("force", "FORCE").optional()])
+    .runs_while_joining()
     .reply(Shape::Ok)
     .finish(),
-    admin_spec(
+    own_spec(
         "set-replicas",
         admin::set_replicas,
         3,
-        "0.1.0",
         "Sets the number of replicas of each slot, from 0 to 3, for the whole cluster.",
     )
     .args(&[Arg::integer("count")])
@@ -333,6 +330,11 @@ const fn admin_spec(
     summary: &'static str,
 ) -> SpecBuilder {
     base_spec(name, handler, arity, ADMIN | STALE | NO_ASYNC_LOADING, since, summary)
+}
+
+/// A subcommand of Larder that changes the cluster. Scripts cannot call it, because an import replays those of its source.
+const fn own_spec(name: &'static str, handler: Handler, arity: i32, summary: &'static str) -> SpecBuilder {
+    base_spec(name, handler, arity, ADMIN | STALE | NO_ASYNC_LOADING | NOSCRIPT, "0.1.0", summary)
 }
 
 const fn node_spec(

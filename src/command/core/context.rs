@@ -152,12 +152,13 @@ impl WorkerLocal {
         self.state.now_ms = self.state.clock.wall_ms();
         self.state.last_end_ns = self.state.clock.mono_ns();
         self.state.config.refresh();
-        self.state.users_version = self.hub.security.users.version();
         self.state.is_restricted = self.hub.persistence.is_restricted();
         if self.state.is_cluster_member {
             self.state.has_lease = self.is_leased();
             self.state.touched_data = false;
         }
+        // This comes last, so that a batch with a new lease also has the users that came with it.
+        self.state.users_version = self.hub.security.users.version();
     }
 
     /// Returns whether the batch's replies may be sent. If the process was suspended for longer than its

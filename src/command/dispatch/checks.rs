@@ -10,8 +10,8 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
-use crate::command::dispatch::restrictions;
 use crate::command::dispatch::route::{self, AdmitError};
+use crate::command::dispatch::{joining, restrictions};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 
@@ -35,6 +35,7 @@ pub fn check(
     acl::check::check(&worker.hub, &worker.state, session, request)?;
     if worker.state.is_restricted {
         restrictions::check(worker, session, command, args)?;
+        joining::check(worker, session, command, args)?;
     }
     let slot = if worker.state.is_cluster_member && session.via_gateway() {
         gateway::admit(worker, session, command, args)?

@@ -55,8 +55,13 @@ pub fn send_invalidations(cx: &mut Cx<'_>, is_answered: bool) {
     let limits = worker.config().client_output_buffer_limit;
     let direct = is_answered && session.reply_mode == ReplyMode::On;
     let own = direct.then_some((session.client.id, &mut **reply));
-    let mut delivery =
-        DeliveryContext { clients: &hub.clients, limits, now_ms: *now_ms, current_client: own };
+    let mut delivery = DeliveryContext {
+        clients: &hub.clients,
+        users: &hub.security.users,
+        limits,
+        now_ms: *now_ms,
+        current_client: own,
+    };
     hub.tracking.send_invalidations(&mut worker.invalidations, Some(session.client.id), &mut delivery);
 }
 

@@ -3,6 +3,7 @@
 //! - `execute`: the entry point.
 //! - `checks`: authentication, memory, busy scripts and other checks before execution.
 //! - `restrictions`: checks while a snapshot is loaded or saved, and on a replica of Redis.
+//! - `joining`: checks before a cluster node knows the present users.
 //! - `route`: slot ownership and leases.
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
@@ -20,6 +21,7 @@ pub mod blocking;
 pub mod checks;
 pub mod execute;
 pub mod invalidation;
+mod joining;
 pub mod locks;
 pub mod prefetch;
 pub mod redact;

@@ -5,6 +5,8 @@ use std::fmt::{self, Write};
 
 use ring::digest::{SHA256, digest};
 
+use crate::base::glob;
+
 /// The user of a connection that has not named one.
 pub const DEFAULT_USER: &str = "default";
 
@@ -95,6 +97,22 @@ pub fn password_hash(password: &[u8]) -> String {
     })
 }
 
+/// The proof with which a client logs in.
+#[derive(Clone, Debug)]
+pub enum Credential {
+    None,
+    /// The result of [`password_hash`].
+    Password(String),
+    /// A verified certificate names the user.
+    Certificate,
+}
+
+impl Credential {
+    pub fn password(password: &[u8]) -> Self {
+        Self::Password(password_hash(password))
+    }
+}
+
 impl User {
     /// The default user, who may do everything, with the value of `requirepass`.
     pub fn with_all_permissions(password: &str) -> Self {
@@ -117,8 +135,12 @@ impl User {
     }
 
     /// Compares hashes, so the time says nothing about the password.
-    pub fn accepts(&self, password: &[u8]) -> bool {
-        self.is_open() || self.is_enabled && self.passwords.contains(&password_hash(password))
+    pub fn accepts(&self, credential: &Credential) -> bool {
+        match credential {
+            Credential::None => self.is_open(),
+            Credential::Password(hash) => self.is_open() || self.is_enabled && self.passwords.contains(hash),
+            Credential::Certificate => self.is_enabled,
+        }
     }
 
     pub fn all_selectors(&self) -> impl Iterator<Item = &Selector> {
@@ -140,6 +162,27 @@ impl User {
             self.all_selectors().any(|own| own.has_all_channels() || own.channels.contains(pattern))
         };
         earlier.all_selectors().flat_map(|selector| &selector.channels).all(has)
+    }
+
+    fn read_patterns(&self) -> impl Iterator<Item = &str> {
+        let keys = self.all_selectors().flat_map(|selector| &selector.keys);
+        keys.filter(|(_, granted)| granted & permission::READ != 0).map(|(pattern, _)| pattern.as_str())
+    }
+
+    /// Whether one of the selectors may read all keys.
+    pub fn reads_all_keys(&self) -> bool {
+        self.read_patterns().any(|pattern| pattern == "*")
+    }
+
+    /// Whether one of the selectors may read the key.
+    pub fn reads_key(&self, key: &[u8]) -> bool {
+        self.read_patterns().any(|pattern| pattern == "*" || glob::matches(pattern.as_bytes(), key, false))
+    }
+
+    /// Whether this user may read each key pattern that `earlier` may read.
+    pub fn keeps_keys_of(&self, earlier: &Self) -> bool {
+        self.reads_all_keys()
+            || earlier.read_patterns().all(|pattern| self.read_patterns().any(|own| own == pattern))
     }
 
     /// The flags, as ACL GETUSER shows them.

@@ -1,25 +1,34 @@
 //! All users of this node. Those that the cluster has agreed on take precedence over the local ones.
+//!
+//! As in Redis, a session stays logged in when its password is removed or its user is disabled later. But a cluster node
+//! without a lease may have missed such a change from *before* the login. So its logins are unconfirmed: they end if a
+//! later slot table refutes them, up to the one that comes with the next lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::lock::RwLock;
-use crate::hub::clients::{Clients, flag};
-use crate::hub::security::user::{DEFAULT_USER, User};
+use crate::base::lock::{Mutex, RwLock};
+use crate::cluster::slot_table::TableVersion;
+use crate::hub::clients::{Client, Clients, flag};
+use crate::hub::security::user::{Credential, DEFAULT_USER, User};
 
 /// Users by name.
 pub type UserMap = BTreeMap<String, Arc<User>>;
+/// The rules of users as text, by name.
+pub type UserRules = BTreeMap<String, String>;
 
 /// The sources of users.
 #[derive(Clone, Debug, Default)]
 pub struct UserSources {
     /// From `requirepass` and `aclfile`, and on a single server from ACL SETUSER.
     pub local: UserMap,
+    /// The users that `aclfile` or the parameter `user` had when this server last read or wrote them.
+    pub configured: UserRules,
     /// From the slot table. `None` hides a local user.
     pub agreed: BTreeMap<String, Option<Arc<User>>>,
-    /// Version of the users in the slot table; `None` before the first table.
-    pub agreed_version: Option<u64>,
+    /// The generation of that table, and the version at which its users have last changed.
+    pub agreed_version: TableVersion,
 }
 
 impl UserSources {
@@ -34,10 +43,21 @@ impl UserSources {
     }
 }
 
+/// An attempt of a client to log in.
+pub struct LoginAttempt<'a> {
+    pub client: &'a Client,
+    pub name: &'a str,
+    pub credential: Credential,
+    /// The node lacks a lease, so its users may be outdated.
+    pub is_unconfirmed: bool,
+}
+
 /// The shared users. Sessions cache theirs until the version changes.
 pub struct Users {
     version: AtomicU64,
     sources: RwLock<UserSources>,
+    /// The credentials of unconfirmed logins, by client ID. It has at most twice as many entries as there are clients.
+    unconfirmed: Mutex<HashMap<u64, Credential>>,
 }
 
 impl Default for Users {
@@ -54,6 +74,7 @@ impl Users {
         Self {
             version: AtomicU64::new(1),
             sources: RwLock::new(UserSources { local, ..UserSources::default() }),
+            unconfirmed: Mutex::default(),
         }
     }
 
@@ -76,28 +97,80 @@ impl Users {
         read(&self.sources.read())
     }
 
-    /// Changes the users. Then it disconnects the clients of deleted users, and subscribers whose user has lost a
-    /// channel pattern. The client with the ID `caller` is spared, so that it gets its reply.
+    /// Returns the user if it accepts the credential, and makes it that of the client.
+    pub fn log_in(&self, clients: &Clients, attempt: LoginAttempt<'_>) -> Option<Arc<User>> {
+        let LoginAttempt { client, name, credential, is_unconfirmed } = attempt;
+        // The lock is held to the end, so a change either precedes the login or finds it.
+        let sources = self.sources.read();
+        let user = sources.get(name).filter(|user| user.accepts(&credential))?;
+        client.update_labels(|labels| labels.user.clone_from(&user.name));
+        let mut unconfirmed = self.unconfirmed.lock();
+        unconfirmed.remove(&client.id);
+        if is_unconfirmed {
+            if unconfirmed.len() >= 2 * clients.connected() {
+                unconfirmed.retain(|id, _| clients.get(*id).is_some());
+            }
+            unconfirmed.insert(client.id, credential);
+        }
+        Some(user)
+    }
+
+    /// Confirms all logins, because the node has the users of the cluster's leader.
+    pub fn confirm_logins(&self) {
+        *self.unconfirmed.lock() = HashMap::new();
+    }
+
+    /// Changes the users, and disconnects the clients that have lost their grounds. The client with the ID `caller` is
+    /// spared, so that it gets its reply.
     pub fn change<T>(&self, clients: &Clients, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
         let mut sources = self.sources.write();
         let before = sources.all();
+        let agreed_version = sources.agreed_version;
         let result = change(&mut sources);
         let after = sources.all();
+        if sources.agreed_version != agreed_version {
+            self.end_refuted_logins(clients, &after);
+        }
+        // A session that sees the new version also sees that its login has ended.
         self.version.fetch_add(1, Ordering::Release);
         drop(sources);
         clients.blocked.wake_remote();
-        let keeps_channels = |name: &String| match (before.get(name), after.get(name)) {
-            (Some(before), Some(after)) => after.keeps_channels_of(before),
-            (before, _) => before.is_none(),
-        };
-        if !before.keys().all(keeps_channels) {
-            for client in clients.list().iter().filter(|client| client.id != caller) {
-                let name = client.labels().user;
-                if !after.contains_key(&name) || client.has(flag::PUBSUB) && !keeps_channels(&name) {
-                    client.kill();
-                }
+        disconnect_after_loss(clients, caller, &before, &after);
+        result
+    }
+
+    fn end_refuted_logins(&self, clients: &Clients, users: &UserMap) {
+        for (id, credential) in self.unconfirmed.lock().iter() {
+            if let Some(client) = clients.get(*id)
+                && !users.get(&client.user_name()).is_some_and(|user| user.accepts(credential))
+            {
+                client.kill();
             }
         }
-        result
+    }
+}
+
+/// Disconnects the clients of deleted users, and subscribers whose user has lost a channel pattern. So it does with
+/// clients in broadcasting mode whose user has lost a key pattern, because they would miss invalidations of cached keys.
+fn disconnect_after_loss(clients: &Clients, caller: u64, before: &UserMap, after: &UserMap) {
+    let keeps_patterns = |(name, earlier): (&String, &Arc<User>)| {
+        after.get(name).is_some_and(|user| user.keeps_channels_of(earlier) && user.keeps_keys_of(earlier))
+    };
+    if before.iter().all(keeps_patterns) {
+        return;
+    }
+    for client in clients.list().iter().filter(|client| client.id != caller) {
+        let name = client.user_name();
+        let has_lost = match (before.get(&name), after.get(&name)) {
+            (None, _) => false,
+            (Some(_), None) => true,
+            (Some(earlier), Some(user)) => {
+                client.has(flag::PUBSUB) && !user.keeps_channels_of(earlier)
+                    || client.has(flag::TRACKING_BCAST) && !user.keeps_keys_of(earlier)
+            }
+        };
+        if has_lost {
+            client.kill();
+        }
     }
 }

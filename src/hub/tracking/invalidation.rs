@@ -17,6 +17,7 @@ use super::redirect_target;
 use crate::base::num::IntegerText;
 use crate::config::types::OutputLimits;
 use crate::hub::clients::{Client, Clients, OutputBufferLimit, flag};
+use crate::hub::security::users::Users;
 use crate::resp::reply::Reply;
 
 /// Maximum number of keys in one message after a slot loss.
@@ -29,6 +30,7 @@ const KEY_BYTES: usize = 40;
 /// Clients and limits for the delivery of invalidations.
 pub struct DeliveryContext<'a> {
     pub clients: &'a Clients,
+    pub users: &'a Users,
     pub limits: OutputLimits,
     /// Unix time.
     pub now_ms: u64,
@@ -133,25 +135,29 @@ impl<'t, 'a> InvalidationSender<'t, 'a> {
         self.send(client, &mut LazyFrame::new(InvalidationFormat::all_keys_frame));
     }
 
-    /// Invalidates the changed keys under a prefix for all clients that track it.
+    /// Invalidates the changed keys under a prefix for all clients that track it. A client gets only the names of keys
+    /// that its user may read.
     pub fn broadcast(&mut self, broadcast: &Broadcast<'_>, author: Option<u64>) {
         let Broadcast { clients, keys } = broadcast;
         let mut message =
             LazyFrame::new(|form: InvalidationFormat| form.keys_frame(keys.iter().map(|(key, _)| *key)));
         for client in clients {
-            if author == Some(client.id) && client.has(flag::TRACKING_NOLOOP) {
-                let others: Vec<&[u8]> =
-                    keys.iter().filter(|(_, by_server)| *by_server).map(|(key, _)| *key).collect();
-                if !others.is_empty() {
-                    self.send(
-                        client,
-                        &mut LazyFrame::new(|form: InvalidationFormat| {
-                            form.keys_frame(others.iter().copied())
-                        }),
-                    );
-                }
-            } else {
+            let is_author = author == Some(client.id) && client.has(flag::TRACKING_NOLOOP);
+            let user = client
+                .has(flag::READS_SOME_KEYS)
+                .then(|| self.delivery.users.get(&client.user_name()).unwrap_or_default());
+            if !is_author && user.is_none() {
                 self.send(client, &mut message);
+                continue;
+            }
+            let wanted = keys.iter().filter(|(_, by_server)| *by_server || !is_author).map(|(key, _)| *key);
+            let own: Vec<&[u8]> =
+                wanted.filter(|key| user.as_ref().is_none_or(|user| user.reads_key(key))).collect();
+            if !own.is_empty() {
+                self.send(
+                    client,
+                    &mut LazyFrame::new(|form: InvalidationFormat| form.keys_frame(own.iter().copied())),
+                );
             }
         }
     }

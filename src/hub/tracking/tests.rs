@@ -13,6 +13,7 @@ use crate::base::rng::Rng;
 use crate::base::slot::Slot;
 use crate::config::types::OutputLimits;
 use crate::hub::clients::{Client, Clients, NewClient, flag};
+use crate::hub::security::users::Users;
 use crate::hub::tracking::invalidation::DeliveryContext;
 use crate::hub::tracking::other_nodes::FeedKind;
 use crate::hub::tracking::slot_loss::LOST_KEYS_MAX;
@@ -244,8 +245,9 @@ impl Simulation {
     fn deliver(&mut self, author: Option<usize>) {
         let author = author.map(|at| self.readers[at].client.id);
         let limits = OutputLimits::default();
+        let users = &Users::default();
         let mut delivery =
-            DeliveryContext { clients: &self.clients, limits, now_ms: NOW_MS, current_client: None };
+            DeliveryContext { clients: &self.clients, users, limits, now_ms: NOW_MS, current_client: None };
         self.tracking.send_invalidations(&mut self.invalid, author, &mut delivery);
         assert!(self.invalid.is_empty());
         for reader in &mut self.readers {
@@ -286,8 +288,9 @@ impl Simulation {
 
     fn lose_slots(&self, is_lost: impl Fn(Slot) -> bool) {
         let limits = OutputLimits::default();
+        let users = &Users::default();
         let mut delivery =
-            DeliveryContext { clients: &self.clients, limits, now_ms: NOW_MS, current_client: None };
+            DeliveryContext { clients: &self.clients, users, limits, now_ms: NOW_MS, current_client: None };
         let mut progress = SlotLoss::default();
         while self.tracking.take_lost_keys(&is_lost, &mut progress) {}
         while self.tracking.notify_slot_loss(&mut progress, &mut delivery) {}
@@ -458,8 +461,9 @@ fn changes_on_other_nodes_concern_gateway_clients_only() {
         [(flag::GATEWAY, false), (flag::GATEWAY, true), (0, true)].map(|(flags, bcast)| join(flags, bcast));
     let heard = |kind, keys: &[&[u8]]| {
         let limits = OutputLimits::default();
+        let users = &Users::default();
         let mut delivery =
-            DeliveryContext { clients: &clients, limits, now_ms: NOW_MS, current_client: None };
+            DeliveryContext { clients: &clients, users, limits, now_ms: NOW_MS, current_client: None };
         tracking.relay(&keyspace, kind, keys, &mut delivery);
         [&reader, &broadcast, &direct].map(|client| {
             let mut heard = Vec::new();

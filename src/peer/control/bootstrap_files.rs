@@ -1,9 +1,10 @@
 //! Files of the bootstrap in the data directory: the promise to another node, and the id of the cluster.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::base::file::{self, FILE_MODE};
 use crate::cluster::bootstrap::PersistedState;
 use crate::cluster::id::ClusterId;
 
@@ -75,15 +76,8 @@ fn write_file(
 ) -> Result<(), BootstrapFileError> {
     let Some(dir) = dir else { return Ok(()) };
     let path = dir.join(name);
-    let new_path = dir.join(format!("{name}.new"));
-    let write = || -> io::Result<()> {
-        let mut file = File::create(&new_path)?;
-        file.write_all(&content()?)?;
-        file.sync_all()?;
-        fs::rename(&new_path, &path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(|error| BootstrapFileError::Io(path.clone(), error))
+    let written = content().and_then(|bytes| file::replace(&path, &bytes, FILE_MODE));
+    written.map_err(|error| BootstrapFileError::Io(path, error))
 }
 
 #[cfg(test)]

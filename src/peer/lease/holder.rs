@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::command::new_settings;
 use crate::hub::cluster::counters::increment;
 use crate::peer::node::Node;
 use crate::peer::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, decode_table, voters_digest};
@@ -117,6 +118,7 @@ async fn renew(node: Arc<Node>, lease: Duration, path: RenewalPath) -> bool {
                 let installed = node.ownership().table().full_version();
                 // A later generation, installed since the request, voids the lease.
                 if installed.generation == table_version.generation && installed >= table_version {
+                    new_settings::confirm(node.hub(), &node.ownership().table());
                     node.hub().cluster.router.extend_lease(requested_ns + lease_ns);
                     return true;
                 }

@@ -17,6 +17,7 @@ use openraft::EntryPayload;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use serde::{Deserialize, Serialize};
 
+use crate::base::file;
 use crate::base::format::{FormatLevels, UnknownLevel};
 use crate::base::limits::{RAFT_LOG_MAX, RAFT_STATE_MAX_BYTES};
 use crate::cluster::generation::Generation;
@@ -247,7 +248,7 @@ impl StateFile {
     pub fn open(dir: &Path, known: FormatLevels) -> Result<(Self, Option<StoredState>), StateFileError> {
         let failed = |error: io::Error| StateFileError::Directory(dir.to_owned(), error);
         if !dir.is_dir() {
-            fs::create_dir_all(dir).map_err(failed)?;
+            file::create_directory(dir).map_err(failed)?;
             tracing::info!(
                 "created data directory {}: this node has a new identity (parameter dir)",
                 dir.display()
@@ -279,7 +280,7 @@ impl StateFile {
     /// The text names the path. The old file is still in place, unless only the last step failed.
     pub fn write(&self, bytes: &[u8]) -> Result<(), StateFileError> {
         let write = || -> io::Result<()> {
-            let mut file = File::create(&self.new_path)?;
+            let mut file = file::create(&self.new_path)?;
             file.write_all(bytes)?;
             file.sync_all()?;
             fs::rename(&self.new_path, &self.path)?;
@@ -306,7 +307,7 @@ impl StateFile {
         let bytes = bytes.next_multiple_of(RESERVE_BYTES);
         let disk = fstatvfs(&self.dir)?;
         if disk.f_bavail.saturating_mul(disk.f_frsize) >= 2 * bytes {
-            fallocate(File::create(&self.reserve_path)?, FallocateFlags::empty(), 0, bytes)?;
+            fallocate(file::create(&self.reserve_path)?, FallocateFlags::empty(), 0, bytes)?;
         }
         Ok(())
     }

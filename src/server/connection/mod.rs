@@ -120,7 +120,7 @@ impl Connection {
             session.origin = Origin::Gateway(GatewaySession::default());
         }
         session.client.set(flag::GATEWAY, session.via_gateway());
-        session.client.set(flag::NO_EVICT, listener_kind == ListenerKind::Admin);
+        session.client.set(flag::NO_EVICT | flag::ADMIN_PORT, listener_kind == ListenerKind::Admin);
         session.network = if listener_kind == ListenerKind::External {
             ClientNetwork::External
         } else {

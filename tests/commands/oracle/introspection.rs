@@ -10,7 +10,7 @@ use larder::command::core::keys;
 use larder::command::core::registry;
 use larder::command::core::spec::arg::{Arg, ArgType};
 use larder::command::core::spec::category;
-use larder::command::core::spec::flags::FLAG_NAMES;
+use larder::command::core::spec::flags::{ADMIN, FLAG_NAMES, NOSCRIPT};
 use larder::command::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAMES, KeySpec};
 use larder::command::families;
 use larder::resp::args::OwnedArgs;
@@ -133,6 +133,10 @@ fn command_info_matches_redis() {
         let reply = client.cmd(&["command", "info", name]);
         let reply = &reply.items()[0];
         if *reply == Frame::Null {
+            // An import replays the scripts of its source with the operator's permissions.
+            if entry.spec.has(ADMIN) && !entry.spec.has(NOSCRIPT) {
+                bad.push(format!("{name}: an administrative command of Larder needs NOSCRIPT"));
+            }
             continue;
         }
         known.insert(name);

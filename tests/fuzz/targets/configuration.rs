@@ -12,7 +12,7 @@ pub fn run(input: &[u8]) {
     match outcome {
         Err(message) => assert!(!message.0.is_empty()),
         Ok(()) => {
-            let written = file::render(&config);
+            let written = file::render(&config, &[]);
             let mut again = Config::default();
             let read =
                 file::parse("written", &written).and_then(|settings| sources::apply(&mut again, &settings));

@@ -1,6 +1,6 @@
 //! Calls and words that code must not use, with the alternative.
 
-use super::scan::{has_word, numbered, paths};
+use super::scan::{has_word, numbered, paths, test_items, word_positions};
 use super::{Source, assert_none, sources};
 use std::collections::BTreeSet;
 
@@ -93,6 +93,19 @@ const BANS: &[Ban] = &[
     },
 ];
 
+/// Calls that create a file or a directory with the default mode, and follow a link at its path.
+const FILE_CREATION: &[&str] = &[
+    "File::create",
+    "File::create_new",
+    "File::options",
+    "OpenOptions",
+    "DirBuilder",
+    "fs::write",
+    "fs::copy",
+    "create_dir",
+    "create_dir_all",
+];
+
 /// Marks of unfinished work, banned in comments, too. They are split, or this file would contain them.
 const UNFINISHED: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X:")];
 
@@ -100,6 +113,12 @@ const UNFINISHED: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!
 fn banned_words_are_not_used() {
     let found = sources().iter().flat_map(ban_faults).collect();
     assert_none("banned:", found);
+}
+
+#[test]
+fn one_module_creates_all_files() {
+    let found = sources().iter().flat_map(file_faults).collect();
+    assert_none("create files and directories with base::file:", found);
 }
 
 #[test]
@@ -120,6 +139,9 @@ fn violations_are_found() {
     assert_eq!(count("src/hub/a.rs", "log.into_iter().for_each(Log::seal);"), 1);
     assert_eq!(count("src/hub/a.rs", "self.for_each_shard(seal);"), 0);
     assert_eq!(count("tests/server/a.rs", "let rng = Rng::from_entropy();"), 1);
+    let files = |text: &str| file_faults(&Source::new("src/hub/a.rs", text)).len();
+    assert_eq!(files("fn f() { File::create(path); }"), 1);
+    assert_eq!(files("#[cfg(test)]\nmod tests { fn f() { fs::write(path, text); } }"), 0);
     assert_eq!(unfinished_faults(&Source::new("src/a.rs", &format!("// {}: later", UNFINISHED[0]))).len(), 1);
 }
 
@@ -140,6 +162,24 @@ fn ban_faults(source: &Source) -> Vec<String> {
         }
     }
     found.into_iter().collect()
+}
+
+/// Calls of [`FILE_CREATION`] in the program. Tests may use them.
+fn file_faults(source: &Source) -> Vec<String> {
+    let path = &source.path;
+    if !path.starts_with("src/") || path == "src/base/file.rs" || path.ends_with("/tests.rs") {
+        return Vec::new();
+    }
+    let tests = test_items(&source.code);
+    let mut found = Vec::new();
+    for word in FILE_CREATION {
+        for at in word_positions(&source.code, word) {
+            if !tests.iter().any(|item| item.contains(&at)) {
+                found.push(format!("{path}:{} {word}", source.code[..at].matches('\n').count() + 1));
+            }
+        }
+    }
+    found
 }
 
 fn unfinished_faults(source: &Source) -> Vec<String> {

@@ -64,6 +64,7 @@ impl SpecBuilder {
                 hidden_keys: None,
                 needs_no_permission: None,
                 for_subscribers: false,
+                runs_while_joining: false,
                 all_shards: false,
                 keeps_caching: false,
             },
@@ -238,6 +239,12 @@ impl SpecBuilder {
     /// Allows RESP2 clients to send the command while they are subscribed.
     pub const fn for_subscribers(mut self) -> Self {
         self.spec.for_subscribers = true;
+        self
+    }
+
+    /// Allows an administrative command before a cluster node has its first lease.
+    pub const fn runs_while_joining(mut self) -> Self {
+        self.spec.runs_while_joining = true;
         self
     }
 

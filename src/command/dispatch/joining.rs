@@ -1,0 +1,60 @@
+//! Holds commands back between the start of a cluster node and its first lease.
+//!
+//! The node may not know the cluster's users yet, or only outdated ones. So a client that the cluster has locked out may
+//! be able to log in. It can ask for the node's state, as probes and `larder cluster status` do, and recover a cluster
+//! without a quorum. It cannot change the node, and learns no keys, messages or commands of others.
+
+use crate::command::core::context::WorkerLocal;
+use crate::command::core::registry::Command;
+use crate::command::core::session::Session;
+use crate::command::core::spec::CommandGroup;
+use crate::command::core::spec::flags::ADMIN;
+use crate::command::dispatch::route::{self, AdmitError, DataScope};
+use crate::hub::clients::flag;
+use crate::hub::persistence::Restriction;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+
+/// Longest wait of a command for the first lease. In a healthy cluster, clients see no error.
+const WAIT_MAX_MS: u64 = 3_000;
+
+const NOT_JOINED: Error = Error::Fixed(
+    "CLUSTERDOWN This node has not joined its cluster yet, so it cannot confirm your permissions; \
+    try again later, or use admin-port",
+);
+
+/// Checks that a command need not wait for the cluster's users.
+///
+/// # Errors
+/// The command must be retried, or has waited too long and gets CLUSTERDOWN.
+#[cold]
+pub fn check(
+    worker: &mut WorkerLocal,
+    session: &mut Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), AdmitError> {
+    // If the node has joined during this batch, the permissions were checked against the earlier users.
+    let has_current_users = !worker.hub.persistence.has(Restriction::Joining)
+        && worker.state.users_version == worker.hub.security.users.version();
+    // Another node's gateway has checked its clients, and only this machine reaches `admin-port`.
+    let is_trusted = session.link.refusals.is_some() || session.client.has(flag::ADMIN_PORT);
+    if has_current_users || is_trusted || !worker.state.is_cluster_member {
+        return Ok(());
+    }
+    let spec = command.spec;
+    let error = if matches!(route::data_scope(worker, session, command, args), Ok(DataScope::Nothing)) {
+        let has_effects =
+            spec.has(ADMIN) || matches!(spec.group, CommandGroup::PubSub | CommandGroup::Scripting);
+        (has_effects && !spec.runs_while_joining).then_some(NOT_JOINED)
+    } else {
+        // This node serves no data without a lease, but the gateway would forward the command.
+        session.via_gateway().then_some(Error::ClusterDown)
+    };
+    let Some(error) = error else { return Ok(()) };
+    if session.retrying_since_ms == 0 {
+        session.retrying_since_ms = worker.state.now_ms.max(1);
+    }
+    let may_wait = worker.state.now_ms < session.retrying_since_ms + WAIT_MAX_MS;
+    Err(if may_wait { AdmitError::Retry } else { error.into() })
+}
