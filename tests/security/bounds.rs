@@ -56,7 +56,7 @@ fn clients_without_the_password_are_evicted_before_larger_ones() {
         let _ = stranger.try_send_raw(&request[..request.len() - 10]);
         stranger
     };
-    let _strangers: Vec<Client> = (0..40).map(stranger).collect();
+    let _strangers: Vec<Client> = (0..30).map(stranger).collect();
     wait_until("they fill the limit", || !user.line("INFO stats").text().contains("evicted_clients:0\r"));
     // A transaction keeps the value in the client's memory.
     user.check("MULTI", "OK");

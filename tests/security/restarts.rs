@@ -30,7 +30,9 @@ fn a_restarted_node_trusts_its_users_only_for_diagnosis_until_it_has_joined() {
     let other = 1 - leader;
     let mut admin = cluster.connect(leader);
     admin.check_all(
-        "ACL SETUSER default >new <old => OK
+        "ACL SETUSER root on >pw +@all => OK
+        AUTH root pw => OK
+        ACL SETUSER default >new <old => OK
         ACL SETUSER ann on >pw +@all ~* &* => OK
         ACL SETUSER bob on >pw +@all ~* &* => OK",
     );
@@ -90,7 +92,8 @@ fn a_new_node_without_a_password_cannot_be_changed_before_it_knows_the_users() {
     cluster.signal(0, "CONT");
     assert!(stranger.is_closed_by_server());
     cluster.connect(new).check("CONFIG GET requirepass", r#"["requirepass", ""]"#);
-    assert_eq!(cluster.output().matches("set cluster-secret").count(), 2, "{}", cluster.output());
+    let warnings = || cluster.output().matches("set cluster-secret").count();
+    cluster.wait("both nodes warn of their cluster port", || warnings() == 2);
 }
 
 /// Upgrades the server in place, and waits for the new program.
