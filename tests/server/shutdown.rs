@@ -242,6 +242,7 @@ fn the_log_names_the_node_and_the_reason_for_shutdown() {
         let flags = [&cluster[..], &["--logformat", format]].concat();
         let mut server = Server::start(&flags);
         wait_until("the node has started", || server.output().contains("ready to serve"));
+        wait_until("it runs administrative commands", || !server.connect().line("ACL USERS").is_error());
         server.connect().send(&["SHUTDOWN"]);
         assert!(server.wait_exit().success());
         let output = server.output();
