@@ -218,7 +218,7 @@ parameters! {
         masterauth_file: String = Param::plain("masterauth-file", "");
     }
     "Shutdown" {
-        /// Maximum time, in seconds, that a shutdown waits for clients to read their replies.
+        /// Maximum time, in seconds, that a shutdown waits for running commands, and for clients to read their replies.
         shutdown_timeout: u64 = Param::integer("shutdown-timeout", 0, INT_MAX, "10").mutable();
     }
     "Client limits" {

@@ -52,6 +52,8 @@ use crate::server::worker::WorkerConfig;
 pub struct Server {
     hub: Arc<Hub>,
     local_addrs: Vec<SocketAddr>,
+    /// The accepting thread. It ends after the others, or leaves them behind.
+    acceptor: Threads,
     threads: Arc<Threads>,
     kept_listeners: Arc<Mutex<Vec<TcpListener>>>,
 }
@@ -66,7 +68,8 @@ impl Server {
         let address = if is_tls { BoundListener::tls_address } else { BoundListener::address };
         let local_addrs = bound.iter().filter_map(address).collect();
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
-        let server = Self { hub, local_addrs, threads, kept_listeners: Arc::default() };
+        let acceptor = Threads::new(Arc::clone(&hub));
+        let server = Self { hub, local_addrs, acceptor, threads, kept_listeners: Arc::default() };
         // If a thread fails to start, dropping the server stops the others.
         server.start_threads(bound).context("cannot start a thread")?;
         Ok(server)
@@ -99,7 +102,15 @@ impl Server {
         })?;
         let hub = Arc::clone(&self.hub);
         let kept = Arc::clone(&self.kept_listeners);
-        self.threads.spawn("larder-accept".to_owned(), move || accept(&hub, bound, &kept, workers, &stop))
+        let threads = Arc::clone(&self.threads);
+        self.acceptor.spawn("larder-accept".to_owned(), move || {
+            let mut drained_since_ns = hub.clock.mono_ns();
+            let outcome = accept(&hub, bound, &kept, workers, &mut drained_since_ns);
+            stop.send_replace(true);
+            hub.scripting.running.close_offload_queue();
+            shutdown::wait_for_threads(&hub, &threads, drained_since_ns);
+            outcome
+        })
     }
 
     /// TCP addresses of the client port, in the order of `bind`. It is `tls-port` if only that serves, or
@@ -111,29 +122,30 @@ impl Server {
     /// Waits until the server has stopped. Before an upgrade, it returns the TCP listeners. They stay open, so that new
     /// connections wait in their backlogs.
     pub fn wait(self) -> Vec<TcpListener> {
-        self.threads.join();
+        self.acceptor.join();
         std::mem::take(&mut self.kept_listeners.lock())
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if !self.threads.is_empty() {
+        if !self.acceptor.is_empty() || !self.threads.is_empty() {
             self.hub.shutdown_signal.request(ShutdownMode::Immediate, "failed start");
             self.hub.scripting.running.close_offload_queue();
+            self.acceptor.join();
             self.threads.join();
         }
     }
 }
 
-/// Runs the accepting thread: accepts connections until a shutdown, then closes them and stops the workers. If
-/// the shutdown is aborted in time, it binds the listeners again and continues.
+/// Runs the accepting thread: accepts connections until a shutdown, then closes them. If the shutdown is aborted
+/// in time, it binds the listeners again and continues. `drained_since_ns` gets the time at which it began to close them.
 fn accept(
     hub: &Arc<Hub>,
     mut bound: Vec<BoundListener>,
     kept: &Mutex<Vec<TcpListener>>,
     workers: Vec<WorkerHandle>,
-    stop: &watch::Sender<bool>,
+    drained_since_ns: &mut u64,
 ) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
     runtime.block_on(async {
@@ -158,11 +170,9 @@ fn accept(
             if outcome.is_err() {
                 hub.shutdown_signal.request(ShutdownMode::Immediate, "failed listener");
             }
+            *drained_since_ns = hub.clock.mono_ns();
             if shutdown::drain(hub).await {
                 *kept.lock() = duplicates;
-                drop(workers);
-                stop.send_replace(true);
-                hub.scripting.running.close_offload_queue();
                 return outcome;
             }
             drop(duplicates);

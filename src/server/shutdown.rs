@@ -2,7 +2,7 @@
 //!
 //! A cluster node first migrates its slots. Then the listeners close, and so do idle connections. The others
 //! finish the requests that they have received and write the replies. At the deadline all remaining connections
-//! are cut. Until then SHUTDOWN ABORT can cancel the shutdown.
+//! are cut. Until then SHUTDOWN ABORT can cancel the shutdown. A command that does not end cannot delay it further.
 //!
 //! A second signal ends the process at once, unless it arrives within `SAME_SIGNAL_NS`: `timeout` and terminals
 //! signal both the process and its group.
@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use crate::cluster::forecast::{Shortfall, SlotCounts};
 use crate::cluster::slot_table::{Member, MembershipState};
@@ -29,9 +29,14 @@ use crate::hub::clients;
 use crate::hub::cluster::{AdminRequest, node_memory};
 use crate::hub::persistence::{Ending, Restriction};
 use crate::hub::shutdown_signal::ShutdownMode;
+use crate::server::threads::Threads;
 
 /// Signals within this time after the first one count as the same.
 const SAME_SIGNAL_NS: u64 = 1_000_000_000;
+/// Least time that threads have to end, even if the clients have used up `shutdown-timeout`.
+const THREADS_WAIT_MIN: Duration = Duration::from_secs(2);
+/// Time that a shard's lock must stay taken to count as held by a command. A snapshot takes it only briefly.
+const HELD_LOCK_WAIT: Duration = Duration::from_secs(1);
 
 /// Starts a thread that handles signals for the rest of the process. SIGTERM and SIGINT start a shutdown, and a
 /// second one exits with code 1. SIGHUP calls `on_hangup`, and SIGUSR2 requests an upgrade. Fails if the handlers cannot be installed.
@@ -174,4 +179,24 @@ pub async fn drain(hub: &Hub) -> bool {
         hub.clients.signal_all(clients::signal::KILL);
     }
     true
+}
+
+/// Waits for the threads that were told to stop, until `shutdown-timeout` after `drained_since_ns`. The shutdown then
+/// continues without them. If one holds a shard, no snapshot is possible, and the process exits with code 1.
+pub fn wait_for_threads(hub: &Hub, threads: &Threads, drained_since_ns: u64) {
+    let used = Duration::from_nanos(hub.clock.mono_ns().saturating_sub(drained_since_ns));
+    let left = Duration::from_secs(hub.config.load().shutdown_timeout).saturating_sub(used);
+    let running = threads.join_within(left.max(THREADS_WAIT_MIN)).join(", ");
+    if running.is_empty() {
+        return;
+    }
+    let keyspace = &hub.keyspace;
+    let is_locked = |shard| keyspace.try_lock_for(shard, HELD_LOCK_WAIT).is_none();
+    if (0..keyspace.shards()).any(is_locked) || keyspace.reserved_shards() != 0 {
+        error!(
+            "a command on thread {running} still holds keys after shutdown-timeout; exiting without a snapshot"
+        );
+        process::exit(1);
+    }
+    warn!("a command on thread {running} still runs after shutdown-timeout; shutting down without it");
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use tracing::error;
 
@@ -10,7 +11,10 @@ use crate::base::lock::Mutex;
 use crate::hub::Hub;
 use crate::hub::shutdown_signal::ShutdownMode;
 
-/// All threads of a server, including those that its threads start.
+/// Time between two looks at threads that should end.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Threads of a server, including those that they start.
 pub struct Threads {
     hub: Arc<Hub>,
     handles: Mutex<Vec<JoinHandle<()>>>,
@@ -44,6 +48,20 @@ impl Threads {
     /// Whether [`Self::join`] has nothing to wait for.
     pub fn is_empty(&self) -> bool {
         self.handles.lock().is_empty()
+    }
+
+    /// Waits until all threads have ended, at most for `limit`. Returns the names of the others, which run on
+    /// detached.
+    pub fn join_within(&self, limit: Duration) -> Vec<String> {
+        // The pauses are counted, so a suspended process does not use up the time.
+        let mut left = limit;
+        while !left.is_zero() && !self.handles.lock().iter().all(JoinHandle::is_finished) {
+            thread::sleep(POLL_INTERVAL);
+            left = left.saturating_sub(POLL_INTERVAL);
+        }
+        let handles = std::mem::take(&mut *self.handles.lock());
+        let running = handles.iter().filter(|handle| !handle.is_finished());
+        running.map(|handle| handle.thread().name().unwrap_or_default().to_owned()).collect()
     }
 
     /// Waits until all threads have ended.
