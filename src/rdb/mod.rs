@@ -13,8 +13,10 @@
 //! section        finds and verifies these sections
 //! value_dump     payload of DUMP and RESTORE
 //! function_dump  payload of FUNCTION DUMP and FUNCTION RESTORE
+//! expansion      the decompressed size of these payloads
 //! ```
 
+pub mod expansion;
 pub mod function_dump;
 pub mod item;
 pub mod reader;

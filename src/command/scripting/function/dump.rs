@@ -10,6 +10,7 @@ use crate::command::scripting::function::interpreter_cache::FunctionCache;
 use crate::command::scripting::function::manage::{conflict_error, library, with_cache};
 use crate::command::scripting::function::shared;
 use crate::hub::scripting::functions::{Library, LibraryError, RestorePolicy};
+use crate::rdb::expansion;
 use crate::rdb::function_dump::{self, InvalidFunctionDump};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -32,6 +33,9 @@ pub fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         None => RestorePolicy::Append,
         Some(word) => policy(word)?,
     };
+    if expansion::of_functions(&args[2]) as u64 > cx.worker.config().lua_memory_limit {
+        return Err(Error::Fixed("ERR The libraries of the payload are too large: raise lua-memory-limit"));
+    }
     let sources = function_dump::read(&args[2]).map_err(refusal_error)?;
     if cx.hub.cluster.is_enabled() {
         if shared::add(cx, &sources, policy, false)? {

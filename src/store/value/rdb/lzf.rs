@@ -4,11 +4,13 @@
 //! reference. It holds a length of three bits, extended by a byte if all are set, and a distance of thirteen bits.
 //! The reference copies two bytes more than its length.
 
+/// Upper bound of the expansion per input byte.
+pub(super) const EXPANSION_MAX: usize = 132;
+
 /// Decompresses `bytes`. Returns `None` unless the result is exactly `length` bytes long.
 pub fn decompress(mut bytes: &[u8], length: usize) -> Option<Vec<u8>> {
-    // Upper bound of the expansion per input byte. Rejects a wrong length before allocating it.
-    const EXPANSION_MAX: usize = 132;
-    if length / EXPANSION_MAX > bytes.len() {
+    // Rejects a wrong length before allocating it.
+    if length > bytes.len().saturating_mul(EXPANSION_MAX) {
         return None;
     }
     let mut out: Vec<u8> = Vec::with_capacity(length);

@@ -89,12 +89,23 @@ enum Length {
 pub struct RdbReader<'a> {
     rest: &'a [u8],
     decompressed_left: usize,
+    skipped_decompressed_bytes: usize,
     is_truncated: bool,
 }
 
 impl<'a> RdbReader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, decompressed_left: DECOMPRESSED_MAX_BYTES, is_truncated: false }
+        Self {
+            rest: bytes,
+            decompressed_left: DECOMPRESSED_MAX_BYTES,
+            skipped_decompressed_bytes: 0,
+            is_truncated: false,
+        }
+    }
+
+    /// The decompressed length of the compressed strings that [`Self::skip_string`] has skipped.
+    pub fn skipped_decompressed_bytes(&self) -> usize {
+        self.skipped_decompressed_bytes
     }
 
     /// Whether a method has failed because the bytes ended.
@@ -190,7 +201,13 @@ impl<'a> RdbReader<'a> {
             Length::Encoded(string::INT8) => size_of::<i8>(),
             Length::Encoded(string::INT16) => size_of::<i16>(),
             Length::Encoded(string::INT32) => size_of::<i32>(),
-            Length::Encoded(string::LZF) => (self.length()?, self.length()?).0,
+            Length::Encoded(string::LZF) => {
+                let compressed = self.length()?;
+                // The decoder refuses a length that the present bytes cannot have.
+                let length = self.length()?.min(compressed.min(self.rest.len()) * lzf::EXPANSION_MAX);
+                self.skipped_decompressed_bytes += length;
+                compressed
+            }
             Length::Encoded(_) => return Err(MalformedValue),
         };
         self.take(length).map(drop)
