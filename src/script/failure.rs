@@ -138,6 +138,23 @@ impl CaughtError {
 /// The interpreter's own text for an allocation failure.
 const OUT_OF_MEMORY: &[u8] = b"not enough memory";
 
+/// The error of an allocation beyond the memory limit.
+pub fn out_of_memory() -> Error {
+    Error::MemoryError(String::from_utf8_lossy(OUT_OF_MEMORY).into_owned())
+}
+
+/// The bytes that the texts of an error take on the Rust heap.
+pub fn size_of_error(error: &Error) -> usize {
+    match error {
+        Error::CallbackError { traceback, cause } => traceback.len() + size_of_error(cause),
+        Error::RuntimeError(text) => text.len(),
+        _ => match RaisedError::find(error) {
+            Some(RaisedError::Text(text) | RaisedError::Reply { line: text, .. }) => text.len(),
+            _ => 0,
+        },
+    }
+}
+
 /// The error that ended a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {

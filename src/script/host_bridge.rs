@@ -9,13 +9,14 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Error, HookTriggers, Lua, VmState};
+use mlua::{Error, HookTriggers, Lua, Value, VmState};
 use scoped_tls_hkt::scoped_thread_local;
 
 use crate::resp::args::{Args, Range32};
 use crate::resp::reply::Proto;
-use crate::script::engine::{HOOK_INSTRUCTIONS, SMALL_HEAP_BYTES};
-use crate::script::failure::{CaughtError, RaisedError};
+use crate::script::callback::Collector;
+use crate::script::engine::SMALL_HEAP_BYTES;
+use crate::script::failure::{self, CaughtError, RaisedError};
 use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
 use crate::script::lib::drand48::Drand48;
 
@@ -31,10 +32,10 @@ const GC_PAUSE_WHILE_SMALL: i32 = 400;
 /// Upper bound of the heap bytes that one byte of a reply takes. The worst case is an array of errors without
 /// text: 200 bytes of heap for each 3 bytes of reply.
 const HEAP_BYTES_PER_REPLY_BYTE: usize = 96;
-/// The hook's interval for a script with a string or a heap beyond the next two sizes.
-const SHORT_HOOK_INSTRUCTIONS: u32 = 200;
-const LONG_STRING_BYTES: usize = 1 << 20;
-const LARGE_HEAP_BYTES: usize = 16 << 20;
+
+/// Largest error, with its traceback, that a script can catch. An error leaks if its finalizer runs at the nesting limit.
+const CAUGHT_ERROR_MAX_BYTES: usize = 64 << 10;
+const LONG_ERROR: &str = "ERR Script raised an error of more than 64 KB: use shorter names";
 
 scoped_thread_local!(
     /// The host of this thread's current run.
@@ -55,16 +56,18 @@ impl HostRequest {
         self.ranges.clear();
     }
 
-    /// Adds an argument whose bytes `write` appends. Returns false, and adds nothing, beyond 4 GiB.
-    pub fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    /// Adds an argument whose bytes `write` appends.
+    ///
+    /// # Errors
+    /// The request is longer than `max_bytes`, or than 4 GiB.
+    pub fn push(&mut self, max_bytes: usize, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), Error> {
         let start = self.bytes.len();
         write(&mut self.bytes);
-        let (Ok(at), Ok(len)) = (u32::try_from(start), u32::try_from(self.bytes.len() - start)) else {
-            self.bytes.truncate(start);
-            return false;
-        };
-        self.ranges.push(Range32 { start: at, len });
-        true
+        if self.bytes.len() > max_bytes.min(u32::MAX as usize) {
+            return Err(failure::out_of_memory());
+        }
+        self.ranges.push(Range32 { start: start as u32, len: (self.bytes.len() - start) as u32 });
+        Ok(())
     }
 
     fn args(&self) -> Args<'_> {
@@ -81,8 +84,7 @@ pub struct HostBridge {
     /// The reply to the last [`Self::call`].
     pub reply: RefCell<Vec<u8>>,
     has_long_gc_pause: Cell<bool>,
-    /// The hook has another interval than usual.
-    has_short_hook: Cell<bool>,
+    pub collector: Rc<Collector>,
     /// The protocol that `redis.setresp` chose, for replies to the script and for its return value.
     pub proto: Cell<Proto>,
     abort: RefCell<Option<ScriptAbort>>,
@@ -96,13 +98,13 @@ pub struct HostBridge {
 
 impl HostBridge {
     /// A bridge without a host.
-    pub fn new() -> Self {
+    pub fn new(collector: Rc<Collector>) -> Self {
         Self {
             is_open: Cell::new(false),
             request: RefCell::default(),
             reply: RefCell::default(),
             has_long_gc_pause: Cell::new(false),
-            has_short_hook: Cell::new(false),
+            collector,
             proto: Cell::new(Proto::Resp2),
             abort: RefCell::new(None),
             limit_bytes: Cell::new(usize::MAX),
@@ -261,16 +263,9 @@ impl HostBridge {
         made
     }
 
-    /// Checks that the interpreter's memory limit leaves room for `bytes` bytes allocated outside of its
-    /// heap.
-    ///
-    /// # Errors
-    /// The limit would be exceeded.
-    pub fn check_room(&self, lua: &Lua, bytes: usize) -> Result<(), Error> {
-        if lua.used_memory().saturating_add(bytes) > self.limit_bytes.get() {
-            return Err(Error::MemoryError("not enough memory".to_owned()));
-        }
-        Ok(())
+    /// The bytes that the interpreter's memory limit leaves.
+    pub fn room_bytes(&self, lua: &Lua) -> usize {
+        self.limit_bytes.get().saturating_sub(lua.used_memory())
     }
 
     /// Checks whether the script must end. Called by the hook and by long-running library functions.
@@ -284,34 +279,25 @@ impl HostBridge {
         if self.has_long_gc_pause.get() && lua.used_memory() > SMALL_HEAP_BYTES * 2 {
             self.set_long_gc_pause(lua, false);
         }
-        self.with_host(lua, |host| host.checkpoint())?;
-        if lua.used_memory() > LARGE_HEAP_BYTES { self.shorten_hook(lua) } else { Ok(()) }
+        self.with_host(lua, |host| host.checkpoint())
     }
 
-    /// Checks more often from now on if the script gets a long string, on which each instruction can take milliseconds.
-    ///
-    /// # Errors
-    /// Out of memory.
-    #[inline]
-    pub fn expect_string(self: &Rc<Self>, lua: &Lua, bytes: usize) -> Result<(), Error> {
-        if bytes > LONG_STRING_BYTES { self.shorten_hook(lua) } else { Ok(()) }
-    }
-
-    #[cold]
-    fn shorten_hook(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
-        if self.has_short_hook.replace(true) { Ok(()) } else { self.set_hook(lua, SHORT_HOOK_INSTRUCTIONS) }
-    }
-
-    /// Whether the hook needs [`Self::restore_hook`] after a script that was not stopped.
-    pub fn has_short_hook(&self) -> bool {
-        self.has_short_hook.get()
+    /// Counts the memory that an error has outside of the heap. A very long error ends the script.
+    pub fn count_error(&self, error: &Value) {
+        let Value::Error(error) = error else { return };
+        let bytes = failure::size_of_error(error);
+        if bytes <= CAUGHT_ERROR_MAX_BYTES {
+            return self.collector.add_overlooked(bytes);
+        }
+        self.abort.borrow_mut().get_or_insert(ScriptAbort { error: LONG_ERROR.into() });
+        self.collector.add_overlooked(usize::MAX);
     }
 
     /// Fails if the host has stopped the script.
     ///
     /// # Errors
     /// The script must end. From then on every instruction fails, so a loop that catches errors ends, too.
-    pub fn check_aborted(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
+    fn check_aborted(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
         match &*self.abort.borrow() {
             None => Ok(()),
             Some(stop) => Err(self.abort_error(lua, stop)),
@@ -339,20 +325,5 @@ impl HostBridge {
             bridge.checkpoint(lua)?;
             Ok(VmState::Continue)
         })
-    }
-
-    /// Restores the hook's usual interval, [`HOOK_INSTRUCTIONS`].
-    ///
-    /// # Errors
-    /// Out of memory.
-    pub fn restore_hook(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
-        self.has_short_hook.set(false);
-        self.set_hook(lua, HOOK_INSTRUCTIONS)
-    }
-}
-
-impl Default for HostBridge {
-    fn default() -> Self {
-        Self::new()
     }
 }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, Table, Value, Variadic};
 
+use crate::script::callback;
 use crate::script::failure::RaisedError;
 use crate::script::host_bridge::HostBridge;
 
@@ -27,7 +28,7 @@ impl ReadonlyTables {
     /// # Errors
     /// Out of memory.
     pub fn new(lua: &Lua) -> Result<Self, Error> {
-        let write = lua.create_function(|lua, ()| -> Result<(), Error> {
+        let write = callback::create(lua, |lua, ()| -> Result<(), Error> {
             Err(RaisedError::at_caller(lua, READ_ONLY))
         })?;
         Ok(Self { backing: lua.create_table()?, write })
@@ -70,7 +71,7 @@ impl ReadonlyTables {
     /// Out of memory.
     pub fn functions(&self, lua: &Lua, next: &Function) -> Result<Vec<(&'static str, Function)>, Error> {
         let readonly = self.clone();
-        let raw_set = lua.create_function(move |lua, args: Variadic<Value>| {
+        let raw_set = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "rawset")?;
             for position in 2..=3 {
                 if args.len() < position {
@@ -92,7 +93,7 @@ impl ReadonlyTables {
             Ok(table)
         })?;
         let readonly = self.clone();
-        let raw_get = lua.create_function(move |lua, args: Variadic<Value>| {
+        let raw_get = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "rawget")?;
             let Some(key) = args.get(1) else {
                 return Err(RaisedError::bad_argument(lua, 2, "rawget", "value expected"));
@@ -101,7 +102,7 @@ impl ReadonlyTables {
             table.raw_get::<Value>(key)
         })?;
         let readonly = self.clone();
-        let set_metatable = lua.create_function(move |lua, args: Variadic<Value>| {
+        let set_metatable = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "setmetatable")?;
             let metatable = match args.get(1) {
                 Some(Value::Nil) => None,
@@ -121,14 +122,14 @@ impl ReadonlyTables {
         })?;
         let readonly = self.clone();
         let plain_next = next.clone();
-        let pairs = lua.create_function(move |lua, args: Variadic<Value>| {
+        let pairs = callback::create(lua, move |lua, args: Variadic<Value>| {
             let table = table_argument(lua, &args, "pairs")?;
             let Some(backing) = readonly.backing_table(&table)? else {
                 return Ok((plain_next.clone(), table, Value::Nil));
             };
             // Only the iterator holds the backing table.
             let next = plain_next.clone();
-            let walk = lua.create_function(move |_, (_, key): (Value, Value)| {
+            let walk = callback::create(lua, move |_, (_, key): (Value, Value)| {
                 next.call::<(Value, Value)>((&backing, key))
             })?;
             Ok((walk, table, Value::Nil))
@@ -164,8 +165,9 @@ pub fn type_name(value: &Value) -> &'static str {
 /// Out of memory.
 pub fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, Function), Error> {
     let own = Rc::clone(bridge);
-    let text = lua.create_function(move |lua, value: Value| {
-        own.check_aborted(lua)?;
+    let text = callback::create(lua, move |lua, value: Value| {
+        own.count_error(&value);
+        own.checkpoint(lua)?;
         match value {
             Value::Error(error) => match RaisedError::find(&error) {
                 Some(RaisedError::Stop(_)) => Err(*error),
@@ -182,8 +184,9 @@ pub fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, 
         }
     })?;
     let own = Rc::clone(bridge);
-    let value = lua.create_function(move |lua, value: Value| {
-        own.check_aborted(lua)?;
+    let value = callback::create(lua, move |lua, value: Value| {
+        own.count_error(&value);
+        own.checkpoint(lua)?;
         let Value::Error(error) = value else { return Ok(value) };
         match RaisedError::find(&error) {
             Some(RaisedError::Stop(_)) => Err(*error),

@@ -7,6 +7,7 @@ use sha1::{Digest, Sha1};
 
 use crate::base::version::REDIS_VERSION;
 use crate::resp::reply::Proto;
+use crate::script::callback;
 use crate::script::convert::number_format::format_argument;
 use crate::script::convert::resp_to_lua::{self, CommonStrings, LuaReply};
 use crate::script::failure::RaisedError;
@@ -41,9 +42,9 @@ pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Tabl
     api.raw_set("REDIS_VERSION", REDIS_VERSION)?;
     api.raw_set("REDIS_VERSION_NUM", parts.fold(0, |number, part| number << 8 | part))?;
     if !functions {
-        api.raw_set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
-        api.raw_set("breakpoint", lua.create_function(|_, ()| Ok(false))?)?;
-        api.raw_set("debug", lua.create_function(|_, ()| Ok(()))?)?;
+        api.raw_set("replicate_commands", callback::create(lua, |_, ()| Ok(true))?)?;
+        api.raw_set("breakpoint", callback::create(lua, |_, ()| Ok(false))?)?;
+        api.raw_set("debug", callback::create(lua, |_, ()| Ok(()))?)?;
     }
     Ok(api)
 }
@@ -53,13 +54,13 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     let own = Rc::clone(bridge);
     let strings = Rc::clone(&common);
     let call =
-        lua.create_function(move |lua, args: MultiValue| match command(lua, &own, &strings, &args)? {
+        callback::create(lua, move |lua, args: MultiValue| match command(lua, &own, &strings, &args)? {
             LuaReply::Value(value) => Ok(value),
             LuaReply::Error(line) => Err(RaisedError::Reply { line, counted: true }.into()),
         })?;
     api.raw_set("call", call)?;
     let own = Rc::clone(bridge);
-    let pcall = lua.create_function(move |lua, args: MultiValue| {
+    let pcall = callback::create(lua, move |lua, args: MultiValue| {
         let table = match command(lua, &own, &common, &args) {
             Ok(LuaReply::Value(value)) => return Ok(value),
             Ok(LuaReply::Error(line)) => error_table(lua, &line, true)?,
@@ -72,7 +73,7 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     })?;
     api.raw_set("pcall", pcall)?;
     let own = Rc::clone(bridge);
-    let may_call = lua.create_function(move |lua, args: MultiValue| {
+    let may_call = callback::create(lua, move |lua, args: MultiValue| {
         stage_command(&own, &args)?;
         match own.may_call(lua)? {
             Some(allowed) => Ok(allowed),
@@ -92,7 +93,6 @@ fn command(
     stage_command(bridge, args)?;
     bridge.call(lua)?;
     let reply = bridge.reply.borrow();
-    bridge.expect_string(lua, reply.len())?;
     bridge.with_room(lua, reply.len(), || resp_to_lua::read_reply(lua, &reply, common))
 }
 
@@ -103,15 +103,18 @@ fn stage_command(bridge: &HostBridge, args: &MultiValue) -> Result<(), Error> {
     }
     let mut request = bridge.request.borrow_mut();
     request.clear();
+    // Each argument may be the same long string.
+    let max_bytes = bridge.limit_bytes.get();
     for arg in args {
-        let is_stored = match arg {
-            Value::String(text) => request.push(|bytes| bytes.extend_from_slice(&text.as_bytes())),
-            Value::Integer(number) => request.push(|bytes| format_argument(*number as f64, bytes)),
-            Value::Number(number) => request.push(|bytes| format_argument(*number, bytes)),
-            _ => false,
-        };
-        if !is_stored {
-            return Err(RaisedError::err(BAD_ARGUMENT));
+        match arg {
+            Value::String(text) => {
+                request.push(max_bytes, |bytes| bytes.extend_from_slice(&text.as_bytes()))?
+            }
+            Value::Integer(number) => {
+                request.push(max_bytes, |bytes| format_argument(*number as f64, bytes))?
+            }
+            Value::Number(number) => request.push(max_bytes, |bytes| format_argument(*number, bytes))?,
+            _ => return Err(RaisedError::err(BAD_ARGUMENT)),
         }
     }
     Ok(())
@@ -120,7 +123,7 @@ fn stage_command(bridge: &HostBridge, args: &MultiValue) -> Result<(), Error> {
 /// Adds `setresp`, `set_repl` and `log`.
 fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), Error> {
     let own = Rc::clone(bridge);
-    let set_resp = lua.create_function(move |lua, args: Variadic<Value>| {
+    let set_resp = callback::create(lua, move |lua, args: Variadic<Value>| {
         let [version] = &args[..] else {
             return Err(RaisedError::err("redis.setresp() requires one argument."));
         };
@@ -132,7 +135,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
         own.set_resp(lua, proto)
     })?;
     api.raw_set("setresp", set_resp)?;
-    let set_repl = lua.create_function(|lua, args: Variadic<Value>| {
+    let set_repl = callback::create(lua, |lua, args: Variadic<Value>| {
         let [flags] = &args[..] else {
             return Err(RaisedError::err("redis.set_repl() requires two arguments."));
         };
@@ -145,7 +148,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     })?;
     api.raw_set("set_repl", set_repl)?;
     let own = Rc::clone(bridge);
-    let log = lua.create_function(move |lua, args: Variadic<Value>| {
+    let log = callback::create(lua, move |lua, args: Variadic<Value>| {
         let [level, words @ ..] = &args[..] else { return Err(RaisedError::err(LOG_ARGUMENTS)) };
         if words.is_empty() {
             return Err(RaisedError::err(LOG_ARGUMENTS));
@@ -160,20 +163,35 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             3 => ScriptLogLevel::Warning,
             _ => return Err(RaisedError::err("Invalid log level.")),
         };
-        let mut line = Vec::new();
-        for (at, word) in words.iter().enumerate() {
-            let Some(text) = lua.coerce_string(word.clone())? else { continue };
-            if at > 0 {
-                line.push(b' ');
-            }
-            line.extend_from_slice(&text.as_bytes());
-        }
+        let line = log_line(lua, words)?;
         if own.is_open() { own.log(lua, level, &line) } else { Ok(()) }
     })?;
     api.raw_set("log", log)
 }
 
 const LOG_ARGUMENTS: &str = "redis.log() requires two arguments or more.";
+
+/// Longest line of `redis.log`. The rest is replaced by [`LOG_CUT_MARK`].
+const LOG_LINE_MAX_BYTES: usize = 4096;
+const LOG_CUT_MARK: &[u8] = b"...";
+
+/// Joins the strings and numbers among `words`.
+fn log_line(lua: &Lua, words: &[Value]) -> Result<Vec<u8>, Error> {
+    let mut line = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let Some(text) = lua.coerce_string(word.clone())? else { continue };
+        if at > 0 {
+            line.push(b' ');
+        }
+        line.extend(text.as_bytes().iter().take(LOG_LINE_MAX_BYTES + 1));
+        if line.len() > LOG_LINE_MAX_BYTES {
+            line.truncate(LOG_LINE_MAX_BYTES);
+            line.extend_from_slice(LOG_CUT_MARK);
+            break;
+        }
+    }
+    Ok(line)
+}
 
 /// Reads a number as `lua_tonumber` does: other values are 0.
 fn number(lua: &Lua, value: &Value) -> Result<f64, Error> {
@@ -182,7 +200,7 @@ fn number(lua: &Lua, value: &Value) -> Result<f64, Error> {
 
 /// Adds `status_reply`, `error_reply` and `sha1hex`, which need no host.
 fn add_values(lua: &Lua, api: &Table) -> Result<(), Error> {
-    let status = lua.create_function(|lua, args: Variadic<Value>| match only_string(&args) {
+    let status = callback::create(lua, |lua, args: Variadic<Value>| match only_string(&args) {
         Some(text) => {
             let table = lua.create_table()?;
             table.raw_set("ok", text)?;
@@ -191,12 +209,12 @@ fn add_values(lua: &Lua, api: &Table) -> Result<(), Error> {
         None => error_table(lua, WRONG_TYPE, false),
     })?;
     api.raw_set("status_reply", status)?;
-    let error = lua.create_function(|lua, args: Variadic<Value>| match only_string(&args) {
+    let error = callback::create(lua, |lua, args: Variadic<Value>| match only_string(&args) {
         Some(text) => error_table(lua, &error_line(&text.as_bytes()), false),
         None => error_table(lua, WRONG_TYPE, false),
     })?;
     api.raw_set("error_reply", error)?;
-    let sha1 = lua.create_function(|lua, args: Variadic<Value>| {
+    let sha1 = callback::create(lua, |lua, args: Variadic<Value>| {
         let [text] = &args[..] else { return Err(RaisedError::err("wrong number of arguments")) };
         let text = lua.coerce_string(text.clone())?;
         lua.create_string(text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes())))

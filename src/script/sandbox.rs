@@ -7,13 +7,14 @@
 use std::rc::Rc;
 
 use mlua::chunk::{Chunk, ChunkMode};
-use mlua::{Error, Function, Lua, Table, Value, Variadic};
+use mlua::{Error, Function, Lua, LuaString, Table, Value, Variadic};
 
 use crate::script::bytecode;
+use crate::script::callback::{self, Collector};
 use crate::script::failure::{RaisedError, SANDBOX_SOURCE};
 use crate::script::host_bridge::HostBridge;
 use crate::script::lib::drand48::Drand48;
-use crate::script::lib::string;
+use crate::script::lib::{standard, string};
 use crate::script::readonly_tables::{self, ReadonlyTables, type_name};
 use crate::script::timed_compile;
 
@@ -32,26 +33,37 @@ const GLOBALS: &[&str] = &[
     "type",
 ];
 /// Members of `string` taken from Lua unchanged.
-const STRING: &[&str] = &["byte", "char", "dump", "format", "len", "lower", "reverse", "sub", "upper"];
+const STRING: &[&str] = &["byte", "dump", "len", "sub"];
 /// Members of `table` taken from Lua unchanged.
-const TABLE: &[&str] = &["concat", "foreach", "foreachi", "getn", "maxn", "remove", "setn"];
+const TABLE: &[&str] = &["concat", "getn", "maxn", "setn"];
 /// Members of `math` taken from Lua unchanged.
 const MATH: &[&str] = &[
     "abs", "acos", "asin", "atan", "atan2", "ceil", "cos", "cosh", "deg", "exp", "floor", "fmod", "frexp",
-    "huge", "ldexp", "log", "log10", "max", "min", "mod", "modf", "pi", "pow", "rad", "sin", "sinh", "sqrt",
-    "tan", "tanh",
+    "huge", "ldexp", "log", "log10", "mod", "modf", "pi", "pow", "rad", "sin", "sinh", "sqrt", "tan", "tanh",
 ];
 /// Members of `coroutine` taken from Lua unchanged.
-const COROUTINE: &[&str] = &["create", "running", "status", "wrap", "yield"];
+const COROUTINE: &[&str] = &["running", "status", "yield"];
 
 /// The part of the sandbox that must be written in Lua.
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// The prelude's functions that raise errors of their own.
-const FAILING_LUA_FUNCTIONS: [&[u8]; 6] = [b"gsub", b"insert", b"load", b"sort", b"unpack", b"xpcall"];
+const FAILING_LUA_FUNCTIONS: &[&str] = &[
+    "coroutine",
+    "foreach",
+    "gfind",
+    "gmatch",
+    "gsub",
+    "insert",
+    "load",
+    "remove",
+    "sort",
+    "unpack",
+    "xpcall",
+];
 
-/// Number of functions that the prelude returns.
-const PRELUDE_FUNCTIONS: usize = 9;
+/// Longest name of a chunk. Errors copy the name, and Lua shows only 60 bytes of it.
+const CHUNK_NAME_MAX_BYTES: usize = 256;
 
 /// The sandbox of one interpreter.
 pub struct Sandbox {
@@ -82,7 +94,7 @@ pub struct SandboxParts<'a> {
 /// # Errors
 /// Out of memory.
 pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
-    let SandboxParts { bridge, api, ref libraries, .. } = parts;
+    let SandboxParts { bridge, api, libraries } = parts;
     let raw = lua.globals();
     timed_compile::prepare(lua, &raw)?;
     let readonly = ReadonlyTables::new(lua)?;
@@ -92,7 +104,7 @@ pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     for (name, function) in readonly.functions(lua, &next)? {
         globals.raw_set(name, function)?;
     }
-    for (name, function) in basics(lua)? {
+    for (name, function) in basics(lua, bridge)? {
         globals.raw_set(name, function)?;
     }
     let missing = missing(lua)?;
@@ -103,34 +115,21 @@ pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     globals.raw_set("_G", &front)?;
 
     let strings = library(lua, &raw, "string", STRING)?;
-    for (name, function) in string::functions(lua, bridge)? {
-        strings.raw_set(name, function)?;
-    }
+    let hidden = hidden_functions(lua, bridge)?;
+    string::add(lua, bridge, &strings, &hidden)?;
     let tables = library(lua, &raw, "table", TABLE)?;
     let coroutines = library(lua, &raw, "coroutine", COROUTINE)?;
     let math = library(lua, &raw, "math", MATH)?;
     for (name, function) in random(lua, bridge)? {
         math.raw_set(name, function)?;
     }
-    let loadstring = loadstring(lua, &front, bridge)?;
-    let arguments = prelude_arguments(lua, &parts, &readonly, &loadstring)?;
+    standard::add(lua, &math, &strings)?;
+    globals.raw_set("loadstring", loadstring(lua, &front, bridge)?)?;
     lua.set_globals(front.clone())?;
-    let prelude =
-        lua.load(PRELUDE).set_name(SANDBOX_SOURCE).set_environment(front.clone()).into_function()?;
-    let made: Variadic<Function> = prelude.call(Variadic::from_iter(arguments))?;
-    let made: [Function; PRELUDE_FUNCTIONS] =
-        Vec::from(made).try_into().map_err(|_| Error::runtime("the prelude is broken"))?;
-    let [pcall, xpcall, resume, insert, load, gsub, unpack, sort, flatten] = made;
+    let prelude = lua.load(PRELUDE).set_name(SANDBOX_SOURCE).set_environment(front.clone());
+    let flatten =
+        prelude.call((&raw, hidden, &readonly.backing, &globals, &strings, &tables, &coroutines))?;
     let run = raw.get("xpcall")?;
-    globals.raw_set("pcall", pcall)?;
-    globals.raw_set("xpcall", xpcall)?;
-    coroutines.raw_set("resume", resume)?;
-    tables.raw_set("insert", insert)?;
-    tables.raw_set("sort", sort)?;
-    strings.raw_set("gsub", gsub)?;
-    globals.raw_set("load", load)?;
-    globals.raw_set("unpack", unpack)?;
-    globals.raw_set("loadstring", loadstring)?;
     let own = [("string", &strings), ("table", &tables), ("coroutine", &coroutines), ("math", &math)];
     let others = libraries.iter().map(|(name, table)| (*name, table));
     publish(lua, &readonly, &globals, own.into_iter().chain([("redis", api)]).chain(others))?;
@@ -138,37 +137,22 @@ pub fn build(lua: &Lua, parts: SandboxParts<'_>) -> Result<Sandbox, Error> {
     Ok(Sandbox { globals, readonly_globals: front, readonly_tables: readonly, missing, flatten, run })
 }
 
-/// The prelude's arguments, in the order in which it declares them.
-fn prelude_arguments(
-    lua: &Lua,
-    parts: &SandboxParts<'_>,
-    readonly: &ReadonlyTables,
-    loadstring: &Function,
-) -> Result<Vec<Value>, Error> {
-    let raw = lua.globals();
-    let raw_table: Table = raw.get("table")?;
-    let raw_coroutine: Table = raw.get("coroutine")?;
-    let (caught_text, caught_value) = readonly_tables::create_catchers(lua, parts.bridge)?;
-    Ok(vec![
-        raw.get("pcall")?,
-        raw.get("xpcall")?,
-        raw_coroutine.get("resume")?,
-        raw_table.get("insert")?,
-        Value::Table(readonly.backing.clone()),
-        Value::Function(caught_text),
-        Value::Function(caught_value),
-        raw.get("error")?,
-        Value::Function(fail(lua)?),
-        raw.get("type")?,
-        raw.get("select")?,
-        raw.get("tonumber")?,
-        raw_table.get("concat")?,
-        Value::Function(loadstring.clone()),
-        Value::Function(string::substitute_text(lua, parts.bridge)?),
-        Value::Function(string::substitute(lua, parts.bridge)?),
-        raw.get("next")?,
-        raw.get("unpack")?,
-        raw_table.get("sort")?,
+/// A table of the functions that only the prelude calls.
+fn hidden_functions(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Table, Error> {
+    let (caught_text, caught_value) = readonly_tables::create_catchers(lua, bridge)?;
+    let own = Rc::clone(bridge);
+    let checkpoint = callback::create(lua, move |lua, ()| own.checkpoint(lua))?;
+    let own = Rc::clone(bridge);
+    let before_coroutine = callback::create(lua, move |lua, ()| {
+        own.collector.has_coroutines.set(true);
+        own.checkpoint(lua)
+    })?;
+    lua.create_table_from([
+        ("caught_text", caught_text),
+        ("caught_value", caught_value),
+        ("checkpoint", checkpoint),
+        ("before_coroutine", before_coroutine),
+        ("fail", fail(lua)?),
     ])
 }
 
@@ -180,7 +164,7 @@ fn publish<'t>(
     libraries: impl Iterator<Item = (&'t str, &'t Table)>,
 ) -> Result<(), Error> {
     let clock = lua.create_table()?;
-    clock.raw_set("clock", lua.create_function(|_, ()| Ok(processor_seconds()))?)?;
+    clock.raw_set("clock", callback::create(lua, |_, ()| Ok(processor_seconds()))?)?;
     let protect = |table: &Table| readonly.protect(lua, table, None, Value::Boolean(false));
     globals.raw_set("os", protect(&clock)?)?;
     for (name, table) in libraries {
@@ -202,7 +186,7 @@ fn protect_strings(
     let shown = lua.create_table()?;
     shown.raw_set("__index", globals.raw_get::<Table>("string")?)?;
     metatable.raw_set("__metatable", readonly.protect(lua, &shown, None, Value::Boolean(false))?)?;
-    lua.set_type_metatable::<mlua::LuaString>(Some(metatable));
+    lua.set_type_metatable::<LuaString>(Some(metatable));
     Ok(())
 }
 
@@ -222,7 +206,7 @@ fn library(lua: &Lua, raw: &Table, name: &str, members: &[&str]) -> Result<Table
 
 /// Creates the function that raises the error for a missing global.
 fn missing(lua: &Lua) -> Result<Function, Error> {
-    lua.create_function(|lua, (_, name): (Value, Value)| -> Result<(), Error> {
+    callback::create(lua, |lua, (_, name): (Value, Value)| -> Result<(), Error> {
         let name = lua.coerce_string(name)?.map(|name| name.to_string_lossy()).unwrap_or_default();
         Err(RaisedError::at_caller(
             lua,
@@ -233,13 +217,16 @@ fn missing(lua: &Lua) -> Result<Function, Error> {
 
 /// Creates the function that raises an error at the caller of a Lua function of the sandbox.
 fn fail(lua: &Lua) -> Result<Function, Error> {
-    lua.create_function(|lua, text: String| -> Result<(), Error> { Err(RaisedError::at_caller(lua, &text)) })
+    callback::create(lua, |lua, text: String| -> Result<(), Error> {
+        Err(RaisedError::at_caller(lua, &text))
+    })
 }
 
 /// Replacements for `collectgarbage` and `gcinfo`.
-fn basics(lua: &Lua) -> Result<Vec<(&'static str, Function)>, Error> {
+fn basics(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Function)>, Error> {
+    let bridge = Rc::clone(bridge);
     // One script's settings of the garbage collector must not affect the next script.
-    let collect = lua.create_function(|lua, args: Variadic<Value>| {
+    let collect = callback::create(lua, move |lua, args: Variadic<Value>| {
         let option = match args.first() {
             None | Some(Value::Nil) => "collect".to_owned(),
             Some(value) => match lua.coerce_string(value.clone())? {
@@ -253,10 +240,11 @@ fn basics(lua: &Lua) -> Result<Vec<(&'static str, Function)>, Error> {
         match option.as_str() {
             "count" => Ok(Value::Number(lua.used_memory() as f64 / 1024.0)),
             "collect" => {
-                lua.gc_collect()?;
+                bridge.checkpoint(lua)?;
+                bridge.collector.run(lua, Lua::gc_collect)?;
                 Ok(Value::Number(0.0))
             }
-            "step" => Ok(Value::Boolean(lua.gc_step()?)),
+            "step" => Ok(Value::Boolean(bridge.collector.run(lua, Lua::gc_step)?)),
             "stop" | "restart" => Ok(Value::Number(0.0)),
             "setpause" | "setstepmul" => Ok(Value::Number(200.0)),
             _ => Err(RaisedError::bad_argument(
@@ -267,7 +255,7 @@ fn basics(lua: &Lua) -> Result<Vec<(&'static str, Function)>, Error> {
             )),
         }
     })?;
-    let info = lua.create_function(|lua, ()| Ok((lua.used_memory() / 1024) as f64))?;
+    let info = callback::create(lua, |lua, ()| Ok((lua.used_memory() / 1024) as f64))?;
     Ok(vec![("collectgarbage", collect), ("gcinfo", info)])
 }
 
@@ -301,7 +289,7 @@ pub fn integer(
 /// `math.random` and `math.randomseed`, with Redis's generator.
 fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Function)>, Error> {
     let own = Rc::clone(bridge);
-    let next = lua.create_function(move |lua, args: Variadic<Value>| {
+    let next = callback::create(lua, move |lua, args: Variadic<Value>| {
         let fraction = own.next_random(lua)?;
         let (low, high) = match args.len() {
             0 => return Ok(fraction),
@@ -315,7 +303,7 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
         Ok((fraction * (high - low + 1) as f64).floor() + low as f64)
     })?;
     let own = Rc::clone(bridge);
-    let seed = lua.create_function(move |lua, args: Variadic<Value>| {
+    let seed = callback::create(lua, move |lua, args: Variadic<Value>| {
         let seed = integer(lua, &args, 0, "randomseed", None)?;
         own.random.set(Some(Drand48::new(seed as u32)));
         Ok(())
@@ -327,14 +315,14 @@ fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Funct
 fn loadstring(lua: &Lua, front: &Table, bridge: &Rc<HostBridge>) -> Result<Function, Error> {
     let environment = front.clone();
     let bridge = Rc::clone(bridge);
-    lua.create_function(move |lua, args: Variadic<Value>| {
+    callback::create(lua, move |lua, args: Variadic<Value>| {
         bridge.checkpoint(lua)?;
         let source = string(lua, &args, 0, "loadstring")?;
         let name = match args.get(1) {
             None | Some(Value::Nil) => source.clone(),
             Some(_) => string(lua, &args, 1, "loadstring")?,
         };
-        load(lua, &environment, &source, &name)
+        load(lua, &environment, &source.as_bytes(), &name.as_bytes())
     })
 }
 
@@ -342,6 +330,7 @@ fn loadstring(lua: &Lua, front: &Table, bridge: &Rc<HostBridge>) -> Result<Funct
 type LoadResult = (Value, Value);
 
 fn load(lua: &Lua, environment: &Table, source: &[u8], name: &[u8]) -> Result<LoadResult, Error> {
+    let name = &name[..name.len().min(CHUNK_NAME_MAX_BYTES)];
     match compile(lua, environment, source, &String::from_utf8_lossy(name)) {
         Ok(function) => Ok((Value::Function(function), Value::Nil)),
         Err(error @ Error::MemoryError(_)) => Err(error),
@@ -374,7 +363,7 @@ fn load_chunk(lua: &Lua, environment: &Table, chunk: Chunk<'_>) -> Result<Functi
 fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
     lua.gc_stop();
     let function = compile();
-    lua.gc_restart();
+    Collector::of(lua).run(lua, Lua::gc_restart);
     function
 }
 
@@ -385,7 +374,7 @@ fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
 /// As [`compile`].
 pub fn compile_script(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
     let function = compile(lua, environment, source, name)?;
-    if !FAILING_LUA_FUNCTIONS.iter().any(|name| memchr::memmem::find(source, name).is_some()) {
+    if !FAILING_LUA_FUNCTIONS.iter().any(|name| memchr::memmem::find(source, name.as_bytes()).is_some()) {
         return Ok(function);
     }
     let mut code = function.dump(false);
@@ -401,19 +390,14 @@ pub fn compile_script(lua: &Lua, environment: &Table, source: &[u8], name: &str)
 ///
 /// # Errors
 /// The argument is missing or of another type.
-pub fn string(lua: &Lua, args: &[Value], index: usize, function: &str) -> Result<Vec<u8>, Error> {
+pub fn string(lua: &Lua, args: &[Value], index: usize, function: &str) -> Result<LuaString, Error> {
     let Some(value) = args.get(index) else {
         return Err(RaisedError::bad_argument(lua, index + 1, function, "string expected, got no value"));
     };
-    match value {
-        Value::String(_) | Value::Integer(_) | Value::Number(_) => {
-            Ok(lua.coerce_string(value.clone())?.map(|text| text.as_bytes().to_vec()).unwrap_or_default())
-        }
-        _ => {
-            let message = format!("string expected, got {}", type_name(value));
-            Err(RaisedError::bad_argument(lua, index + 1, function, &message))
-        }
-    }
+    lua.coerce_string(value.clone())?.ok_or_else(|| {
+        let message = format!("string expected, got {}", type_name(value));
+        RaisedError::bad_argument(lua, index + 1, function, &message)
+    })
 }
 
 /// CPU time of the process, in seconds.

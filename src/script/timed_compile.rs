@@ -6,6 +6,7 @@
 use mlua::{Error, Function, Lua, Table};
 
 use crate::base::clock::thread_cpu_ns;
+use crate::script::failure;
 
 /// Shorter sources take a few milliseconds at worst.
 const TIMED_MIN_BYTES: usize = 8 * 1024;
@@ -49,7 +50,7 @@ pub fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Res
         _ if is_late => "the script takes too long to compile; split it".to_owned(),
         (Some(function), _) => return function.set_environment(environment.clone()).map(|_| function),
         (None, Some(message)) if message != "not enough memory" => message,
-        (None, _) => return Err(Error::MemoryError("not enough memory".to_owned())),
+        (None, _) => return Err(failure::out_of_memory()),
     };
     Err(Error::SyntaxError { message, incomplete_input: false })
 }

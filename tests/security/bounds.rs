@@ -186,7 +186,7 @@ fn info(server: &Server, field: &str) -> usize {
 }
 
 /// The highest resident memory of the process so far.
-fn peak_bytes(server: &Server) -> usize {
+pub fn peak_bytes(server: &Server) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("a status");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
     line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") * 1024

@@ -5,10 +5,13 @@
 //! for long scripts, so that it does not block a worker. One that cannot restart keeps its thread. After
 //! `busy-reply-threshold` another thread replaces it for all other clients (`server::replacement`).
 //!
+//! The replacement cannot take the place of the restart. It fails the gateway requests of other clients that wait for
+//! other nodes, and costs a thread and an interpreter. So it is too harsh after 5 ms, and after 5 seconds it comes too late.
+//!
 //! As in Redis, no time limit stops a script. SCRIPT KILL stops it at its next checkpoint, unless it has written.
 //!
 //! The caller creates a [`ScriptRun`] and calls:
-//! - [`ScriptRun::checkpoint`] every few thousand instructions;
+//! - [`ScriptRun::checkpoint`] every few hundred instructions;
 //! - [`ScriptRun::before_command`] and [`ScriptRun::after_command`] around each command;
 //! - [`ScriptRun::lock_undeclared`] for each shard that a command needs and the script has not locked;
 //! - [`ScriptRun::mark_write`] before a command that writes, once all its shards are locked;
@@ -38,6 +41,10 @@ const LOCK_HOLD_MAX_NS: u64 = 1_000_000;
 /// Longest time on a worker for a script that has not written; it then restarts on the thread for long
 /// scripts.
 const WORKER_TIME_MAX_NS: u64 = 5_000_000;
+/// Checkpoints, or the time if that passes sooner, between two checks of the limits. A short script reaches neither, so it
+/// does not restart only because its thread was preempted.
+const CHECKPOINTS_PER_CHECK: u32 = 50;
+const CHECK_INTERVAL_MAX_NS: u64 = 50_000_000;
 /// Age from which a shutdown stops a script that has not written. Others have until `shutdown-timeout` to complete their
 /// writes.
 const SHUTDOWN_GRACE_NS: u64 = 1_000_000_000;
@@ -65,7 +72,11 @@ pub struct ScriptRun<'a> {
     name: &'a str,
     args: Args<'a>,
     started_ns: u64,
-    /// Set at the first checkpoint: from then on SCRIPT KILL can find the script.
+    /// Checkpoints since the last check of the limits.
+    checkpoints: u32,
+    /// Elapsed time at the last check, or else at the first checkpoint.
+    checked_ns: Option<u64>,
+    /// Set at the first check: from then on SCRIPT KILL can find the script.
     registration: Option<Arc<RunningScript>>,
     has_written: bool,
     /// Earlier commands of the transaction may have written.
@@ -91,6 +102,8 @@ impl<'a> ScriptRun<'a> {
             name,
             args,
             started_ns: cx.worker.last_end_ns,
+            checkpoints: 0,
+            checked_ns: None,
             registration: None,
             has_written: false,
             is_in_transaction: cx.data.keeps_locks,
@@ -103,9 +116,16 @@ impl<'a> ScriptRun<'a> {
     /// Checks the time limits and whether the script was killed.
     ///
     /// # Errors
-    /// The script must stop. Every further call fails, too.
+    /// The script must stop.
     pub fn checkpoint(&mut self, cx: &mut Cx<'_>) -> Result<(), ScriptStopReason> {
         let elapsed_ns = cx.worker.clock.mono_ns().saturating_sub(self.started_ns);
+        let unchecked_ns = elapsed_ns.saturating_sub(*self.checked_ns.get_or_insert(elapsed_ns));
+        self.checkpoints += 1;
+        if self.checkpoints < CHECKPOINTS_PER_CHECK && unchecked_ns < CHECK_INTERVAL_MAX_NS {
+            return Ok(());
+        }
+        self.checkpoints = 0;
+        self.checked_ns = Some(elapsed_ns);
         let run = Arc::clone(self.register(cx));
         let delays_shutdown = cx.hub.shutdown_signal.requested().is_some_and(|mode| {
             let must_complete = self.has_written || self.is_in_transaction;

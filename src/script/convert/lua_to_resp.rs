@@ -3,8 +3,9 @@
 //! The writer keeps open tables on a stack of its own. A table that contains itself therefore ends in an
 //! error reply inside the reply, at a depth of some thousands as in Redis.
 
-use mlua::{Function, Table, Value};
+use mlua::{BorrowedBytes, Function, Table, Value};
 
+use crate::base::clock::thread_cpu_ns;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
 use crate::script::convert::number_format::to_i64;
@@ -20,6 +21,11 @@ const PAIRS_DEPTH: usize = 3;
 const REPLY_MAX_BYTES: usize = 512 << 20;
 /// Most tables in one reply.
 const TABLES_MAX: usize = 4 << 20;
+/// Most CPU time for one reply, which SCRIPT KILL cannot end. A table that was large and is empty now takes
+/// milliseconds each time that it occurs.
+const WRITE_MAX_NS: u64 = 3_000_000_000;
+/// Values between two readings of the CPU time.
+const VALUES_PER_CHECK: usize = 256;
 
 /// Most errors within a reply that are reported for the error statistics.
 const ERRORS_MAX: usize = 64;
@@ -55,6 +61,8 @@ pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function) 
         proto,
         flatten,
         tables: 0,
+        values: 0,
+        deadline_ns: None,
         errors: ReplyErrors::default(),
     };
     writer.run(value);
@@ -70,6 +78,9 @@ struct LuaReplyWriter<'a> {
     proto: Proto,
     flatten: &'a Function,
     tables: usize,
+    values: usize,
+    /// CPU time of the thread; `None` before the first check.
+    deadline_ns: Option<u64>,
     errors: ReplyErrors,
 }
 
@@ -86,7 +97,7 @@ impl LuaReplyWriter<'_> {
             if let Some(value) = next.take() {
                 self.tables += usize::from(value.is_table());
                 let is_large = !stack.is_empty() && self.reply.bytes_since(self.start) > REPLY_MAX_BYTES;
-                if is_large || self.reply.is_truncated() || self.tables > TABLES_MAX {
+                if is_large || self.reply.is_truncated() || self.tables > TABLES_MAX || self.is_late() {
                     return self.replace_with_error();
                 }
                 if depth >= DEPTH_MAX {
@@ -110,6 +121,16 @@ impl LuaReplyWriter<'_> {
                 }
             }
         }
+    }
+
+    /// Counts a value, and returns whether the reply has taken too long.
+    fn is_late(&mut self) -> bool {
+        self.values += 1;
+        if !self.values.is_multiple_of(VALUES_PER_CHECK) {
+            return false;
+        }
+        let now_ns = thread_cpu_ns();
+        now_ns > *self.deadline_ns.get_or_insert(now_ns + WRITE_MAX_NS)
     }
 
     /// Replaces the reply with an error.
@@ -217,9 +238,9 @@ impl TableWalk {
     }
 }
 
-fn text(value: Value) -> Option<Vec<u8>> {
+fn text(value: Value) -> Option<BorrowedBytes> {
     match value {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
+        Value::String(text) => Some(text.as_bytes()),
         _ => None,
     }
 }

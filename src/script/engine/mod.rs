@@ -13,6 +13,7 @@ use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};
 
 use crate::resp::args::Args;
 use crate::resp::reply::{Proto, Reply};
+use crate::script::callback::{self, Collector};
 use crate::script::convert::keys_argv::{self, KeysArgv, VisibleTables};
 use crate::script::convert::lua_to_resp::{self, ReplyErrors};
 use crate::script::engine::code_table::CodeTable;
@@ -24,8 +25,14 @@ use crate::script::readonly_tables;
 use crate::script::redis_api;
 use crate::script::sandbox::{self, Sandbox, SandboxParts};
 
-/// Instructions between two checks whether the script must end.
-pub const HOOK_INSTRUCTIONS: u32 = 10_000;
+/// Instructions between two checks whether the script must end. One instruction can take milliseconds, on a long string
+/// or a large table.
+pub const HOOK_INSTRUCTIONS: u32 = 200;
+
+/// Texts that Lua creates outside of a protected call (`resume_error` and `luaD_seterrorobj` in `ldo.c`). It would end the
+/// process if the memory limit refused them. They need no allocation while the registry holds them.
+const UNPROTECTED_TEXTS: [&str; 3] =
+    ["C stack overflow", "cannot resume non-suspended coroutine", "error in error handling"];
 
 /// Source name of every script, as error messages show it.
 const SCRIPT_SOURCE: &str = "@user_script";
@@ -146,7 +153,8 @@ impl Engine {
     ) -> Result<Self, Error> {
         let options = LuaOptions::new().catch_rust_panics(false);
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
-        let bridge = Rc::new(HostBridge::new());
+        lua.set_named_registry_value("unprotected texts", lua.create_sequence_from(UNPROTECTED_TEXTS)?)?;
+        let bridge = Rc::new(HostBridge::new(Collector::of(&lua)));
         let api = redis_api::table(&lua, &bridge, environment == LuaEnvironment::Functions)?;
         extend(&lua, &api)?;
         let error_handler = create_error_handler(&lua, &bridge)?;
@@ -168,10 +176,11 @@ impl Engine {
         let base_bytes = lua.used_memory();
         lua.set_memory_limit(base_bytes + limit_bytes)?;
         bridge.limit_bytes.set(base_bytes + limit_bytes);
+        bridge.collector.set_limit(limit_bytes);
         lib::limit_output(&lua, limit_bytes);
         let own = Rc::clone(&bridge);
         lib::set_interrupt_check(&lua, move |lua| own.checkpoint(lua));
-        bridge.restore_hook(&lua)?;
+        bridge.set_hook(&lua, HOOK_INSTRUCTIONS)?;
         bridge.set_long_gc_pause(&lua, true);
         Ok(Self {
             lua,
@@ -336,11 +345,18 @@ impl Engine {
         if let Some(setting) = &self.cjson_settings {
             setting.reset();
         }
-        if (stopped || self.bridge.has_short_hook()) && self.bridge.restore_hook(&self.lua).is_err() {
+        if stopped && self.bridge.set_hook(&self.lua, HOOK_INSTRUCTIONS).is_err() {
             self.tainted = true;
         }
+        // Only a function can keep a coroutine for a later run.
+        if self.keys_argv.is_some() {
+            self.bridge.collector.has_coroutines.set(false);
+        }
+        self.bridge.collector.catch_up(&self.lua);
         self.bridge.set_long_gc_pause(&self.lua, self.lua.used_memory() < self.base_bytes + SMALL_HEAP_BYTES);
-        let limit = self.base_bytes + (self.limit_bytes / 4).max(FORCED_GC_MIN_BYTES);
+        // Lua does not collect when an allocation fails, so the next run needs room under a small limit, too.
+        let kept_bytes = (self.limit_bytes / 4).max(FORCED_GC_MIN_BYTES).min(self.limit_bytes / 2);
+        let limit = self.base_bytes + kept_bytes;
         if self.lua.used_memory() <= limit {
             return;
         }
@@ -371,6 +387,7 @@ impl Engine {
             self.limit_bytes = limit_bytes;
             self.bridge.limit_bytes.set(self.base_bytes + limit_bytes);
             self.tainted |= self.lua.set_memory_limit(self.base_bytes + limit_bytes).is_err();
+            self.bridge.collector.set_limit(limit_bytes);
             lib::limit_output(&self.lua, limit_bytes);
         }
     }
@@ -390,7 +407,8 @@ fn failure_outside_script(name: &str, error: &Error) -> Failure {
 /// Creates the error handler, which records the error's line and position before the stack is unwound.
 fn create_error_handler(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Function, Error> {
     let bridge = Rc::clone(bridge);
-    lua.create_function(move |lua, value: Value| {
+    callback::create(lua, move |lua, value: Value| {
+        bridge.count_error(&value);
         let (line, counted) = match value {
             Value::Error(error) => match RaisedError::find(&error) {
                 Some(RaisedError::Text(text)) => ([b"ERR ", &text[..]].concat(), false),

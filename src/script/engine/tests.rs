@@ -200,6 +200,71 @@ fn errors_say_where() {
     }
 }
 
+/// The expected texts are those of Lua's own functions.
+#[test]
+fn replaced_functions_behave_as_in_lua() {
+    const SHOW: &str = "local function show(...) local all = {} \
+        for at = 1, select('#', ...) do all[at] = tostring((select(at, ...))) end return table.concat(all, ',') end \
+        local t = {1, 2, 3} local function list(...) return show(...) .. '|' .. table.concat(t) end \
+        local function all(...) local found = {} for a, b in ... do found[#found + 1] = show(a, b) end \
+        return table.concat(found, ';') end";
+    let expressions = [
+        "list(table.insert(t, 1, 9))",
+        "list(table.insert(t, 2.7, 9))",
+        "list(table.insert(t, 7, 9), t[7])",
+        "list(table.insert(setmetatable(t, {__newindex = error, __index = error}), 2, 9))",
+        "list(table.remove(t))",
+        "list(table.remove(t, '1'))",
+        "list(table.remove(t, 4))",
+        "list(table.remove(setmetatable(t, {__newindex = error, __index = error}), 1))",
+        "table.remove({})",
+        "table.remove()",
+        "table.remove(t, {})",
+        "table.foreach(t, function(k, v) if v == 2 then return k + 10 end end)",
+        "table.foreachi(t, function() end)",
+        "table.foreachi(t)",
+        "list(table.sort(t, function(a, b) return a > b end))",
+        "math.max(1, '7', 3), math.min(2, -1, 0/0), math.max(0/0, 1) ~= 1",
+        "math.max(1, nil)",
+        "math.min()",
+        "string.char(), string.char(65, '66', 67.9)",
+        "string.char(65, 256)",
+        "('aB1'):upper(), ('aB1'):lower(), string.reverse(12), string.upper('\\228') == '\\228'",
+        "string.upper()",
+        "string.format('%5.2f %s %q %d', 1, 'a', 'b', '3')",
+        "string.format('%d %d', 1, {})",
+        "('%d'):format('x')",
+        "string.format('%y', 1)",
+        "('abc'):gsub('', '-')",
+        "('abc'):gsub('%w*', '<%0%1>')",
+        "('aaa'):gsub('^a', 'b')",
+        "('a b c'):gsub('()(%w)', '%2%1', 2)",
+        "('abc'):gsub('b', '%2')",
+        "('abc'):gsub('', function() return 1 end)",
+        "('aaa'):gsub('^a', string.upper)",
+        "('a b c'):gsub('%w', {a = 1, b = false})",
+        "('abc'):gsub('b', function() return {} end)",
+        "('abc'):gsub('.', string.upper, 0)",
+        "('ab'):rep(1500):gsub('a', string.upper) == ('Ab'):rep(1500)",
+        "all(('a=1, b=2'):gmatch('(%w)=(%w)')), all(('ab'):gmatch('')), all(('^a'):gmatch('^a'))",
+        "string.gmatch('a')",
+        "xpcall(function() return 1, 2 end, error)",
+        "xpcall(function() error('a', 0) end, function(e) return e .. 'b' end)",
+        "xpcall(error, function() error('again') end)",
+        "coroutine.wrap(function(a) coroutine.yield(a + 1) end)(1)",
+        "coroutine.create(1)",
+    ];
+    let mut engine = engine();
+    for expression in expressions {
+        let source =
+            format!("{SHOW} return show(pcall(function() local r = show({expression}) return r end))");
+        let expected: String =
+            mlua::Lua::new().load(&source).set_name("@user_script").eval().expect(expression);
+        let found = run_on(&mut engine, &mut MockHost::default(), &source, Proto::Resp2);
+        assert_eq!(found, Ok(format!("${}|{expected}|", expected.len())), "{expression}");
+    }
+}
+
 #[test]
 fn errors_of_a_last_call_name_its_line() {
     assert_eq!(
@@ -327,7 +392,7 @@ fn resource_exhaustion_ends_in_errors() {
     ];
     let mut engine = engine();
     for source in sources {
-        let mut host = MockHost { checkpoints_left: Some(3000), ..MockHost::default() };
+        let mut host = MockHost { checkpoints_left: Some(150_000), ..MockHost::default() };
         let outcome = run_on(&mut engine, &mut host, source, Proto::Resp2);
         assert!(outcome.is_err(), "{source}: {outcome:?}");
         if engine.is_tainted() {

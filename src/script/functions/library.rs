@@ -4,11 +4,12 @@
 //! functions see all globals when they run later. The engine therefore replaces the globals during loading
 //! and always restores them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, Table, Value, Variadic};
 
+use crate::script::callback;
 use crate::script::engine::code_table::CodeTable;
 use crate::script::engine::{CompiledCode, Engine, LuaEnvironment};
 use crate::script::failure::{Failure, RaisedError};
@@ -26,6 +27,9 @@ const LOAD_TIME_API: &[&str] =
 
 /// Most functions in one library.
 const FUNCTIONS_MAX: usize = 100_000;
+/// Longest name or description of a function, and the most for all of a library. They are outside of Lua's heap.
+const TEXT_MAX_BYTES: usize = 64 << 10;
+const TEXTS_MAX_BYTES: usize = 4 << 20;
 
 /// A function that a library registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +46,8 @@ struct RegisteredFunctions {
     functions: RefCell<CodeTable>,
     /// Functions that the loading library has registered so far; `None` if no library is loading.
     loading: RefCell<Option<Vec<RegisteredFunction>>>,
+    /// Bytes of the names and descriptions in `loading`.
+    text_bytes: Cell<usize>,
 }
 
 /// An interpreter for functions, with its loaded libraries.
@@ -91,6 +97,7 @@ impl FunctionInterpreter {
         let compiled =
             compiled.map_err(|error| LibraryError(format!("Error compiling function: {error}")))?;
         self.registry.loading.replace(Some(Vec::new()));
+        self.registry.text_bytes.set(0);
         let outcome = self.engine.run_with_globals(&self.load_globals, host, &compiled);
         let registered = self.registry.loading.take().unwrap_or_default();
         if let Err(failure) = outcome {
@@ -124,7 +131,8 @@ type Apis = [(&'static str, Table); 2];
 /// Creates the function registry and the reduced tables. `full` is the table `redis` of running functions.
 fn prepare(lua: &Lua, full: &Table) -> Result<(Rc<RegisteredFunctions>, Apis), Error> {
     let functions = RefCell::new(CodeTable::new(lua)?);
-    let registry = Rc::new(RegisteredFunctions { functions, loading: RefCell::new(None) });
+    let registry =
+        Rc::new(RegisteredFunctions { functions, loading: RefCell::new(None), text_bytes: Cell::new(0) });
     let api = |name: &'static str| {
         let api = lua.create_table()?;
         for shared in LOAD_TIME_API {
@@ -133,7 +141,7 @@ fn prepare(lua: &Lua, full: &Table) -> Result<(Rc<RegisteredFunctions>, Apis), E
         let own = Rc::clone(&registry);
         let register =
             move |lua: &Lua, args: Variadic<Value>| RegisterCall { lua, api: name }.register(&own, &args);
-        api.raw_set("register_function", lua.create_function(register)?)?;
+        api.raw_set("register_function", callback::create(lua, register)?)?;
         Ok::<_, Error>((name, api))
     };
     let apis = [api("redis")?, api("server")?];
@@ -171,6 +179,10 @@ impl RegisterCall<'_> {
         if registered.len() >= FUNCTIONS_MAX {
             return Err(RaisedError::err("Library exceeds the limit of 100000 functions"));
         }
+        registry.text_bytes.update(|bytes| bytes + name.len() + description.as_ref().map_or(0, Vec::len));
+        if registry.text_bytes.get() > TEXTS_MAX_BYTES {
+            return Err(RaisedError::err("Library exceeds the limit of 4 MB for names and descriptions"));
+        }
         let number = registry.functions.borrow_mut().add(CompiledCode::from_function(function))?;
         registered.push(RegisteredFunction { number, name, description, flags });
         Ok(())
@@ -184,7 +196,7 @@ impl RegisterCall<'_> {
     /// The bytes of a string or number.
     ///
     /// # Errors
-    /// `refusal`, if the value has another type.
+    /// `refusal`, if the value has another type. The text is too long.
     fn text(&self, value: &Value, refusal: &str) -> Result<Vec<u8>, Error> {
         let text = match value {
             Value::String(_) | Value::Integer(_) | Value::Number(_) => {
@@ -192,7 +204,11 @@ impl RegisterCall<'_> {
             }
             _ => None,
         };
-        text.map(|text| text.as_bytes().to_vec()).ok_or_else(|| self.refuse(refusal))
+        let text = text.ok_or_else(|| self.refuse(refusal))?.as_bytes();
+        if text.len() > TEXT_MAX_BYTES {
+            return Err(self.refuse("argument given to @ is longer than 64 KB"));
+        }
+        Ok(text.to_vec())
     }
 
     /// Parses `register_function(name, function)`.

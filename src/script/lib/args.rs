@@ -1,6 +1,7 @@
 //! Arguments of library functions, checked with the error texts of Lua's own libraries.
 
 use super::{InterruptCheck, OUTPUT_MAX_BYTES, OutputMax};
+use crate::script::callback;
 use crate::script::convert::number_format::to_i64;
 use crate::script::readonly_tables::type_name;
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Value};
@@ -41,8 +42,8 @@ pub(super) struct StepCounter<'a> {
 }
 
 impl StepCounter<'_> {
-    /// Steps between two checks.
-    const STEPS_PER_CHECK: u32 = 4096;
+    /// Steps between two checks. One step can scan a whole table.
+    const STEPS_PER_CHECK: u32 = 64;
 
     /// Counts one step.
     ///
@@ -57,9 +58,14 @@ impl StepCounter<'_> {
     #[cold]
     fn check_interrupt(&mut self) -> Result<()> {
         self.remaining = Self::STEPS_PER_CHECK;
-        let check = self.lua.app_data_ref::<InterruptCheck>().map(|check| Rc::clone(&check.0));
-        check.map_or(Ok(()), |check| check(self.lua))
+        check_interrupt(self.lua)
     }
+}
+
+/// Fails if the script must end.
+fn check_interrupt(lua: &Lua) -> Result<()> {
+    let check = lua.app_data_ref::<InterruptCheck>().map(|check| Rc::clone(&check.0));
+    check.map_or(Ok(()), |check| check(lua))
 }
 
 /// Creates a Lua function.
@@ -70,7 +76,7 @@ pub(super) fn function<R: IntoLuaMulti>(
     lua: &Lua,
     run: impl Fn(&CallArgs<'_>) -> Result<R> + 'static,
 ) -> Result<Function> {
-    lua.create_function(move |lua, values: MultiValue| run(&CallArgs { lua, values }))
+    callback::create(lua, move |lua, values: MultiValue| run(&CallArgs { lua, values }))
 }
 
 impl<'a> CallArgs<'a> {
@@ -82,6 +88,14 @@ impl<'a> CallArgs<'a> {
     /// A step counter for this call.
     pub(super) fn steps(&self) -> StepCounter<'a> {
         StepCounter { lua: self.lua, remaining: StepCounter::STEPS_PER_CHECK }
+    }
+
+    /// A checkpoint for a call that takes long.
+    ///
+    /// # Errors
+    /// The script must end.
+    pub(super) fn check_interrupt(&self) -> Result<()> {
+        check_interrupt(self.lua)
     }
 
     /// Most bytes that the call may produce.
@@ -126,12 +140,16 @@ impl<'a> CallArgs<'a> {
     /// The number at `position`; strings are converted. `None` for other values.
     ///
     /// # Errors
-    /// Lua's stack is full.
+    /// Lua's stack is full, or the script must end.
     pub fn to_number(&self, position: usize) -> Result<Option<f64>> {
         match self.get(position) {
             Some(Value::Integer(number)) => Ok(Some(*number as f64)),
             Some(Value::Number(number)) => Ok(Some(*number)),
-            Some(Value::String(text)) => self.lua.coerce_number(Value::String(text.clone())),
+            Some(Value::String(text)) => {
+                // A call can have thousands of arguments, each of them megabytes of digits.
+                self.check_interrupt()?;
+                self.lua.coerce_number(Value::String(text.clone()))
+            }
             _ => Ok(None),
         }
     }

@@ -7,8 +7,8 @@
 const CAPTURES_MAX: usize = 32;
 /// Deepest recursion. Quantifiers and open captures each take one level.
 const DEPTH_MAX: usize = 400;
-/// Steps between two calls of `keep_going`.
-const STEPS_PER_CHECK: u32 = 100_000;
+/// Steps between two calls of `keep_going`. A step looks at about one byte.
+const STEPS_PER_CHECK: usize = 4096;
 
 const ESCAPE: u8 = b'%';
 /// Characters with a special meaning. Patterns without them are plain text.
@@ -42,7 +42,7 @@ pub struct Matcher<'a> {
     captures: [Capture; CAPTURES_MAX],
     level: usize,
     depth: usize,
-    steps: u32,
+    steps: usize,
     keep_going: &'a mut dyn FnMut() -> bool,
 }
 
@@ -68,7 +68,7 @@ fn until_nul(pattern: &[u8]) -> &[u8] {
 
 impl<'a> Matcher<'a> {
     /// Creates a matcher. With `anchors`, a leading `^` ties the match to the start of the search.
-    /// `keep_going` is called every 100,000 steps, and ends the match by returning false.
+    /// `keep_going` is called every few thousand steps, and ends the match by returning false.
     pub fn new(
         subject: &'a [u8],
         pattern: &'a [u8],
@@ -143,8 +143,12 @@ impl<'a> Matcher<'a> {
         self.pattern.get(at).copied().unwrap_or(0)
     }
 
-    fn step(&mut self) -> Result<(), MatchError> {
-        self.steps += 1;
+    /// Counts steps, also those of a caller that works on the matches.
+    ///
+    /// # Errors
+    /// [`MatchError::Stopped`].
+    pub fn count_steps(&mut self, steps: usize) -> Result<(), MatchError> {
+        self.steps += steps;
         if self.steps >= STEPS_PER_CHECK {
             self.steps = 0;
             if !(self.keep_going)() {
@@ -166,7 +170,7 @@ impl<'a> Matcher<'a> {
 
     fn run_item(&mut self, mut at: usize, mut item: usize) -> MatchResult {
         loop {
-            self.step()?;
+            self.count_steps(1)?;
             if item >= self.pattern.len() {
                 return Ok(Some(at));
             }
@@ -197,6 +201,7 @@ impl<'a> Matcher<'a> {
                 }
                 _ => {
                     let end = self.class_end(item)?;
+                    self.count_steps(end - item)?;
                     let single = self.single_match(at, item, end);
                     match self.byte(end) {
                         b'?' => {
@@ -222,7 +227,7 @@ impl<'a> Matcher<'a> {
     fn max_expand(&mut self, at: usize, item: usize, end: usize) -> MatchResult {
         let mut count = 0;
         while self.single_match(at + count, item, end) {
-            self.step()?;
+            self.count_steps(end - item)?;
             count += 1;
         }
         loop {
@@ -241,6 +246,7 @@ impl<'a> Matcher<'a> {
             if let Some(found) = self.run(at, end + 1)? {
                 return Ok(Some(found));
             }
+            self.count_steps(end - item)?;
             if !self.single_match(at, item, end) {
                 return Ok(None);
             }
@@ -279,8 +285,9 @@ impl<'a> Matcher<'a> {
         match self.captures[..self.level].get(index) {
             None | Some(Capture::Open(_)) => Err(MatchError::Malformed("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),
-            Some(Capture::Text(start, end)) => {
-                let text = &self.subject[*start..*end];
+            Some(&Capture::Text(start, end)) => {
+                self.count_steps(end - start)?;
+                let text = &self.subject[start..end];
                 let rest = &self.subject[at..];
                 Ok(rest.starts_with(text).then_some(at + text.len()))
             }
@@ -299,7 +306,7 @@ impl<'a> Matcher<'a> {
         }
         let mut depth = 1;
         for next in at + 1..self.subject.len() {
-            self.step()?;
+            self.count_steps(1)?;
             if self.subject[next] == close {
                 depth -= 1;
                 if depth == 0 {
@@ -318,6 +325,7 @@ impl<'a> Matcher<'a> {
             return Err(MatchError::Malformed("missing '[' after '%f' in pattern"));
         }
         let end = self.class_end(item)?;
+        self.count_steps(end - item)?;
         let before = if at == 0 { 0 } else { self.subject[at - 1] };
         let here = self.subject.get(at).copied().unwrap_or(0);
         let is_frontier = !self.in_set(before, item, end - 1) && self.in_set(here, item, end - 1);

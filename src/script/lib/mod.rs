@@ -2,6 +2,7 @@
 //!
 //! - [`cjson`], [`cmsgpack`], [`structs`], [`bit`]: the libraries `cjson`, `cmsgpack`, `struct` and `bit`.
 //! - [`string`]: replacements for functions of `string`, with [`lua_pattern`] as their matcher.
+//! - [`standard`]: replacements for slow functions of `math` and `string`.
 //! - [`drand48`]: the generator of `math.random`.
 //! - `args`: arguments and errors of library functions.
 //! - `number`: numbers as C's `strtod` reads them.
@@ -24,6 +25,7 @@ pub mod cmsgpack;
 pub mod drand48;
 pub mod lua_pattern;
 mod number;
+pub mod standard;
 pub mod string;
 pub mod structs;
 
@@ -50,7 +52,7 @@ struct InterruptCheck(Rc<CheckFn>);
 
 type CheckFn = dyn Fn(&Lua) -> Result<()>;
 
-/// Sets a check that calls make every few thousand steps, since Lua's hook cannot interrupt them. Its error
+/// Sets a check that calls make every few steps, since Lua's hook cannot interrupt them. Its error
 /// ends the call.
 pub fn set_interrupt_check(lua: &Lua, check: impl Fn(&Lua) -> Result<()> + 'static) {
     lua.set_app_data(InterruptCheck(Rc::new(check)));

@@ -45,6 +45,12 @@ const BANS: &[Ban] = &[
         instead: "write a for loop, or if let for an Option",
     },
     Ban {
+        words: &["create_function"],
+        within: &["src/"],
+        except: &["src/script/callback.rs", "src/script/lib/tests/mod.rs"],
+        instead: "use script::callback::create, which is safe at Lua's nesting limit",
+    },
+    Ban {
         words: &["unsafe"],
         within: &["src/", "tests/"],
         except: &["src/store/cpu.rs", "src/lib.rs"],

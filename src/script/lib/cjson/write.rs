@@ -91,7 +91,7 @@ impl<'a> JsonWriter<'a> {
         self.steps.step()?;
         match value {
             Value::Table(table) => return self.table(table),
-            Value::String(text) => write_string(&text.as_bytes(), &mut self.out),
+            Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(number) => self.number(*number as f64, value)?,
             Value::Number(number) => self.number(*number, value)?,
             Value::Boolean(true) => self.out.extend_from_slice(b"true"),
@@ -101,6 +101,20 @@ impl<'a> JsonWriter<'a> {
             _ => return Err(unsupported_value(value, "type not supported")),
         }
         if self.out.len() > self.max_bytes { Err(CallError::Text(TOO_LONG.to_owned())) } else { Ok(()) }
+    }
+
+    /// Writes a string. Escapes can make it six times as long, so the limit is checked for each part.
+    fn string(&mut self, text: &[u8]) -> Result<(), CallError> {
+        const PART_BYTES: usize = 64 << 10;
+        self.out.push(b'"');
+        for part in text.chunks(PART_BYTES) {
+            write_escaped(part, &mut self.out);
+            if self.out.len() > self.max_bytes {
+                return Err(CallError::Text(TOO_LONG.to_owned()));
+            }
+        }
+        self.out.push(b'"');
+        Ok(())
     }
 
     fn number(&mut self, number: f64, value: &Value) -> Result<(), CallError> {
@@ -123,7 +137,7 @@ impl<'a> JsonWriter<'a> {
 
     fn key(&mut self, key: &Value) -> Result<(), CallError> {
         match key {
-            Value::String(text) => write_string(&text.as_bytes(), &mut self.out),
+            Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(_) | Value::Number(_) => {
                 self.out.push(b'"');
                 self.value(key)?;
@@ -171,12 +185,13 @@ impl<'a> JsonWriter<'a> {
         Ok(())
     }
 
-    fn inspect_table(&self, table: &Table) -> Result<TableShape, CallError> {
+    fn inspect_table(&mut self, table: &Table) -> Result<TableShape, CallError> {
         let mut highest = 0_i32;
         let mut items = 0_i64;
         let mut is_array = true;
         let mut holds_tables = false;
         table.for_each(|key: Value, value: Value| {
+            self.steps.step()?;
             holds_tables |= value.is_table();
             let index = match key {
                 Value::Integer(index) => index as f64,
@@ -211,8 +226,7 @@ fn unsupported_value(value: &Value, reason: &str) -> CallError {
 }
 
 /// Appends `text` as a JSON string. Bytes that are not valid UTF-8 are copied.
-pub(super) fn write_string(text: &[u8], out: &mut Vec<u8>) {
-    out.push(b'"');
+pub(super) fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
     let mut rest = text;
     while let Some(plain) = rest.iter().position(|byte| is_escaped(*byte)) {
         let (before, behind) = rest.split_at(plain);
@@ -222,7 +236,6 @@ pub(super) fn write_string(text: &[u8], out: &mut Vec<u8>) {
         rest = behind;
     }
     out.extend_from_slice(rest);
-    out.push(b'"');
 }
 
 fn is_escaped(byte: u8) -> bool {

@@ -48,6 +48,7 @@ impl<'a> MsgpackWriter<'a> {
         let mut highest = 0_i32;
         let mut is_array = true;
         table.for_each(|key: Value, _: Value| {
+            self.steps.step()?;
             count = count.saturating_add(1);
             match key {
                 Value::Integer(index) if (1..=i64::from(i32::MAX)).contains(&index) => {
