@@ -54,6 +54,7 @@
 //! - PUBLISH: `hub/pubsub` delivers to clients of this node, `peer/pubsub.rs` sends to other nodes
 //! - invalidations for client-side caching: `hub/tracking`
 //! - clients without cluster support: `server/gateway`; its `feeds.rs` gets the invalidations of other nodes
+//! - the gateway's links: `peer/transport/gateway.rs` opens them, `command/core/link.rs` has their protocol
 //!
 //! Data:
 //! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
@@ -119,7 +120,8 @@
 //! - **member**: a node in the slot table.
 //! - **migration**: the transfer of slots and their keys from a source to a target.
 //! - **offload**: a long-running script moves from its worker to the script thread.
-//! - **origin**: where the requests of a session come from: a client, a client of the gateway, or the server itself.
+//! - **origin**: where the requests of a session come from: a client, a client of the gateway, a gateway's link, or the
+//!   server itself.
 //! - **pause**: the last step of a migration, in which commands on its slots wait.
 //! - **primary**: the owner of a slot. Every node is the primary of its share.
 //! - **quorum**: more than half of the voters.
@@ -134,7 +136,7 @@
 //! - **term**: the number of a Raft election.
 //! - **unit**: in replication, changes that replicas apply together, such as those of a transaction. In placement, what
 //!   has one owner: today, a slot.
-//! - **upstream**: a connection of the gateway to another node's client port.
+//! - **upstream**: a link of the gateway to another node, over which it forwards requests.
 //! - **version**: the number of changes to the slot table.
 //! - **voter**: a member that takes part in Raft.
 //! - **worker**: a thread that serves its share of the client connections.

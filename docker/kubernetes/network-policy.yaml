@@ -19,7 +19,7 @@ spec:
       ports:
         - port: cluster
           protocol: TCP
-        # The gateway forwards requests to this port.
+        # `larder cluster status` in a pod asks the other nodes at this port.
         - port: redis
           protocol: TCP
     - from:

@@ -91,10 +91,6 @@ fn warn_if_open(hub: &Hub, config: &Config) {
     if is_reachable && config.port != 0 && hub.security.users.default_user().is_open() {
         warn!("every client that reaches port {} may read and change all keys; set requirepass", config.port);
     }
-    let has_remote_links = config.gateway_port != 0 && !config.cluster_secret.expose().is_empty();
-    if has_remote_links && !config.tls_cluster {
-        warn!("the gateway sends passwords and values to other nodes without encryption; set tls-cluster");
-    }
     if config.tls_auth_clients_user == CertificateUser::CommonName
         && hub.security.users.default_user().is_open()
     {

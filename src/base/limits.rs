@@ -312,8 +312,12 @@ pub const GATEWAY_RETRY_MS: u64 = 20;
 pub const GATEWAY_RETRY_MAX_MS: u64 = 500;
 /// MOVED redirects that a request follows at once. It pauses before each further one.
 pub const GATEWAY_REDIRECTS_MAX: u32 = 5;
-/// Timeout of a connection attempt to another node's client port.
-pub const GATEWAY_CONNECT_MS: u64 = 1000;
+/// Concurrent handshakes of the gateway with one node. More would delay leases, and displace other handshakes there.
+pub const GATEWAY_DIALS_MAX: usize = 8;
+/// Links of gateways that a node accepts beyond `maxclients`.
+pub const GATEWAY_LINKS_MAX: usize = 65_536;
+/// Upstreams that a worker keeps for the next WATCH, which then needs no handshake.
+pub const GATEWAY_SPARE_UPSTREAMS: usize = 64;
 /// A link with pending requests fails after this long without a reply.
 pub const GATEWAY_RESPONSE_TIMEOUT_MS: u64 = 10_000;
 /// Like [`GATEWAY_RESPONSE_TIMEOUT_MS`], for a node that has left the cluster.

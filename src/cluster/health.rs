@@ -61,8 +61,6 @@ pub struct Observations<'a> {
     pub unreachable: &'a [NodeId],
     /// Members that cannot write their state file.
     pub unable_to_vote: &'a [NodeId],
-    /// Members at which the gateways of others cannot log in.
-    pub refusing_logins: &'a [NodeId],
     /// The reason why this node has no lease; `None` if it has one.
     pub missing_lease: Option<&'a str>,
 }
@@ -145,12 +143,6 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
         return degraded(format!("{names} cannot write to dir"), "free some space there");
     }
-    if let Some(names) = names(seen, |member| seen.refusing_logins.contains(&member.id)) {
-        return degraded(
-            format!("other nodes cannot log in at {names}"),
-            "give all nodes the same requirepass, or the same masteruser and masterauth",
-        );
-    }
     match table.under_replicated() {
         0 => None,
         slots => degraded(
@@ -210,14 +202,7 @@ mod tests {
     }
 
     fn seen<'a>(table: &'a SlotTable, voters: &'a [NodeId]) -> Observations<'a> {
-        Observations {
-            table,
-            voters,
-            unreachable: &[],
-            unable_to_vote: &[],
-            refusing_logins: &[],
-            missing_lease: None,
-        }
+        Observations { table, voters, unreachable: &[], unable_to_vote: &[], missing_lease: None }
     }
 
     #[track_caller]
@@ -262,7 +247,6 @@ mod tests {
             0,
             "cannot write",
         );
-        check(&assess(&Observations { refusing_logins: last, ..all_well }), Verdict::Degraded, 1, "log in");
         let alone = Observations { unreachable: &voters[1..], missing_lease: Some("no leader"), ..all_well };
         check(&assess(&alone), Verdict::Down, 0, "1 of 3 voters");
     }

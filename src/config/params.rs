@@ -119,8 +119,8 @@ parameters! {
         tls_external_key_file: String = Param::plain("tls-external-key-file", "");
         /// Whether the HTTP port uses TLS. `tls-auth-clients` then applies to `/metrics`, but not to the probes.
         tls_metrics: bool = Param::plain("tls-metrics", "no");
-        /// Whether a node announces `tls-port` to clients. The gateway, its connections to other nodes, and
-        /// `cluster-external-port` then use TLS, too. All nodes need the same value.
+        /// Whether a node announces `tls-port` to clients. `gateway-port` and `cluster-external-port` then use TLS,
+        /// too. All nodes need the same value.
         tls_cluster: bool = Param::plain("tls-cluster", "no");
     }
     "Threads" {
@@ -210,9 +210,9 @@ parameters! {
     "Replication from Redis" {
         /// Host and port of a Redis or Valkey that a single server replicates from its start; empty for none.
         replicaof: HostAndPort = Param::plain("replicaof", "").alias(&["slaveof"]).many();
-        /// User for that server, and for the gateway's connections to other nodes; empty for `default`.
+        /// User for that server; empty for `default`.
         masteruser: String = Param::plain("masteruser", "").alias(&["primaryuser"]).mutable();
-        /// Password of that user; empty for none. The gateway then sends `requirepass`.
+        /// Password of that user; empty for none.
         masterauth: Secret = Param::plain("masterauth", "").alias(&["primaryauth"]).mutable().secret();
         /// File with the value of `masterauth`; empty for none. A change of its contents takes effect within a second.
         masterauth_file: String = Param::plain("masterauth-file", "");

@@ -124,13 +124,4 @@ impl Config {
         self.cluster_secret_accepted.read(&self.cluster_secret_accepted_file)?;
         self.cluster_secret.read(&self.cluster_secret_file)
     }
-
-    /// User and password of the gateway at other nodes; `None` if they need none.
-    pub fn node_login(&self) -> Option<(&str, &str)> {
-        match (self.masteruser.as_str(), self.masterauth.expose(), self.requirepass.expose()) {
-            (_, "", "") => None,
-            (_, "", password) | ("", password, _) => Some(("default", password)),
-            (user, password, _) => Some((user, password)),
-        }
-    }
 }

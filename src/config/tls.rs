@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -127,8 +126,6 @@ pub struct TlsConfigs {
     pub external: Option<Arc<ServerConfig>>,
     /// For the HTTP port. It admits clients without a certificate, as probes have none.
     pub metrics: Option<Arc<ServerConfig>>,
-    /// For connections to other nodes, with `tls-cluster`.
-    pub client: Option<Arc<ClientConfig>>,
 }
 
 impl TlsConfigs {
@@ -151,10 +148,9 @@ impl TlsConfigs {
             server: server(config.tls_port != 0, &files.own, auth)?,
             external: server(!config.tls_external_cert_file.is_empty(), &files.external, auth)?,
             metrics: server(config.tls_metrics, &files.own, probe_auth)?,
-            client: config.tls_cluster.then(|| files.client_config()).transpose()?,
             files,
         };
-        configs.files.check_authorities(now_ms, config.tls_cluster)?;
+        configs.files.check_authorities(now_ms)?;
         Ok(Some(Arc::new(configs)))
     }
 }
@@ -182,31 +178,14 @@ impl TlsFiles {
         self.client_auth == ClientAuth::Yes
     }
 
-    /// Checks that at least one CA is within its validity period, because rustls ignores these dates. With `is_cluster`,
-    /// other nodes with the same CAs must accept this node.
-    fn check_authorities(&self, now_ms: u64, is_cluster: bool) -> Result<(), SettingError> {
-        if self.authorities.path.is_empty() || self.client_auth == ClientAuth::No && !is_cluster {
+    /// Checks that at least one CA is within its validity period, because rustls ignores these dates.
+    fn check_authorities(&self, now_ms: u64) -> Result<(), SettingError> {
+        if self.authorities.path.is_empty() || self.client_auth == ClientAuth::No {
             return Ok(());
         }
         let roots = self.authorities.certificates()?;
         let dates = roots.iter().map(|root| check_dates(root, now_ms)).reduce(Result::or);
-        dates.transpose().map_err(|why| self.authorities.error(why))?;
-        if !is_cluster || self.own.certificate.path.is_empty() {
-            return Ok(());
-        }
-        let file = &self.own.certificate;
-        let verifier = self.node_verifier()?;
-        let chain = file.certificates()?;
-        let verify = |ahead_seconds: u64| {
-            let time = UnixTime::since_unix_epoch(Duration::from_secs(now_ms / 1000 + ahead_seconds));
-            verifier.verify(&chain[0], &chain[1..], time)
-        };
-        verify(0).or_else(|_| verify(CLOCK_SKEW_SECONDS)).map_err(|why| {
-            let authorities = &self.authorities.path;
-            file.error(format_args!(
-                "other nodes would reject it ({why}); a CA of {authorities} must sign it"
-            ))
-        })
+        dates.transpose().map(drop).map_err(|why| self.authorities.error(why))
     }
 
     fn node_verifier(&self) -> Result<NodeVerifier, SettingError> {
@@ -271,19 +250,6 @@ struct NodeVerifier {
     provider: Arc<CryptoProvider>,
 }
 
-impl NodeVerifier {
-    fn verify(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), rustls::Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let algorithms = self.provider.signature_verification_algorithms;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)
-    }
-}
-
 impl ServerCertVerifier for NodeVerifier {
     fn verify_server_cert(
         &self,
@@ -293,7 +259,10 @@ impl ServerCertVerifier for NodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verify(certificate, intermediates, now).map(|()| ServerCertVerified::assertion())
+        let parsed = ParsedCertificate::try_from(certificate)?;
+        let algorithms = self.provider.signature_verification_algorithms;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

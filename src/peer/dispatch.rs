@@ -14,6 +14,7 @@ use super::pubsub_state::DedupFilter;
 use super::raft::ProposeError;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{TableChange, TableVersion};
+use crate::hub::cluster::links::Link;
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::peer::control::recovery;
 use crate::peer::pubsub;
@@ -38,6 +39,10 @@ impl RpcServer {
 }
 
 impl RequestHandler for RpcServer {
+    fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {
+        self.node.hub().cluster.gateway_links.reserve()
+    }
+
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         let node = Arc::clone(&self.node);
         let from = from.process();

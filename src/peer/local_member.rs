@@ -17,7 +17,6 @@ pub struct LocalMember {
     properties: RwLock<Member>,
     status_reason: Mutex<String>,
     has_left: AtomicBool,
-    is_locked_out: AtomicBool,
     /// Whether the node has left, and the others no longer need its vote.
     departed: watch::Sender<bool>,
     registration_requested: Notify,
@@ -32,7 +31,6 @@ impl LocalMember {
             properties: RwLock::new(properties),
             status_reason: Mutex::default(),
             has_left: AtomicBool::new(false),
-            is_locked_out: AtomicBool::new(false),
             departed: watch::Sender::new(false),
             registration_requested: Notify::new(),
         }
@@ -92,16 +90,6 @@ impl LocalMember {
     /// Sets the reason that the node does not serve.
     pub fn set_status_reason(&self, reason: String) {
         *self.status_reason.lock() = reason;
-    }
-
-    /// Whether the node takes no slots, because the gateways of the others cannot log in at it.
-    pub fn is_locked_out(&self) -> bool {
-        self.is_locked_out.load(Ordering::Relaxed)
-    }
-
-    /// Sets the result of [`Self::is_locked_out`].
-    pub fn set_locked_out(&self, is_locked_out: bool) {
-        self.is_locked_out.store(is_locked_out, Ordering::Relaxed);
     }
 
     /// Asks for a registration of the current properties.

@@ -208,6 +208,8 @@ pub async fn start(
         ownership.restore(saved);
     }
     let requests = hub.cluster.take_requests().ok_or(StartError::AlreadyStarted)?;
+    let dial_requests = hub.cluster.gateway_links.take_dial_requests().ok_or(StartError::AlreadyStarted)?;
+    tokio::spawn(pool.clone().dial_links(dial_requests));
     let node = Node::new(NodeParts {
         hub: Arc::clone(&hub),
         member,

@@ -28,8 +28,8 @@ macro_rules! errors {
             UnknownSubcommand(String),
             /// `NOPERM …`; see [`Error::no_permission_for_command`].
             NoPermission(String),
-            /// The complete line of a redirection: `MOVED <slot> <host>:<port>` or `ASK …`.
-            Redirect(String),
+            /// `MOVED <slot> <host>:<port>`; see [`Error::moved`].
+            Moved { slot: u16, line: String },
             /// The request was invalid. The connection is closed after the reply.
             Protocol(ProtocolError),
             /// A fixed line that only one command returns, including the code.
@@ -198,7 +198,7 @@ impl Error {
 
     /// Another node owns the slot permanently.
     pub fn moved(slot: u16, host: &str, port: u16) -> Self {
-        Self::Redirect(format!("MOVED {slot} {host}:{port}"))
+        Self::Moved { slot, line: format!("MOVED {slot} {host}:{port}") }
     }
 
     /// Formats an error with the code `ERR`.
@@ -213,7 +213,7 @@ impl Error {
             Self::UnknownCommand(line)
             | Self::UnknownSubcommand(line)
             | Self::NoPermission(line)
-            | Self::Redirect(line)
+            | Self::Moved { line, .. }
             | Self::Custom(line) => line,
             fixed => fixed.fixed_text().unwrap_or("ERR"),
         };
@@ -234,7 +234,7 @@ impl fmt::Display for Error {
             Self::UnknownCommand(line)
             | Self::UnknownSubcommand(line)
             | Self::NoPermission(line)
-            | Self::Redirect(line)
+            | Self::Moved { line, .. }
             | Self::Custom(line) => formatter.write_str(line),
             fixed => formatter.write_str(fixed.fixed_text().unwrap_or("ERR")),
         }

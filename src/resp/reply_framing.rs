@@ -22,15 +22,23 @@ pub struct ReplyFramer {
     scanned_bytes: usize,
     /// Elements still to scan.
     pending_elements: u64,
+    /// Length of an incomplete line behind the scanned part, as far as it is known.
+    line_bytes: usize,
+    line_max_bytes: usize,
 }
 
 impl Default for ReplyFramer {
     fn default() -> Self {
-        Self { scanned_bytes: 0, pending_elements: 1 }
+        Self { scanned_bytes: 0, pending_elements: 1, line_bytes: 0, line_max_bytes: LINE_MAX_BYTES }
     }
 }
 
 impl ReplyFramer {
+    /// A framer for the replies of another node. Scripts return errors and simple strings of any length.
+    pub fn with_long_lines() -> Self {
+        Self { line_max_bytes: usize::MAX, ..Self::default() }
+    }
+
     /// The length of the reply at the start of `buf`, or `None` if it is incomplete. In that case, call it again
     /// with the same bytes and more behind them. After a complete reply, the next call begins a new one.
     ///
@@ -39,8 +47,10 @@ impl ReplyFramer {
     pub fn find_end(&mut self, buf: &[u8]) -> Result<Option<usize>, MalformedReply> {
         while self.pending_elements > 0 {
             let rest = buf.get(self.scanned_bytes..).unwrap_or_default();
-            let Some(length) = memchr::memchr(b'\n', rest) else {
-                return if rest.len() > LINE_MAX_BYTES { Err(MalformedReply) } else { Ok(None) };
+            let searched = std::mem::take(&mut self.line_bytes).min(rest.len());
+            let Some(length) = memchr::memchr(b'\n', &rest[searched..]).map(|at| searched + at) else {
+                self.line_bytes = rest.len();
+                return if rest.len() > self.line_max_bytes { Err(MalformedReply) } else { Ok(None) };
             };
             let line = rest[..length].strip_suffix(b"\r").ok_or(MalformedReply)?;
             let (&kind, text) = line.split_first().ok_or(MalformedReply)?;
@@ -65,7 +75,8 @@ impl ReplyFramer {
             }
         }
         let length = self.scanned_bytes;
-        *self = Self::default();
+        self.scanned_bytes = 0;
+        self.pending_elements = 1;
         Ok(Some(length))
     }
 

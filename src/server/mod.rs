@@ -157,6 +157,8 @@ fn accept(
             for listener in bound {
                 acceptors.spawn(Acceptor::new(Arc::clone(hub), workers.clone()).run(listener));
             }
+            let links = hub.cluster.gateway_links.listen();
+            acceptors.spawn(Acceptor::new(Arc::clone(hub), workers.clone()).run_links(links));
             let outcome = tokio::select! {
                 () = hub.shutdown_signal.wait_requested(ShutdownMode::Graceful) => Ok(()),
                 Some(Ok(Err(error))) = acceptors.join_next() => Err(error),

@@ -3,6 +3,7 @@
 mod bounds;
 mod doubling;
 mod files;
+mod links;
 mod restarts;
 mod rotation;
 mod scripts;

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
+use crate::links::{GATEWAY, connect_gateway, key_of, wait_until_blocked};
 use crate::support::cluster::{Cluster, LINGER, SHORT_TIMEOUT};
 use crate::support::tool::Background;
 use crate::tls::{Authority, TLS_CLUSTER_FLAGS};
@@ -119,4 +120,20 @@ fn a_node_that_keeps_a_revoked_secret_loses_its_connections() {
     write_secret(dir.path(), "own", "old");
     change_files(&cluster, dir.path(), &mut |_| ());
     cluster.wait("the last node is absent", || cluster.present_count(0) == 3);
+}
+
+#[test]
+fn a_client_that_is_blocked_at_another_node_stays_blocked() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let [own, accepted] = ["own", "accepted"].map(|name| write_secret(dir.path(), name, "old"));
+    let files = ["--cluster-secret-file", &own, "--cluster-secret-accepted-file", &accepted];
+    let cluster = Cluster::start(3, &[GATEWAY, &files].concat());
+    cluster.wait_ok();
+    let key = key_of(&cluster, 1);
+    let mut blocked = connect_gateway(&cluster, 0);
+    blocked.send(&["BLPOP", &key, "0"]);
+    wait_until_blocked(&cluster, 1);
+    change_files(&cluster, dir.path(), &mut |_| ());
+    connect_gateway(&cluster, 0).check(&format!("RPUSH {key} job"), "1");
+    blocked.expect(&format!(r#"["{key}", "job"]"#));
 }

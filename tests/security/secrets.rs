@@ -1,6 +1,5 @@
 //! Secrets stay hidden, come from files, and change without a loss.
 
-use crate::support::client::Client;
 use crate::support::cluster::{Cluster, SECRET};
 use crate::support::server::{Server, wait_until};
 use crate::{refused_start, write};
@@ -56,25 +55,6 @@ fn an_overridden_requirepass_is_reported() {
     cluster.wait("the cluster is named", || cluster.output().contains("has no effect, because the cluster"));
     cluster.connect(0).check_all("ACL SETUSER default >new >newer => OK\nCONFIG SET requirepass newer => OK");
     cluster.wait("the old password is reported", || cluster.output().contains("remove the old one"));
-}
-
-#[test]
-fn the_gateway_follows_masterauth_file() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let path = write(dir.path(), "password", "old");
-    // The login must work at first, because a new node that refuses it gets no slots.
-    let users = write(dir.path(), "users", "user link on >old +@all ~*\n");
-    let flags = ["--gateway-port", "6380", "--masteruser", "link", "--masterauth-file", &path];
-    let cluster = Cluster::start(2, &[&flags[..], &["--aclfile", &users]].concat());
-    cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER link reset on >new +@all ~*", "OK");
-    let reaches_all = || {
-        let mut client = Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
-        (0..20).all(|number| !client.line(&format!("SET key:{number} value")).is_error())
-    };
-    assert!(!reaches_all());
-    write(dir.path(), "password", "new");
-    cluster.wait("the gateway logs in with the new password", reaches_all);
 }
 
 #[test]

@@ -200,10 +200,9 @@ fn an_expired_certificate_is_refused() {
 }
 
 #[test]
-fn certificates_that_clients_or_nodes_would_reject_are_refused() {
+fn certificates_that_clients_would_reject_are_refused() {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     let Some(own) = Authority::new() else { return };
-    let Some(foreign) = Authority::new() else { return };
     // The authority is valid for 30 days.
     let [tls_cert_file, tls_key_file] = own.issue("long", "node", 100);
     let tls_ca_cert_file = own.files[0].clone();
@@ -214,12 +213,8 @@ fn certificates_that_clients_or_nodes_would_reject_are_refused() {
     };
     assert!(refusal(&config, now_ms - DAY_MS).contains("long.cert: the certificate is not valid before"));
     assert!(refusal(&config, now_ms + 40 * DAY_MS).contains("/ca: the certificate expired"));
-
-    let node = Config { tls_cluster: true, ..config };
     // The issuer's clock may be a little ahead.
-    assert_eq!([now_ms, now_ms - 10_000].map(|at_ms| refusal(&node, at_ms)), ["", ""]);
-    let node = Config { tls_ca_cert_file: foreign.files[0].clone(), ..node };
-    assert!(refusal(&node, now_ms).contains("long.cert: other nodes would reject it"));
+    assert_eq!([now_ms, now_ms - 10_000].map(|at_ms| refusal(&config, at_ms)), ["", ""]);
 }
 
 #[test]

@@ -306,25 +306,6 @@ fn the_gateway_checks_the_keys_of_other_nodes() {
 }
 
 #[test]
-fn a_script_keeps_its_user_although_the_link_may_not_announce_one() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let users = write(dir.path(), "users", "user link on >pw +@all -client|capa ~*\n");
-    let links = ["--masteruser", "link", "--masterauth", "pw", "--aclfile", &users];
-    let cluster = Cluster::start(2, &[&["--gateway-port", "6380"][..], &links].concat());
-    cluster.wait_ok();
-    cluster.connect(0).check("ACL SETUSER ann on >pw +@all ~own:*", "OK");
-    cluster.wait("both nodes have the users", || !cluster.connect(1).line("AUTH ann pw").is_error());
-    for number in 0..10 {
-        let mut ann = Client::connect((cluster.address(0).ip(), 6380).into()).expect("the gateway");
-        ann.check("AUTH ann pw", "OK");
-        let reply =
-            ann.line(&format!("EVAL \"return redis.call('set', '{{own:{number}}}', 1)\" 1 own:{number}"));
-        assert!(reply.is_error(), "{reply}");
-    }
-    assert_eq!(cluster.key_count(), 0);
-}
-
-#[test]
 fn revoking_a_permission_unblocks_gateway_clients() {
     const CLIENTS: usize = 12;
     let cluster = Cluster::start(2, &["--gateway-port", "6380"]);

@@ -88,9 +88,6 @@ fn check_restricted(
     if !session.authenticated {
         return Err(Error::NoAuth);
     }
-    if command.spec.needs_no_permission.is_some_and(|is_exempt| is_exempt(args)) {
-        return Ok(());
-    }
     let is_gateway = session.via_gateway() && worker.is_cluster_member;
     let login = &mut session.login;
     if let Some(user) = login.user.as_mut().filter(|_| login.version != worker.users_version) {
@@ -132,12 +129,17 @@ pub fn check_script_user(
     session: &Session,
     request: AclRequest<'_>,
 ) -> Result<(), Error> {
-    let Some(name) = &session.link.script_user else { return Ok(()) };
+    let Some(name) = script_user(session) else { return Ok(()) };
     let user = hub.security.users.get(name).unwrap_or_default();
     let Some(denied) = denial(&user, request.command, request.args) else {
         return Ok(());
     };
     Err(deny(hub, worker, session, request, name, denied))
+}
+
+/// The restricted user on whose behalf a gateway sends scripts over this session's link.
+fn script_user(session: &Session) -> Option<&str> {
+    session.link()?.script_user.as_deref()
 }
 
 /// Records the denial of a request for a user, and returns its error.
@@ -194,8 +196,7 @@ pub(super) fn record_denial(
 
 /// Whether the session's scripts may run a command. A denial does not appear in ACL LOG.
 pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_>) -> bool {
-    let named =
-        session.link.script_user.as_ref().map(|name| hub.security.users.get(name).unwrap_or_default());
+    let named = script_user(session).map(|name| hub.security.users.get(name).unwrap_or_default());
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
 }
 

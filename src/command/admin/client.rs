@@ -9,7 +9,6 @@ use crate::command::admin::introspect::help_row;
 use crate::command::admin::tracking;
 use crate::command::core::client_line::client_line;
 use crate::command::core::context::Cx;
-use crate::command::core::cover::{GATEWAY_COVERS, parse_ranges};
 use crate::command::core::session::{Closing, ReplyMode};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category::CONNECTION;
@@ -36,19 +35,6 @@ pub const COMMANDS: &[Spec] = &[Spec::container("client", SUBCOMMANDS)
     .complexity("Depends on the subcommand.")
     .summary("Shows and controls client connections.")
     .finish()];
-
-/// Capability that preserves the order of requests on a link from another node's gateway.
-///
-/// After a request fails because its slot has moved, the requests already sent for that slot fail, too. The
-/// gateway announces the capability when the link opens, and again after each such failure.
-pub const GATEWAY_ORDER: &str = "larder-gateway-order";
-/// Capability of a link that carries the requests of several clients, announced with [`GATEWAY_ORDER`].
-pub const GATEWAY_SHARES: &str = "larder-gateway-shares";
-/// Announces that a gateway client caches the keys of the next request. The ID of the connection that receives the
-/// invalidations follows.
-pub const GATEWAY_CACHES: &str = "larder-gateway-caches";
-/// Restricts the next scripts of a link to the permissions of the user whose name follows. Without a name, it ends that.
-pub const GATEWAY_USER: &str = "larder-gateway-user";
 
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 const ON_OFF: Arg = Arg::one_of("enabled", &[Arg::flag("on", "ON"), Arg::flag("off", "OFF")]);
@@ -237,9 +223,8 @@ const SUBCOMMANDS: &[Spec] = &[
         .group(CommandGroup::Connection)
         .since("7.4.0")
         .complexity("O(1).")
-        .summary("Announces capabilities of the client. It has no effect for applications.")
+        .summary("Announces capabilities of the client. It has no effect.")
         .args(&[Arg::string("capability").multiple()])
-        .needs_no_permission(names_script_user)
         .reply(Shape::Ok)
         .finish(),
     tracking::TRACKING,
@@ -527,27 +512,7 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Detects a CLIENT CAPA that names the user for a gateway's next scripts. ACL never denies it, because the script would then
-/// run with the permissions of the gateway's connection.
-fn names_script_user(args: Args<'_>) -> bool {
-    args.get(2) == Some(GATEWAY_USER.as_bytes())
-}
-
-fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let has = |capability: &str| args.from_index(2).iter().any(|word| word == capability.as_bytes());
-    if names_script_user(args) {
-        cx.session.link.script_user = args.get(3).map(|name| String::from_utf8_lossy(name).into());
-    } else if &args[2] == GATEWAY_COVERS.as_bytes() {
-        let slots = args.get(3).map(|ranges| parse_ranges(ranges).ok_or(Error::Syntax)).transpose()?;
-        cx.session.link.slots_to_cover = slots.map(Box::new);
-    } else if has(GATEWAY_ORDER) {
-        let ordered = cx.session.link.refusals.get_or_insert_default();
-        ordered.reset();
-        ordered.is_shared = has(GATEWAY_SHARES);
-    }
-    if &args[2] == GATEWAY_CACHES.as_bytes() {
-        tracking::track_next_for(cx, args.get(3).and_then(parse_i64));
-    }
+fn capa(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     cx.reply.ok();
     Ok(())
 }

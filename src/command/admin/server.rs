@@ -8,6 +8,7 @@ use crate::command::admin::introspect::help_row;
 use crate::command::cluster::fewest_replicas;
 use crate::command::core::context::Cx;
 use crate::command::core::replicated_writes::ReplicatedWrites;
+use crate::command::core::session::Origin;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
 use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
@@ -111,17 +112,18 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let view = cx.hub.cluster.router.view();
     let in_sync = fewest_replicas(&view).len();
     let session = &mut *cx.session;
-    let copies = match session.link.refusals.as_mut().filter(|_| !cx.data.keeps_locks) {
+    let copies = match &mut session.origin {
         // A gateway's client may have written over any link. The in-sync count caps the replicas wanted, so that
         // WAIT cannot block a pooled link forever.
-        Some(link) => {
+        Origin::Link(link) if !cx.data.keeps_locks => {
+            let writes = link.awaited_writes.get_or_insert_default();
             if session.retrying_since_ms == 0 {
-                link.awaited_writes = all_writes(cx.hub);
+                **writes = all_writes(cx.hub);
             }
             wanted = wanted.min(in_sync as i64);
-            link.awaited_writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(in_sync))
+            writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(in_sync))
         }
-        None => {
+        _ => {
             // Clients compare the reply with `connected_slaves`. Further copies, as during a migration, count only
             // if the client wants them and slots should have that many.
             let copies_max = in_sync.max(wanted.clamp(0, view.table.replicas.into()) as usize);

@@ -7,10 +7,11 @@ use crate::base::num::parse_i64;
 use crate::command::admin::client::{SELF_FLAGS, parse_on_off};
 use crate::command::core::client_line::redirect_of;
 use crate::command::core::context::Cx;
-use crate::command::core::session::{CachingMode, CachingState};
+use crate::command::core::session::{CachingMode, CachingState, Session};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::dispatch::invalidation::{collect_invalidations, send_invalidations};
+use crate::hub::Hub;
 use crate::hub::clients::flag;
 use crate::hub::tracking::TrackingOptions;
 use crate::resp::args::Args;
@@ -217,11 +218,10 @@ fn start(cx: &mut Cx<'_>, request: &TrackingRequest<'_>) {
 
 /// Tracks the keys of the next command or transaction for another client, which receives a gateway's invalidations. If
 /// that client is gone, the gateway invalidates all keys.
-pub fn track_next_for(cx: &mut Cx<'_>, id: Option<i64>) {
-    let receiver = id.and_then(|id| cx.hub.clients.get(u64::try_from(id).ok()?));
-    if let Some(receiver) = receiver.filter(|client| client.has(flag::TRACKING)) {
+pub fn track_next_for(hub: &Hub, session: &mut Session, id: u64) {
+    if let Some(receiver) = hub.clients.get(id).filter(|client| client.has(flag::TRACKING)) {
         let tracking_id = receiver.tracking_id.load(Ordering::Relaxed);
-        cx.session.caching =
+        session.caching =
             CachingState { on: true, mode: CachingMode::OptIn, has_override: true, tracking_id };
     }
 }

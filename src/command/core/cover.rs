@@ -4,8 +4,8 @@
 //! The gateway therefore names the slots that it wants, and asks again for those that no node has covered
 //! (`cluster/gateway/coverage.rs`).
 //! ```text
-//! CLIENT CAPA larder-gateway-covers "0-99 200-299"
-//! DBSIZE                                              ["0-99 250-299", 17]
+//! LinkMessage::Cover("0-99 200-299")
+//! DBSIZE                                ["0-99 250-299", 17]
 //! ```
 //! The reply has the covered slots, and then the usual reply for exactly these. No key or value can take the place of
 //! the slots. As for any command on data, the reply leaves only under a lease, and after the replicas have its writes.
@@ -16,9 +16,6 @@
 use crate::base::slot::SLOT_COUNT;
 use crate::cluster::slot_set::SlotSet;
 use crate::command::core::context::Cx;
-
-/// Capability that limits the next command that covers slots to the ranges that follow. Without ranges, it ends that.
-pub const GATEWAY_COVERS: &str = "larder-gateway-covers";
 
 /// The slots on which a command works for a gateway.
 #[derive(Debug)]
@@ -33,7 +30,7 @@ impl Cover {
     /// Takes the slots that a gateway has named. `None` for an ordinary request, which concerns all keys of this node.
     pub fn begin(cx: &mut Cx<'_>) -> Option<Self> {
         // The request that followed the slots may have been rejected. They are not meant for another client's script.
-        let wanted = cx.session.link.slots_to_cover.take().filter(|_| !cx.data.keeps_locks)?;
+        let wanted = cx.session.link_mut()?.slots_to_cover.take().filter(|_| !cx.data.keeps_locks)?;
         let router = &cx.hub.cluster.router;
         let table_version = router.view().table.version;
         Some(Self { slots: router.served().intersection(&wanted), table_version })

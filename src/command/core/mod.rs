@@ -7,12 +7,14 @@
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command, with its locked shards.
 //! - `cover`: a node's share of a command on all slots of the cluster.
+//! - `link`: the protocol on a link from a node's gateway, and the state of that link.
 //! - `client_line`: the text that describes a client.
 
 pub mod client_line;
 pub mod context;
 pub mod cover;
 pub mod keys;
+pub mod link;
 pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::slot::Slot;
-use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::ClientNetwork;
+use crate::command::core::link::LinkSession;
 use crate::command::core::registry::Command;
 use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::subscriptions::Subscriptions;
@@ -15,7 +15,6 @@ use crate::hub::cluster::AdminOutcome;
 use crate::hub::security::user::User;
 use crate::rdb::version::RdbVersion;
 use crate::resp::args::OwnedArgs;
-use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 
 /// When to close the connection.
@@ -90,53 +89,6 @@ impl CachingState {
     }
 }
 
-/// Slots with rejected requests, on a link from another node's gateway.
-///
-/// The gateway pipelines requests. After a rejection, later requests to the same slot are rejected too, so
-/// that none overtakes the first. The gateway resets this state once it has read the errors.
-#[derive(Debug, Default)]
-pub struct LinkRefusals {
-    slots: SlotSet,
-    has_any: bool,
-    /// A script had locked the slot's keys.
-    is_busy: bool,
-    /// Many clients share the link, so no request may block it.
-    pub is_shared: bool,
-    /// The writes for which the present WAIT waits.
-    pub awaited_writes: ReplicatedWrites,
-}
-
-impl LinkRefusals {
-    /// Records a rejected request.
-    pub fn record(&mut self, slot: Slot) {
-        self.slots.insert(slot);
-        self.has_any = true;
-    }
-
-    /// Records a request rejected because of a script. `None` if the slot is unknown.
-    pub fn record_busy(&mut self, slot: Option<Slot>) -> Error {
-        if let Some(slot) = slot {
-            self.record(slot);
-        }
-        self.is_busy = true;
-        Error::SlotBusy
-    }
-
-    /// Returns the error for a request to a slot with an earlier rejected request.
-    #[inline]
-    pub fn ordering_error(&self, slot: Slot) -> Option<Error> {
-        let is_refused = self.has_any && self.slots.contains(slot);
-        is_refused.then_some(if self.is_busy { Error::SlotBusy } else { Error::SlotNotServed })
-    }
-
-    /// Clears the slots, because the gateway has read the errors.
-    pub fn reset(&mut self) {
-        if self.has_any || self.is_busy {
-            *self = Self { is_shared: self.is_shared, ..Self::default() };
-        }
-    }
-}
-
 /// The writes that the gateway has forwarded for a client, and that its next WAIT covers.
 #[derive(Clone, Copy, Debug)]
 pub struct ForwardedWrites {
@@ -198,6 +150,8 @@ pub enum Origin {
     Client,
     /// A connection on the gateway port, which serves the keys of all nodes.
     Gateway(GatewaySession),
+    /// A link from a node's gateway, or a part of a request that the gateway of this node runs in place.
+    Link(LinkSession),
     /// The server itself, which applies a snapshot or the commands of a primary on a thread of its own. No restriction
     /// holds for it.
     Internal,
@@ -212,17 +166,6 @@ pub struct GatewaySession {
     /// Slot whose keys the gateway watches on another node.
     pub remote_watched_slot: Option<Slot>,
     pub forwarded_writes: Option<ForwardedWrites>,
-}
-
-/// State of a link from another node's gateway, announced with CLIENT CAPA; empty for other connections. A link is no
-/// [`Origin`], because a connection of any origin may announce each part at any time.
-#[derive(Debug, Default)]
-pub struct LinkSession {
-    pub refusals: Option<Box<LinkRefusals>>,
-    /// The user whose permissions also restrict the next scripts.
-    pub script_user: Option<Box<str>>,
-    /// The slots for the next command that [covers slots](crate::command::core::cover).
-    pub slots_to_cover: Option<Box<SlotSet>>,
 }
 
 /// How the current request of a session is run.
@@ -255,7 +198,6 @@ pub struct Session {
     /// Unix ms since when the next command retries, because its slot is paused; 0 if it does not.
     pub retrying_since_ms: u64,
     pub origin: Origin,
-    pub link: LinkSession,
     pub network: ClientNetwork,
     pub run_mode: RunMode,
     /// A script runs the current command.
@@ -289,7 +231,6 @@ impl Session {
             watched: Vec::new(),
             retrying_since_ms: 0,
             origin: Origin::Client,
-            link: LinkSession::default(),
             network: ClientNetwork::Internal,
             run_mode: RunMode::Direct,
             in_script: false,
@@ -301,6 +242,23 @@ impl Session {
             replicated_writes: None,
             snapshots: None,
         }
+    }
+
+    /// Creates the session of a link, which needs no password.
+    pub fn for_link(client: Arc<Client>) -> Self {
+        Self { origin: Origin::Link(LinkSession::default()), ..Self::new(client, true) }
+    }
+
+    /// The state of a link; `None` for other origins.
+    #[inline]
+    pub fn link(&self) -> Option<&LinkSession> {
+        if let Origin::Link(link) = &self.origin { Some(link) } else { None }
+    }
+
+    /// As [`Self::link`], for changes.
+    #[inline]
+    pub fn link_mut(&mut self) -> Option<&mut LinkSession> {
+        if let Origin::Link(link) = &mut self.origin { Some(link) } else { None }
     }
 
     /// Returns whether the client uses the gateway.

@@ -255,7 +255,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let cursor = parse_scan_cursor(&args[1])?;
     let router = &cx.hub.cluster.router;
     let view = router.view();
-    let is_from_gateway = router.is_clustered() && args.get(2) == Some(OWNED);
+    let is_from_gateway = cx.session.link().is_some() && args.get(2) == Some(OWNED);
     let options = KeyOptions::parse(args.from_index(if is_from_gateway { 3 } else { 2 }))?;
     let from = KeyspaceCursor::decode(cursor, epoch_of(&view, slot_of_cursor(cursor).number().into()));
     let owned_end = is_from_gateway.then(|| owned_until(&view, from.slot));

@@ -95,7 +95,7 @@ fn evict(
 #[cold]
 fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command) -> Result<(), Error> {
     // Another node's gateway sends these commands when it connects.
-    let is_link = session.link.refusals.is_some() && command.spec.group == CommandGroup::Connection;
+    let is_link = session.link().is_some() && command.spec.group == CommandGroup::Connection;
     if command.spec.has(ALLOW_BUSY) || is_link {
         return Ok(());
     }

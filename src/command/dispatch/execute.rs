@@ -204,7 +204,7 @@ fn reject(
         if command.spec.multi == MultiRule::Exec {
             transaction::discard(&worker.hub, session);
             if route::is_redirect(&error) {
-                return reply.error(&error);
+                return route::write_error(&worker.hub, session, reply, &error);
             }
             let reason = error.to_string();
             let reason = reason.strip_prefix("ERR ").unwrap_or(&reason);
@@ -215,7 +215,7 @@ fn reject(
     if let Some(transaction) = &mut session.transaction {
         transaction.aborted = true;
     }
-    reply.error(&error);
+    route::write_error(&worker.hub, session, reply, &error);
 }
 
 /// Counts a blocked command whose wait has ended without data; `error` is its reply, if an error.

@@ -38,7 +38,7 @@ pub fn check(
     let has_current_users = !worker.hub.persistence.has(Restriction::Joining)
         && worker.state.users_version == worker.hub.security.users.version();
     // Another node's gateway has checked its clients, and only this machine reaches `admin-port`.
-    let is_trusted = session.link.refusals.is_some() || session.client.has(flag::ADMIN_PORT);
+    let is_trusted = session.link().is_some() || session.client.has(flag::ADMIN_PORT);
     if has_current_users || is_trusted || !worker.state.is_cluster_member {
         return Ok(());
     }

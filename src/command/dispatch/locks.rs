@@ -240,9 +240,9 @@ fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
     {
         return Err(busy);
     }
-    if let Some(refusals) = cx.session.link.refusals.as_mut().filter(|refusals| refusals.is_shared) {
+    if let Some(link) = cx.session.link_mut().filter(|link| link.is_shared) {
         // The gateway repeats the request over a link that may block.
-        return Err(refusals.record_busy(cx.slot));
+        return Err(link.record_busy(cx.slot));
     }
     cx.must_retry = true;
     Err(Error::BusyScript)

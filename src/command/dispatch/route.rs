@@ -10,6 +10,7 @@ use crate::base::slot::{Slot, slot_of};
 use crate::cluster::routing::SlotLocation;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::keys;
+use crate::command::core::link::Refusal;
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::flags::{BLOCKING, MAY_REPLICATE, READONLY, WRITE};
@@ -19,6 +20,7 @@ use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
+use crate::resp::reply::Reply;
 
 /// Reason why a command does not run now.
 #[derive(Debug)]
@@ -56,8 +58,8 @@ pub fn admit(
             return Err(error.into());
         }
     };
-    if let (Some(refusals), Some(slot)) = (&session.link.refusals, slot)
-        && let Some(error) = refusals.ordering_error(slot)
+    if let (Some(link), Some(slot)) = (session.link(), slot)
+        && let Some(error) = link.ordering_error(slot)
     {
         return Err(error.into());
     }
@@ -106,8 +108,8 @@ pub fn reads_replica(hub: &Hub, session: &Session, command: &Command, slot: Slot
 /// On a link from another node's gateway, later requests to the slot are rejected until the gateway has read
 /// this error.
 fn record_refusal(session: &mut Session, slot: Option<Slot>) {
-    if let (Some(refusals), Some(slot)) = (&mut session.link.refusals, slot) {
-        refusals.record(slot);
+    if let (Some(link), Some(slot)) = (session.link_mut(), slot) {
+        link.record_refusal(slot);
     }
 }
 
@@ -127,7 +129,7 @@ fn not_served_reason(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64) 
         SlotLocation::Remote(..) if session.via_gateway() => AdmitError::Remote(Some(slot)),
         SlotLocation::Remote(host, port) => {
             increment(&counters.redirects);
-            AdmitError::Rejected(Error::Custom(format!("MOVED {} {host}:{port}", slot.number())))
+            AdmitError::Rejected(Error::moved(slot.number(), &host, port))
         }
         SlotLocation::Unassigned => {
             increment(&counters.clusterdown_errors);
@@ -164,11 +166,24 @@ pub fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitEr
 
 /// Returns whether an error tells the client to redirect or retry. EXEC returns such errors unchanged.
 pub fn is_redirect(error: &Error) -> bool {
-    match error {
-        Error::CrossSlot | Error::GatewayCrossSlot => true,
-        Error::ClusterDown | Error::SlotNotServed | Error::SlotBusy => true,
-        Error::Custom(line) => line.starts_with("MOVED "),
-        _ => false,
+    matches!(
+        error,
+        Error::CrossSlot
+            | Error::GatewayCrossSlot
+            | Error::ClusterDown
+            | Error::SlotNotServed
+            | Error::SlotBusy
+            | Error::Moved { .. }
+    )
+}
+
+/// Writes the error of a request. A link gets a [`Refusal`] instead, if the error is one. Do not use it for commands
+/// within a transaction or script, which has run in part.
+#[cold]
+pub fn write_error(hub: &Hub, session: &Session, reply: &mut Reply, error: &Error) {
+    match session.link().and_then(|_| Refusal::of(hub, error)) {
+        Some(refusal) => refusal.write(reply),
+        None => reply.error(error),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::{RunMode, Session};
 use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::command::core::spec::rules::MultiRule;
-use crate::command::dispatch::{audit, invalidation, locks, wait};
+use crate::command::dispatch::{audit, invalidation, locks, route, wait};
 use crate::config::Config;
 use crate::hub::Hub;
 use crate::hub::clients::OutputBufferLimit;
@@ -103,6 +103,9 @@ pub fn run(
         }
         return CommandOutcome::Blocked;
     }
+    if let Err(error) = &result {
+        route::write_error(cx.hub, cx.session, cx.reply, error);
+    }
     finish(&mut cx, command, args, started_ns, result);
     let Data { hits, misses, dirty, .. } = cx.data;
     record_key_stats(&cx.worker.stats, hits, misses, dirty);
@@ -146,6 +149,9 @@ pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     let events_before = cx.data.events.len();
     let result = call(cx, command, args);
     cx.data.insert_store_events(events_before);
+    if let Err(error) = &result {
+        cx.reply.error(error);
+    }
     finish(cx, command, args, started_ns, result);
     cx.command = outer;
 }
@@ -189,7 +195,7 @@ fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     }
 }
 
-/// Feeds monitors, writes an error reply, and updates statistics, SLOWLOG and LATENCY.
+/// Feeds monitors, and updates statistics, SLOWLOG and LATENCY.
 #[inline]
 fn finish(
     cx: &mut Cx<'_>,
@@ -204,7 +210,6 @@ fn finish(
     if let Err(error) = result {
         cx.hub.stats.errors.count(error.code());
         cx.worker.stats.error_replies.add(1);
-        cx.reply.error(&error);
     }
     let ended_ns = cx.worker.clock.mono_ns();
     cx.worker.last_end_ns = ended_ns;

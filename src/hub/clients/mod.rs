@@ -72,9 +72,11 @@ pub mod flag {
     /// One of these marks a client that has not proved anything yet.
     pub const STRANGER: u32 = AWAITS_AUTH | HANDSHAKE;
     /// Connected to `admin-port`.
-    pub const ADMIN_PORT: u32 = 1 << 20;
+    pub const ADMIN_PORT: u32 = 1 << 16;
     /// Its user may not read all keys, so broadcasting mode must not name all.
-    pub const READS_SOME_KEYS: u32 = 1 << 21;
+    pub const READS_SOME_KEYS: u32 = 1 << 17;
+    /// A link from a node's gateway. It has proved the cluster's secret, and has no user.
+    pub const LINK: u32 = 1 << 18;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.
@@ -107,6 +109,16 @@ pub struct Labels {
     pub library_version: String,
     /// The authenticated user.
     pub user: String,
+    /// On a link, the client that the gateway has named last.
+    pub caller: Option<CallerLabels>,
+}
+
+/// A client of another node's gateway, for the audit log.
+#[derive(Clone, Debug, Default)]
+pub struct CallerLabels {
+    pub user: String,
+    /// `ip:port` of the client.
+    pub address: String,
 }
 
 /// A new connection, as the listener knows it.

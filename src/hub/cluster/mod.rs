@@ -4,6 +4,7 @@
 //! empty.
 
 pub mod counters;
+pub mod links;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -22,6 +23,7 @@ use crate::cluster::slot_table::settings::SettingChanges;
 use crate::cluster::slot_table::{ChangeError, MembershipState};
 use crate::hub::clients::{Client, signal};
 use crate::hub::cluster::counters::{ClusterCounters, GatewayCounters};
+use crate::hub::cluster::links::GatewayLinks;
 use crate::metrics::histogram::{Distribution, Histogram};
 use crate::store::keyspace::Keyspace;
 
@@ -228,8 +230,7 @@ pub struct ClusterHandle {
     pub gateway_upstreams: AtomicU64,
     /// Refusals by other nodes that the gateway's upstreams have acknowledged.
     pub gateway_refusal_acks: AtomicU64,
-    /// Unix time of the last warning that another node refuses the login of the gateway.
-    pub gateway_login_warned_ms: AtomicU64,
+    pub gateway_links: GatewayLinks,
     /// Durations of the final pauses of migrations.
     pause_times: Histogram,
     status: RwLock<Arc<NodeStatus>>,
@@ -250,7 +251,7 @@ impl ClusterHandle {
             gateway: GatewayCounters::default(),
             gateway_upstreams: AtomicU64::new(0),
             gateway_refusal_acks: AtomicU64::new(0),
-            gateway_login_warned_ms: AtomicU64::new(0),
+            gateway_links: GatewayLinks::default(),
             pause_times: Histogram::default(),
             status: RwLock::default(),
             rebalance: Mutex::default(),

@@ -76,8 +76,11 @@ impl AuditLog {
             _ => 1,
         };
         let Some(omitted) = self.0[event as usize].lock().admit(now_ms / 1000, max) else { return };
-        let address = &client.peer;
-        let user = client.labels().user;
+        let labels = client.labels();
+        let (address, user) = match &labels.caller {
+            Some(caller) => (&caller.address, &caller.user),
+            None => (&client.peer, &labels.user),
+        };
         match (is_enabled, event) {
             (false, _) => warn!(client = %address, %user, omitted, "audit: {text}"),
             (_, AuditEvent::Denial) => {

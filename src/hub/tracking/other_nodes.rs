@@ -38,7 +38,7 @@ impl FeedKind {
 /// The feeds from other nodes.
 #[derive(Debug, Default)]
 pub struct Feeds {
-    /// Client ids that the feeds for read keys have on the other nodes, by the address of the node's client port.
+    /// Client ids that the feeds for read keys have on the other nodes, by the node's peer address.
     ids: RwLock<HashMap<SocketAddr, u64>>,
     /// A client has read a key of another node.
     has_reads: AtomicBool,

@@ -9,7 +9,6 @@
 //!   nodes
 //! - `reconnect`: contacts members that gossip has lost
 //! - `advertised_address`: detects this node's address and its changes
-//! - `logins`: checks that the gateways of other nodes can log in at this one
 //! - `departure`: hands the slots over for a drain or a restart, and leaves or stops
 //! - `linger`: the time for which a node without slots still redirects clients
 //! - `admin`: performs the requests of operators
@@ -26,7 +25,6 @@ pub(super) mod clock_steps;
 pub mod controller;
 pub(super) mod departure;
 mod linger;
-mod logins;
 pub(super) mod reconnect;
 pub mod recovery;
 pub(super) mod registration;

@@ -9,7 +9,6 @@ use tokio::time::timeout;
 use crate::cluster::generation::Generation;
 use crate::cluster::slot_table::{ChangeError, Member, TableChange, TableVersion};
 use crate::peer::control::bootstrap::no_leader_reason;
-use crate::peer::control::logins;
 use crate::peer::gossip::metadata::PeerMetadata;
 use crate::peer::node::Node;
 use crate::peer::table_client::SubmitError;
@@ -17,33 +16,18 @@ use crate::peer::table_client::SubmitError;
 /// Maximum time between two checks of this node's entry in the slot table.
 const CHECK_MS: u64 = 1_000;
 
-/// The reason why a node that is locked out takes no slots.
-pub(super) const LOCKED_OUT: &str = "the other nodes cannot log in here; give all nodes the same requirepass";
-
 /// Keeps this process and its current properties in the slot table.
 pub async fn register(node: Arc<Node>) {
     let local = node.local();
-    let mut is_admitted = false;
-    logins::check(&node);
     loop {
         drop(timeout(Duration::from_millis(CHECK_MS), local.registration_requested()).await);
-        let refuses_logins = logins::check(&node);
         let table = node.ownership().table();
         if !table.cluster.is_bootstrapped() || local.has_left() {
             continue;
         }
-        // A node that has slots keeps them, because passwords differ for a moment while an operator changes them.
-        // That also holds for the slots of its last process.
-        let has_had_slots = |last: &Member| last.process() != node.process() && last.weight > 0;
-        is_admitted |= !refuses_logins || table.member(node.id()).is_some_and(has_had_slots);
-        if !is_admitted && !local.is_locked_out() {
-            tracing::warn!("this node takes no slots: {LOCKED_OUT}");
-        }
-        local.set_locked_out(!is_admitted);
         let listed = node.listed();
         let own = local.properties();
         let member = Member {
-            weight: if is_admitted { own.weight } else { 0 },
             state: listed.as_ref().map_or(own.state, |listed| listed.state),
             joined_at: listed.as_ref().map_or(0, |listed| listed.joined_at),
             ..own

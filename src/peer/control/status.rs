@@ -18,7 +18,6 @@ use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableVersion};
 use crate::hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use crate::peer::control::bootstrap::no_leader_reason;
-use crate::peer::control::registration::LOCKED_OUT;
 use crate::peer::gossip::membership::MembershipView;
 use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::node::Node;
@@ -77,9 +76,6 @@ impl FirstShare {
     fn awaited(&mut self, node: &Node, state: NodeState) -> Option<&'static str> {
         if self.is_complete {
             return None;
-        }
-        if node.local().is_locked_out() {
-            return Some(LOCKED_OUT);
         }
         let table = node.ownership().table();
         let missing = [table.slots_due_to(node.id()).len(), table.under_replicated()];
@@ -207,7 +203,6 @@ fn assess(node: &Node, table: &SlotTable, status: &NodeStatus, view: &Membership
         voters: &status.voters,
         unreachable: &unreachable,
         unable_to_vote: &announcing(|metadata| metadata.cannot_vote),
-        refusing_logins: &announcing(|metadata| metadata.refuses_logins),
         missing_lease: (!matches!(status.state, NodeState::Serving | NodeState::Draining)).then_some(reason),
     })
 }
@@ -234,7 +229,6 @@ fn known_voters(node: &Arc<Node>, raft: &RaftStatus) -> Vec<NodeId> {
 /// The reason that the node does not serve, and a failure of Raft, which does not keep it from serving.
 fn status_reason(node: &Arc<Node>, state: NodeState, raft: &RaftStatus, view: &MembershipView) -> String {
     let reason = match state {
-        NodeState::Serving if node.local().is_locked_out() => LOCKED_OUT.to_owned(),
         NodeState::Serving => String::new(),
         NodeState::LeaseExpired => missing_lease_reason(node, raft, view),
         NodeState::Discovering | NodeState::Joining => not_joined_reason(node),

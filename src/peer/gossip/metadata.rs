@@ -32,10 +32,6 @@ pub struct NodeMetadata {
     pub name: String,
     pub has_dir: bool,
     pub levels: FormatLevels,
-    /// Digest of the login that its gateway uses at other nodes; empty without a gateway.
-    pub login: String,
-    /// The node refuses the logins of most gateways.
-    pub refuses_logins: bool,
     pub table_generation: u64,
     pub table_version: u64,
     /// Not bootstrapped while the node belongs to no cluster.
@@ -69,8 +65,6 @@ impl NodeMetadata {
             text("name", self.name.clone()),
             flag("dir", self.has_dir),
             text("levels", self.levels.to_string()),
-            text("login", self.login.clone()),
-            flag("locked", self.refuses_logins),
             text("table", format!("{}:{}", self.table_generation, self.table_version)),
             text(
                 "cluster",
@@ -132,8 +126,6 @@ impl NodeMetadata {
             "name" => self.name = value.to_owned(),
             "dir" => self.has_dir = !value.is_empty(),
             "levels" => self.levels = value.parse().ok()?,
-            "login" => self.login = value.to_owned(),
-            "locked" => self.refuses_logins = !value.is_empty(),
             "table" => {
                 let (generation, version) = value.split_once(':')?;
                 self.table_generation = generation.parse().ok()?;
@@ -205,8 +197,6 @@ mod tests {
             name: "cache-2:6379".to_owned(),
             has_dir: true,
             levels: FormatLevels::of_release(7),
-            login: "0123abcd".to_owned(),
-            refuses_logins: true,
             table_generation: 2,
             table_version: 77,
             cluster: ClusterId(5),

@@ -47,10 +47,12 @@ pub enum LinkClass {
     Publish,
     /// Changes for replicas, for which replies to clients may wait.
     Replication,
+    /// Requests that a gateway forwards. After the hellos, such a link leaves the pool and has no messages.
+    Gateway,
 }
 
 impl LinkClass {
-    pub const ALL: [Self; 4] = [Self::Control, Self::Bulk, Self::Publish, Self::Replication];
+    pub const ALL: [Self; 5] = [Self::Control, Self::Bulk, Self::Publish, Self::Replication, Self::Gateway];
 
     /// Maximum length of a message body.
     pub fn body_max_bytes(self) -> usize {
@@ -59,6 +61,7 @@ impl LinkClass {
             Self::Bulk => PEER_BULK_MAX_BYTES,
             Self::Publish => PEER_PUBLISH_MAX_BYTES,
             Self::Replication => PEER_REPLICATION_MAX_BYTES,
+            Self::Gateway => 0,
         }
     }
 }

@@ -3,7 +3,7 @@
 //! A new connection holds one of [`PEER_HANDSHAKES_MAX`] places, for at most [`PEER_HANDSHAKE_MS`], until
 //! the peer has proved that it knows the secret and has sent its hello. A newer one may displace it. After that its requests run
 //! concurrently as tasks. Requests beyond [`PEER_INFLIGHT_BYTES`] are answered as busy. A newer connection of
-//! the same peer replaces the old one.
+//! the same peer replaces the old one. The link of a gateway goes to the server instead.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -18,11 +18,13 @@ use tokio::time::{interval, sleep, timeout};
 use tracing::{debug, error, warn};
 
 use super::frame::{LinkClass, MessageKind, PeerHello, WireMessage};
+use super::gateway::into_link;
 use super::net::{PeerListener, PeerStream};
 use crate::base::limits::{
     PEER_BACKOFF_MS, PEER_HANDSHAKE_MS, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE_MS, PEER_INBOUND_MAX,
     PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_QUEUE_MAX, PEER_TICK_MS,
 };
+use crate::hub::cluster::links::Link;
 use crate::hub::security::admission::{Admission, Displaced};
 use crate::peer::transport::connections::{PeerConnection, QueuedBytes, SendBacklog};
 use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
@@ -66,21 +68,30 @@ async fn handle_connection(
 ) {
     let mut closed = inner.closed.subscribe();
     let serving = async {
-        let greeting = timeout(Duration::from_millis(PEER_HANDSHAKE_MS), accept_handshake(&inner, stream));
+        let greeting =
+            timeout(Duration::from_millis(PEER_HANDSHAKE_MS), accept_handshake(&inner, &*handler, stream));
         let session = tokio::select! {
             biased;
             greeted = greeting => greeted.unwrap_or(Err(PeerError::HandshakeTimeout.into()))?,
             _ = displaced => return Err(PeerError::TooManyConnections.into()),
         };
+        if let Some(place) = session.link_place {
+            let noise = session.sender.into_session(session.receiver)?;
+            place.send(into_link(&inner, noise, session.peer.node_id)?);
+            return Ok(());
+        }
         let key = session.sender.key();
         tokio::select! {
             biased;
             end = inner.wait_for_revocation(|secret| secret.accepts(&key)) => Err(end),
-            end = session.run(&inner, handler) => end,
+            Err(end) = session.run(&inner, handler) => Err(end),
         }
     };
     let end = tokio::select! {
-        Err(end) = serving => end,
+        served = serving => match served {
+            Ok(()) => return,
+            Err(end) => end,
+        },
         _ = closed.wait_for(|is_closed| *is_closed) => return,
     };
     debug!(%from, "connection of a peer ended: {end}");
@@ -95,10 +106,13 @@ struct InboundConnection {
     identity: watch::Receiver<Identity>,
     sender: EncryptedSender<WriteHalf<Box<dyn PeerStream>>>,
     receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+    /// For the link of a gateway, its place in the server's queue.
+    link_place: Option<mpsc::OwnedPermit<Link>>,
 }
 
 async fn accept_handshake(
     inner: &Arc<PoolState>,
+    handler: &dyn RequestHandler,
     stream: Box<dyn PeerStream>,
 ) -> Result<InboundConnection, DisconnectReason> {
     let secret = inner.secret.borrow().clone();
@@ -109,6 +123,11 @@ async fn accept_handshake(
         return Err(PeerError::Malformed.into());
     }
     let peer = PeerHello::decode(&message.body)?;
+    // A gateway sends no request before the hello, so it knows that none was executed if the link ends here.
+    let link_place = match peer.class {
+        LinkClass::Gateway => Some(handler.reserve_link().ok_or(DisconnectReason::NotServing)?),
+        _ => None,
+    };
     let mut identity = inner.identity.clone();
     let own = identity.borrow_and_update().clone();
     // Rejected peers get the hello, too, so that they can report the reason.
@@ -119,7 +138,7 @@ async fn accept_handshake(
     let traffic = inner.traffic(peer.class);
     sender.set_traffic(traffic.clone());
     receiver.set_traffic(traffic.clone());
-    Ok(InboundConnection { peer, identity, sender, receiver })
+    Ok(InboundConnection { peer, identity, sender, receiver, link_place })
 }
 
 /// A reply in the send queue.

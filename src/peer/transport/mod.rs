@@ -5,12 +5,14 @@
 //! - `noise`: handshake and encryption
 //! - `pool`: the connections of a node, by address
 //! - `outbound`, `inbound`: the two sides of a connection
+//! - `gateway`: the gateway's links, which go to the workers after their handshake
 //! - `shared`: state and types that `pool`, `outbound` and `inbound` share
 //! - `connections`: registry of established connections, for `CLUSTER LINKS`
 //! - `peer_error`: reasons to reject a peer, with counters
 
 pub mod connections;
 pub mod frame;
+pub(super) mod gateway;
 pub(super) mod inbound;
 pub mod net;
 pub mod noise;

@@ -3,6 +3,7 @@
 //! Only this file of the layer may use `tokio::net`. A connection is a plain byte stream; `noise` and `frame`
 //! authenticate the peer.
 
+use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -20,9 +21,18 @@ use crate::base::limits::{PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A byte stream to a peer.
-pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send {}
+pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> PeerStream for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> PeerStream for T {}
+
+/// Removes a stream of [`TcpNet`] from this thread's reactor, for a worker. Fails for the streams of other networks.
+pub fn into_tcp(stream: Box<dyn PeerStream>) -> io::Result<std::net::TcpStream> {
+    let stream: Box<dyn Any> = stream;
+    let stream = stream.downcast::<TcpStream>().map_err(|_| io::ErrorKind::Unsupported)?;
+    // A node reads no further requests while a script runs. That must not end the connection.
+    SockRef::from(&*stream).set_tcp_user_timeout(None)?;
+    stream.into_std()
+}
 
 /// A socket that accepts connections from peers.
 pub trait PeerListener: Send + Sync {

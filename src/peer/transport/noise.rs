@@ -54,6 +54,8 @@ pub enum DisconnectReason {
     Idle,
     /// This node closed the connection because its `cluster-secret` has changed.
     SecretChanged,
+    /// This node closed the link of a gateway because it accepts no clients now.
+    NotServing,
     Io(io::Error),
 }
 
@@ -76,6 +78,7 @@ impl fmt::Display for DisconnectReason {
             Self::Closed => f.write_str("closed by the peer"),
             Self::Idle => f.write_str("idle"),
             Self::SecretChanged => f.write_str("cluster-secret has changed"),
+            Self::NotServing => f.write_str("this node accepts no clients"),
             Self::Io(error) => error.fmt(f),
         }
     }
@@ -115,6 +118,16 @@ impl ClusterSecret {
             psks: [secrets.own].into_iter().chain(secrets.accepted).map(psk).collect(),
             greeting: greeting(cluster_name),
         }
+    }
+
+    /// The key with which this node opens its connections.
+    pub(super) fn own(&self) -> SharedKey {
+        self.psks[0]
+    }
+
+    /// The keys with which other nodes may connect.
+    pub(super) fn accepted(&self) -> &[SharedKey] {
+        &self.psks
     }
 
     /// Whether this node opens its connections with a key.
@@ -250,6 +263,8 @@ fn into_halves(
     class: LinkClass,
     traffic: &Arc<Traffic>,
 ) -> Result<Halves, DisconnectReason> {
+    let hash = noise.get_handshake_hash().to_vec();
+    let handshake = Handshake { key, hash, is_initiator: noise.is_initiator() };
     let noise = Arc::new(noise.into_stateless_transport_mode().map_err(|_| PeerError::Malformed)?);
     let (read, write) = tokio::io::split(stream);
     let sender = EncryptedSender {
@@ -259,7 +274,7 @@ fn into_halves(
         backlog: Arc::default(),
         class,
         keeps_buffers: false,
-        key,
+        handshake,
     };
     let receiver = EncryptedReceiver {
         read,
@@ -279,7 +294,42 @@ pub struct EncryptedSender<W> {
     class: LinkClass,
     /// Changes for a replica arrive every few milliseconds, and new buffers would cause page faults each time.
     keeps_buffers: bool,
-    key: SharedKey,
+    handshake: Handshake,
+}
+
+/// The facts of a completed handshake.
+pub(super) struct Handshake {
+    /// The key with which the connection was authenticated.
+    pub key: SharedKey,
+    /// Equal at both ends, and different for each connection.
+    pub hash: Vec<u8>,
+    pub is_initiator: bool,
+}
+
+/// An encrypted connection without buffers.
+pub(super) struct NoiseSession {
+    pub stream: Box<dyn PeerStream>,
+    pub sending: FrameCipher,
+    pub receiving: FrameCipher,
+    pub handshake: Handshake,
+}
+
+impl EncryptedSender<WriteHalf<Box<dyn PeerStream>>> {
+    /// Joins the two directions of a connection after a flush. Fails if the peer has sent more than was received.
+    pub(super) fn into_session(
+        self,
+        receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+    ) -> Result<NoiseSession, PeerError> {
+        if !receiver.decryptor.input.is_empty() {
+            return Err(PeerError::Malformed);
+        }
+        Ok(NoiseSession {
+            stream: receiver.read.unsplit(self.write),
+            sending: self.encryptor.cipher,
+            receiving: receiver.decryptor.cipher,
+            handshake: self.handshake,
+        })
+    }
 }
 
 impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
@@ -302,7 +352,7 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
 
     /// The key with which the connection was authenticated.
     pub fn key(&self) -> SharedKey {
-        self.key
+        self.handshake.key
     }
 
     /// Counters of the bytes that wait to be sent.
@@ -340,16 +390,56 @@ impl<W: AsyncWrite + Unpin> EncryptedSender<W> {
     }
 }
 
-struct Encryptor {
+/// Encrypts or decrypts the frames of one direction.
+pub(super) struct FrameCipher {
     noise: Arc<StatelessTransportState>,
     nonce: u64,
+}
+
+impl FrameCipher {
+    /// Appends a frame with at most [`FRAGMENT_MAX_BYTES`](super::frame::FRAGMENT_MAX_BYTES) to `output`.
+    pub fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> Result<(), PeerError> {
+        let length = plain.len() + TAG_BYTES;
+        let at = output.len() + LENGTH_BYTES;
+        output.extend_from_slice(&(length as u16).to_be_bytes());
+        output.resize(at + length, 0);
+        self.noise.write_message(self.nonce, plain, &mut output[at..]).map_err(|_| PeerError::Malformed)?;
+        self.nonce += 1;
+        Ok(())
+    }
+
+    /// Replaces `plain` from `at` on with the content of the first frame of `input`. Returns the length of that frame;
+    /// `None` if it is incomplete.
+    pub fn decrypt(
+        &mut self,
+        input: &[u8],
+        plain: &mut Vec<u8>,
+        at: usize,
+    ) -> Result<Option<usize>, PeerError> {
+        let Some((length, rest)) = input.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
+        let length = usize::from(u16::from_be_bytes(*length));
+        if length < TAG_BYTES {
+            return Err(PeerError::Malformed);
+        }
+        let Some(frame) = rest.get(..length) else { return Ok(None) };
+        // With room for the tag, the frame is decrypted in place.
+        plain.resize(at + length, 0);
+        self.noise.read_message(self.nonce, frame, &mut plain[at..]).map_err(|_| PeerError::Tampered)?;
+        plain.truncate(at + length - TAG_BYTES);
+        self.nonce += 1;
+        Ok(Some(LENGTH_BYTES + length))
+    }
+}
+
+struct Encryptor {
+    cipher: FrameCipher,
     plain: Vec<u8>,
     encrypted: Vec<u8>,
 }
 
 impl Encryptor {
     fn new(noise: Arc<StatelessTransportState>) -> Self {
-        Self { noise, nonce: 0, plain: Vec::new(), encrypted: Vec::new() }
+        Self { cipher: FrameCipher { noise, nonce: 0 }, plain: Vec::new(), encrypted: Vec::new() }
     }
 
     /// Frees the memory that a long message needed.
@@ -371,15 +461,7 @@ impl Encryptor {
             }
             None => part,
         };
-        let length = plain.len() + TAG_BYTES;
-        let at = self.encrypted.len() + LENGTH_BYTES;
-        self.encrypted.extend_from_slice(&(length as u16).to_be_bytes());
-        self.encrypted.resize(at + length, 0);
-        self.noise
-            .write_message(self.nonce, plain, &mut self.encrypted[at..])
-            .map_err(|_| PeerError::Malformed)?;
-        self.nonce += 1;
-        Ok(())
+        self.cipher.encrypt(plain, &mut self.encrypted)
     }
 }
 
@@ -426,8 +508,7 @@ impl<R: AsyncRead + Unpin> EncryptedReceiver<R> {
 }
 
 struct Decryptor {
-    noise: Arc<StatelessTransportState>,
-    nonce: u64,
+    cipher: FrameCipher,
     input: BytesMut,
     plain: Vec<u8>,
     reassembler: Reassembler,
@@ -436,8 +517,7 @@ struct Decryptor {
 impl Decryptor {
     fn new(noise: Arc<StatelessTransportState>, class: LinkClass) -> Self {
         Self {
-            noise,
-            nonce: 0,
+            cipher: FrameCipher { noise, nonce: 0 },
             input: BytesMut::new(),
             plain: Vec::new(),
             reassembler: Reassembler::new(class),
@@ -446,25 +526,12 @@ impl Decryptor {
 
     /// Returns the next message if the input contains all of it.
     fn next(&mut self) -> Result<Option<WireMessage>, PeerError> {
-        while let Some(length) = self.input.first_chunk::<LENGTH_BYTES>() {
-            let length = usize::from(u16::from_be_bytes(*length));
-            if length < TAG_BYTES {
-                return Err(PeerError::Malformed);
-            }
-            let Some(frame) = self.input.get(LENGTH_BYTES..LENGTH_BYTES + length) else {
-                return Ok(None);
-            };
-            self.plain.resize(length, 0);
-            let plain = self
-                .noise
-                .read_message(self.nonce, frame, &mut self.plain)
-                .map_err(|_| PeerError::Tampered)?;
-            self.nonce += 1;
-            let message = self.reassembler.push(&self.plain[..plain])?;
-            if plain >= LONG_FRAGMENT_BYTES {
+        while let Some(length) = self.cipher.decrypt(&self.input, &mut self.plain, 0)? {
+            let message = self.reassembler.push(&self.plain)?;
+            if self.plain.len() >= LONG_FRAGMENT_BYTES {
                 yield_cpu();
             }
-            self.input.advance(LENGTH_BYTES + length);
+            self.input.advance(length);
             if message.is_some() {
                 return Ok(message);
             }

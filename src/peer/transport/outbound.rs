@@ -129,18 +129,18 @@ async fn fail_during_backoff(
 }
 
 /// An established outbound connection.
-struct OutboundConnection<'a> {
+pub struct OutboundConnection<'a> {
     inner: &'a PoolState,
-    peer: PeerHello,
+    pub peer: PeerHello,
     class: LinkClass,
     to: SocketAddr,
     identity: watch::Receiver<Identity>,
-    sender: EncryptedSender<WriteHalf<Box<dyn PeerStream>>>,
-    receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
+    pub sender: EncryptedSender<WriteHalf<Box<dyn PeerStream>>>,
+    pub receiver: EncryptedReceiver<ReadHalf<Box<dyn PeerStream>>>,
 }
 
 /// Connects, encrypts and exchanges hellos.
-async fn dial(
+pub async fn dial(
     inner: &Arc<PoolState>,
     to: SocketAddr,
     class: LinkClass,

@@ -26,10 +26,11 @@ use super::shared::{OutboundQueue, PoolState, QueuedMessage};
 use crate::base::clock::Clock;
 use crate::base::limits::{PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use crate::cluster::id::NodeId;
+use crate::hub::cluster::links::DialRequest;
 use crate::peer::transport::connections::PeerConnectionState;
 use crate::peer::transport::noise::{ClusterSecret, Secrets, Traffic};
 use crate::peer::transport::peer_error::PeerErrorCounters;
-use crate::peer::transport::{inbound, outbound};
+use crate::peer::transport::{gateway, inbound, outbound};
 
 pub use super::shared::{Identity, LinkError, RequestHandler};
 
@@ -155,6 +156,11 @@ impl ConnectionPool {
     /// Serves the connections of `listener` until [`ConnectionPool::close`].
     pub async fn serve(&self, listener: Box<dyn PeerListener>, handler: Arc<dyn RequestHandler>) {
         inbound::serve(self.inner.clone(), listener, handler).await;
+    }
+
+    /// Opens links for the gateway until `requests` ends.
+    pub async fn dial_links(self, requests: mpsc::Receiver<DialRequest>) {
+        gateway::dial_links(self.inner, requests).await;
     }
 
     /// Closes all connections and refuses new ones.

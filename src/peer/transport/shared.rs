@@ -16,6 +16,7 @@ use crate::base::clock::Clock;
 use crate::base::format::FormatLevels;
 use crate::base::lock::Mutex;
 use crate::cluster::id::{ClusterId, NodeId};
+use crate::hub::cluster::links::Link;
 use crate::peer::transport::noise::Secrets;
 
 /// Identity that this node presents to its peers. They get a new hello when it changes; name, id and
@@ -49,9 +50,11 @@ impl Identity {
 
     /// Checks whether a connection to or from this peer is allowed.
     pub fn check_peer(&self, theirs: &PeerHello) -> Result<(), PeerError> {
+        let is_own_process = theirs.node_id == self.node_id && theirs.incarnation == self.incarnation;
         if theirs.cluster_name != self.cluster_name {
             Err(PeerError::WrongClusterName)
-        } else if theirs.node_id == self.node_id && theirs.incarnation == self.incarnation {
+        } else if is_own_process && theirs.class != LinkClass::Gateway {
+            // Only a gateway sends requests to its own node, after their slot has moved there.
             Err(PeerError::SelfConnection)
         } else if theirs.cluster.is_bootstrapped()
             && self.cluster.is_bootstrapped()
@@ -95,13 +98,18 @@ pub enum LinkError {
     Closed,
 }
 
-/// Serves the messages of other nodes. Both methods run on the connection's own task and must not block.
+/// Serves the messages of other nodes. All methods run on the connection's own task and must not block.
 pub trait RequestHandler: Send + Sync + 'static {
     /// Handles a request. The future runs as a separate task, to its end even if the connection breaks.
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
 
     /// Handles a message without a reply. Messages of one connection arrive in order.
     fn notify(&self, from: &PeerHello, body: Vec<u8>);
+
+    /// Reserves a place for the link of a gateway; `None` to refuse it.
+    fn reserve_link(&self) -> Option<mpsc::OwnedPermit<Link>> {
+        None
+    }
 }
 
 /// State that the pool shares with the tasks of its connections.
@@ -162,10 +170,10 @@ impl PoolState {
         DisconnectReason::SecretChanged
     }
 
-    /// Counters of the bytes on connections of `class`.
+    /// Counters of the bytes on connections of `class`. The handshakes of gateways count as control traffic.
     pub fn traffic(&self, class: LinkClass) -> &Arc<Traffic> {
         match class {
-            LinkClass::Control => &self.control,
+            LinkClass::Control | LinkClass::Gateway => &self.control,
             LinkClass::Bulk => &self.bulk,
             LinkClass::Publish => &self.publish,
             LinkClass::Replication => &self.replication,

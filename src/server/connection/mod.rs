@@ -44,6 +44,7 @@ use crate::base::limits::{
 };
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl::login;
+use crate::command::cluster::gateway::handle_message;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::session::{Closing, GatewaySession, Origin, Session};
 use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
@@ -114,6 +115,10 @@ struct TurnBudget {
 impl Connection {
     /// Creates the connection for a socket that is registered with the reactor of this thread.
     pub fn new(guard: ClientGuard, stream: ClientStream, listener_kind: ListenerKind) -> Self {
+        if listener_kind == ListenerKind::Link {
+            let session = Session::for_link(Arc::clone(&guard.client));
+            return Self::with_state(guard, stream, MovableState::new(session));
+        }
         let mut session = Session::new(Arc::clone(&guard.client), false);
         login::connect(&guard.context.hub, &mut session);
         if listener_kind == ListenerKind::Gateway {
@@ -501,7 +506,10 @@ impl Connection {
         if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
             return false;
         }
-        let link_mark = self.movable.session.link.refusals.is_some().then(|| reply.mark());
+        let link_mark = self.movable.session.link().is_some().then(|| reply.mark());
+        if link_mark.is_some() && handle_message(&worker.hub, &mut self.movable.session, reply, args) {
+            return true;
+        }
         match (execute(worker, &mut self.movable.session, reply, args), &mut self.pipeline) {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::task::Waker;
 
 use crate::base::limits::GATEWAY_REPLY_GUESS_BYTES;
-use crate::resp::error::Error;
+use crate::command::core::link::Refusal;
 
 /// Wakes a gateway client when replies arrive, and sums their sizes. All requests of the client share it.
 #[derive(Debug)]
@@ -48,6 +48,8 @@ impl ReplyNotifier {
 pub enum CallOutcome {
     Pending,
     Reply(Vec<u8>),
+    /// The node does not serve the slot now, and has not executed the request.
+    Refused(Refusal),
     /// The upstream failed before any byte of the request was sent.
     Unsent,
     /// The upstream failed after the request was sent, so its effect is unknown.
@@ -84,7 +86,7 @@ impl UpstreamCall {
 
     /// Takes the reply, unless the request has failed or was refused.
     pub fn take_reply(&self) -> Option<Vec<u8>> {
-        if !matches!(&*self.outcome.borrow(), CallOutcome::Reply(reply) if !is_slot_refusal(reply)) {
+        if !matches!(&*self.outcome.borrow(), CallOutcome::Reply(_)) {
             return None;
         }
         match self.take() {
@@ -100,25 +102,11 @@ impl UpstreamCall {
 
     /// Sets the result and wakes the client.
     pub fn complete(&self, outcome: CallOutcome) {
-        let plain = matches!(&outcome, CallOutcome::Reply(reply) if !is_slot_refusal(reply));
-        if !plain {
-            self.notifier.has_failures.set(true);
-        }
-        if let CallOutcome::Reply(reply) = &outcome {
-            self.notifier.note_reply(reply.len());
+        match &outcome {
+            CallOutcome::Reply(reply) => self.notifier.note_reply(reply.len()),
+            _ => self.notifier.has_failures.set(true),
         }
         *self.outcome.borrow_mut() = outcome;
         self.notifier.waker.wake_by_ref();
     }
-}
-
-/// Whether the reply says that the node does not serve the slot now. The request was not executed then.
-pub fn is_slot_refusal(reply: &[u8]) -> bool {
-    reply.starts_with(b"-MOVED ") || reply.starts_with(b"-CLUSTERDOWN ")
-}
-
-/// Whether a script holds the slot. The request may wait for its end, but not on a shared upstream.
-pub fn is_slot_busy(outcome: &CallOutcome) -> bool {
-    let CallOutcome::Reply(reply) = outcome else { return false };
-    reply.strip_prefix(b"-").is_some_and(|line| line.starts_with(Error::SlotBusy.to_string().as_bytes()))
 }

@@ -20,16 +20,13 @@ use crate::base::limits::{
     GATEWAY_READ_BYTES, GATEWAY_REPLY_MAX_BYTES, GATEWAY_RESPONSE_TIMEOUT_MS, GATEWAY_TICK_MS,
 };
 use crate::base::num::parse_u64;
-use crate::command::admin::client::GATEWAY_ORDER;
 use crate::command::cluster::gateway::read_bulk;
 use crate::hub::Hub;
 use crate::hub::tracking::SlotLoss;
 use crate::hub::tracking::other_nodes::FeedKind;
 use crate::resp::args::OwnedArgs;
-use crate::resp::reply::Proto;
 use crate::resp::reply_framing::{ReplyFramer, split_elements};
-use crate::server::gateway::link::{connect, login_request};
-use crate::server::gateway::pool::client_address;
+use crate::server::gateway::link::connect;
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
@@ -50,10 +47,14 @@ pub async fn maintain_feeds(hub: Arc<Hub>) {
     }
 }
 
-/// Client ports of the other nodes.
+/// Peer addresses of the other nodes.
 fn other_nodes(hub: &Hub) -> Vec<SocketAddr> {
     let view = hub.cluster.router.view();
-    view.table.present().filter(|member| member.id != view.node_id).map(client_address).collect()
+    view.table
+        .present()
+        .filter(|member| member.id != view.node_id)
+        .map(|member| member.peer_address)
+        .collect()
 }
 
 async fn run(mut feed: Feed) {
@@ -112,44 +113,37 @@ impl Feed {
         let mut heard_ns = self.hub.clock.mono_ns();
         loop {
             tokio::select! {
-                            read = stream.read_buf(&mut input) => {
-                                if read? == 0 {
-                                    return Err(io::ErrorKind::UnexpectedEof.into());
-                                }
-                                heard_ns = self.hub.clock.mono_ns();
-                                self.receive(&mut input).await?;
-                            }
-                            _ = ticks.tick() => {
-                                if !self.is_needed() {
-                                    return Ok(());
-                                }
-                                let silent_ns = self.hub.clock.mono_ns().saturating_sub(heard_ns);
-                                if silent_ns / 1_000_000 > GATEWAY_RESPONSE_TIMEOUT_MS {
-                                    return Err(io::ErrorKind::TimedOut.into());
-                                }
-                                if self.is_open && self.kind == FeedKind::ReadKeys
-                                    && self.hub.tracking.feeds.add_missing(self.address, self.client_id)
-                                {
-                                    // A replaced thread of this worker has ended, and with it the feed that was in use.
-                                    self.invalidate_all().await;
-                                }
-                                // The other node closes idle connections.
-                                stream.write_all(PING).await?;
-            stream.flush().await?;
-                            }
-                        }
+                read = stream.read_buf(&mut input) => {
+                    if read? == 0 {
+                        return Err(io::ErrorKind::UnexpectedEof.into());
+                    }
+                    heard_ns = self.hub.clock.mono_ns();
+                    self.receive(&mut input).await?;
+                }
+                _ = ticks.tick() => {
+                    if !self.is_needed() {
+                        return Ok(());
+                    }
+                    let silent_ns = self.hub.clock.mono_ns().saturating_sub(heard_ns);
+                    if silent_ns / 1_000_000 > GATEWAY_RESPONSE_TIMEOUT_MS {
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                    if self.is_open && self.kind == FeedKind::ReadKeys
+                        && self.hub.tracking.feeds.add_missing(self.address, self.client_id)
+                    {
+                        // A replaced thread of this worker has ended, and with it the feed that was in use.
+                        self.invalidate_all().await;
+                    }
+                    // The reply shows that the other node is still there.
+                    stream.write_all(PING).await?;
+                    stream.flush().await?;
+                }
+            }
         }
     }
 
     fn handshake(&mut self) -> Vec<u8> {
-        let config = self.hub.config.load();
-        let login = login_request(Proto::Resp3, &config).unwrap_or_default();
-        let requests: [&[&str]; 4] = [
-            &login,
-            &["CLIENT", "CAPA", GATEWAY_ORDER],
-            &["CLIENT", "SETNAME", "larder-gateway"],
-            &["CLIENT", "ID"],
-        ];
+        let requests = [["HELLO", "3"], ["CLIENT", "ID"]];
         let mut bytes = Vec::new();
         for words in &requests {
             OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
@@ -195,7 +189,7 @@ impl Feed {
             at += length;
             match message.first() {
                 Some(b'>') => self.invalidate(message).await?,
-                Some(b'-') => {
+                Some(b'-' | b'!') => {
                     return Err(io::Error::other(String::from_utf8_lossy(message).trim_end().to_owned()));
                 }
                 _ if self.missing_replies > 0 => self.receive_reply(message).await,

@@ -1,50 +1,49 @@
-//! Opens the gateway's connections to the client ports of other nodes, with TLS if the cluster uses it.
+//! Opens the gateway's links to other nodes, and names the client on whose behalf a request is sent.
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::rc::Rc;
 
-use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-
-use crate::base::limits::GATEWAY_CONNECT_MS;
-use crate::config::Config;
+use crate::cluster::slot_table::Member;
+use crate::command::core::link::LinkMessage;
+use crate::command::core::session::Session;
 use crate::hub::Hub;
-use crate::resp::reply::Proto;
-use crate::server::net::listener::set_keepalive;
+use crate::server::net::link::LinkSocket;
 
-/// A connection to another node. Written bytes need a flush.
-pub trait NodeStream: AsyncRead + AsyncWrite + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> NodeStream for T {}
-
-/// Connects within [`GATEWAY_CONNECT_MS`].
-pub async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<dyn NodeStream>> {
-    let connecting = async {
-        let stream = TcpStream::connect(address).await?;
-        // A failure only costs speed.
-        drop(stream.set_nodelay(true));
-        set_keepalive(&SockRef::from(&stream), hub.config.load().tcp_keepalive);
-        let tls = hub.security.tls.read().as_ref().and_then(|tls| tls.client.clone());
-        Ok(match tls {
-            Some(tls) => Box::new(TlsConnector::from(tls).connect(address.ip().into(), stream).await?) as _,
-            None => Box::new(stream) as _,
-        })
-    };
-    timeout(Duration::from_millis(GATEWAY_CONNECT_MS), connecting)
-        .await
-        .map_err(|_| io::ErrorKind::TimedOut)?
+/// Opens a link to the member with this peer address. Fails if another process has the address.
+pub async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocket>> {
+    let link = hub.cluster.gateway_links.dial(address).await?;
+    let has_address = |member: &Member| member.peer_address == address;
+    if !hub.cluster.router.view().table.member(link.node).is_some_and(has_address) {
+        return Err(io::Error::other(format!(
+            "node {} is not the member at this address",
+            link.node.short()
+        )));
+    }
+    LinkSocket::new(link).set_registered(true)
 }
 
-/// The request that authenticates and selects the protocol; `None` if neither is needed.
-pub fn login_request(proto: Proto, config: &Config) -> Option<Vec<&str>> {
-    match (proto, config.node_login()) {
-        (Proto::Resp3, None) => Some(vec!["HELLO", "3"]),
-        (Proto::Resp3, Some((user, password))) => Some(vec!["HELLO", "3", "AUTH", user, password]),
-        (Proto::Resp2, None) => None,
-        (Proto::Resp2, Some((user, password))) => Some(vec!["AUTH", user, password]),
+/// A client of the gateway and its user, for the node that checks its scripts and logs its commands.
+#[derive(Debug)]
+pub struct Caller {
+    user: String,
+    is_restricted: bool,
+    /// The encoded [`LinkMessage::Caller`].
+    pub message: Vec<u8>,
+}
+
+impl Caller {
+    /// The caller of a session. `last` keeps it for the session's next request.
+    pub fn of(session: &Session, last: &mut Option<Rc<Self>>) -> Rc<Self> {
+        let login = session.login.user.as_deref();
+        let user = login.map_or("", |user| user.name.as_str());
+        let is_restricted = login.is_some_and(|user| !user.is_unrestricted());
+        last.take_if(|last| last.user != user || last.is_restricted != is_restricted);
+        Rc::clone(last.get_or_insert_with(|| {
+            let mut message = Vec::new();
+            LinkMessage::Caller { user, address: &session.client.peer, is_restricted }
+                .encode_into(&mut message);
+            Rc::new(Self { user: user.to_owned(), is_restricted, message })
+        }))
     }
 }

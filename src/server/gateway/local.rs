@@ -4,7 +4,9 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use crate::base::limits::{REQUEST_MAX_BYTES, WRITE_SLICES};
+use crate::command::cluster::gateway::handle_message;
 use crate::command::core::context::WorkerLocal;
+use crate::command::core::link::Refusal;
 use crate::command::core::session::Session;
 use crate::command::dispatch::execute::{CommandOutcome, execute};
 use crate::command::transaction;
@@ -12,13 +14,12 @@ use crate::hub::clients::{Client, flag};
 use crate::resp::reply::{Proto, Reply};
 use crate::resp::reply_framing::ReplyFramer;
 use crate::resp::request::{RequestLimits, Scan, Scanner};
-use crate::server::gateway::call::is_slot_refusal;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::RequestPart;
 
-/// Runs a part like a client of this node would. Returns `None` if the slot is not served here now.
+/// Runs a part as a link to this node would. Returns `None` if the slot is not served here now.
 pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &RequestPart) -> Option<Vec<u8>> {
-    let mut session = Session::new(Arc::clone(&context.session.client), true);
+    let mut session = Session::for_link(Arc::clone(&context.session.client));
     session.no_touch = context.session.no_touch;
     let mut reply = Reply::new(proto);
     let mut scanner = Scanner::new();
@@ -29,7 +30,12 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
     let mut last = Vec::new();
     while at < part.bytes.len() {
         let Scan::Request { consumed_bytes } = scanner.scan(&part.bytes[at..], &limits) else { return None };
-        let outcome = execute(context.worker, &mut session, &mut reply, scanner.args(&part.bytes[at..]));
+        let args = scanner.args(&part.bytes[at..]);
+        let outcome = if handle_message(&context.worker.hub, &mut session, &mut reply, args) {
+            CommandOutcome::Done
+        } else {
+            execute(context.worker, &mut session, &mut reply, args)
+        };
         if let Some(writes) = session.replicated_writes.take() {
             context.session.replicated_writes.get_or_insert_default().append(*writes);
         }
@@ -42,7 +48,7 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
         if session.client.has(flag::TRACKING | flag::PUBSUB) {
             queue_messages(context.worker, &session.client, &mut last);
         }
-        is_refused |= is_slot_refusal(&last);
+        is_refused |= Refusal::decode(&last).is_some();
     }
     (!is_refused).then_some(last)
 }

@@ -3,10 +3,13 @@
 //! If this node has all keys of a request, the connection that read it executes it in place, as fast as on the
 //! client port. Other requests go to a [`Pipeline`], which keeps the order of the replies.
 //!
-//! Each worker has an [`UpstreamPool`] with one pipelined client connection per node and protocol version, an
+//! Each worker has an [`UpstreamPool`] with one pipelined link per node and protocol version, an
 //! *upstream*. Its gateway clients share them, so many requests leave in one write. WATCH and blocking commands
 //! use dedicated upstreams, at most two for each client. A bounded number of further upstreams serves scripts,
 //! which are mostly short.
+//!
+//! Links are authenticated and encrypted with the cluster's secret (`peer::transport::gateway`). Their protocol is in
+//! `command::core::link`.
 //!
 //! Invariants:
 //! - A write with an unknown result is never sent again, except for a flush.

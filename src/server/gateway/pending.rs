@@ -8,16 +8,16 @@ use smallvec::{SmallVec, smallvec};
 use crate::base::limits::SHARED_REPLY_MIN;
 use crate::base::rng::Rng;
 use crate::base::slot::Slot;
-use crate::command::admin::client::GATEWAY_CACHES;
 use crate::command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
 use crate::command::core::context::WorkerLocal;
+use crate::command::core::link::LinkMessage;
 use crate::hub::Hub;
-use crate::resp::args::OwnedArgs;
 use crate::resp::reply::Reply;
-use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall, is_slot_busy};
+use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
+use crate::server::gateway::link::Caller;
 use crate::server::gateway::upstream::Upstream;
 
-/// Approximate size of the request that precedes a part whose keys are cached.
+/// Approximate size of the message that precedes a part whose keys are cached.
 const TRACK_REQUEST_BYTES: usize = 80;
 
 /// State of a part.
@@ -34,19 +34,17 @@ pub enum PartState {
 #[derive(Debug)]
 pub struct RequestPart {
     pub target: PartTarget,
-    /// Address from a MOVED reply.
+    /// Address of the owner that a refusal has named.
     pub moved_to: Option<SocketAddr>,
     pub bytes: Box<[u8]>,
     /// Number of requests in `bytes`.
     pub requests: u32,
     pub state: PartState,
-    /// Sent over an upstream that must not wait for scripts.
-    pub on_shared_upstream: bool,
     /// The client caches its keys, so the other node tracks them.
     pub is_cached: bool,
-    /// The user whose permissions restrict its scripts; `None` for all permissions.
-    pub script_user: Option<Rc<str>>,
-    /// Number of MOVED replies that it has followed.
+    /// Its client, if the other node needs that: for scripts, and for commands that the audit log may cover.
+    pub caller: Option<Rc<Caller>>,
+    /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Unix time of the last retry; 0 before the first failure.
     pub retry_deadline_ms: u64,
@@ -68,9 +66,8 @@ impl RequestPart {
             bytes,
             requests,
             state,
-            on_shared_upstream: false,
             is_cached: false,
-            script_user: None,
+            caller: None,
             redirects: 0,
             retry_deadline_ms: 0,
         }
@@ -86,24 +83,20 @@ impl RequestPart {
 
     /// Sends the part over an upstream.
     pub fn send(&mut self, hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
+        if let Some(caller) = &self.caller {
+            upstream.set_caller(caller);
+        }
         let feed = self.is_cached.then(|| hub.tracking.feeds.id_for_read(upstream.address())).flatten();
         let call = match feed {
             None => upstream.send(notifier, &self.bytes, self.requests),
             Some(id) => {
                 let mut bytes = Vec::with_capacity(self.bytes.len() + TRACK_REQUEST_BYTES);
-                let words = ["CLIENT", "CAPA", GATEWAY_CACHES, &id.to_string()];
-                OwnedArgs::from_slices(&words).as_args().encode_into(&mut bytes);
+                LinkMessage::TrackFor(id).encode_into(&mut bytes);
                 bytes.extend_from_slice(&self.bytes);
                 upstream.send(notifier, &bytes, self.requests + 1)
             }
         };
         self.state = PartState::Sent(call);
-    }
-
-    /// Whether the node refused the part because a script holds its keys. Script upstreams wait instead, so a
-    /// similar reply there comes from the script itself.
-    pub fn waits_for_script(&self, outcome: &CallOutcome) -> bool {
-        self.on_shared_upstream && is_slot_busy(outcome)
     }
 
     /// Reply of a completed part.

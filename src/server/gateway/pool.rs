@@ -3,12 +3,12 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use crate::base::limits::GATEWAY_SCRIPT_UPSTREAMS;
-use crate::cluster::routing::RoutingView;
+use crate::base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS};
 use crate::cluster::slot_table::Member;
 use crate::hub::Hub;
 use crate::resp::reply::Proto;
@@ -17,7 +17,7 @@ use crate::server::gateway::upstream::{Purpose, Upstream};
 /// Address, and whether the upstream uses RESP3.
 type UpstreamKey = (SocketAddr, bool);
 
-/// The worker's connections to the client ports of other nodes.
+/// The worker's links to other nodes.
 pub struct UpstreamPool {
     pub(super) hub: Arc<Hub>,
     shared: RefCell<HashMap<UpstreamKey, Rc<Upstream>>>,
@@ -26,6 +26,8 @@ pub struct UpstreamPool {
     for_scripts: RefCell<HashMap<UpstreamKey, Vec<Rc<Upstream>>>>,
     /// Upstreams of a single client: at most one to watch keys and one for blocking commands.
     dedicated: RefCell<Vec<Weak<Upstream>>>,
+    /// Those of them that no client uses now, for the next [`Watcher`].
+    spare: RefCell<Vec<(UpstreamKey, Rc<Upstream>)>>,
 }
 
 impl UpstreamPool {
@@ -36,6 +38,7 @@ impl UpstreamPool {
             shared: RefCell::default(),
             for_scripts: RefCell::default(),
             dedicated: RefCell::default(),
+            spare: RefCell::default(),
         }
     }
 
@@ -80,11 +83,27 @@ impl UpstreamPool {
         upstream
     }
 
-    /// Closes the upstreams that several clients share. Their pending requests fail.
+    /// Returns an upstream on which a single client can watch keys: a spare one, or else a new one.
+    pub fn watcher(self: &Rc<Self>, address: SocketAddr, proto: Proto) -> Watcher {
+        let key = (address, proto == Proto::Resp3);
+        let mut spare = self.spare.borrow_mut();
+        spare.retain(|(_, upstream)| !upstream.is_closed());
+        let upstream = match spare.iter().rposition(|(known, _)| *known == key) {
+            Some(at) => spare.remove(at).1,
+            None => self.dedicated_upstream(address, proto, Purpose::Watch),
+        };
+        upstream.set_purpose(Purpose::Watch);
+        Watcher { pool: Rc::clone(self), key, upstream }
+    }
+
+    /// Closes the upstreams that several clients share, and the spare ones. Their pending requests fail.
     pub fn close_shared(&self) {
         let shared = self.shared.take();
         let for_scripts = self.for_scripts.take();
         for upstream in shared.values().chain(for_scripts.values().flatten()) {
+            upstream.close();
+        }
+        for (_, upstream) in self.spare.take() {
             upstream.close();
         }
     }
@@ -100,7 +119,7 @@ impl UpstreamPool {
         let view = self.hub.cluster.router.view();
         let now_ns = self.hub.clock.mono_ns();
         let is_usable = |upstream: &Upstream| {
-            let is_same_address = |member: &Member| client_address(member) == upstream.address();
+            let is_same_address = |member: &Member| member.peer_address == upstream.address();
             let is_unusable = match upstream.awaited_slot() {
                 Some(slot) => upstream.is_wait_overdue(now_ns, view.owner(slot).is_some_and(is_same_address)),
                 None => upstream.is_stale(now_ns, view.table.present().any(is_same_address)),
@@ -121,25 +140,28 @@ impl UpstreamPool {
     }
 }
 
-/// Address of a node's client port. If it announces a host name, the IP address for other nodes is used
-/// instead.
-pub fn client_address(member: &Member) -> SocketAddr {
-    let ip = member.client_address.host.parse::<IpAddr>().unwrap_or_else(|_| member.peer_address.ip());
-    SocketAddr::new(ip, member.client_address.port)
+/// An upstream on which one client watches keys. Dropping it ends the watch, and fails its pending requests.
+pub struct Watcher {
+    pool: Rc<UpstreamPool>,
+    key: UpstreamKey,
+    upstream: Rc<Upstream>,
 }
 
-/// Address in a MOVED reply.
-pub fn redirect_address(view: &RoutingView, reply: &[u8]) -> Option<SocketAddr> {
-    let line = str::from_utf8(reply).ok()?.trim_end();
-    let (host, port) = line.rsplit(' ').next()?.rsplit_once(':')?;
-    let port: u16 = port.parse().ok()?;
-    let member = view
-        .table
-        .members
-        .iter()
-        .find(|member| member.client_address.host == host && member.client_address.port == port);
-    match member {
-        Some(member) => Some(client_address(member)),
-        None => host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, port)),
+impl Deref for Watcher {
+    type Target = Upstream;
+
+    fn deref(&self) -> &Upstream {
+        &self.upstream
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let mut spare = self.pool.spare.borrow_mut();
+        if self.is_closed() || self.in_flight() > 0 || spare.len() >= GATEWAY_SPARE_UPSTREAMS {
+            return self.close();
+        }
+        self.unwatch();
+        spare.push((self.key, Rc::clone(&self.upstream)));
     }
 }

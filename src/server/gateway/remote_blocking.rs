@@ -156,8 +156,8 @@ impl RemoteBlock {
         dedicated.upstream.send(notifier, &self.command.request(now_ms), 1)
     }
 
-    /// Unblocks the client if its ACL user may no longer run the command. The other node cannot check that, because the
-    /// gateway logs in there as another user.
+    /// Unblocks the client if its ACL user may no longer run the command. The other node cannot check that, because a
+    /// link has no user.
     pub fn check_permission(&mut self, context: &mut GatewayContext<'_>) {
         if self.denial.is_some() {
             return;

@@ -4,12 +4,12 @@ use crate::base::limits::{GATEWAY_REDIRECTS_MAX, GATEWAY_RETRY_MAX_MS};
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
 use crate::command::core::context::WorkerLocal;
+use crate::command::core::link::Refusal;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::resp::reply::Proto;
 use crate::server::gateway::call::CallOutcome;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::server::gateway::pool::redirect_address;
 
 const OK: &[u8] = b"+OK\r\n";
 const UNREACHABLE: &[u8] = b"-CLUSTERDOWN The gateway cannot reach the node that serves this slot\r\n";
@@ -44,17 +44,17 @@ impl RetryPolicy<'_> {
             }
             (RequestKind::Plain | RequestKind::Script | RequestKind::Blocking, _) => {}
         }
-        if part.waits_for_script(&outcome) {
+        if matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy)) {
             // The other node replies with an error when that takes too long.
             part.retry_deadline_ms = 0;
             return PartState::Unsent;
         }
-        if let CallOutcome::Reply(reply) = &outcome
-            && reply.starts_with(b"-MOVED ")
+        if let CallOutcome::Refused(Refusal::Moved(owner)) = outcome
             && part.redirects < GATEWAY_REDIRECTS_MAX
         {
             part.redirects += 1;
-            part.moved_to = redirect_address(self.view, reply);
+            // An owner that is no member here yet gets the part when this node has the next table.
+            part.moved_to = self.view.table.member(owner).map(|member| member.peer_address);
             // The part may wait long behind earlier ones of its slot, and the slot may move again in that time.
             part.retry_deadline_ms = 0;
             return PartState::Unsent;
@@ -65,7 +65,9 @@ impl RetryPolicy<'_> {
         if now_ms >= part.retry_deadline_ms {
             increment(errors);
             return PartState::Done(match outcome {
-                CallOutcome::Reply(reply) if !reply.starts_with(b"-MOVED ") => reply,
+                CallOutcome::Refused(refusal) if !matches!(refusal, Refusal::Moved(_)) => {
+                    refusal.client_reply()
+                }
                 _ => UNREACHABLE.to_vec(),
             });
         }

@@ -18,10 +18,10 @@ use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{KeyTransfer, SourceValue};
 use crate::hub::cluster::counters::increment;
 use crate::resp::reply::Proto;
-use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall, is_slot_refusal};
-use crate::server::gateway::pool::{UpstreamPool, client_address};
+use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::retry::REPLY_LOST;
-use crate::server::gateway::upstream::{Purpose, Upstream};
+use crate::server::gateway::upstream::Upstream;
 
 const NOT_COMPLETED: &[u8] = b"-TRYAGAIN The gateway could not complete the command, because a node is \
     unreachable or the source key changes too often. The source key still exists, and the destination may be a copy \
@@ -56,19 +56,13 @@ pub fn start(pool: &Rc<UpstreamPool>, client: &Rc<ReplyNotifier>, transfer: KeyT
 }
 
 struct TransferRun<'a> {
-    pool: &'a UpstreamPool,
+    pool: &'a Rc<UpstreamPool>,
     notifier: Rc<ReplyNotifier>,
     transfer: KeyTransfer,
     /// Connection that watches the source.
-    source: Option<Rc<Upstream>>,
+    source: Option<Watcher>,
     /// An attempt has written the destination.
     has_written: bool,
-}
-
-impl Drop for TransferRun<'_> {
-    fn drop(&mut self) {
-        self.close_source();
-    }
 }
 
 impl TransferRun<'_> {
@@ -97,13 +91,9 @@ impl TransferRun<'_> {
     }
 
     async fn attempt(&mut self) -> Result<Vec<u8>, StepError> {
-        let address = self.owner(self.transfer.source_slot())?;
-        let known = self.source.clone().filter(|known| known.address() == address && !known.is_closed());
-        let source = &known.unwrap_or_else(|| {
-            self.close_source();
-            self.pool.dedicated_upstream(address, Proto::Resp2, Purpose::Watch)
-        });
-        self.source = Some(Rc::clone(source));
+        let address = owner(self.pool, self.transfer.source_slot())?;
+        let known = self.source.take().filter(|known| known.address() == address && !known.is_closed());
+        let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(address, Proto::Resp2)));
         let [watch, dump, expires_at] =
             self.transfer.read_requests().map(|request| source.send(&self.notifier, &request, 1));
         // Reading changes nothing, so it may be repeated.
@@ -121,10 +111,10 @@ impl TransferRun<'_> {
             return Err(StepError::Failed(TOO_LARGE.to_vec()));
         }
         if !self.transfer.removes_source() {
-            self.confirm(source).await?;
+            confirm(source, &self.notifier, &self.transfer).await?;
         }
         // A request with a large value, or one that waits for a script, delays no other client.
-        let address = self.owner(self.transfer.destination_slot())?;
+        let address = owner(self.pool, self.transfer.destination_slot())?;
         let destination = self.pool.script_upstream(address, Proto::Resp2);
         let request = self.transfer.write_request(&value, self.has_written);
         result(&destination.send(&self.notifier, &request, 1)).await.map_err(|error| match error {
@@ -133,26 +123,25 @@ impl TransferRun<'_> {
         })?;
         self.has_written = true;
         if self.transfer.removes_source() {
-            self.confirm(source).await?;
+            confirm(source, &self.notifier, &self.transfer).await?;
         }
         Ok(self.transfer.success().to_vec())
     }
+}
 
-    /// Checks that the source is unchanged, and removes it if necessary.
-    async fn confirm(&self, source: &Upstream) -> Result<(), StepError> {
-        let reply = result(&source.send(&self.notifier, &self.transfer.confirm_requests(), 3)).await?;
-        if reply.starts_with(b"*-1") { Err(StepError::Changed) } else { Ok(()) }
-    }
+/// Checks that the source is unchanged, and removes it if necessary.
+async fn confirm(
+    source: &Upstream,
+    notifier: &Rc<ReplyNotifier>,
+    transfer: &KeyTransfer,
+) -> Result<(), StepError> {
+    let reply = result(&source.send(notifier, &transfer.confirm_requests(), 3)).await?;
+    if reply.starts_with(b"*-1") { Err(StepError::Changed) } else { Ok(()) }
+}
 
-    fn close_source(&mut self) {
-        if let Some(source) = self.source.take() {
-            source.close();
-        }
-    }
-
-    fn owner(&self, slot: Slot) -> Result<SocketAddr, StepError> {
-        self.pool.hub.cluster.router.view().owner(slot).map(client_address).ok_or(StepError::Retry)
-    }
+/// Peer address of a slot's owner.
+fn owner(pool: &UpstreamPool, slot: Slot) -> Result<SocketAddr, StepError> {
+    pool.hub.cluster.router.view().owner(slot).map(|owner| owner.peer_address).ok_or(StepError::Retry)
 }
 
 /// Waits for the reply to a step.
@@ -162,10 +151,9 @@ async fn result(call: &UpstreamCall) -> Result<Vec<u8>, StepError> {
         outcome => Poll::Ready(outcome),
     });
     match outcome.await {
-        CallOutcome::Reply(reply) if is_slot_refusal(&reply) => Err(StepError::Retry),
         CallOutcome::Reply(reply) if reply.starts_with(b"-") => Err(StepError::Failed(reply)),
         CallOutcome::Reply(reply) => Ok(reply),
         CallOutcome::Lost => Err(StepError::Lost),
-        CallOutcome::Unsent | CallOutcome::Pending => Err(StepError::Retry),
+        CallOutcome::Refused(_) | CallOutcome::Unsent | CallOutcome::Pending => Err(StepError::Retry),
     }
 }

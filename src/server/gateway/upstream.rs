@@ -1,4 +1,4 @@
-//! Upstream: a pipelined connection to another node's client port. Requests of many gateway clients are sent
+//! Upstream: a pipelined link to another node. Requests of many gateway clients are sent
 //! together, and each reply is handed unchanged to the request that it belongs to.
 //!
 //! All of it runs on one worker. Connections append requests to the upstream's buffer, and the upstream's own
@@ -7,7 +7,7 @@
 //!
 //! Requests of a slot keep their order even if the slot leaves the other node and returns. After a refusal,
 //! that node also refuses all later requests of the slot until this side acknowledges the refusal
-//! ([`GATEWAY_ORDER`]). The upstream acknowledges it at once. Clients with pending requests then send nothing
+//! ([`LinkMessage::AcknowledgeRefusals`]). The upstream acknowledges it at once. Clients with pending requests then send nothing
 //! more until those are done, because they may have been refused, too.
 //!
 //! An upstream with a blocking command may be silent for as long as the command waits. It is closed in two
@@ -31,7 +31,7 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::task::spawn_local;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::base::limits::{
     GATEWAY_IDLE_MS, GATEWAY_READ_BYTES, GATEWAY_REMOVED_NODE_TIMEOUT_MS, GATEWAY_REPLY_MAX_BYTES,
@@ -40,22 +40,19 @@ use crate::base::limits::{
     YIELD_AFTER_READS,
 };
 use crate::base::slot::Slot;
-use crate::command::admin::client::{GATEWAY_ORDER, GATEWAY_SHARES, GATEWAY_USER};
+use crate::command::core::link::{LinkMessage, Refusal};
 use crate::hub::Hub;
-use crate::hub::cluster::counters::increment;
 use crate::hub::scripting::cache::ScriptDigest;
 use crate::resp::args::OwnedArgs;
 use crate::resp::reply::Proto;
 use crate::resp::reply_framing::ReplyFramer;
-use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall, is_slot_refusal};
-use crate::server::gateway::link::{NodeStream, connect, login_request};
+use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
+use crate::server::gateway::link::{Caller, connect};
+use crate::server::net::link::LinkSocket;
 use crate::server::yield_task::yield_task;
 
-/// Reply to the requests of an upstream whose login has failed.
-const LOGIN_REFUSED: &[u8] = b"-ERR The node that serves this slot refuses the gateway's password. \
-    Give all nodes the same requirepass, or the same masteruser and masterauth\r\n";
-/// Minimum time between two warnings of refused logins.
-const LOGIN_WARNING_MS: u64 = 10_000;
+const HELLO_3: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
+const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 
 /// Key of a script that was sent to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -74,7 +71,7 @@ struct InFlight {
     bytes: usize,
     /// Number of missing replies. The last one is the result, unless an earlier one is a refusal.
     replies: u32,
-    refusal: Option<Vec<u8>>,
+    refusal: Option<Refusal>,
     /// Whether the request only acknowledges a refusal.
     is_refusal_ack: bool,
 }
@@ -121,15 +118,14 @@ struct UpstreamState {
     wait: Option<UpstreamWait>,
     /// Scripts that the other node has received.
     synced_scripts: HashSet<ScriptKey>,
-    /// The user whose permissions the other node applies to scripts.
-    script_user: Option<Rc<str>>,
+    /// The client that the other node knows.
+    caller: Option<Rc<Caller>>,
     /// An acknowledgement was sent and not answered yet.
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
     refusal_acks: u64,
     /// The acknowledgement was queued while the socket was being read, and must still be written.
     refusal_ack_unwritten: bool,
-    is_login_refused: bool,
     closed: bool,
 }
 
@@ -144,20 +140,25 @@ impl Upstream {
     /// Opens a connection. Requests can be sent at once, and wait until it is established.
     pub fn open(hub: &Arc<Hub>, address: SocketAddr, proto: Proto, purpose: Purpose) -> Rc<Self> {
         let now_ns = hub.clock.mono_ns();
-        let state = UpstreamState {
+        let mut state = UpstreamState {
             purpose,
             last_used_ns: now_ns,
             last_heard_ns: now_ns,
             ..UpstreamState::default()
         };
+        if proto == Proto::Resp3 {
+            state.push(None, HELLO_3, 1);
+        }
+        if purpose == Purpose::Requests {
+            state.push_message(LinkMessage::Share);
+        }
         let upstream = Rc::new(Self { hub: Arc::clone(hub), address, state: RefCell::new(state) });
-        upstream.handshake(proto);
         hub.cluster.gateway_upstreams.fetch_add(1, Ordering::Relaxed);
         spawn_local(run(Rc::clone(&upstream)));
         upstream
     }
 
-    /// Address of the other node's client port.
+    /// Peer address of the other node.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -190,13 +191,22 @@ impl Upstream {
     /// Sends `replies` complete requests. If the upstream is closed, they fail at once.
     pub fn send(&self, notifier: &Rc<ReplyNotifier>, bytes: &[u8], replies: u32) -> Rc<UpstreamCall> {
         let call = UpstreamCall::new(notifier);
+        self.push(Some(Rc::clone(&call)), bytes, replies);
+        call
+    }
+
+    /// Queues requests, and wakes the upstream's task. Without a `call`, their reply is not passed on.
+    #[inline]
+    fn push(&self, call: Option<Rc<UpstreamCall>>, bytes: &[u8], replies: u32) {
         let mut state = self.state.borrow_mut();
         if state.closed {
             drop(state);
-            call.complete(CallOutcome::Unsent);
-            return call;
+            if let Some(call) = call {
+                call.complete(CallOutcome::Unsent);
+            }
+            return;
         }
-        state.push(Some(Rc::clone(&call)), bytes, replies);
+        state.push(call, bytes, replies);
         if state.in_flight.len() == 1 {
             state.last_heard_ns = self.hub.clock.mono_ns();
         }
@@ -205,26 +215,25 @@ impl Upstream {
         if let Some(waker) = waker {
             waker.wake();
         }
-        call
     }
 
-    /// Allows any time for replies from now on, because scripts follow.
-    pub fn allow_scripts(&self) {
-        self.state.borrow_mut().purpose = Purpose::Scripts;
+    /// Changes the timeouts for the requests that follow.
+    pub fn set_purpose(&self, purpose: Purpose) {
+        self.state.borrow_mut().purpose = purpose;
     }
 
-    /// Restricts the following scripts to the permissions of a user; `None` for all permissions.
-    pub fn set_script_user(&self, user: Option<&Rc<str>>) {
-        let mut state = self.state.borrow_mut();
-        if state.closed || state.script_user.as_ref() == user {
-            return;
+    /// Names the client of the requests that follow.
+    pub fn set_caller(&self, caller: &Rc<Caller>) {
+        let known = self.state.borrow_mut().caller.replace(Rc::clone(caller));
+        if !known.is_some_and(|known| Rc::ptr_eq(&known, caller)) {
+            self.push(None, &caller.message, 1);
         }
-        state.script_user = user.cloned();
-        let words = ["CLIENT", "CAPA", GATEWAY_USER].into_iter().chain(user.map(|name| &**name));
-        state.push_own(&words.collect::<Vec<_>>(), false);
-        if let Some(waker) = &state.waker {
-            waker.wake_by_ref();
-        }
+    }
+
+    /// Ends the watch of all keys. From then on the upstream is closed when it is idle.
+    pub fn unwatch(&self) {
+        self.set_purpose(Purpose::Requests);
+        self.push(None, UNWATCH, 1);
     }
 
     /// Whether the script was sent over this upstream.
@@ -290,24 +299,17 @@ impl Upstream {
         self.state.borrow().is_stale(now_ns, member)
     }
 
-    /// Sends the first requests of each connection.
-    fn handshake(&self, proto: Proto) {
-        let config = self.hub.config.load();
+    /// Completes when the upstream is closed.
+    fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.state.borrow_mut();
-        let purpose = state.purpose;
-        let mut send = |words: &[&str]| state.push_own(words, false);
-        if let Some(words) = &login_request(proto, &config) {
-            send(words);
-        }
-        // The capabilities come first, because a slow script could delay the name.
-        send(capabilities(purpose));
-        send(&["CLIENT", "SETNAME", "larder-gateway"]);
+        state.waker = Some(cx.waker().clone());
+        if state.closed { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Writes and reads as far as the socket allows, within the limits of a poll. Completes only with an error.
     fn poll(
         &self,
-        stream: &mut Box<dyn NodeStream>,
+        stream: &mut LinkSocket,
         input: &mut ReplyBuffer,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
@@ -360,7 +362,6 @@ impl Upstream {
 
     /// Fails all pending requests, depending on whether they were sent.
     fn fail_pending(&self) {
-        let is_login_refused = self.state.borrow().is_login_refused;
         let (in_flight, sent) = {
             let mut state = self.state.borrow_mut();
             if state.closed {
@@ -374,18 +375,12 @@ impl Upstream {
         self.hub.cluster.gateway_upstreams.fetch_sub(1, Ordering::Relaxed);
         for InFlight { call, start, .. } in in_flight {
             let Some(call) = call else { continue };
-            if is_login_refused {
-                increment(&self.hub.cluster.gateway.errors);
-                call.complete(CallOutcome::Reply(LOGIN_REFUSED.to_vec()));
-            } else {
-                call.complete(if start >= sent { CallOutcome::Unsent } else { CallOutcome::Lost });
-            }
+            call.complete(if start >= sent { CallOutcome::Unsent } else { CallOutcome::Lost });
         }
     }
 }
 
 /// Input that does not contain a complete reply yet.
-#[derive(Default)]
 struct ReplyBuffer {
     bytes: Vec<u8>,
     measure: ReplyFramer,
@@ -418,13 +413,13 @@ impl UpstreamState {
         });
     }
 
-    /// Queues a request of the upstream itself, whose reply is not passed on.
-    fn push_own(&mut self, words: &[&str], is_refusal_ack: bool) {
+    /// Queues a message, whose reply is not passed on.
+    fn push_message(&mut self, message: LinkMessage<'_>) {
         let mut bytes = Vec::new();
-        OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+        message.encode_into(&mut bytes);
         self.push(None, &bytes, 1);
         if let Some(last) = self.in_flight.back_mut() {
-            last.is_refusal_ack = is_refusal_ack;
+            last.is_refusal_ack = message == LinkMessage::AcknowledgeRefusals;
         }
     }
 
@@ -435,7 +430,7 @@ impl UpstreamState {
             self.refusal_ack_pending = true;
             self.refusal_ack_unwritten = true;
             self.refusal_acks += 1;
-            self.push_own(capabilities(self.purpose), true);
+            self.push_message(LinkMessage::AcknowledgeRefusals);
         }
     }
 
@@ -479,21 +474,18 @@ impl UpstreamState {
     /// Handles one reply, which belongs to the oldest pending request.
     fn complete_next(&mut self, reply: &[u8]) -> io::Result<()> {
         let Some(front) = self.in_flight.front_mut() else {
-            // Unexpected reply, for example an error because the node has too many clients.
+            // Unexpected reply, for example an error about a request that is too large.
             return Err(io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned()));
         };
         front.replies -= 1;
         let is_last = front.replies == 0;
-        let refused = is_slot_refusal(reply);
-        if !is_last && refused && front.refusal.is_none() {
-            front.refusal = Some(reply.to_vec());
-        }
-        if refused {
-            self.acknowledge_refusal();
-        }
-        if refused || reply.starts_with(b"-NOSCRIPT ") {
+        if let Some(refusal) = Refusal::decode(reply) {
+            front.refusal.get_or_insert(refusal);
             // The node may have refused a script, or other clients may have removed it.
             self.synced_scripts.clear();
+            if refusal != Refusal::NoScript {
+                self.acknowledge_refusal();
+            }
         }
         if !is_last {
             return Ok(());
@@ -501,22 +493,18 @@ impl UpstreamState {
         let Some(done) = self.in_flight.pop_front() else { return Ok(()) };
         self.in_flight_bytes -= done.bytes;
         self.refusal_ack_pending &= !done.is_refusal_ack;
-        match done.call {
-            Some(call) => call.complete(CallOutcome::Reply(done.refusal.unwrap_or_else(|| reply.to_vec()))),
-            None if reply.starts_with(b"-") => {
-                self.is_login_refused = reply.starts_with(b"-WRONGPASS ") || reply.starts_with(b"-NOAUTH ");
-                return Err(io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned()));
+        match (done.call, done.refusal) {
+            (Some(call), None) => call.complete(CallOutcome::Reply(reply.to_vec())),
+            // This node lacks the script, too, or it was removed there. The client sends it again.
+            (Some(call), Some(refusal @ Refusal::NoScript)) => {
+                call.complete(CallOutcome::Reply(refusal.client_reply()))
             }
-            None => {}
+            (Some(call), Some(refusal)) => call.complete(CallOutcome::Refused(refusal)),
+            (None, None) if !reply.starts_with(b"-") => {}
+            (None, _) => return Err(io::Error::other(String::from_utf8_lossy(reply).trim_end().to_owned())),
         }
         Ok(())
     }
-}
-
-/// CLIENT CAPA command that tells the other node how this upstream is used.
-fn capabilities(purpose: Purpose) -> &'static [&'static str] {
-    let all = &["CLIENT", "CAPA", GATEWAY_ORDER, GATEWAY_SHARES];
-    if purpose == Purpose::Requests { all } else { &all[..3] }
 }
 
 async fn run(upstream: Rc<Upstream>) {
@@ -525,28 +513,17 @@ async fn run(upstream: Rc<Upstream>) {
         && !upstream.is_closed()
     {
         debug!("gateway connection to {} failed: {error}", upstream.address);
-        if upstream.state.borrow().is_login_refused {
-            warn_of_refused_login(&upstream.hub, upstream.address);
-        }
     }
     upstream.fail_pending();
 }
 
-/// Each request opens another upstream, so the warning is limited in time.
-fn warn_of_refused_login(hub: &Hub, address: SocketAddr) {
-    let now_ms = hub.clock.wall_ms();
-    let renew = |last_ms: u64| (now_ms.abs_diff(last_ms) >= LOGIN_WARNING_MS).then_some(now_ms);
-    if hub.cluster.gateway_login_warned_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, renew).is_ok() {
-        warn!(
-            "the node at {address} refuses the gateway's password; \
-             give all nodes the same requirepass, or the same masteruser and masterauth"
-        );
-    }
-}
-
 async fn serve(upstream: &Upstream) -> io::Result<()> {
-    let mut stream = connect(&upstream.hub, upstream.address).await?;
-    let mut input = ReplyBuffer::default();
+    let mut stream = tokio::select! {
+        connected = connect(&upstream.hub, upstream.address) => connected?,
+        // The handshake may still wait for its turn.
+        () = poll_fn(|cx| upstream.poll_closed(cx)) => return Ok(()),
+    };
+    let mut input = ReplyBuffer { bytes: Vec::new(), measure: ReplyFramer::with_long_lines() };
     poll_fn(|cx| upstream.poll(&mut stream, &mut input, cx)).await
 }
 

@@ -23,14 +23,16 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use crate::base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX};
+use crate::base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX, GATEWAY_LINKS_MAX};
 use crate::config::Config;
 use crate::config::choices::ClientAuth;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, NewClient, flag};
+use crate::hub::cluster::links::Link;
 use crate::hub::security::admission::displace_stranger;
 use crate::server::connection::transfer::MovedConnection;
+use crate::server::net::link::LinkSocket;
 use crate::server::net::stream::AcceptedSocket;
 use crate::server::net::tls::TlsSocket;
 
@@ -284,6 +286,8 @@ pub enum ListenerKind {
     External,
     /// For operators. The limits for the number and the memory of clients do not apply.
     Admin,
+    /// The peer port, for the link of a gateway.
+    Link,
 }
 
 /// The accepting thread's access to one worker.
@@ -424,6 +428,38 @@ impl Acceptor {
         .await;
     }
 
+    /// Passes the links of gateways to the workers, until the future is dropped. They have proved the cluster's secret,
+    /// so the checks for clients do not apply.
+    pub async fn run_links(mut self, mut links: mpsc::Receiver<Link>) -> io::Result<()> {
+        while let Some(link) = links.recv().await {
+            // A link without addresses has ended already.
+            let (Ok(peer), Ok(local)) = (link.socket.peer_addr(), link.socket.local_addr()) else { continue };
+            let worker = self.least_loaded();
+            let new = NewClient {
+                peer: peer.to_string(),
+                local: local.to_string(),
+                unix: false,
+                worker,
+                descriptor: link.socket.as_raw_fd(),
+                now_ms: self.hub.clock.wall_ms(),
+            };
+            let limit = (self.hub.config.load().maxclients as usize).saturating_add(GATEWAY_LINKS_MAX);
+            let Some(client) = self.hub.clients.register(new, limit) else {
+                self.count_rejected();
+                continue;
+            };
+            client.set(flag::LINK, true);
+            client.update_labels(|labels| {
+                LINK_NAME.clone_into(&mut labels.name);
+                LINK_USER.clone_into(&mut labels.user);
+            });
+            let socket = AcceptedSocket::Link(LinkSocket::new(link));
+            let origin = HandoffOrigin::Accepted(ListenerKind::Link);
+            self.send_to_worker(worker, Handoff { socket, client, origin }).await;
+        }
+        Ok(())
+    }
+
     /// The present TLS configuration of this listener; `None` for plaintext.
     fn tls_config(&self) -> Option<Arc<ServerConfig>> {
         let tls = self.hub.security.tls.read().clone()?;
@@ -480,6 +516,10 @@ fn is_peer_error(error: &io::Error) -> bool {
         Some(E::CONNABORTED | E::INTR | E::PROTO | E::NETDOWN | E::HOSTUNREACH | E::NETUNREACH)
     )
 }
+
+/// Name and user of a link in CLIENT LIST. Redis shows the same user for the link from its primary.
+const LINK_NAME: &str = "larder-gateway";
+const LINK_USER: &str = "(superuser)";
 
 const TOO_MANY_CLIENTS: &str = "-ERR max number of clients reached\r\n";
 
@@ -541,7 +581,7 @@ impl IncomingConnection {
 
 /// Enables TCP keepalive after this many seconds of silence; 0 disables it. Failures are ignored, because they
 /// mean that the connection has already ended.
-pub(in crate::server) fn set_keepalive(socket: &SockRef<'_>, keepalive_s: u64) {
+fn set_keepalive(socket: &SockRef<'_>, keepalive_s: u64) {
     if keepalive_s > 0 {
         // Like Redis: the first probe after the interval, then three more at a third of it.
         let keepalive = TcpKeepalive::new()

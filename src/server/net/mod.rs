@@ -5,9 +5,13 @@
 //! - [`http`]: the port for metrics and health checks.
 //! - [`fd_limit`]: the limit of file descriptors.
 //! - [`tls`]: TLS on a client's socket.
+//! - [`link`]: the encrypted socket of a gateway's link.
+//! - [`transport`]: the TCP socket below both.
 
 pub mod fd_limit;
 pub mod http;
+pub mod link;
 pub mod listener;
 pub mod stream;
 pub mod tls;
+pub mod transport;

@@ -1,4 +1,4 @@
-//! Client socket, TCP, TLS or unix. All calls poll: they do not block or allocate, and register the task's waker if
+//! Client socket, TCP, TLS, unix or a gateway's link. All calls poll: they do not block or allocate, and register the task's waker if
 //! the socket is not ready.
 
 use std::io::{self, IoSlice};
@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::base::limits::CLOSE_DISCARD_MAX;
+use crate::server::net::link::LinkSocket;
 use crate::server::net::tls::{TlsSocket, plain_end};
 
 /// Accepted socket on its way to a worker; non-blocking.
@@ -20,6 +21,7 @@ pub enum AcceptedSocket {
     Tcp(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
     Tls(TlsSocket),
+    Link(Box<LinkSocket>),
 }
 
 /// Socket registered with a worker's reactor.
@@ -28,6 +30,7 @@ pub enum ClientStream {
     Tcp(TcpStream),
     Unix(UnixStream),
     Tls(TlsSocket),
+    Link(Box<LinkSocket>),
 }
 
 impl ClientStream {
@@ -37,6 +40,7 @@ impl ClientStream {
             AcceptedSocket::Tcp(socket) => Self::Tcp(TcpStream::from_std(socket)?),
             AcceptedSocket::Unix(socket) => Self::Unix(UnixStream::from_std(socket)?),
             AcceptedSocket::Tls(socket) => Self::Tls(socket.set_registered(true)?),
+            AcceptedSocket::Link(socket) => Self::Link(socket.set_registered(true)?),
         })
     }
 
@@ -57,6 +61,7 @@ impl ClientStream {
             Self::Tcp(socket) => AcceptedSocket::Tcp(socket.into_std()?),
             Self::Unix(socket) => AcceptedSocket::Unix(socket.into_std()?),
             Self::Tls(socket) => AcceptedSocket::Tls(socket.set_registered(false)?),
+            Self::Link(socket) => AcceptedSocket::Link(socket.set_registered(false)?),
         })
     }
 
@@ -68,6 +73,7 @@ impl ClientStream {
             Self::Tcp(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
             Self::Unix(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
             Self::Tls(socket) => ready!(socket.poll_session(cx))?.poll_read(cx, &mut buffer).map(plain_end),
+            Self::Link(socket) => Pin::new(socket).poll_read(cx, &mut buffer),
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
     }
@@ -83,6 +89,7 @@ impl ClientStream {
         match self {
             Self::Tcp(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Unix(socket) => pin!(socket.read_buf(buffer)).poll(cx),
+            Self::Link(socket) => pin!(socket.read_buf(buffer)).poll(cx),
             Self::Tls(socket) => {
                 let mut session = ready!(socket.poll_session(cx))?;
                 pin!(session.read_buf(buffer)).poll(cx).map(plain_end)
@@ -99,14 +106,18 @@ impl ClientStream {
             (Self::Tcp(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
             (Self::Unix(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
             (Self::Tls(socket), slices) => ready!(socket.poll_session(cx))?.poll_write_vectored(cx, slices),
+            (Self::Link(socket), slices) => Pin::new(socket).poll_write_vectored(cx, slices),
         }
     }
 
-    /// Writes the bytes that TLS has encrypted but the socket has not accepted yet.
+    /// Writes the bytes that are encrypted but that the socket has not accepted yet.
     #[inline]
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self::Tls(socket) = self else { return Poll::Ready(Ok(())) };
-        ready!(socket.poll_session(cx))?.poll_flush(cx)
+        match self {
+            Self::Tcp(_) | Self::Unix(_) => Poll::Ready(Ok(())),
+            Self::Tls(socket) => ready!(socket.poll_session(cx))?.poll_flush(cx),
+            Self::Link(socket) => Pin::new(socket).poll_flush(cx),
+        }
     }
 
     /// Closes the sending side and discards received input. If a socket is closed with unread input, the kernel
@@ -115,6 +126,10 @@ impl ClientStream {
         let socket = match self {
             Self::Tcp(socket) => SockRef::from(&*socket),
             Self::Unix(socket) => SockRef::from(&*socket),
+            Self::Link(socket) => match socket.transport.registered() {
+                Some(socket) => SockRef::from(socket),
+                None => return,
+            },
             Self::Tls(socket) => match socket.close() {
                 Some(socket) => SockRef::from(socket),
                 None => return,

@@ -4,8 +4,7 @@
 //! as long as the last turns took.
 
 use std::cell::Cell;
-use std::io::{self, IoSlice};
-use std::mem;
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -13,7 +12,7 @@ use std::time::Duration;
 
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::sleep;
@@ -21,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
 use crate::base::clock::thread_cpu_ns;
+use crate::server::net::transport::Transport;
 
 /// Work on handshakes after which they pause. Timers are no finer than this.
 const HANDSHAKE_BURST_NS: u64 = 1_000_000;
@@ -30,56 +30,6 @@ thread_local! {
     static TURN: Arc<Mutex<()>> = Arc::default();
     /// Work on handshakes since their last pause.
     static SPENT_NS: Cell<u64> = const { Cell::new(0) };
-}
-
-/// The TCP socket below TLS. It can move to another thread's reactor while the session stays.
-enum Transport {
-    Detached(std::net::TcpStream),
-    Registered(TcpStream),
-    /// A move has failed.
-    Closed,
-}
-
-impl Transport {
-    fn socket(self: Pin<&mut Self>) -> io::Result<Pin<&mut TcpStream>> {
-        match self.get_mut() {
-            Self::Registered(socket) => Ok(Pin::new(socket)),
-            _ => Err(io::ErrorKind::NotConnected.into()),
-        }
-    }
-}
-
-impl AsyncRead for Transport {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        self.socket()?.poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Transport {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.socket()?.poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.socket()?.poll_write_vectored(cx, slices)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    /// The owner closes the socket.
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
 }
 
 struct Handshake {
@@ -153,12 +103,7 @@ impl TlsSocket {
         if let Phase::Handshake(handshake) = &mut self.0 {
             handshake.turn = None;
         }
-        let transport = self.transport().ok_or(io::ErrorKind::NotConnected)?;
-        *transport = match (mem::replace(transport, Transport::Closed), is_registered) {
-            (Transport::Detached(socket), true) => Transport::Registered(TcpStream::from_std(socket)?),
-            (Transport::Registered(socket), false) => Transport::Detached(socket.into_std()?),
-            (unchanged, _) => unchanged,
-        };
+        self.transport().ok_or(io::ErrorKind::NotConnected)?.set_registered(is_registered)?;
         Ok(self)
     }
 
@@ -184,10 +129,7 @@ impl TlsSocket {
             // The client then sees only the end of the connection.
             let _ = Pin::new(stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
-        match self.transport()? {
-            Transport::Registered(socket) => Some(socket),
-            _ => None,
-        }
+        self.transport()?.registered()
     }
 }
 

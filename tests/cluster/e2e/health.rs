@@ -113,44 +113,30 @@ fn a_single_server_has_a_verdict() {
     check(&status(), 2, "health   degraded: the last snapshot of the server failed", &["\nnext "]);
 }
 
+/// No node has the password in its configuration.
 #[test]
-fn a_node_with_another_password_gets_no_slots() {
-    let mut cluster = Cluster::prepare(&[PORTS, &["--requirepass", "right"]].concat());
-    cluster.password = Some("right".to_owned());
-    cluster.bootstrap(3);
-    cluster.wait_ok();
-    let odd = cluster.join_with(&["--requirepass", "wrong"]);
-    let status = || larder(cluster.address(0), &["cluster", "status", "-a", "right"]);
-    cluster.wait("the verdict names the login", || status().stdout.contains("other nodes cannot log in at"));
-    check(&status(), 2, "health   degraded: ", &["the same requirepass"]);
-    cluster.wait("the node says why it is not ready", || page(&cluster, odd, "/readyz").contains("log in"));
-    assert_eq!(cluster.info(0, "cluster_known_nodes"), "4");
-    assert_eq!(cluster.info(0, "cluster_size"), "3");
-    assert_eq!(cluster.info(0, "cluster_slots_misplaced"), "0");
-
-    // The other nodes refuse the gateway of this node.
-    let mut client = Client::connect(gateway(&cluster, odd)).expect("a connection");
-    client.check("AUTH wrong", "OK");
-    for request in ["SET key value", "GET key"] {
-        let reply = client.line(request).to_string();
-        assert!(reply.contains("refuses the gateway's password"), "{reply}");
-    }
-    cluster
-        .wait("the log names the password", || cluster.output().contains("refuses the gateway's password"));
-}
-
-/// The gateways know no password, so each restarted node refuses the logins of all others.
-#[test]
-fn a_restarted_node_keeps_its_slots_although_it_refuses_the_gateways() {
-    let mut cluster = Cluster::start(3, &[PORTS, SHORT_TIMEOUT, &["--dir", "{dir}"]].concat());
+fn the_gateways_work_after_a_new_password_and_a_restart_of_all_nodes() {
+    let mut cluster = Cluster::start(3, &[PORTS, &["--dir", "{dir}"]].concat());
     cluster.wait_ok();
     cluster.connect(0).check("ACL SETUSER default >secret", "OK");
     cluster.password = Some("secret".to_owned());
-    let members = cluster.members(0);
+    cluster.wait_ok();
+    use_each_gateway(&cluster);
     cluster.stop_together(&[0, 1, 2]);
     for node in 0..3 {
         cluster.run(node, 3);
     }
     cluster.wait_ok();
-    assert_eq!(cluster.members(0), members, "{}", cluster.output());
+    use_each_gateway(&cluster);
+}
+
+/// Writes keys of all nodes through each gateway.
+fn use_each_gateway(cluster: &Cluster) {
+    for node in cluster.running() {
+        let mut client = Client::connect(gateway(cluster, node)).expect("a connection");
+        client.check("AUTH secret", "OK");
+        for number in 0..20 {
+            client.check(&format!("SET key:{number} {node}"), "OK");
+        }
+    }
 }

@@ -1,18 +1,24 @@
 //! The gateway keeps the order of one connection's requests for a key while the key's slot changes owner. The
 //! other nodes are fakes that learn of the change at different times.
 
-use larder::cluster::slot_table::SlotTable;
-use std::io::{BufReader, Write};
+use larder::base::slot::slot_of;
+use larder::cluster::id::NodeId;
+use larder::cluster::slot_table::{Member, SlotTable};
+use larder::command::core::link::{LinkMessage, Refusal};
+use larder::hub::cluster::links::{Link, LinkCipher};
+use larder::resp::args::OwnedArgs;
+use larder::resp::reply::Reply;
+use std::io::{self, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
+use std::task::Context;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::nodes::{Node, bootstrapped_table, id, member, migrate, start_node_with_gateway};
 use crate::support::client::{Client, encode};
 use crate::support::frame::Frame;
-use larder::base::slot::slot_of;
-use larder::command::core::cover::GATEWAY_COVERS;
+use crate::support::server::wait_until;
 
 /// How long a fake node delays a reply while the test checks that nothing else happens.
 const QUIET: Duration = Duration::from_millis(200);
@@ -22,12 +28,45 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Reaction of a fake node to a request.
 enum Answer {
     Say(String),
+    Refuse(Refusal),
     /// Closes the connection.
     Hangup,
 }
 
 fn reply_text(text: &str) -> Answer {
     Answer::Say(format!("{text}\r\n"))
+}
+
+fn encode_refusal(refusal: Refusal) -> Vec<u8> {
+    let mut reply = Reply::default();
+    refusal.write(&mut reply);
+    let mut bytes = Vec::new();
+    reply.take_into(&mut bytes);
+    bytes
+}
+
+/// The cipher of the links to and from fake nodes.
+struct NoCipher;
+
+impl LinkCipher for NoCipher {
+    fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> io::Result<usize> {
+        output.write(plain)
+    }
+
+    fn decrypt(&mut self, input: &[u8], plain: &mut Vec<u8>) -> io::Result<usize> {
+        plain.write(input)
+    }
+
+    fn follow_secrets(&mut self, _: &mut Context<'_>, _: &mut Vec<u8>) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Opens a link without a handshake.
+fn open_link(address: SocketAddr, node: NodeId) -> io::Result<Link> {
+    let socket = TcpStream::connect(address)?;
+    socket.set_nonblocking(true)?;
+    Ok(Link { socket, cipher: Box::new(NoCipher), node })
 }
 
 /// The requests that the fake nodes received and executed, in order.
@@ -88,21 +127,28 @@ fn serve_connection(stream: TcpStream, log: &Log, policy: &Policy) -> Option<()>
     let mut slots_to_cover = None;
     loop {
         let request = Frame::read(&mut input, &mut Vec::new()).ok()?;
-        let words: Vec<String> = request.items().iter().map(Frame::text).collect();
         if let Some(slots) = slots_to_cover.take() {
             // The result of the command follows.
             write!(output, "*2\r\n${}\r\n{slots}\r\n", String::len(&slots)).ok()?;
         }
-        if words.get(2).is_some_and(|word| word == GATEWAY_COVERS) {
-            slots_to_cover = words.get(3).cloned();
+        let raw =
+            request.items().iter().map(|word| if let Frame::Bulk(bytes) = word { &bytes[..] } else { &[] });
+        let args = OwnedArgs::from_slices(&raw.collect::<Vec<&[u8]>>());
+        if let Some(message) = LinkMessage::decode(args.as_args()) {
+            if let LinkMessage::Cover(slots) = message {
+                slots_to_cover = slots.map(str::to_owned);
+            }
+            output.write_all(b"+OK\r\n").ok()?;
+            continue;
         }
+        let words: Vec<String> = request.items().iter().map(Frame::text).collect();
         let answer = match words[0].as_str() {
-            "CLIENT" => reply_text("+OK"),
             "HELLO" => reply_text("%0"),
             _ => policy(log, &words.join(" ")),
         };
         match answer {
             Answer::Say(text) => output.write_all(text.as_bytes()).ok()?,
+            Answer::Refuse(refusal) => output.write_all(&encode_refusal(refusal)).ok()?,
             Answer::Hangup => return None,
         }
     }
@@ -119,8 +165,22 @@ struct TestGateway {
 
 impl TestGateway {
     fn new(ports: [u16; 2]) -> TestGateway {
+        Self::with_ids(ports, [id(1), id(2)])
+    }
+
+    /// The fake nodes present these ids, whatever the slot table says.
+    fn with_ids(ports: [u16; 2], ids: [NodeId; 2]) -> TestGateway {
         let (node, gateway) = start_node_with_gateway(0);
-        let members = vec![member(0, node.address.port()), member(1, ports[0]), member(2, ports[1])];
+        let mut requests = node.hub.cluster.gateway_links.take_dial_requests().expect("no node's tasks run");
+        thread::spawn(move || {
+            while let Some(request) = requests.blocking_recv() {
+                let node = if request.address.port() == ports[0] { ids[0] } else { ids[1] };
+                drop(request.result.send(open_link(request.address, node)));
+            }
+        });
+        let fake =
+            |number, port| Member { peer_address: (Ipv4Addr::LOCALHOST, port).into(), ..member(number, 1) };
+        let members = vec![member(0, node.address.port()), fake(1, ports[0]), fake(2, ports[1])];
         let table = Arc::new(bootstrapped_table(members));
         node.follow(&table);
         let theirs =
@@ -149,19 +209,22 @@ fn send(client: &mut Client, key: &str, lines: &[&str]) {
     client.send_raw(&wire);
 }
 
-/// The port of a fake node, set once all nodes have started.
-#[derive(Default)]
-struct Port(Mutex<u16>);
-
-impl Port {
-    fn moved(&self, slot: u16) -> Answer {
-        reply_text(&format!("-MOVED {slot} 127.0.0.1:{}", self.0.lock().expect("no panic")))
-    }
+fn moved_to(number: u8) -> Answer {
+    Answer::Refuse(Refusal::Moved(id(number)))
 }
 
-/// The slot of the key, which is the second word of a request.
-fn slot_in(request: &str) -> u16 {
-    slot_of(request.split(' ').nth(1).unwrap_or_default().as_bytes()).number()
+#[test]
+fn requests_go_only_to_members() {
+    let log = Arc::new(Log::default());
+    let redirecting = fake_node(&log, |_, _| moved_to(2));
+    let stranger = fake_node(&log, |log, request| {
+        log.note(request);
+        reply_text("+OK")
+    });
+    let stage = TestGateway::with_ids([redirecting, stranger], [id(1), id(7)]);
+    let reply = stage.connect().cmd(&["SET", &stage.key, "1"]).to_string();
+    assert!(reply.starts_with("-CLUSTERDOWN The gateway cannot reach"), "{reply}");
+    assert!(log.lines().is_empty(), "{:#?}", log.lines());
 }
 
 #[test]
@@ -169,25 +232,17 @@ fn forwarded_requests_keep_their_order() {
     // The first owner forwards both requests, as it has lost the slot. The next owner learns of its slot
     // between them: it would return the first and execute the second.
     let log = Arc::new(Log::default());
-    let first = Arc::new(Port::default());
-    let second = Arc::new(Port::default());
-    let to_second = Arc::clone(&second);
     let first_port = fake_node(&log, move |log, request| {
         log.note(format!("first: {request}"));
-        to_second.moved(slot_in(request))
+        moved_to(2)
     });
-    let to_first = Arc::clone(&first);
     let second_port = fake_node(&log, move |log, request| match log.note(format!("second: {request}")) {
-        _ if log.lines().iter().filter(|line| line.starts_with("second")).count() == 1 => {
-            to_first.moved(slot_in(request))
-        }
+        _ if log.lines().iter().filter(|line| line.starts_with("second")).count() == 1 => moved_to(1),
         place => {
             log.note(format!("done: {request}"));
             reply_text(&format!(":{place}"))
         }
     });
-    *first.0.lock().expect("no panic") = first_port;
-    *second.0.lock().expect("no panic") = second_port;
     let stage = TestGateway::new([first_port, second_port]);
     let mut client = stage.connect();
     let requests: Vec<String> = (0..5).map(|number| format!("APPEND # {number}")).collect();
@@ -250,11 +305,9 @@ fn a_protocol_switch_waits_for_forwarded_requests() {
 fn commands_for_all_nodes_keep_their_order() {
     // A flush behind a forwarded write must also delete that write.
     let log = Arc::new(Log::default());
-    let second = Arc::new(Port::default());
-    let to_second = Arc::clone(&second);
     let first_port = fake_node(&log, move |log, request| {
         if request.starts_with("SET") {
-            return to_second.moved(slot_in(request));
+            return moved_to(2);
         }
         log.note(request);
         reply_text("+OK")
@@ -263,7 +316,6 @@ fn commands_for_all_nodes_keep_their_order() {
         log.note(request);
         reply_text("+OK")
     });
-    *second.0.lock().expect("no panic") = second_port;
     let stage = TestGateway::new([first_port, second_port]);
     let mut client = stage.connect();
     send(&mut client, &stage.key, &["SET # 1", "FLUSHALL", "SET # 2"]);
@@ -312,22 +364,34 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     let slot = slot_of(key.as_bytes()).number();
     let mut without = SlotTable::clone(&table);
     migrate(&mut without, &[(slot, slot)], id(1));
-    let mut link = nodes[0].connect(false);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let accepted = open_link(listener.local_addr().expect("an address"), id(1)).expect("a link");
+    let links = &nodes[0].hub.cluster.gateway_links;
+    wait_until("the node accepts links", || links.reserve().is_some());
+    links.reserve().expect("a place").send(accepted);
+    let (mut link, _) = listener.accept().expect("a connection");
+    link.set_read_timeout(Some(LIMIT)).expect("an option");
+    let mut check = |request: &[u8], expected: &[u8]| {
+        let mut reply = vec![0; expected.len()];
+        link.write_all(request).and_then(|()| link.read_exact(&mut reply)).expect("a reply");
+        assert_eq!(reply, expected, "{}", request.escape_ascii());
+    };
+    let append = |key: &str| encode(&["APPEND", key, "a"]);
     let mut plain = nodes[0].connect(false);
-    link.check("CLIENT CAPA larder-gateway-order", "OK");
-    link.check(&format!("APPEND {key} a"), "1");
+    check(&append(&key), b":1\r\n");
     nodes[0].follow(&Arc::new(without));
-    for client in [&mut link, &mut plain] {
-        let reply = client.line(&format!("APPEND {key} b"));
-        assert!(matches!(&reply, Frame::Error(text) if text.starts_with("MOVED ")), "{reply}");
-    }
+    check(&append(&key), &encode_refusal(Refusal::Moved(id(1))));
+    let reply = plain.line(&format!("APPEND {key} b"));
+    assert!(matches!(&reply, Frame::Error(text) if text.starts_with("MOVED ")), "{reply}");
     nodes[0].follow(&table);
     // The slot is back, but requests behind the refused one must not run before it.
     for _ in 0..2 {
-        link.check(&format!("APPEND {key} c"), "-CLUSTERDOWN Hash slot not served");
+        check(&append(&key), &encode_refusal(Refusal::SlotNotServed));
     }
-    link.check(&format!("APPEND {other} x"), "1");
+    check(&append(&other), b":1\r\n");
     plain.check(&format!("APPEND {key} d"), "2");
-    link.check("CLIENT CAPA larder-gateway-order", "OK");
-    link.check(&format!("APPEND {key} b"), "3");
+    let mut acknowledgement = Vec::new();
+    LinkMessage::AcknowledgeRefusals.encode_into(&mut acknowledgement);
+    check(&acknowledgement, b"+OK\r\n");
+    check(&append(&key), b":3\r\n");
 }

@@ -9,6 +9,7 @@ mod commands;
 mod flush_during_migration;
 mod gateway_order;
 mod gossip;
+mod links;
 mod migration_target;
 mod nodes;
 mod redis_compatibility;

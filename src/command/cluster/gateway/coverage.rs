@@ -14,7 +14,8 @@ use crate::base::rng::Rng;
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
-use crate::command::core::cover::{GATEWAY_COVERS, format_ranges, parse_ranges};
+use crate::command::core::cover::{format_ranges, parse_ranges};
+use crate::command::core::link::LinkMessage;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -58,8 +59,7 @@ impl Coverage {
         let mut parts = Vec::new();
         for (node, slots) in &self.asked {
             let ranges = format_ranges(slots);
-            let limit = ["CLIENT", "CAPA", GATEWAY_COVERS, &ranges].map(str::as_bytes);
-            parts.push(part(PartTarget::Node(*node), &[&limit[..], &request]));
+            parts.push(part(PartTarget::Node(*node), Some(LinkMessage::Cover(Some(&ranges))), &request));
         }
         parts
     }

@@ -7,6 +7,7 @@
 //! - `merge` combines the replies.
 //! - `blocking` rewrites blocking commands for another node.
 //! - `caching` records the keys that clients cache.
+//! - `messages` applies the gateway's control information at the other end of a link.
 //! - `transfer` renames and copies keys to slots of other nodes.
 //!
 //! Split commands are not atomic across nodes. Commands without a merge rule need keys of a single slot.
@@ -22,6 +23,7 @@ mod blocking;
 mod caching;
 mod coverage;
 mod merge;
+mod messages;
 mod plan;
 mod transfer;
 
@@ -31,6 +33,7 @@ pub use crate::command::cluster::gateway::blocking::{
 pub use crate::command::cluster::gateway::caching::record_reads;
 pub use crate::command::cluster::gateway::coverage::Coverage;
 pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk};
+pub use crate::command::cluster::gateway::messages::handle_message;
 pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue};
 pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
 

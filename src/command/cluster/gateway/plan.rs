@@ -9,8 +9,8 @@ use super::{Coverage, KeyTransfer, MergeRule, may_have_effects};
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
-use crate::command::core::cover::GATEWAY_COVERS;
 use crate::command::core::keys;
+use crate::command::core::link::LinkMessage;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::session::Session;
 use crate::command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
@@ -142,17 +142,18 @@ fn split(command: &'static Command, merge: SlotMerge, args: Args<'_>, writes: bo
         SlotMerge::AllOk => MergeRule::AllOk,
         SlotMerge::Sum => MergeRule::Sum,
     };
-    let parts = parts.into_iter().map(|(slot, words)| part(PartTarget::Slot(slot), &[&words])).collect();
+    let parts = parts.into_iter().map(|(slot, words)| part(PartTarget::Slot(slot), None, &words)).collect();
     GatewayPlan::Split { parts, merge_rule, writes }
 }
 
-/// Encodes requests to one node.
-pub(super) fn part<W: AsRef<[u8]>>(target: PartTarget, requests: &[&[W]]) -> PlannedPart {
+/// Encodes a request to one node, behind the message that belongs to it.
+pub(super) fn part(target: PartTarget, message: Option<LinkMessage<'_>>, words: &[&[u8]]) -> PlannedPart {
     let mut bytes = Vec::new();
-    for words in requests {
-        OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+    if let Some(message) = message {
+        message.encode_into(&mut bytes);
     }
-    PlannedPart { target, bytes, requests: requests.len() as u32 }
+    OwnedArgs::from_slices(words).as_args().encode_into(&mut bytes);
+    PlannedPart { target, bytes, requests: 1 + u32::from(message.is_some()) }
 }
 
 fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: bool) -> GatewayPlan {
@@ -178,14 +179,13 @@ fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: 
 
 fn parts_for_nodes(nodes: &[NodeId], merge_rule: MergeRule, args: Args<'_>, writes: bool) -> GatewayPlan {
     let words: Vec<&[u8]> = args.iter().collect();
-    // A rejected request of another client may have left its slots on the link.
-    let size: &[&[&str]] = &[&["CLIENT", "CAPA", GATEWAY_COVERS], &["DBSIZE"]];
     let mut parts = Vec::new();
     for id in nodes {
         if merge_rule == MergeRule::RandomKey {
-            parts.push(part(PartTarget::Node(*id), size));
+            // A rejected request of another client may have left its slots on the link.
+            parts.push(part(PartTarget::Node(*id), Some(LinkMessage::Cover(None)), &[b"DBSIZE"]));
         }
-        parts.push(part(PartTarget::Node(*id), &[&words]));
+        parts.push(part(PartTarget::Node(*id), None, &words));
     }
     GatewayPlan::Split { parts, merge_rule, writes }
 }
@@ -198,7 +198,7 @@ fn scan(args: Args<'_>) -> GatewayPlan {
     };
     let mut words: Vec<&[u8]> = args.iter().collect();
     words.insert(2, OWNED);
-    let parts = vec![part(PartTarget::Slot(slot_of_cursor(cursor)), &[&words])];
+    let parts = vec![part(PartTarget::Slot(slot_of_cursor(cursor)), None, &words)];
     GatewayPlan::Split { parts, merge_rule: MergeRule::Scan, writes: false }
 }
 

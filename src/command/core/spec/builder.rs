@@ -62,7 +62,6 @@ impl SpecBuilder {
                 secret_args: None,
                 channels: None,
                 hidden_keys: None,
-                needs_no_permission: None,
                 for_subscribers: false,
                 runs_while_joining: false,
                 all_shards: false,
@@ -214,12 +213,6 @@ impl SpecBuilder {
     /// Sets a function that finds secret arguments. Required if an argument is named `password`.
     pub const fn secret_args(mut self, finder: SecretFinder) -> Self {
         self.spec.secret_args = Some(finder);
-        self
-    }
-
-    /// Sets a function that tells whether every authenticated user may send a request.
-    pub const fn needs_no_permission(mut self, is_exempt: fn(Args<'_>) -> bool) -> Self {
-        self.spec.needs_no_permission = Some(is_exempt);
         self
     }
 

@@ -219,8 +219,6 @@ pub struct Spec {
     pub secret_args: Option<SecretFinder>,
     /// Returns whether a request accesses keys that are not among its arguments.
     pub hidden_keys: Option<fn(Args<'_>) -> bool>,
-    /// Returns whether every authenticated user may send a request.
-    pub needs_no_permission: Option<fn(Args<'_>) -> bool>,
     /// The arguments that need a permission for channels.
     pub channels: Option<rules::ChannelArgs>,
     /// RESP2 clients may send the command while they are subscribed.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{Pipeline, WatchUpstream, encode, script_user};
+use super::{Pipeline, WatchUpstream, encode};
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand};
 use crate::command::core::session::ReplyMode;
@@ -10,8 +10,8 @@ use crate::command::transaction;
 use crate::resp::args::Args;
 use crate::resp::reply::{Proto, Reply};
 use crate::server::gateway::context::GatewayContext;
+use crate::server::gateway::link::Caller;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::server::gateway::pool::client_address;
 use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::server::gateway::script_sync::sync_needed;
 use crate::server::gateway::upstream::Purpose;
@@ -68,22 +68,20 @@ impl Pipeline {
             let is_first =
                 context.session.watched.is_empty() && context.session.remote_watched_slot().is_none();
             let owner = owner.filter(|_| is_first);
-            let upstream = owner.map(|owner| {
-                context.upstreams.dedicated_upstream(client_address(owner), reply.proto(), Purpose::Watch)
-            });
+            let upstream = owner.map(|owner| context.upstreams.watcher(owner.peer_address, reply.proto()));
             self.watch = Some(WatchUpstream { broken: upstream.is_none(), upstream });
         }
         if let Some(gateway) = context.session.gateway_mut() {
             gateway.remote_watched_slot = Some(slot);
         }
         let upstream =
-            self.watch.as_ref().filter(|watch| !watch.broken).and_then(|watch| watch.upstream.clone());
+            self.watch.as_ref().filter(|watch| !watch.broken).and_then(|watch| watch.upstream.as_ref());
         let Some(upstream) = upstream else {
             reply.ok();
             return true;
         };
         let mut part = RequestPart::new(PartTarget::Slot(slot), encode(args), 1);
-        part.send(&context.worker.hub, &upstream, &self.notifier);
+        part.send(&context.worker.hub, upstream, &self.notifier);
         self.enqueue(context, reply, PendingRequest::single(RequestKind::Watch, part, false));
         self.barrier = true;
         true
@@ -109,24 +107,23 @@ impl Pipeline {
             return reply.null_array();
         };
         if watch.broken || has_local_watch {
-            upstream.close();
             return reply.null_array();
         }
         for part in &mut exec.parts {
             if exec.kind == RequestKind::Script {
-                upstream.allow_scripts();
-                upstream.set_script_user(script_user(context.session, exec.kind).as_ref());
+                upstream.set_purpose(Purpose::Scripts);
+                part.caller = Some(Caller::of(context.session, &mut self.caller));
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
             part.is_cached = self.caches_keys;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }
-        self.closing_upstream = Some(upstream);
+        self.exec_upstream = Some(upstream);
         self.enqueue(context, reply, PendingRequest { kind: RequestKind::ExecAfterWatch, ..exec });
         self.barrier = true;
     }
 
-    /// Sends a blocking command. If its slot has migrated to this node, it goes to this node's own client port.
+    /// Sends a blocking command. If its slot has migrated to this node, it takes a link to this node.
     pub(super) fn send_blocking(
         &mut self,
         context: &GatewayContext<'_>,
@@ -147,19 +144,6 @@ impl Pipeline {
         part.state =
             PartState::Sent(remote_block.send(&dedicated, &self.notifier, slot, context.worker.state.now_ms));
         self.dedicated = Some(dedicated);
-    }
-
-    /// Closes the upstream that watches keys, if there is one.
-    pub(super) fn close_watch(&mut self) {
-        if let Some(upstream) = self.watch.take().and_then(|watch| watch.upstream) {
-            upstream.close();
-        }
-    }
-
-    pub(super) fn close_retired(&mut self) {
-        if let Some(upstream) = self.closing_upstream.take() {
-            upstream.close();
-        }
     }
 
     pub(super) fn end_block(&mut self) {

@@ -6,7 +6,7 @@
 //! over one upstream, in order.
 //!
 //! Requests for one key take effect in the order sent, also while its slot migrates:
-//! - After a failure (MOVED, a lost upstream, a new slot table or another protocol version) no request starts
+//! - After a failure (a refusal, a lost upstream, a new slot table or another protocol version) no request starts
 //!   before all pending ones are done. Local requests wait, too, if the table has changed since
 //!   (`GatewaySession::pending_remote_view`).
 //! - A refused request is sent again when all earlier ones of its slot are done. The other node also refuses
@@ -59,9 +59,10 @@ use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
 use crate::server::gateway::call::ReplyNotifier;
 use crate::server::gateway::context::GatewayContext;
+use crate::server::gateway::link::Caller;
 use crate::server::gateway::local::run_locally;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
-use crate::server::gateway::pool::{UpstreamPool, client_address};
+use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::server::gateway::script_sync::sync_needed;
 use crate::server::gateway::transfer;
@@ -70,7 +71,7 @@ use crate::server::gateway::upstream::Upstream;
 /// Dedicated upstream that watches the session's keys.
 struct WatchUpstream {
     /// `None` if no node could be found.
-    upstream: Option<Rc<Upstream>>,
+    upstream: Option<Watcher>,
     /// The keys are no longer watched reliably, so EXEC must do nothing.
     broken: bool,
 }
@@ -100,8 +101,10 @@ pub struct Pipeline {
     caches_keys: bool,
     timer: Option<Pin<Box<Sleep>>>,
     watch: Option<WatchUpstream>,
-    /// Upstream to close when nothing is pending.
-    closing_upstream: Option<Rc<Upstream>>,
+    /// Upstream of a transaction after WATCH, until nothing is pending.
+    exec_upstream: Option<Watcher>,
+    /// The client as other nodes have learned it last.
+    caller: Option<Rc<Caller>>,
     /// Blocking command on another node, and its upstream. No other request is pending then.
     remote_block: Option<Box<RemoteBlock>>,
     dedicated: Option<Box<DedicatedUpstream>>,
@@ -110,13 +113,6 @@ pub struct Pipeline {
     /// The lease expired while a part ran on this node, so no reply may be sent.
     lease_expired: bool,
     local_requests: u64,
-}
-
-impl Drop for Pipeline {
-    fn drop(&mut self) {
-        self.close_watch();
-        self.close_retired();
-    }
 }
 
 impl Pipeline {
@@ -138,7 +134,8 @@ impl Pipeline {
             caches_keys: false,
             timer: None,
             watch: None,
-            closing_upstream: None,
+            exec_upstream: None,
+            caller: None,
             remote_block: None,
             dedicated: None,
             script_upstreams: SmallVec::new(),
@@ -211,7 +208,7 @@ impl Pipeline {
     pub fn record_local(&mut self, session: &Session) {
         self.local_requests += 1;
         if session.remote_watched_slot().is_none() && self.watch.is_some() {
-            self.close_watch();
+            self.watch = None;
         }
     }
 
@@ -367,7 +364,7 @@ impl Pipeline {
         let mut takes_more = |target: PartTarget, kind: RequestKind| {
             let member = member_of(view, target).filter(|member| member.id != view.node_id);
             !member.is_some_and(|member| {
-                self.upstream_for(context.upstreams, client_address(member), proto, kind).is_full()
+                self.upstream_for(context.upstreams, member.peer_address, proto, kind).is_full()
             })
         };
         match plan {
@@ -392,7 +389,9 @@ impl Pipeline {
         let mut sent = true;
         for part in &mut request.parts {
             part.is_cached = self.caches_keys;
-            part.script_user = script_user(context.session, request.kind);
+            if request.kind == RequestKind::Script || part.slot().is_none() {
+                part.caller = Some(Caller::of(context.session, &mut self.caller));
+            }
             sent &= self.send_part(context, &view, reply.proto(), &mut request.kind, part);
         }
         self.enqueue(context, reply, request);
@@ -473,7 +472,9 @@ impl Pipeline {
             return false;
         }
         let kind = *kind;
-        let Some(address) = part.moved_to.take().or_else(|| member.map(client_address)) else { return false };
+        let Some(address) = part.moved_to.take().or_else(|| member.map(|member| member.peer_address)) else {
+            return false;
+        };
         increment(&context.worker.hub.cluster.gateway.remote);
         if kind == RequestKind::Blocking {
             self.send_blocking(context, address, proto, part);
@@ -481,9 +482,7 @@ impl Pipeline {
             let upstream = self.upstream_for(context.upstreams, address, proto, kind);
             if kind == RequestKind::Script {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
-                upstream.set_script_user(part.script_user.as_ref());
             }
-            part.on_shared_upstream = kind != RequestKind::Script;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }
         true
@@ -557,7 +556,7 @@ impl Pipeline {
                 gateway.pending_remote_view = 0;
             }
             self.end_block();
-            self.close_retired();
+            self.exec_upstream = None;
             if self.timer.is_none() {
                 self.stalled = false;
             }
@@ -596,13 +595,6 @@ fn member_of(view: &RoutingView, target: PartTarget) -> Option<&Member> {
         PartTarget::Slot(slot) => view.owner(slot),
         PartTarget::Node(id) => view.table.member(id),
     }
-}
-
-/// The user of a session that sends a script, unless it has all permissions.
-fn script_user(session: &Session, kind: RequestKind) -> Option<Rc<str>> {
-    let user =
-        session.login.user.as_ref().filter(|user| kind == RequestKind::Script && !user.is_unrestricted())?;
-    Some(user.name.as_str().into())
 }
 
 fn request_kind(is_script: bool) -> RequestKind {

@@ -8,10 +8,11 @@ use crate::base::limits::GATEWAY_RETRY_MAX_MS;
 use crate::base::rng::Rng;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
+use crate::command::core::link::Refusal;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::resp::reply::{Proto, Reply};
-use crate::server::gateway::call::{CallOutcome, is_slot_refusal};
+use crate::server::gateway::call::CallOutcome;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::server::gateway::retry::{RetryPolicy, fail_overtaken_reads, fail_unanswered};
@@ -28,7 +29,7 @@ impl Pipeline {
         }
     }
 
-    /// Handles failed parts in order: fails them or sends them again, at once after a MOVED, otherwise after
+    /// Handles failed parts in order: fails them or sends them again, at once after a redirect, otherwise after
     /// `GATEWAY_RETRY_MS`.
     pub(super) fn retry_or_fail(&mut self, context: &mut GatewayContext<'_>, proto: Proto, fired: bool) {
         context.worker.refresh_now();
@@ -59,9 +60,9 @@ impl Pipeline {
                 };
                 part.state = match outcome {
                     CallOutcome::Pending => continue,
-                    CallOutcome::Reply(reply) if !is_slot_refusal(&reply) => PartState::Done(reply),
+                    CallOutcome::Reply(reply) => PartState::Done(reply),
                     outcome => {
-                        waits_for_script = part.waits_for_script(&outcome);
+                        waits_for_script = matches!(outcome, CallOutcome::Refused(Refusal::SlotBusy));
                         if waits_for_script {
                             request.kind = RequestKind::Script;
                         }

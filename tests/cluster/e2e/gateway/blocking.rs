@@ -26,7 +26,7 @@ fn wait_for_blocked_at(cluster: &Cluster, nodes: &[usize], count: usize) {
     cluster.wait(&format!("{count} clients wait"), || {
         let blocked = nodes.iter().map(|number| {
             let clients = cluster.connect(*number).line("CLIENT LIST").text();
-            let of_gateway = |line: &&str| line.contains(":6380 ") && !line.contains("name=larder-gateway");
+            let of_gateway = |line: &&str| line.contains(":6380 ");
             clients.lines().filter(of_gateway).filter(|line| line.contains(" flags=b ")).count()
         });
         blocked.sum::<usize>() == count
@@ -349,8 +349,8 @@ fn commands_to_a_suspended_owner_end_in_bounded_time() {
     let cluster = start(&[]);
     let key = key_of(&cluster, 2);
     let mut clients: Vec<Client> = (0..3).map(|_| connect(&cluster, 0)).collect();
-    // Opens a connection to the owner.
-    clients[0].check(&format!("EXISTS {key}"), "0");
+    // Opens the links to the owner. A suspended node would answer no handshake, and so receive no command.
+    clients[0].check_all(&format!("EXISTS {key} => 0\nBLPOP {key} 0.001 => nil"));
     cluster.signal(2, "STOP");
     let began = Instant::now();
     for (client, line) in

@@ -70,3 +70,22 @@ fn split_requests_respect_the_limit_of_a_slow_node() {
         }
     });
 }
+
+/// A new link costs a handshake.
+#[test]
+fn transactions_reuse_the_link_that_has_watched_keys() {
+    let cluster = start_measured(&[]);
+    let key = key_of(&cluster, 1);
+    let mut owner = cluster.connect(1);
+    let mut client = connect(&cluster, 0);
+    for _ in 0..5 {
+        // A change of the keys that the link has watched before must not fail the next transaction.
+        client.check_all(&format!("WATCH {key} => OK\nUNWATCH => OK"));
+        owner.check(&format!("SET {key} 1"), "OK");
+        client.check_all(&format!("WATCH {{{key}}} => OK\nMULTI => OK\nINCR {key} => QUEUED\nEXEC => [2]"));
+    }
+    let links = owner.line("CLIENT LIST").text();
+    let link = links.lines().find(|line| line.contains(" name=larder-gateway ")).expect("the link is open");
+    let commands = link.rsplit_once("tot-cmds=").and_then(|(_, count)| count.parse::<usize>().ok());
+    assert!(commands >= Some(5 * 6), "{links}");
+}

@@ -1,0 +1,39 @@
+//! Applies the [messages](LinkMessage) that a gateway sends over its link.
+
+use crate::command::admin::tracking;
+use crate::command::core::cover::parse_ranges;
+use crate::command::core::link::LinkMessage;
+use crate::command::core::session::{Origin, Session};
+use crate::hub::Hub;
+use crate::resp::args::Args;
+use crate::resp::reply::Reply;
+
+/// Applies and answers a request if it is a message on a link. Returns false for any other request.
+#[inline]
+pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args: Args<'_>) -> bool {
+    let Origin::Link(link) = &mut session.origin else { return false };
+    let Some(message) = LinkMessage::decode(args) else { return false };
+    match message {
+        LinkMessage::Share => link.is_shared = true,
+        LinkMessage::AcknowledgeRefusals => link.clear_refusals(),
+        LinkMessage::Caller { user, address, is_restricted } => {
+            let script_user = is_restricted.then_some(user);
+            if link.script_user.as_deref() != script_user {
+                link.script_user = script_user.map(Box::from);
+            }
+            session.client.update_labels(|labels| {
+                let caller = labels.caller.get_or_insert_default();
+                user.clone_into(&mut caller.user);
+                address.clone_into(&mut caller.address);
+            });
+        }
+        LinkMessage::TrackFor(id) => tracking::track_next_for(hub, session, id),
+        LinkMessage::Cover(ranges) => {
+            // A command with invalid ranges covers no slot, which the gateway reports.
+            link.slots_to_cover =
+                ranges.map(|text| Box::new(parse_ranges(text.as_bytes()).unwrap_or_default()));
+        }
+    }
+    reply.ok();
+    true
+}

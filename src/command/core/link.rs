@@ -1,0 +1,173 @@
+//! The protocol on a link from a node's gateway: requests and replies in RESP, and control information that no client
+//! can write.
+//!
+//! - A [`LinkMessage`] is a request whose name is no command. The gateway forwards only commands, and scripts can call
+//!   only commands. Connections other than links treat it as an unknown command.
+//! - A [`Refusal`] is a reply of the RESP3 type "blob error", which no command and no script produces. An ordinary error
+//!   is data, whatever its text.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::slot::Slot;
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_set::SlotSet;
+use crate::command::core::replicated_writes::ReplicatedWrites;
+use crate::hub::Hub;
+use crate::resp::args::{Args, OwnedArgs};
+use crate::resp::error::Error;
+use crate::resp::reply::Reply;
+
+/// First word of a [`LinkMessage`].
+const MESSAGE_NAME: &[u8] = b"@link";
+/// First byte of a [`Refusal`].
+const REFUSAL_TYPE: u8 = b'!';
+
+/// Control information from the gateway. The reply is OK.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkMessage<'a> {
+    /// Many clients share the link, so no request may block it.
+    Share,
+    /// The gateway has read the refusals so far, so requests of their slots may run again.
+    AcknowledgeRefusals,
+    /// Names the client of the next scripts and commands for the whole node.
+    Caller {
+        user: &'a str,
+        /// As in CLIENT LIST.
+        address: &'a str,
+        /// The user lacks some permissions, so the commands of its scripts must be checked.
+        is_restricted: bool,
+    },
+    /// The client of the next request caches its keys. The connection with this id receives their invalidations.
+    TrackFor(u64),
+    /// Limits the next command that [covers slots](crate::command::core::cover) to these ranges; `None` ends that.
+    Cover(Option<&'a str>),
+}
+
+impl<'a> LinkMessage<'a> {
+    /// Appends the message as a request.
+    pub fn encode_into(&self, bytes: &mut Vec<u8>) {
+        // Encoding plain fields into memory cannot fail.
+        let fields = postcard::to_allocvec(self).unwrap_or_default();
+        OwnedArgs::from_slices(&[MESSAGE_NAME, &fields]).as_args().encode_into(bytes);
+    }
+
+    /// Reads a request of a link; `None` for a command.
+    #[inline]
+    pub fn decode(args: Args<'a>) -> Option<Self> {
+        if args.get(0)? != MESSAGE_NAME {
+            return None;
+        }
+        postcard::from_bytes(args.get(1)?).ok()
+    }
+}
+
+/// The reason why a node has not executed a request of a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// This other node owns the slot.
+    Moved(NodeId),
+    ClusterDown,
+    SlotNotServed,
+    /// A script holds the slot. The request may wait for its end, but not on a shared link.
+    SlotBusy,
+    /// The node lacks the script of an EVALSHA.
+    NoScript,
+}
+
+impl Refusal {
+    /// The refusal that an error stands for. Only its variant counts, because scripts choose texts.
+    pub fn of(hub: &Hub, error: &Error) -> Option<Self> {
+        Some(match error {
+            Error::Moved { slot, .. } => {
+                let view = hub.cluster.router.view();
+                view.table.owner(*slot).map_or(Self::SlotNotServed, |owner| Self::Moved(owner.id))
+            }
+            Error::ClusterDown => Self::ClusterDown,
+            Error::SlotNotServed => Self::SlotNotServed,
+            Error::SlotBusy => Self::SlotBusy,
+            Error::NoScript => Self::NoScript,
+            _ => return None,
+        })
+    }
+
+    /// The reply for a client whose request is not sent again.
+    pub fn client_reply(self) -> Vec<u8> {
+        let error = match self {
+            Self::Moved(_) | Self::SlotNotServed => Error::SlotNotServed,
+            Self::ClusterDown => Error::ClusterDown,
+            Self::SlotBusy => Error::SlotBusy,
+            Self::NoScript => Error::NoScript,
+        };
+        format!("-{error}\r\n").into_bytes()
+    }
+
+    /// Writes the refusal as a reply.
+    pub fn write(self, reply: &mut Reply) {
+        // Encoding plain fields into memory cannot fail.
+        let fields = postcard::to_allocvec(&self).unwrap_or_default();
+        reply.raw(&[REFUSAL_TYPE]);
+        reply.raw(format!("{}\r\n", fields.len()).as_bytes());
+        reply.raw(&fields);
+        reply.raw(b"\r\n");
+    }
+
+    /// Reads a complete reply of a link; `None` for an ordinary one.
+    #[inline]
+    pub fn decode(reply: &[u8]) -> Option<Self> {
+        if reply.first() != Some(&REFUSAL_TYPE) {
+            return None;
+        }
+        let fields = &reply[memchr::memchr(b'\n', reply)? + 1..];
+        // An unknown reason must not reach a client.
+        Some(postcard::from_bytes(fields).unwrap_or(Self::SlotNotServed))
+    }
+}
+
+/// State of a link at the node that executes its requests. The gateway has checked their permissions, except for the
+/// commands within scripts.
+///
+/// The gateway pipelines requests. After a refusal, later requests of the same slot are refused too, so that none
+/// overtakes the first. That ends when the gateway acknowledges the refusals.
+#[derive(Debug, Default)]
+pub struct LinkSession {
+    refused_slots: Option<Box<SlotSet>>,
+    /// A script was the reason for a refusal.
+    is_busy: bool,
+    /// See [`LinkMessage::Share`].
+    pub is_shared: bool,
+    /// The user whose permissions restrict the next scripts; `None` for all permissions.
+    pub script_user: Option<Box<str>>,
+    /// See [`LinkMessage::Cover`].
+    pub slots_to_cover: Option<Box<SlotSet>>,
+    /// The writes for which the present WAIT waits.
+    pub awaited_writes: Option<Box<ReplicatedWrites>>,
+}
+
+impl LinkSession {
+    /// Records a refused request.
+    pub fn record_refusal(&mut self, slot: Slot) {
+        self.refused_slots.get_or_insert_default().insert(slot);
+    }
+
+    /// Records a request refused because of a script, and returns its error. `slot` is `None` if it is unknown.
+    pub fn record_busy(&mut self, slot: Option<Slot>) -> Error {
+        if let Some(slot) = slot {
+            self.record_refusal(slot);
+        }
+        self.is_busy = true;
+        Error::SlotBusy
+    }
+
+    /// Returns the error for a request to a slot with an earlier refused request.
+    #[inline]
+    pub fn ordering_error(&self, slot: Slot) -> Option<Error> {
+        let is_refused = self.refused_slots.as_ref().is_some_and(|slots| slots.contains(slot));
+        is_refused.then_some(if self.is_busy { Error::SlotBusy } else { Error::SlotNotServed })
+    }
+
+    /// Forgets the refusals, because the gateway has read them.
+    pub fn clear_refusals(&mut self) {
+        self.refused_slots = None;
+        self.is_busy = false;
+    }
+}
