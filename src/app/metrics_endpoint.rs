@@ -50,7 +50,8 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
         return Err(NotReady(progress));
     }
     if !hub.cluster.is_enabled() {
-        return Ok(());
+        // A replica whose link has failed for good serves outdated keys.
+        return hub.persistence.replication_failure().map_or(Ok(()), |reason| Err(NotReady(reason)));
     }
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::client::connection::ServerConnection;
+use crate::client::connection::{ServerConnection, fields_of, text_of};
 use crate::client::endpoint::{Endpoint, ServerTarget};
 
 /// Maximum length of the status line of `/readyz`, and of the rest of its response.
@@ -19,7 +19,7 @@ const LINE_BYTES_MAX: u64 = 4096;
 pub struct Probe {
     pub target: ServerTarget,
     /// Set for `healthcheck`. It prints nothing, accepts a server that requires a password, and fails if
-    /// `cluster_state` is not ok.
+    /// `cluster_state` is not ok or the replication of a primary has stopped.
     pub health: Option<Health>,
 }
 
@@ -52,7 +52,9 @@ impl Probe {
             check_ready(endpoint, self.target.timeout)?;
         }
         if !wants_password {
-            cluster_is_up(&mut connection)?;
+            connection.send(b"CLUSTER INFO\r\nINFO replication\r\n")?;
+            check_cluster(&connection.reply()?)?;
+            check_primary_link(&connection.reply()?)?;
         }
         Ok("")
     }
@@ -81,14 +83,21 @@ fn line(stream: &mut impl BufRead) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
 }
 
-/// Checks CLUSTER INFO. An error reply means that cluster support is disabled, which is healthy.
-fn cluster_is_up(connection: &mut ServerConnection) -> anyhow::Result<()> {
-    connection.send_command(&["CLUSTER", "INFO"])?;
-    let OwnedFrame::BulkString(info) = connection.reply()? else { return Ok(()) };
-    if String::from_utf8_lossy(&info).lines().any(|line| line == "cluster_state:ok") {
+/// Checks the reply to CLUSTER INFO. An error means that cluster support is disabled, which is healthy.
+fn check_cluster(reply: &OwnedFrame) -> anyhow::Result<()> {
+    let OwnedFrame::BulkString(info) = reply else { return Ok(()) };
+    if String::from_utf8_lossy(info).lines().any(|line| line == "cluster_state:ok") {
         return Ok(());
     }
     Err(anyhow!("the server is not ready: cluster_state is not ok (see CLUSTER INFO)"))
+}
+
+/// Checks the reply to INFO. A link that is down for a while is healthy, as the server connects again.
+fn check_primary_link(reply: &OwnedFrame) -> anyhow::Result<()> {
+    match fields_of(&text_of(reply).unwrap_or_default()).get("master_link_error") {
+        Some(reason) => Err(anyhow!("the server is not ready: its replication has stopped: {reason}")),
+        None => Ok(()),
+    }
 }
 
 /// Checks `/readyz`. A closed port is healthy, because the page may be disabled.
@@ -136,8 +145,8 @@ mod tests {
         port
     }
 
-    /// Replies to PING and CLUSTER INFO of a server without cluster support.
-    const ALONE: &str = "+PONG\r\n-ERR This instance has cluster support disabled\r\n";
+    /// Replies to PING, CLUSTER INFO and INFO of a server without cluster support.
+    const ALONE: &str = "+PONG\r\n-ERR This instance has cluster support disabled\r\n$0\r\n\r\n";
 
     fn target(port: u16) -> ServerTarget {
         ServerTarget {
@@ -198,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_cluster_is_down_is_not_healthy() {
-        let up = answering("+PONG\r\n$18\r\ncluster_state:ok\r\n\r\n");
+        let up = answering("+PONG\r\n$18\r\ncluster_state:ok\r\n\r\n$0\r\n\r\n");
         assert_eq!(run(health(up, None)), Ok(""));
         let down = answering("+PONG\r\n$20\r\ncluster_state:fail\r\n\r\n");
         let why = run(health(down, None)).expect_err("it is down");

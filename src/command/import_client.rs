@@ -31,6 +31,11 @@ impl ImportClient {
         Self { worker: WorkerLocal::for_import_thread(hub), session, reply: Reply::new(Proto::Resp2) }
     }
 
+    /// Makes the server keep expired keys for this client, until it is dropped.
+    pub fn set_import_source(&self) {
+        self.worker.hub.set_import_source(&self.session.client, true);
+    }
+
     /// Runs a command in a database that exists. Returns its reply in RESP2.
     pub fn run(&mut self, db: usize, args: Args<'_>) -> Vec<u8> {
         self.session.db = db;

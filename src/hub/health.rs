@@ -3,7 +3,6 @@
 use crate::cluster::health::{Health, Verdict};
 use crate::config::choices::EvictionPolicy;
 use crate::hub::Hub;
-use crate::hub::persistence::ImportPhase;
 
 impl Hub {
     /// The worst problem of this process and of its cluster, if it has one. The caller may hold shard locks.
@@ -59,9 +58,7 @@ impl Hub {
                 "check the space and the permissions of dir, then run BGSAVE",
             );
         }
-        let primary = status.primary.clone()?;
         drop(status);
-        let ImportPhase::Failed(why) = primary.progress.phase.lock().clone() else { return None };
-        degraded(format!("the replication of {} has stopped: {why}", primary.host), "run REPLICAOF again")
+        degraded(self.persistence.replication_failure()?, "run REPLICAOF again")
     }
 }

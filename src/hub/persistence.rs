@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use crate::base::lock::{Condvar, Mutex, MutexGuard};
 use crate::base::slot::Slot;
-use crate::hub::clients::Client;
+use crate::hub::Hub;
+use crate::hub::clients::{Client, flag};
 use crate::hub::replica_feed::ReplicaFeed;
 use crate::rdb::version::RdbVersion;
 use crate::store::capture::field_ttls::FieldTtlKeys;
@@ -30,6 +31,8 @@ pub enum Restriction {
     Saving = 4,
     /// This cluster node has not had a lease yet, so its users may be outdated.
     Joining = 8,
+    /// An import runs, so clients skip expired keys and do not remove them.
+    Importing = 16,
 }
 
 /// The state of snapshots and replication; see the module.
@@ -63,6 +66,8 @@ pub struct PersistenceStatus {
     pub unloaded_ms: u64,
     /// The server that this one replicates.
     pub primary: Option<Arc<PrimaryLink>>,
+    /// Number of clients with [`flag::IMPORT_SOURCE`].
+    import_sources: usize,
 }
 
 /// The load of a snapshot at the start, while it runs and afterwards.
@@ -193,7 +198,31 @@ pub struct ImportProgress {
     pub is_cancelled: AtomicBool,
 }
 
+impl Hub {
+    /// Sets whether a client repeats the commands of another server.
+    ///
+    /// These commands arrive late, and may still prolong or read a key that has expired here. So the server removes no
+    /// expired key or hash field while it has such a client. The source sends the removals, as to any replica.
+    pub fn set_import_source(&self, client: &Client, is_on: bool) {
+        if client.has(flag::IMPORT_SOURCE) == is_on {
+            return;
+        }
+        client.set(flag::IMPORT_SOURCE, is_on);
+        let mut status = self.persistence.status();
+        status.import_sources = if is_on { status.import_sources + 1 } else { status.import_sources - 1 };
+        self.persistence.set(Restriction::Importing, status.import_sources > 0);
+        self.keyspace.set_keeps_expired(status.import_sources > 0);
+    }
+}
+
 impl Persistence {
+    /// The reason why the replication of a primary has stopped for good, if it has.
+    pub fn replication_failure(&self) -> Option<String> {
+        let primary = self.status().primary.clone()?;
+        let ImportPhase::Failed(why) = primary.progress.phase.lock().clone() else { return None };
+        Some(format!("the replication of {} has stopped: {why}", primary.host))
+    }
+
     /// Whether commands must check a [`Restriction`].
     #[inline]
     pub fn is_restricted(&self) -> bool {

@@ -156,7 +156,8 @@ impl WorkerContext {
             let Some(slot) = entry.upgrade() else { continue };
             let client = &slot.client;
             let idle_ms = client.idle_ms(now_ms);
-            let may_be_idle = client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK);
+            let may_be_idle =
+                client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK | flag::IMPORT_SOURCE);
             let is_late = auth_ms > 0 && client.has(flag::STRANGER) && now_ms > client.connected_ms + auth_ms;
             self.hub.clients.count_memory(client, memory_bytes);
             if is_late {

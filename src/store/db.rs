@@ -626,6 +626,9 @@ impl Db {
     }
 }
 
+/// Time after which the access clock wraps.
+pub const ACCESS_CLOCK_PERIOD_MS: u64 = 1000 << u16::BITS;
+
 /// The access clock: seconds modulo 2^16.
 pub(super) fn access_clock(now_ms: u64) -> u16 {
     (now_ms / 1000) as u16

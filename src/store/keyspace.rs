@@ -99,6 +99,8 @@ pub struct Keyspace {
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
     /// SET-ACTIVE-EXPIRE).
     active_expire: AtomicBool,
+    /// Set during an import, whose source removes the expired keys.
+    keeps_expired: AtomicBool,
     dropper: SyncSender<DeferredDrop>,
     /// Databases and objects that the background thread has not dropped yet.
     drops_pending: Arc<AtomicUsize>,
@@ -153,6 +155,7 @@ impl Keyspace {
             evicts: AtomicBool::new(policy != Policy::NoEviction),
             roles: Roles::default(),
             active_expire: AtomicBool::new(true),
+            keeps_expired: AtomicBool::new(false),
             dropper: spawn_dropper(Arc::clone(&drops_pending)),
             drops_pending,
             reserved_shards: AtomicU64::new(0),
@@ -288,6 +291,11 @@ impl Keyspace {
         self.active_expire.store(on, Ordering::Relaxed);
     }
 
+    /// Suspends active expiry for an import, or resumes it. Eviction continues.
+    pub fn set_keeps_expired(&self, on: bool) {
+        self.keeps_expired.store(on, Ordering::Relaxed);
+    }
+
     /// Databases and large values that await their background drop.
     pub fn drops_pending(&self) -> usize {
         self.drops_pending.load(Ordering::Relaxed)
@@ -409,7 +417,9 @@ impl Keyspace {
         // A long command must not stop the worker that only maintains its shard.
         let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else { return Backlog::None };
         let is_reserved = self.reserved_shards() >> shard & 1 != 0;
-        let expire = may_remove && !is_reserved && self.active_expire.load(Ordering::Relaxed);
+        let is_active =
+            self.active_expire.load(Ordering::Relaxed) && !self.keeps_expired.load(Ordering::Relaxed);
+        let expire = may_remove && !is_reserved && is_active;
         let mut removals = false;
         let mut housekeeping = false;
         let is_tight = self.excess_bytes() > -(self.limit_bytes() as i64 / PRESSURE_SHARE);

@@ -165,6 +165,16 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[ON_OFF])
         .reply(Shape::Ok)
         .finish(),
+    Spec::new("import-source", import_source)
+        .arity(3)
+        .flags(ADMIN_FLAGS)
+        .group(CommandGroup::Connection)
+        .since("8.1.0")
+        .complexity("O(1).")
+        .summary("Sets whether the connection sees expired keys, which the server then keeps for an import.")
+        .args(&[ON_OFF])
+        .reply(Shape::Ok)
+        .finish(),
     Spec::new("pause", pause)
         .arity(-3)
         .flags(ADMIN_FLAGS)
@@ -456,6 +466,17 @@ fn no_evict(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn no_touch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.session.no_touch = parse_on_off(&args[2])?;
     cx.session.client.set(flag::NO_TOUCH, cx.session.no_touch);
+    cx.reply.ok();
+    Ok(())
+}
+
+fn import_source(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if cx.session.via_gateway() {
+        return Err(Error::err("the gateway cannot keep expired keys: use the client port of each node"));
+    }
+    cx.hub.set_import_source(&cx.session.client, parse_on_off(&args[2])?);
+    // The next commands of this batch must see it, too.
+    cx.worker.is_restricted = true;
     cx.reply.ok();
     Ok(())
 }

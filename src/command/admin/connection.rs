@@ -298,6 +298,7 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     tracking::stop(cx);
     let client = &cx.session.client;
     cx.hub.clients.set_monitor(client, false);
+    cx.hub.set_import_source(client, false);
     client.set(flag::NO_TOUCH | flag::NO_EVICT, false);
     client.update_labels(|labels| labels.name.clear());
     cx.session.no_touch = false;

@@ -25,7 +25,7 @@ use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::hub::tracking::PendingInvalidations;
 use crate::metrics::workers::WorkerStats;
 use crate::resp::reply::Reply;
-use crate::store::db::{Db, Found};
+use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found};
 use crate::store::key::Key;
 use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::memory::stats::RemovalStats;
@@ -252,7 +252,7 @@ pub struct Data<'a> {
     now_ms: u64,
     /// False for CLIENT NO-TOUCH: reads do not update the access time.
     counts_access: bool,
-    /// Expired entries are skipped, not removed, because CLIENT PAUSE forbids changes.
+    /// Expired entries are skipped, not removed, because CLIENT PAUSE forbids changes or an import may need them.
     pub keeps_expired: bool,
     /// Reads that found their key.
     pub hits: u64,
@@ -286,8 +286,15 @@ impl<'a> Data<'a> {
         }
     }
 
+    /// The time by which keys and hash fields have expired, in Unix ms. A TTL begins at [`Cx::now_ms`].
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// Makes expired keys and hash fields count as present.
+    pub fn ignore_expiry(&mut self) {
+        // This time lies in 1970, and has the same access clock as the present.
+        self.now_ms %= ACCESS_CLOCK_PERIOD_MS;
     }
 
     /// Returns the session's database in the key's shard, if the shard is locked and the database exists.

@@ -144,7 +144,7 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let value = decode(cx, &args[3])?;
     let found = find_replaced(cx, &key, options)?;
     let expires_at_ms = if options.absolute { ttl_ms } else { cx.now_ms.saturating_add(ttl_ms) };
-    if ttl_ms > 0 && expires_at_ms <= cx.now_ms {
+    if ttl_ms > 0 && expires_at_ms <= cx.data.now_ms() {
         cx.data.delete_key(&key);
     } else {
         let expiry = if ttl_ms == 0 { ExpiryUpdate::Clear } else { ExpiryUpdate::At(expires_at_ms) };

@@ -248,12 +248,13 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
         cx.reply.integer(0);
         return Ok(());
     };
+    let now_ms = cx.data.now_ms();
     let db = cx.data.db(&key);
     if !condition.holds(db.expires_at_ms(found), expires_at_ms) {
         cx.reply.integer(0);
         return Ok(());
     }
-    let event = if expires_at_ms <= cx.now_ms as i64 {
+    let event = if expires_at_ms <= now_ms as i64 {
         db.remove(key.hashed, found);
         "del"
     } else {

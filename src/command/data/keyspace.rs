@@ -255,7 +255,8 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.integer(0);
         return Ok(());
     }
-    let target = cx.data.db_by_number(&to, to_db).find(&to, cx.now_ms);
+    let now_ms = cx.data.now_ms();
+    let target = cx.data.db_by_number(&to, to_db).find(&to, now_ms);
     if target.is_some() && !replace {
         cx.reply.integer(0);
         return Ok(());
@@ -284,7 +285,8 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
-    let exists_there = cx.data.db_by_number(&key, to_db).find(&key, cx.now_ms).is_some();
+    let now_ms = cx.data.now_ms();
+    let exists_there = cx.data.db_by_number(&key, to_db).find(&key, now_ms).is_some();
     let Some(found) = found.filter(|_| !exists_there) else {
         cx.reply.integer(0);
         return Ok(());

@@ -241,4 +241,5 @@ pub fn close_session(hub: &Hub, session: &mut Session) {
     transaction::discard(hub, session);
     pubsub::unsubscribe_all(hub, session);
     hub.tracking.remove_client(&session.client);
+    hub.set_import_source(&session.client, false);
 }

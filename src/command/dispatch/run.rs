@@ -12,8 +12,8 @@ use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::command::core::spec::rules::MultiRule;
 use crate::command::dispatch::{audit, invalidation, locks, route, wait};
 use crate::config::Config;
-use crate::hub::Hub;
-use crate::hub::clients::OutputBufferLimit;
+use crate::hub::clients::{OutputBufferLimit, flag};
+use crate::hub::persistence::Restriction;
 use crate::metrics::workers::WorkerStats;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -70,7 +70,7 @@ pub fn run(
         now_ms,
     };
     // Sets flags and locks in place, because moving the data is slow.
-    cx.data.keeps_expired = must_keep_expired(cx.hub, command, now_ms);
+    restrict_expiry(&mut cx);
     cx.data.event_classes = cx.hub.keyspace_events.enabled_classes();
     locks::lock(&mut cx.data, &mut cx.worker.lookahead, command, args, slot);
     // EXEC locks its shards itself, and then checks ownership.
@@ -145,7 +145,8 @@ pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     let started_ns = cx.worker.last_end_ns;
     let outer = std::mem::replace(&mut cx.command, command);
     cx.data.db = cx.session.db;
-    cx.data.keeps_expired = must_keep_expired(cx.hub, command, cx.now_ms);
+    cx.data.keeps_expired = false;
+    restrict_expiry(cx);
     let events_before = cx.data.events.len();
     let result = call(cx, command, args);
     cx.data.insert_store_events(events_before);
@@ -156,11 +157,17 @@ pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     cx.command = outer;
 }
 
-/// Returns whether the command must not remove expired entries, because CLIENT PAUSE forbids changes. Only a
-/// transaction that itself pauses and then writes may do so.
+/// Keeps a read from removing expired entries, if CLIENT PAUSE forbids changes or an import may still need them. A
+/// write replaces such an entry. The commands of the import itself find it.
 #[inline]
-fn must_keep_expired(hub: &Hub, command: &Command, now_ms: u64) -> bool {
-    hub.clients.paused(now_ms).is_some() && !command.spec.has(WRITE)
+fn restrict_expiry(cx: &mut Cx<'_>) {
+    let is_importing = cx.worker.is_restricted && cx.hub.persistence.has(Restriction::Importing);
+    if is_importing || cx.hub.clients.paused(cx.now_ms).is_some() {
+        cx.data.keeps_expired = !cx.command.spec.has(WRITE);
+        if cx.session.client.has(flag::IMPORT_SOURCE) {
+            cx.data.ignore_expiry();
+        }
+    }
 }
 
 #[inline]

@@ -77,6 +77,8 @@ pub mod flag {
     pub const READS_SOME_KEYS: u32 = 1 << 17;
     /// A link from a node's gateway. It has proved the cluster's secret, and has no user.
     pub const LINK: u32 = 1 << 18;
+    /// Repeats the commands of another server, which decides when keys expire (`CLIENT IMPORT-SOURCE`).
+    pub const IMPORT_SOURCE: u32 = 1 << 19;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.

@@ -110,9 +110,9 @@ fn set_fields_expiry(
     unit: ExpiryUnit,
 ) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
-    let expires_at_ms = parse_expires_at_ms(unit, &args[2], now_ms, command)?;
+    let expires_at_ms = parse_expires_at_ms(unit, &args[2], cx.now_ms, command)?;
     let mut condition = ExpireCondition::default();
     let at = if condition.set(&args[3]) { 4 } else { 3 };
     let fields = parse_fields(args, at, "ERR Parameter `numFields` should be greater than 0")?;
@@ -161,7 +161,7 @@ fn set_field_expiry(
 
 fn hpersist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let fields = parse_fields(args, 2, NOT_POSITIVE)?;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {

@@ -85,10 +85,10 @@ enum ExpiryChange {
 
 fn hgetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let (change, at) = if let Some(unit) = ExpiryUnit::of_option(&args[2]) {
-        (ExpiryChange::ExpireAt(parse_expires_at_ms(unit, &args[3], now_ms, "hgetex")?), 4)
+        (ExpiryChange::ExpireAt(parse_expires_at_ms(unit, &args[3], cx.now_ms, "hgetex")?), 4)
     } else if args[2].eq_ignore_ascii_case(b"persist") {
         (ExpiryChange::Persist, 3)
     } else {
@@ -248,8 +248,8 @@ fn parse_pairs(args: Args<'_>, at: usize) -> Result<Args<'_>, Error> {
 
 fn hsetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
-    let request = HsetexRequest::parse(args, now_ms)?;
+    let now_ms = cx.data.now_ms();
+    let request = HsetexRequest::parse(args, cx.now_ms)?;
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         request.apply(hash, thresholds, now_ms)
     })?;

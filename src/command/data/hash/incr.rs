@@ -49,7 +49,7 @@ fn update_number<R>(
     sum: impl FnOnce(Option<&[u8]>, &mut dyn FnMut(&[u8])) -> Result<R, Error>,
 ) -> Result<R, Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     let field = &args[2];
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         let mut changed: smallvec::SmallVec<[u8; 32]> = smallvec::SmallVec::new();

@@ -114,7 +114,7 @@ fn edit_replying<R>(
 ) -> Result<Option<(R, KeyOutcome)>, Error> {
     let Some(found) = cx.data.find_for_update(key) else { return Ok(None) };
     let mark = cx.reply.mark();
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     let reply = &mut *cx.reply;
     match cx.data.db(key).edit_value(key, Some(found), now_ms, |hash| edit(hash, reply)) {
         Ok(edited) => Ok(Some(edited)),

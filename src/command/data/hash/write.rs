@@ -104,7 +104,7 @@ fn set_fields(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<
         return Err(Error::wrong_arity(command));
     }
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
         let mut added = 0;
         let mut words = pairs.iter();
@@ -120,7 +120,7 @@ fn set_fields(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str) -> Result<
 
 fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     let field = &args[2];
     let value = &args[3];
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::Yes, |hash, thresholds| {
@@ -141,7 +141,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     let edited = cx.edit::<Hash, _>(&key, CreateMissing::No, |hash, _| {
         let removed = args.from_index(2).iter().filter_map(|field| hash.remove(field, now_ms));
         let mut removed_total = 0u64;
@@ -166,7 +166,7 @@ fn hdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn hgetdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     require_hash(cx, &key)?;
     let fields = parse_fields(args, 2, NOT_POSITIVE)?;
     let edited = edit_replying(cx, &key, |hash, reply| {

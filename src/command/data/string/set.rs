@@ -394,14 +394,14 @@ fn parse_getex(words: Args<'_>) -> Result<Expiration<'_>, Error> {
 fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let expiration = parse_getex(args.from_index(2))?;
     let key = cx.data.key(&args[1]);
-    let now_ms = cx.now_ms;
+    let now_ms = cx.data.now_ms();
     let Some(found) = get_string(cx, &key)? else {
         cx.reply.null();
         return Ok(());
     };
     let db = cx.data.db(&key);
     let expires_at_ms = match expiration {
-        Expiration::Time(unit, number) => Some(parse_expires_at_ms(unit, number, now_ms, "getex")?),
+        Expiration::Time(unit, number) => Some(parse_expires_at_ms(unit, number, cx.now_ms, "getex")?),
         Expiration::Persist if db.expires_at_ms(found).is_some() => None,
         _ => {
             write_value(cx.reply, db, Some(found));
