@@ -9,11 +9,16 @@ use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::client::endpoint::{ByteStream, ServerTarget};
+use crate::client::tls;
 use crate::resp::args::OwnedArgs;
 use crate::resp::reply_framing::{ReplyFramer, is_nesting_within};
 
 /// Maximum size of a reply: the DUMP of the largest value that RESTORE accepts by default, and some more.
 const REPLY_BYTES_MAX: usize = 513 * 1024 * 1024;
+/// Maximum size of the reply to a command of a handshake.
+const STATUS_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of lines in an array. A decoded element takes about 50 bytes, however short it is.
+const ARRAY_LINES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 64 * 1024;
 /// Maximum nesting of a reply, since `redis-protocol` decodes recursively. Redis's replies stay below ten levels.
 const REPLY_LEVELS_MAX: usize = 16;
@@ -35,7 +40,7 @@ impl ServerConnection {
     pub fn open(target: &ServerTarget) -> anyhow::Result<Self> {
         let mut link = Self::open_without_login(target)?;
         if let Some(words) = target.auth_command() {
-            link.call(&words).context("authentication failed")?;
+            link.call_status(&words).context("authentication failed")?;
         }
         Ok(link)
     }
@@ -47,8 +52,17 @@ impl ServerConnection {
 
     /// Sends a command and reads its reply. An error reply becomes an `Err`.
     pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> anyhow::Result<OwnedFrame> {
+        self.call_within(words, REPLY_BYTES_MAX)
+    }
+
+    /// [`call`](Self::call) for a command that replies with one short line.
+    pub fn call_status(&mut self, words: &[&str]) -> anyhow::Result<()> {
+        self.call_within(words, STATUS_BYTES_MAX).map(drop)
+    }
+
+    fn call_within<W: AsRef<[u8]>>(&mut self, words: &[W], max_bytes: usize) -> anyhow::Result<OwnedFrame> {
         self.send_command(words)?;
-        match self.reply()? {
+        match self.reply_within(max_bytes)? {
             OwnedFrame::Error(line) => Err(anyhow!(line)),
             frame => Ok(frame),
         }
@@ -79,16 +93,24 @@ impl ServerConnection {
 
     /// Reads the next reply, which may be an error reply.
     pub fn reply(&mut self) -> anyhow::Result<OwnedFrame> {
+        self.reply_within(REPLY_BYTES_MAX)
+    }
+
+    fn reply_within(&mut self, max_bytes: usize) -> anyhow::Result<OwnedFrame> {
         let mut framer = ReplyFramer::default();
         loop {
             let unused = &self.received[self.used..];
             match framer.find_end(unused) {
                 Ok(Some(length)) => {
                     self.used += length;
-                    return decode_reply(&unused[..length]).context(INVALID_REPLY);
+                    let reply = &unused[..length];
+                    if reply[0] != b'$' && memchr::memchr_iter(b'\n', reply).count() > ARRAY_LINES_MAX {
+                        bail!("the reply exceeds {ARRAY_LINES_MAX} lines");
+                    }
+                    return decode_reply(reply).context(INVALID_REPLY);
                 }
-                Ok(None) if unused.len() < REPLY_BYTES_MAX => {}
-                Ok(None) => bail!("the reply exceeds {REPLY_BYTES_MAX} bytes"),
+                Ok(None) if unused.len() < max_bytes => {}
+                Ok(None) => bail!("the reply exceeds {max_bytes} bytes"),
                 Err(_) => bail!(INVALID_REPLY),
             }
             self.received.drain(..std::mem::take(&mut self.used));
@@ -99,7 +121,7 @@ impl ServerConnection {
             match read {
                 Ok(0) => bail!("the server closed the connection"),
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
-                    bail!("no reply from the server: {error}");
+                    bail!("no reply from the server: {error}{}", tls::advice(&error));
                 }
                 _ => {}
             }

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use url::Url;
 
 use crate::client::dns::resolve_blocking;
-use crate::config::tls::{TlsFiles, provider};
+use crate::client::tls;
+use crate::config::tls::TlsFiles;
 
 const DEFAULT_PORT: u16 = 6379;
 
@@ -23,8 +24,8 @@ const DEFAULT_PORT: u16 = 6379;
 pub enum Endpoint {
     /// Host name or address, and port.
     Tcp(String, u16),
-    /// The same with TLS. The certificate must be signed by an authority of the system, or of `SSL_CERT_FILE`.
-    Tls(String, u16),
+    /// TLS to the source of an import. The authorities of the system count, and those of the `tls-` parameters.
+    Tls(String, u16, Option<Arc<TlsFiles>>),
     /// TLS to a node, with the authority and the certificate of the `tls-` parameters.
     NodeTls(String, u16, Arc<TlsFiles>),
     Unix(PathBuf),
@@ -33,7 +34,7 @@ pub enum Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp(host, port) | Self::Tls(host, port) | Self::NodeTls(host, port, _) => {
+            Self::Tcp(host, port) | Self::Tls(host, port, _) | Self::NodeTls(host, port, _) => {
                 write!(f, "{host}:{port}")
             }
             Self::Unix(path) => path.display().fmt(f),
@@ -79,7 +80,7 @@ impl ServerTarget {
         let port = url.port().unwrap_or(DEFAULT_PORT);
         let endpoint = match scheme {
             "redis" | "valkey" => Endpoint::Tcp(host, port),
-            "rediss" | "valkeys" => Endpoint::Tls(host, port),
+            "rediss" | "valkeys" => Endpoint::Tls(host, port, None),
             _ => return None,
         };
         let db = match url.path().strip_prefix('/') {
@@ -99,7 +100,7 @@ impl ServerTarget {
     pub fn at(&self, host: &str, port: u16) -> Self {
         let or_own = |own: &str| if host.is_empty() { own } else { host }.to_owned();
         let endpoint = match &self.endpoint {
-            Endpoint::Tls(own, _) => Endpoint::Tls(or_own(own), port),
+            Endpoint::Tls(own, _, files) => Endpoint::Tls(or_own(own), port, files.clone()),
             Endpoint::NodeTls(own, _, files) => Endpoint::NodeTls(or_own(own), port, Arc::clone(files)),
             Endpoint::Tcp(own, _) => Endpoint::Tcp(or_own(own), port),
             Endpoint::Unix(_) => Endpoint::Tcp(or_own("127.0.0.1"), port),
@@ -155,12 +156,11 @@ impl Endpoint {
     pub fn connect(&self, timeout: Duration) -> anyhow::Result<Box<dyn ByteStream>> {
         let stream: io::Result<Box<dyn ByteStream>> = match self {
             Self::Tcp(host, port) => connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _),
-            Self::Tls(host, port) => {
-                let advice = |why| {
-                    io::Error::other(format!("{why}; SSL_CERT_FILE names the file of a private authority"))
-                };
-                connect_tcp(host, *port, timeout)
-                    .and_then(|stream| start_tls(host, stream, system_config()?).map_err(advice))
+            Self::Tls(host, port, files) => {
+                let config = tls::source_config(files.as_deref())?;
+                let stream =
+                    connect_tcp(host, *port, timeout).and_then(|stream| start_tls(host, stream, config));
+                stream.map_err(|why| io::Error::other(format!("{why}{}", tls::advice(&why))))
             }
             Self::NodeTls(host, port, files) => {
                 let config = files.client_config()?;
@@ -184,14 +184,6 @@ fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
     Ok(stream)
-}
-
-/// Trusts the authorities of the system.
-fn system_config() -> io::Result<Arc<ClientConfig>> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    Ok(Arc::new(builder.map_err(io::Error::other)?.with_root_certificates(roots).with_no_client_auth()))
 }
 
 fn start_tls(
@@ -225,7 +217,7 @@ mod tests {
         );
         assert_eq!(
             parse("rediss://ann:p%40s:s@[::1]:7/2"),
-            Some((Endpoint::Tls(text("::1"), 7), text("ann"), text("p@s:s"), Some(2)))
+            Some((Endpoint::Tls(text("::1"), 7, None), text("ann"), text("p@s:s"), Some(2)))
         );
         assert_eq!(
             parse("redis://secret@[::1]/"),

@@ -4,10 +4,12 @@
 //! endpoint    addresses and URLs, and sockets with or without TLS
 //! connection  requests and replies
 //! topology    the primaries of a cluster with their slots
+//! tls         the certificates for the source of an import
 //! dns         host names
 //! ```
 
 pub mod connection;
 pub mod dns;
 pub mod endpoint;
+mod tls;
 pub mod topology;

@@ -8,13 +8,24 @@ use crate::client::connection::{ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 
 /// The nodes that own slots.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
     pub is_cluster: bool,
     /// Never empty.
     pub primaries: Vec<ServerTarget>,
     /// For each slot the index of its primary; 0 for a slot without an owner, which that node will refuse.
     pub owners: Vec<usize>,
+}
+
+fn is_cluster_node(link: &mut ServerConnection) -> anyhow::Result<bool> {
+    let refusal = match link.call_fields(&["INFO", "cluster"]) {
+        Ok(fields) => return Ok(fields.get("cluster_enabled").is_some_and(|on| on == "1")),
+        Err(refusal) => refusal,
+    };
+    // A user for replication may not run INFO, but every user may run HELLO.
+    let Ok(OwnedFrame::Array(fields)) = link.call(&["HELLO", "2"]) else { return Err(refusal) };
+    let is = |frame: &OwnedFrame, text: &str| text_of(frame).is_some_and(|own| own == text);
+    Ok(fields.windows(2).any(|pair| is(&pair[0], "mode") && is(&pair[1], "cluster")))
 }
 
 impl Topology {
@@ -32,8 +43,7 @@ impl Topology {
 
     fn ask(seed: &ServerTarget) -> anyhow::Result<Self> {
         let mut link = ServerConnection::open(seed)?;
-        let is_cluster =
-            link.call_fields(&["INFO", "cluster"])?.get("cluster_enabled").is_some_and(|on| on == "1");
+        let is_cluster = is_cluster_node(&mut link)?;
         let mut topology = Self { is_cluster, primaries: Vec::new(), owners: vec![0; SLOT_COUNT] };
         if !is_cluster {
             topology.primaries.push(seed.clone());

@@ -4,12 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
+};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
@@ -87,7 +89,10 @@ impl Identity {
 }
 
 /// Checks that a certificate is valid at this Unix time. Malformed ones pass, as rustls has the better error.
-fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), SettingError> {
+///
+/// # Errors
+/// The date that is violated.
+pub fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), SettingError> {
     let Ok(parsed) = Certificate::from_der(certificate) else { return Ok(()) };
     let validity = parsed.tbs_certificate().validity();
     let start = validity.not_before;
@@ -173,6 +178,14 @@ impl TlsFiles {
         })
     }
 
+    /// The certificates of `tls-ca-cert-file`; none if it is not set.
+    ///
+    /// # Errors
+    /// One line with the parameter at fault, as for [`Self::present_certificate`].
+    pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, SettingError> {
+        if self.authorities.path.is_empty() { Ok(Vec::new()) } else { self.authorities.certificates() }
+    }
+
     /// Whether clients must present a certificate.
     pub fn requires_certificate(&self) -> bool {
         self.client_auth == ClientAuth::Yes
@@ -233,6 +246,17 @@ impl TlsFiles {
             .map_err(|why| SettingError(why.to_string()))?
             .dangerous()
             .with_custom_certificate_verifier(verifier);
+        self.present_certificate(builder)
+    }
+
+    /// Completes the configuration of a client with the certificate, if there is one.
+    ///
+    /// # Errors
+    /// One line with the parameter at fault.
+    pub fn present_certificate(
+        &self,
+        builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+    ) -> Result<Arc<ClientConfig>, SettingError> {
         if self.own.certificate.path.is_empty() {
             return Ok(Arc::new(builder.with_no_client_auth()));
         }
