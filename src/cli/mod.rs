@@ -133,7 +133,8 @@ pub fn parse(
             Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task })
         }
         Task::Import { import, server } => {
-            Invocation::Transfer(target_of(&server)?, Transfer::import(&import)?)
+            let (target, config) = target(&server, &environment)?;
+            Invocation::Transfer(target, Transfer::import(&import, &config)?)
         }
         Task::Export { export, server } => {
             Invocation::Transfer(target_of(&server)?, Transfer::Export(export))

@@ -90,6 +90,11 @@ impl<R: Read> BatchReader<R> {
         self.unread
     }
 
+    /// All bytes after the end of the file.
+    pub fn into_rest(self) -> impl Read {
+        io::Cursor::new(self.unread).chain(self.source)
+    }
+
     /// The next batch; `None` at the end.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! The ways in from a running Redis: `larder import` into a server or a cluster, and REPLICAOF.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -13,12 +13,74 @@ use crate::data::{
 use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
 use crate::support::server::{Server, reserve_port, wait_until};
-use crate::support::tool;
+use crate::support::tool::{self, Finished};
 
-const NO_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
+pub const NO_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
+/// Creates the usual user for replication, and the flags by which a replica logs in as that user.
+pub const REPLICATION_USER: &str = "ACL SETUSER replica on >pw +psync +replconf +ping";
+pub const REPLICATION_LOGIN: [&str; 4] = ["--masteruser", "replica", "--masterauth", "pw"];
 
-fn url(server: SocketAddr) -> String {
+pub fn url(server: SocketAddr) -> String {
     format!("redis://{server}")
+}
+
+/// The URL for the user of [`REPLICATION_USER`].
+pub fn replication_url(server: SocketAddr) -> String {
+    format!("redis://replica:pw@{server}")
+}
+
+/// A process of `larder import` that waits for Enter. Dropping the value ends it.
+pub struct RunningImport {
+    process: Child,
+    progress: Lines<BufReader<ChildStderr>>,
+}
+
+impl RunningImport {
+    pub fn start(target: SocketAddr, arguments: &[&str]) -> Self {
+        let mut command = larder_command(target, &[&["import"], arguments].concat());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = command.spawn().expect("a process");
+        let progress = BufReader::new(process.stderr.take().expect("a pipe")).lines();
+        Self { process, progress }
+    }
+
+    /// Waits for a line of progress with this text.
+    #[track_caller]
+    pub fn wait_for(&mut self, text: &str) {
+        let mut earlier = Vec::new();
+        for line in self.progress.by_ref().map_while(Result::ok) {
+            if line.contains(text) {
+                return;
+            }
+            earlier.push(line);
+        }
+        panic!("the import has ended before '{text}': {earlier:?}");
+    }
+
+    /// Presses Enter, and waits for the end.
+    pub fn cut_over(mut self) -> Finished {
+        // An import that has failed reads no more.
+        let _ = self.process.stdin.take().expect("a pipe").write_all(b"\n");
+        let stderr = Vec::from_iter(self.progress.by_ref().map_while(Result::ok)).join("\n");
+        let mut stdout = String::new();
+        self.process.stdout.take().expect("a pipe").read_to_string(&mut stdout).expect("text");
+        Finished { status: self.process.wait().expect("an end"), stdout, stderr }
+    }
+
+    /// Cuts over. The import must succeed, and its comparison must cover all keys.
+    #[track_caller]
+    pub fn finish(self) {
+        let output = self.cut_over();
+        assert!(output.status.success() && output.stdout.contains("commands; all "), "{}", output.all());
+    }
+}
+
+impl Drop for RunningImport {
+    fn drop(&mut self) {
+        // Both fail only if the process has ended already.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
 }
 
 /// The keys of all nodes.
@@ -30,17 +92,10 @@ pub fn cluster_contents(cluster: &Cluster) -> Contents {
 fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce()) -> Contents {
     fill_all_types(&mut redis.connect());
     while_writing(redis.address(), |writes| {
-        let mut command = larder_command(target, &["import", &url(redis.address()), "--pause", "600"]);
-        let mut import = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("a process");
-        let mut progress =
-            BufReader::new(import.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
-        let early: Vec<String> = progress.by_ref().take_while(|line| !line.contains("press Enter")).collect();
-        assert!(early.iter().any(|line| line.contains("lag")), "{early:?}");
+        let mut import =
+            RunningImport::start(target, &[&url(redis.address()), "--pause", "600", "--compare", "600"]);
+        import.wait_for("lag");
+        import.wait_for("press Enter");
         midway();
         let began = Instant::now();
         let before = writes.load(Ordering::Relaxed);
@@ -49,14 +104,7 @@ fn import_under_load(redis: &Server, target: SocketAddr, midway: impl FnOnce()) 
         }
         let count = writes.load(Ordering::Relaxed) - before;
         println!("measured: {count} writes in {:.1?}", began.elapsed());
-        import.stdin.take().expect("a pipe").write_all(b"\n").expect("a line");
-        let late: Vec<String> = progress.collect();
-        let output = import.wait_with_output().expect("an end");
-        assert!(
-            output.status.success()
-                && String::from_utf8_lossy(&output.stdout).contains("random keys are equal"),
-            "{late:?}"
-        );
+        import.finish();
         let expected = contents(&mut redis.connect(), 1);
         redis.connect().check("CLIENT UNPAUSE", "OK");
         expected
@@ -187,7 +235,7 @@ fn a_url_selects_user_database_and_tls() {
         &["import", &format!("rediss://ann:p%40ss@127.0.0.1:{port}/5"), "--cut-over"],
     );
     let untrusted = tool::run(&mut import, b"").all();
-    assert!(untrusted.contains("SSL_CERT_FILE") && !untrusted.contains("p%40ss"), "{untrusted}");
+    assert!(untrusted.contains("tls-ca-cert-file") && !untrusted.contains("p%40ss"), "{untrusted}");
     let output = tool::run(import.env("SSL_CERT_FILE", &certificate), b"");
     assert!(output.status.success(), "{}", output.all());
     server.connect().check_all("GET five => \"5\"\nDBSIZE => 1");

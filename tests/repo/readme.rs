@@ -145,6 +145,6 @@ fn commands_for_snapshots_and_for_the_way_from_redis_work() {
     }
     let printed = run_pages(&WITH_REDIS, "");
     let parts =
-        ["with 1 keys\nhello\n", "random keys are equal", "ada\n", "imported 1 keys\n", "RDB looks OK"];
+        ["with 1 keys\nhello\n", "all 1 keys are equal", "ada\n", "imported 1 keys\n", "RDB looks OK"];
     assert_printed(&printed, &parts);
 }

@@ -1,24 +1,23 @@
 //! `larder import`: copies a file, or follows each primary of a running source on a thread of its own.
 //!
-//! The cut-over pauses the writes of the source, waits until the target has all of them, and compares random keys.
+//! The cut-over pauses the writes of the source, waits until the target has all of them, and compares the keys.
 
 use std::fs::File;
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, Read};
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 
-use super::{LiveImport, ProgressTimer, Report, verify};
+use super::source::Source;
+use super::verify::{self, Compared};
+use super::{LiveImport, ProgressTimer, Report};
 use crate::base::clock::Clock;
-use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
-use crate::client::topology::Topology;
 use crate::config::types::human_memory;
-use crate::hub::persistence::{ImportPhase, ImportProgress};
 use crate::persistence::redis::follow::copier::Copier;
 use crate::persistence::redis::follow::network::NetworkTarget;
 use crate::persistence::redis::follow::source::ITEM_MAX_BYTES;
@@ -31,6 +30,8 @@ const POLL: Duration = Duration::from_millis(100);
 const ATTEMPTS: u64 = 10;
 /// Bytes of changes that the target may lack at the start of the cut-over.
 const CAUGHT_UP_BYTES: u64 = 1 << 20;
+/// Renewals of the pause within its duration.
+const RENEWALS_PER_PAUSE: u32 = 4;
 
 fn skipped_line(skipped: &SkippedKeys) -> String {
     if skipped.total() == 0 { String::new() } else { format!("skipped keys: {skipped}\n") }
@@ -46,13 +47,20 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
     let mut reader = open()?;
     while reader.next_batch().with_context(unreadable)?.is_some() {}
     let total_bytes = reader.position();
+    if reader.into_rest().read(&mut [0]).with_context(unreadable)? > 0 {
+        bail!(
+            "{} has bytes after the end of its snapshot, as an append-only file has; \
+             load it into a Redis, and import from there",
+            path.display()
+        );
+    }
     let mut reader = open()?;
     let clock = Clock::system();
-    let mut copier = Copier::new(NetworkTarget::open(server)?, None, true);
+    let mut copier = Copier::new(NetworkTarget::open(server, false)?, None, true);
     let mut keys = 0;
     let mut timer = ProgressTimer::new(clock.wall_ms());
     while let Some(batch) = reader.next_batch().with_context(unreadable)? {
-        keys += copier.copy_batch(&batch, clock.wall_ms())?;
+        keys += copier.copy_batch(&batch)?;
         if timer.has_elapsed(clock.wall_ms()) {
             report(&format!("{} %: {keys} keys", reader.position() * 100 / total_bytes));
         }
@@ -61,94 +69,119 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
     Ok(format!("imported {keys} keys\n{}", skipped_line(copier.skipped())))
 }
 
-/// One primary of the source.
-struct Source {
-    server: ServerTarget,
-    progress: ImportProgress,
+/// The copier of a source whose stream has ended; `None` if it was cancelled.
+type Copied = anyhow::Result<Option<Copier<NetworkTarget>>>;
+
+/// The results of all threads, or the first error.
+fn join_all<T>(threads: Vec<ScopedJoinHandle<'_, anyhow::Result<T>>>) -> anyhow::Result<Vec<T>> {
+    let join = |thread: ScopedJoinHandle<'_, _>| {
+        thread.join().unwrap_or_else(|_| Err(anyhow!("the import has crashed")))
+    };
+    let results: Vec<anyhow::Result<T>> = threads.into_iter().map(join).collect();
+    results.into_iter().collect()
 }
 
-impl Source {
-    /// The end of the source's replication stream.
-    fn offset(&self) -> anyhow::Result<u64> {
-        let fields = ServerConnection::open(&self.server)?.call_fields(&["INFO", "replication"])?;
-        fields
-            .get("master_repl_offset")
-            .and_then(|offset| offset.parse().ok())
-            .context("the source has no replication offset")
-    }
-
-    /// Bytes of changes that the target lacks; `None` while the stream is not followed.
-    fn lag_bytes(&self) -> Option<u64> {
-        (*self.progress.phase.lock() == ImportPhase::Streaming).then_some(())?;
-        Some(self.offset().ok()?.saturating_sub(self.progress.offset.load(Ordering::Acquire)))
-    }
-
-    fn call(&self, words: &[&str]) -> anyhow::Result<()> {
-        ServerConnection::open(&self.server)?.call(words).map(drop)
-    }
+/// Fails if a primary that answers has seen slots move.
+fn check_known_slot_owners(sources: &[Source]) -> anyhow::Result<()> {
+    sources.iter().filter_map(|source| source.check_slot_owners().ok()).collect()
 }
-
-/// The numbers of checked keys and the skipped keys of one source.
-type Outcome = anyhow::Result<(usize, SkippedKeys)>;
 
 impl LiveImport {
     pub(super) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
-        let source = |server| Source { server, progress: ImportProgress::default() };
-        let sources: Vec<Source> =
-            Topology::discover(&self.seeds)?.primaries.into_iter().map(source).collect();
+        let sources = Source::discover(&self.seeds).context("cannot use the source")?;
+        // A missing permission must show now, not after hours of copying.
+        self.pause(&sources, 0)?;
+        self.copy_and_compare(&sources, server, report).or_else(|reason| {
+            // The source stays in use.
+            for source in &sources {
+                source.resume();
+            }
+            // A change of the cluster explains the errors that follow from it.
+            check_known_slot_owners(&sources).and(Err(reason))
+        })
+    }
+
+    /// Pauses the writes of all sources for this time, unless the user has stopped the writers.
+    fn pause(&self, sources: &[Source], seconds: u64) -> anyhow::Result<()> {
+        for source in sources.iter().filter(|_| self.pause_seconds > 0) {
+            source.pause(seconds)?;
+        }
+        Ok(())
+    }
+
+    /// Renews the pause until the sender is dropped, so that it outlasts the cut-over.
+    fn keep_paused(&self, sources: &[Source], end: &Receiver<()>) {
+        let interval = Duration::from_secs(self.pause_seconds.max(1)) / RENEWALS_PER_PAUSE;
+        while end.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            // The next renewal is still in time.
+            let _ = self.pause(sources, self.pause_seconds);
+        }
+    }
+
+    fn copy_and_compare(
+        &self,
+        sources: &[Source],
+        server: &ServerTarget,
+        report: Report<'_>,
+    ) -> anyhow::Result<String> {
         let is_only = sources.len() == 1;
-        let (cut_over, outcomes) = thread::scope(|scope| {
+        thread::scope(|scope| {
             let threads: Vec<_> = sources
                 .iter()
                 .map(|source| scope.spawn(move || self.copy(source, server, is_only, report)))
                 .collect();
-            let cut_over =
-                self.wait_for_cut_over(&sources, &threads, report).then(|| self.cut_over(&sources, report));
-            if cut_over.as_ref().is_none_or(Result::is_err) {
-                for source in &sources {
-                    source.progress.is_cancelled.store(true, Ordering::Release);
-                }
+            let (_running, end) = sync_channel(0);
+            let snapshots = self.wait_for_cut_over(sources, &threads, report).and_then(|()| {
+                report("cutting over");
+                self.pause(sources, self.pause_seconds)?;
+                scope.spawn(move || self.keep_paused(sources, &end));
+                sources.iter().map(Source::end_stream).collect::<anyhow::Result<Vec<_>>>()
+            });
+            for source in sources.iter().filter(|_| snapshots.is_err()) {
+                source.progress.is_cancelled.store(true, Ordering::Release);
             }
-            let outcomes = threads
-                .into_iter()
-                .map(|thread| thread.join().unwrap_or_else(|_| Err(anyhow!("the import has crashed"))));
-            (cut_over, outcomes.collect::<Vec<Outcome>>())
-        });
-        let has_paused = cut_over.is_some() && self.pause_seconds > 0;
-        self.summary(&sources, cut_over.unwrap_or(Ok(())), outcomes).inspect_err(|_| {
-            // The source stays in use. Its pause also ends without this.
-            if has_paused {
-                for source in &sources {
-                    let _ = source.call(&["CLIENT", "UNPAUSE"]);
-                }
+            let copiers = join_all(threads)?.into_iter().flatten();
+            let mut skipped = SkippedKeys::default();
+            let mut threads = Vec::new();
+            for ((source, snapshot), mut copier) in sources.iter().zip(snapshots?).zip(copiers) {
+                skipped.merge(copier.skipped());
+                threads.push(
+                    scope.spawn(move || verify::compare(source, snapshot, &mut copier, self.compare_seconds)),
+                );
             }
+            let compared = join_all(threads)?;
+            for source in sources {
+                source.check_slot_owners()??;
+            }
+            self.pause(sources, self.pause_seconds)?;
+            Ok(self.summary(sources, &compared, &skipped))
         })
     }
 
-    fn copy(&self, source: &Source, server: &ServerTarget, is_only: bool, report: Report<'_>) -> Outcome {
+    fn copy(&self, source: &Source, server: &ServerTarget, is_only: bool, report: Report<'_>) -> Copied {
         let report = |line: &str| report(&format!("{}: {line}", source.server.endpoint));
         let options = FollowOptions {
-            source: &|| source.server.clone(),
+            source: &|| Ok(source.server.clone()),
             port: None,
             attempts: ATTEMPTS,
             report: &report,
         };
-        let mut copier = Copier::new(NetworkTarget::open(server)?, self.only_db, is_only);
+        let mut copier = Copier::new(NetworkTarget::open(server, true)?, self.only_db, is_only);
         match follow(&options, &mut copier, &source.progress, &Clock::system()) {
-            Ok(()) => Ok((verify::compare_sample(&source.server, &mut copier)?, copier.skipped().clone())),
+            Ok(()) => Ok(Some(copier)),
             // Another thread has the reason.
-            Err(_) if source.progress.is_cancelled.load(Ordering::Acquire) => Ok((0, SkippedKeys::default())),
+            Err(_) if source.progress.is_cancelled.load(Ordering::Acquire) => Ok(None),
             Err(reason) => Err(reason),
         }
     }
 
-    /// Prints the progress until it is time for the cut-over. Returns false if a thread has ended before.
+    /// Prints the progress until it is time for the cut-over. Fails if a thread ends before, or slots move.
     fn wait_for_cut_over(
         &self,
         sources: &[Source],
-        threads: &[ScopedJoinHandle<'_, Outcome>],
+        threads: &[ScopedJoinHandle<'_, Copied>],
         report: Report<'_>,
-    ) -> bool {
+    ) -> anyhow::Result<()> {
         let clock = Clock::system();
         let mut enter = None;
         let mut timer = ProgressTimer::new(clock.wall_ms());
@@ -160,70 +193,49 @@ impl LiveImport {
             if !is_time && !is_wanted {
                 continue;
             }
-            let lag_bytes: Option<u64> = sources.iter().map(Source::lag_bytes).sum();
+            let is_streaming = sources.iter().all(Source::is_streaming);
+            let lag_bytes: Option<u64> =
+                if is_streaming { sources.iter().map(Source::lag_bytes).sum() } else { None };
             if is_time {
+                check_known_slot_owners(sources)?;
                 let (keys, commands) = totals(sources);
-                report(&match lag_bytes {
-                    Some(bytes) => {
-                        format!("{keys} keys and {commands} commands copied; lag {}", human_memory(bytes))
-                    }
-                    None => format!("{keys} keys copied"),
+                let lag = lag_bytes.map_or("unknown".to_owned(), human_memory);
+                report(&match is_streaming {
+                    true => format!("{keys} keys and {commands} commands copied; lag {lag}"),
+                    false => format!("{keys} keys copied"),
                 });
             }
-            if lag_bytes.is_some_and(|bytes| bytes <= CAUGHT_UP_BYTES) {
+            // With an unknown lag, the cut-over only takes longer.
+            if is_streaming && lag_bytes.is_none_or(|bytes| bytes <= CAUGHT_UP_BYTES) {
                 if is_wanted {
-                    return true;
+                    return Ok(());
                 }
                 enter.get_or_insert_with(|| {
-                    report("the target has caught up; press Enter to cut over, or Ctrl-C to stop");
+                    report("the target follows the source; press Enter to cut over, or Ctrl-C to stop");
                     first_line()
                 });
             }
         }
-        false
+        bail!("the import has stopped")
     }
 
-    /// Pauses the writes of all sources, and tells each thread where its stream ends.
-    fn cut_over(&self, sources: &[Source], report: Report<'_>) -> anyhow::Result<()> {
-        report("cutting over");
-        for source in sources.iter().filter(|_| self.pause_seconds > 0) {
-            let paused = source.call(&["CLIENT", "PAUSE", &(self.pause_seconds * 1000).to_string(), "WRITE"]);
-            paused.map_err(|why| {
-                anyhow!("cannot pause the source: {why:#}; stop its writers, and import with --pause 0")
-            })?;
-        }
-        for source in sources {
-            let offset = source.offset()?;
-            *source.progress.last_offset.lock() = Some(offset);
-        }
-        Ok(())
-    }
-
-    fn summary(
-        &self,
-        sources: &[Source],
-        cut_over: anyhow::Result<()>,
-        outcomes: Vec<Outcome>,
-    ) -> anyhow::Result<String> {
-        let mut checked = 0;
-        let mut skipped = SkippedKeys::default();
-        for outcome in outcomes {
-            let (keys, own) = outcome?;
-            checked += keys;
-            skipped.merge(&own);
-        }
-        cut_over?;
+    fn summary(&self, sources: &[Source], compared: &[Compared], skipped: &SkippedKeys) -> String {
         let (keys, commands) = totals(sources);
+        let equal: u64 = compared.iter().map(|own| own.equal_keys).sum();
+        let check = match compared.iter().map(|own| own.remaining_keys).sum::<u64>() {
+            0 => format!("all {equal} keys are equal"),
+            remaining => format!(
+                "{equal} keys are equal, about {} % of all; --compare gives more time for the others",
+                equal * 100 / (equal + remaining)
+            ),
+        };
         let next = match self.pause_seconds {
             0 => "Switch the clients to the target now.".to_owned(),
             seconds => format!(
-                "The source accepts writes again {seconds} s after the cut-over: switch the clients to the target now."
+                "The source accepts writes again in {seconds} s: switch the clients to the target now."
             ),
         };
-        Ok(format!(
-            "imported {keys} keys and {commands} commands; {checked} random keys are equal\n{}{next}\n",
-            skipped_line(&skipped)
-        ))
+        format!("imported {keys} keys and {commands} commands; {check}\n{}{next}\n", skipped_line(skipped))
     }
 }
 

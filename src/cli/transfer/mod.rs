@@ -1,12 +1,14 @@
 //! The subcommands that move keys between programs. They print their progress on the standard error.
 //!
 //! - `import`: `larder import`, from a running Redis or from a file
-//! - `verify`: compares random keys at the end of an import
+//! - `source`: a primary that an import follows
+//! - `verify`: compares the keys at the end of an import
 //! - `export`: `larder export`, one file of a whole cluster
 //! - `upgrade`: `larder upgrade`
 
 mod export;
 mod import;
+mod source;
 mod upgrade;
 mod verify;
 
@@ -16,7 +18,9 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Args, value_parser};
 
-use crate::client::endpoint::ServerTarget;
+use crate::client::endpoint::{Endpoint, ServerTarget};
+use crate::config::Config;
+use crate::config::tls::TlsFiles;
 pub use export::ExportArgs;
 
 /// Limit for each step with a server. A large value takes long.
@@ -47,6 +51,8 @@ pub struct LiveImport {
     cuts_over: bool,
     /// Time for which the source accepts no writes at the cut-over.
     pause_seconds: u64,
+    /// Longest time for the comparison of the keys.
+    compare_seconds: u64,
 }
 
 /// The arguments of `larder import`. The comments on fields are the help texts.
@@ -63,14 +69,18 @@ pub struct ImportArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     #[arg(value_parser = value_parser!(u64).range(0..=86_400))]
     pause: u64,
+    /// Longest time for which the cut-over compares the keys of source and target
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = value_parser!(u64).range(0..=86_400))]
+    compare: u64,
 }
 
 impl Transfer {
-    /// The import that the arguments describe.
+    /// The import that the arguments describe. The `tls-` parameters of `config` apply to a source with TLS.
     ///
     /// # Errors
     /// A source is invalid.
-    pub fn import(args: &ImportArgs) -> anyhow::Result<Self> {
+    pub fn import(args: &ImportArgs, config: &Config) -> anyhow::Result<Self> {
         if let [path] = &args.sources[..]
             && !path.contains("://")
         {
@@ -79,7 +89,10 @@ impl Transfer {
         let mut seeds = Vec::new();
         let mut only_db = None;
         for url in &args.sources {
-            let (seed, db) = ServerTarget::from_url(url, STEP_TIMEOUT).context("import")?;
+            let (mut seed, db) = ServerTarget::from_url(url, STEP_TIMEOUT).context("import")?;
+            if let Endpoint::Tls(_, _, files) = &mut seed.endpoint {
+                *files = Some(TlsFiles::read(config)?.into());
+            }
             seeds.push(seed);
             only_db = only_db.or(db);
         }
@@ -88,6 +101,7 @@ impl Transfer {
             only_db,
             cuts_over: args.cut_over,
             pause_seconds: args.pause,
+            compare_seconds: args.compare,
         }))
     }
 

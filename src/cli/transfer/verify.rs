@@ -1,70 +1,194 @@
-//! Compares random keys of the source with those of the target, at the end of an import.
+//! Compares the keys of a source with those of the target, at the end of an import: their values by digest, and whether
+//! they expire. Further keys of the target do not count, since it need not be empty at the start.
 
+use std::sync::atomic::Ordering;
+
+use anyhow::{Context, bail};
+use redis_protocol::resp2::types::OwnedFrame;
+
+use super::source::Source;
 use crate::base::clock::Clock;
 use crate::base::slot::slot_of;
-use crate::client::endpoint::ServerTarget;
+use crate::client::connection::{fields_of, text_of};
 use crate::persistence::redis::follow::copier::Copier;
+use crate::persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of};
 use crate::persistence::redis::follow::network::NetworkTarget;
-use crate::persistence::redis::follow::source::{FetchedValue, KeyReader, fetched_value};
+use crate::persistence::redis::follow::source::ReplicationLink;
 use crate::persistence::redis::follow::target::{ImportTarget, Request};
+use crate::rdb::item::Item;
 use crate::resp::args::OwnedArgs;
-use crate::store::value::digest::of_value;
-use crate::store::value::{Thresholds, rdb};
-use anyhow::bail;
+use crate::store::value::digest::{StepwiseDigest, of_value};
+use crate::store::value::{Thresholds, ValueRef, rdb};
 
-/// Keys that expire within this time are left out, because the two servers are not read at the same moment.
+/// Keys and fields that expire within this time count as expired, because the servers are not read at the same moment.
 const EXPIRING_MS: u64 = 2_000;
+/// Keys that are read together. Each may be large.
+const KEYS_PER_STEP: usize = 128;
+const DIGEST_SEED: u64 = 1;
 
-/// Returns the number of equal keys. The source must not change during the call.
+/// The result of a comparison that has found no difference.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Compared {
+    pub equal_keys: u64,
+    /// Keys for which the time did not suffice. The number is an estimate, but 0 only if there are none.
+    pub remaining_keys: u64,
+}
+
+struct Comparison<'a> {
+    copier: &'a mut Copier<NetworkTarget>,
+    clock: &'a Clock,
+    deadline_ms: u64,
+    equal_keys: u64,
+}
+
+/// Compares keys for about `seconds`. It reads them from `snapshot`, or else by SCAN. The source must not change.
 ///
 /// # Errors
 /// A key differs, or a server does not answer.
-pub(super) fn compare_sample(
-    source: &ServerTarget,
+pub(super) fn compare(
+    source: &Source,
+    snapshot: Option<ReplicationLink<'_>>,
     copier: &mut Copier<NetworkTarget>,
-) -> anyhow::Result<usize> {
-    let address = || source.clone();
-    let mut reader = KeyReader::new(&address);
-    let clock = Clock::system();
-    let mut equal = 0;
-    let mut sample = copier.sample().to_vec();
-    sample.sort_unstable();
-    sample.dedup();
-    for key in sample {
-        let copy = read_copy(copier, key.0, &key.1)?;
-        let original = reader.fetch(std::slice::from_ref(&key))?.pop().flatten();
-        let is_expiring = |value: &FetchedValue| {
-            value.as_ref().is_some_and(|(_, ttl_ms)| (1..EXPIRING_MS).contains(ttl_ms))
-        };
-        let now_ms = clock.wall_ms();
-        let digest = |value: &FetchedValue| {
-            let (bytes, ttl_ms) = value.as_ref()?;
-            Some((
-                of_value(rdb::decode(bytes, &Thresholds::default()).ok()?.as_ref(), 1, now_ms),
-                *ttl_ms > 0,
-            ))
-        };
-        if is_expiring(&copy) || is_expiring(&original) {
-            continue;
+    seconds: u64,
+) -> anyhow::Result<Compared> {
+    let clock = &Clock::system();
+    let mut comparison =
+        Comparison { copier, clock, deadline_ms: clock.wall_ms() + seconds * 1000, equal_keys: 0 };
+    let (is_complete, total_keys) = match snapshot {
+        Some(link) => (comparison.compare_snapshot(link)?, source.progress.keys.load(Ordering::Relaxed)),
+        None => {
+            let server = || Ok(source.server.clone());
+            let mut reader = KeyReader::new(&server, &source.progress.is_cancelled, clock);
+            let mut databases = key_counts(&mut reader)?;
+            databases.retain(|(db, _)| comparison.copier.target_db(*db).is_some());
+            (comparison.scan(&mut reader, &databases)?, databases.iter().map(|(_, keys)| keys).sum())
         }
-        if digest(&copy) != digest(&original) {
-            let name = key.1.escape_ascii();
-            bail!("the key '{name}' differs between source and target: did a client write to one of them?");
-        }
-        equal += 1;
-    }
-    Ok(equal)
+    };
+    let equal_keys = comparison.equal_keys;
+    let remaining_keys = if is_complete { 0 } else { total_keys.saturating_sub(equal_keys).max(1) };
+    Ok(Compared { equal_keys, remaining_keys })
 }
 
-fn read_copy(copier: &mut Copier<NetworkTarget>, db: u64, key: &[u8]) -> anyhow::Result<FetchedValue> {
-    let db = copier.target_db(db).unwrap_or(0);
-    let slot = Some(slot_of(key));
-    let request = |name: &[u8]| Request {
-        db,
-        slot,
-        commands: vec![OwnedArgs::from_slices(&[name, key])],
-        is_repeatable: true,
+/// The databases of the source that have keys, each with their number.
+fn key_counts(reader: &mut KeyReader<'_>) -> anyhow::Result<Vec<(u64, u64)>> {
+    let replies = reader.run(&[OwnedArgs::from_slices(&["INFO", "keyspace"])])?;
+    let fields = fields_of(&text_of(&replies[0]).context("the source refuses INFO")?);
+    let count = |(name, numbers): (&String, &String)| {
+        let keys: u32 = numbers.strip_prefix("keys=")?.split(',').next()?.parse().ok()?;
+        Some((name.strip_prefix("db")?.parse().ok()?, keys.into()))
     };
-    let replies = copier.target().run(&[request(b"DUMP"), request(b"PTTL")])?;
-    Ok(fetched_value(&replies[0], &replies[1]))
+    Ok(fields.iter().filter_map(count).collect())
+}
+
+/// The digest of an encoded value at a time; `None` if it is a hash whose fields have all expired then.
+fn digest_of(value: &[u8], now_ms: u64) -> Result<Option<u64>, rdb::MalformedValue> {
+    let value = rdb::decode(value, &Thresholds::default())?;
+    Ok(match value.as_ref() {
+        ValueRef::Hash(hash) if hash.is_empty(now_ms) => None,
+        // This digest does not depend on how a server divides the entries into nodes.
+        stream @ ValueRef::Stream(_) => {
+            let mut digest = StepwiseDigest::new(DIGEST_SEED, usize::MAX);
+            while digest.add_part(stream, now_ms) {}
+            Some(digest.sum)
+        }
+        value => Some(of_value(value, DIGEST_SEED, now_ms)),
+    })
+}
+
+impl Comparison<'_> {
+    /// Whether the time is over. Even without time, the first step runs.
+    fn is_late(&self) -> bool {
+        self.equal_keys > 0 && self.clock.wall_ms() >= self.deadline_ms
+    }
+
+    /// Returns whether the time has sufficed for all keys.
+    fn scan(&mut self, reader: &mut KeyReader<'_>, databases: &[(u64, u64)]) -> anyhow::Result<bool> {
+        for (db, _) in databases {
+            let mut cursor = "0".to_owned();
+            loop {
+                if self.is_late() {
+                    return Ok(false);
+                }
+                let select = OwnedArgs::from_slices(&["SELECT", &db.to_string()]);
+                let scan = OwnedArgs::from_slices(&["SCAN", &cursor, "COUNT", &KEYS_PER_STEP.to_string()]);
+                let Some(OwnedFrame::Array(mut reply)) = reader.run(&[select, scan])?.pop() else {
+                    bail!("the source refuses SCAN");
+                };
+                let (Some(OwnedFrame::Array(names)), Some(next)) = (reply.pop(), reply.pop()) else {
+                    bail!("invalid reply to SCAN");
+                };
+                let keys: Vec<DbKey> = strings_of(names).into_iter().map(|name| (*db, name.into())).collect();
+                let values = reader.fetch(&keys)?;
+                let originals = keys.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?)));
+                self.compare_keys(&originals.collect::<Vec<_>>())?;
+                cursor = text_of(&next).context("invalid reply to SCAN")?;
+                if cursor == "0" {
+                    break;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the time has sufficed for all keys.
+    fn compare_snapshot(&mut self, mut link: ReplicationLink<'_>) -> anyhow::Result<bool> {
+        let mut is_complete = true;
+        let visited = link.read_snapshot(|batch| {
+            let mut originals = Vec::new();
+            for item in batch.items() {
+                if let (db, Item::Key(key)) = item?
+                    && self.copier.target_db(db).is_some()
+                {
+                    let value = [&[key.kind], key.body].concat();
+                    let value = FetchedValue { value, expires_at_ms: key.meta.expires_at_ms };
+                    originals.push(((db, key.name.into()), value));
+                }
+            }
+            for originals in originals.chunks(KEYS_PER_STEP) {
+                if self.is_late() {
+                    // Only an error ends the transfer.
+                    is_complete = false;
+                    bail!("the time is over");
+                }
+                self.compare_keys(originals)?;
+            }
+            Ok(())
+        })?;
+        if is_complete { visited.map(|()| true) } else { Ok(false) }
+    }
+
+    fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
+        let mut requests = Vec::new();
+        for ((db, key), _) in originals {
+            requests.extend(VALUE_COMMANDS.map(|name| Request {
+                db: self.copier.target_db(*db).unwrap_or(0),
+                slot: Some(slot_of(key)),
+                commands: vec![OwnedArgs::from_slices(&[name.as_bytes(), key])],
+                is_repeatable: true,
+            }));
+        }
+        let replies = self.copier.target().run(&requests)?;
+        let now_ms = self.clock.wall_ms();
+        let horizon_ms = now_ms + EXPIRING_MS;
+        for (((_, key), original), replies) in originals.iter().zip(replies.chunks(VALUE_COMMANDS.len())) {
+            let copy =
+                FetchedValue::from_replies(replies, now_ms).context("the target refuses to read a key")?;
+            // The summary names a value that Larder cannot read among the skipped keys.
+            let Ok(digest) = digest_of(&original.value, horizon_ms) else { continue };
+            let has_expired = digest.is_none()
+                || original.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= horizon_ms);
+            let is_equal = |copy: FetchedValue| {
+                copy.expires_at_ms.is_some() == original.expires_at_ms.is_some()
+                    && digest_of(&copy.value, horizon_ms).is_ok_and(|own| own == digest)
+            };
+            if !has_expired && !copy.is_some_and(is_equal) {
+                let name = key.escape_ascii();
+                bail!(
+                    "the key '{name}' differs between source and target: did a client write to one of them?"
+                );
+            }
+            self.equal_keys += 1;
+        }
+        Ok(())
+    }
 }

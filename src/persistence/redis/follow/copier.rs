@@ -1,23 +1,21 @@
 //! Turns the keys and commands of a source into requests for the target.
 //!
-//! Most commands are replayed. The target cannot replay all: their keys may be in several slots, it may not know
-//! them, or a key may have expired there while the source prolonged it. From then on such keys are *copied by value*:
-//! each later command only marks them, and DUMP fetches their current state. That state may be ahead of the stream,
-//! which does no harm, because no command is replayed on them any more.
+//! Commands are replayed, while the target keeps its expired keys until the source removes them. The target cannot
+//! replay all commands: their keys may be in several slots, it may not know them, or it may have stopped keeping expired
+//! keys. From then on such keys are *copied by value*: each later command only marks them, and DUMP fetches their current
+//! state. That state may be ahead of the stream, which does no harm, because no command is replayed on them any more.
 
 use std::collections::{BTreeSet, HashSet};
 
 use ahash::RandomState;
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::rng::Rng;
 use crate::base::slot::slot_of;
-use crate::command::core::keys;
-use crate::command::core::spec::flags::WRITE;
-use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::families;
-use crate::persistence::redis::follow::source::KeyReader;
+use crate::persistence::redis::follow::commands::{
+    Effect, effect_of, has_hidden_keys, is_among, is_cross_db, name_of, split_by_key,
+};
+use crate::persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader};
 use crate::persistence::redis::follow::target::{ImportTarget, Request};
 use crate::rdb::item::{Item, KeyRecord};
 use crate::rdb::reader::Batch;
@@ -31,20 +29,13 @@ const PIPELINE_MAX: usize = 1024;
 const FETCHED_MAX: usize = 64;
 /// Keys that are copied by value, 9 to 18 bytes each. Beyond that, all keys are.
 const BY_VALUE_MAX: usize = 1 << 22;
-/// Keys of the snapshot that expire within this time are copied by value, because the stream may prolong them too late.
-const SOON_MS: u64 = 600_000;
-/// Keys for the check at the end.
-const SAMPLE_KEYS: usize = 1000;
 /// Bytes of requests between two looks at the target's evictions.
 const CHECK_BYTES: usize = 256 * 1024;
-/// Commands that reply 0 if their key has expired at the target.
-const EXPIRY_COMMANDS: [&str; 5] = ["pexpireat", "expireat", "pexpire", "expire", "persist"];
-/// Commands that also change a key of the same name in another database.
-const CROSS_DB_COMMANDS: [&str; 2] = ["move", "copy"];
-const TOO_SMALL: &str = "the target is too small: raise its maxmemory or add nodes, then import again";
 
-/// A database and a key.
-pub type DbKey = (u64, Box<[u8]>);
+/// The target has evicted or refused keys. A new snapshot would not help.
+#[derive(Debug, thiserror::Error)]
+#[error("the target is too small: raise its maxmemory or add nodes, then import again")]
+pub struct TargetTooSmall;
 
 /// Copies from one source; see the module.
 pub struct Copier<T> {
@@ -60,25 +51,8 @@ pub struct Copier<T> {
     /// Keys to be fetched, with the source's databases.
     stale: BTreeSet<DbKey>,
     skipped: SkippedKeys,
-    sample: Vec<DbKey>,
-    sampled: u64,
-    rng: Rng,
     evicted_keys: u64,
     unchecked_bytes: usize,
-}
-
-fn is_among(names: &[&str], args: Args<'_>) -> bool {
-    names.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes()))
-}
-
-fn spec_of(args: Args<'_>) -> Option<&'static Spec> {
-    families::table().resolve(args).ok().map(|command| command.spec)
-}
-
-/// The keys of a command; `None` if Larder does not know them.
-fn keys_of(args: Args<'_>) -> Option<Vec<&[u8]>> {
-    let mut found = Vec::new();
-    keys::for_each_key(spec_of(args)?, args, |at, _| found.extend(args.get(at))).ok().map(|()| found)
 }
 
 fn is_error(reply: &OwnedFrame) -> bool {
@@ -100,9 +74,6 @@ impl<T: ImportTarget> Copier<T> {
             hasher: RandomState::new(),
             stale: BTreeSet::new(),
             skipped: SkippedKeys::default(),
-            sample: Vec::new(),
-            sampled: 0,
-            rng: Rng::from_entropy(),
             unchecked_bytes: 0,
         }
     }
@@ -114,11 +85,6 @@ impl<T: ImportTarget> Copier<T> {
     /// The keys that the target cannot have. A key counts again with each change.
     pub fn skipped(&self) -> &SkippedKeys {
         &self.skipped
-    }
-
-    /// Random keys of the snapshot and of the changes, with the source's databases.
-    pub fn sample(&self) -> &[DbKey] {
-        &self.sample
     }
 
     /// The target's database for one of the source; `None` if it is not copied.
@@ -137,11 +103,11 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Copies the keys and functions of a snapshot's batch. Returns the number of keys.
-    pub fn copy_batch(&mut self, batch: &Batch, now_ms: u64) -> anyhow::Result<u64> {
+    pub fn copy_batch(&mut self, batch: &Batch) -> anyhow::Result<u64> {
         let mut requests = Vec::new();
         for item in batch.items() {
             match item.context("cannot read the snapshot")? {
-                (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key, now_ms)),
+                (db, Item::Key(key)) => requests.extend(self.restore_record(db, &key)),
                 (_, Item::Function(source)) => {
                     let commands =
                         vec![OwnedArgs::from_slices(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", &source])];
@@ -157,35 +123,30 @@ impl<T: ImportTarget> Copier<T> {
         Ok(requests.iter().filter(|request| request.slot.is_some()).count() as u64)
     }
 
-    fn restore_record(&mut self, db: u64, key: &KeyRecord<'_>, now_ms: u64) -> Option<Request> {
+    /// Counts a key of a database that is not copied, unless the user has chosen another one.
+    fn skip_key(&mut self, db: u64) {
+        self.skipped.add(&format!("database {db}"), self.only_db.is_none().into());
+    }
+
+    fn restore_record(&mut self, db: u64, key: &KeyRecord<'_>) -> Option<Request> {
         let Some(target_db) = self.target_db(db) else {
-            self.skipped.add(&format!("database {db}"), self.only_db.is_none().into());
+            self.skip_key(db);
             return None;
         };
-        if key.meta.expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms < now_ms + SOON_MS) {
-            self.add_by_value(&key.name);
-        }
-        self.add_sample(db, &key.name);
         let (option, number) = match key.meta.counter {
             Some(counter) => ("FREQ", counter.into()),
             None => ("IDLETIME", key.meta.idle_seconds.min(u32::MAX.into())),
         };
-        // For RESTORE, 0 means no expiration.
-        let expires_at_ms = key.meta.expires_at_ms.map_or(0, |expires_at_ms| expires_at_ms.max(1));
-        Some(restore(
-            target_db,
-            &key.name,
-            [&[key.kind], key.body].concat(),
-            expires_at_ms,
-            &["ABSTTL", option, &number.to_string()],
-        ))
+        let value =
+            FetchedValue { value: [&[key.kind], key.body].concat(), expires_at_ms: key.meta.expires_at_ms };
+        Some(restore(target_db, &key.name, value, &[option, &number.to_string()]))
     }
 
     /// Runs requests that store whole values.
     fn store(&mut self, requests: &[Request]) -> anyhow::Result<()> {
         for (request, reply) in requests.iter().zip(self.run(requests)?) {
             match reply {
-                OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TOO_SMALL),
+                OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
                 OwnedFrame::Error(_) if request.slot.is_none() => {
                     self.skipped.add("invalid function library", 1)
                 }
@@ -214,19 +175,9 @@ impl<T: ImportTarget> Copier<T> {
         let evicted = self.target.evicted_keys();
         self.unchecked_bytes = 0;
         if evicted > std::mem::replace(&mut self.evicted_keys, evicted) {
-            Err(anyhow!(TOO_SMALL))
+            Err(TargetTooSmall.into())
         } else {
             Ok(())
-        }
-    }
-
-    fn add_sample(&mut self, db: u64, key: &[u8]) {
-        self.sampled += 1;
-        let at = self.rng.below(self.sampled) as usize;
-        if self.sample.len() < SAMPLE_KEYS {
-            self.sample.push((db, key.into()));
-        } else if at < SAMPLE_KEYS {
-            self.sample[at] = (db, key.into());
         }
     }
 
@@ -239,66 +190,77 @@ impl<T: ImportTarget> Copier<T> {
 
     fn is_by_value(&self, key: &[u8]) -> bool {
         self.by_value.as_ref().is_none_or(|hashes| hashes.contains(&self.hasher.hash_one(key)))
+            || !self.target.keeps_expired(slot_of(key))
+    }
+
+    /// Whether a key was copied by value, so that the target may be ahead of the stream.
+    fn has_any_by_value(&self) -> bool {
+        self.by_value.as_ref().is_none_or(|hashes| !hashes.is_empty())
     }
 
     /// Copies the keys of a command by value from now on.
     fn mark_stale(&mut self, db: u64, args: Args<'_>, keys: &[&[u8]]) {
-        let dbs = if is_among(&CROSS_DB_COMMANDS, args) {
+        let dbs = if is_cross_db(args) {
             0..self.target.databases().max(self.only_db.unwrap_or(0) + 1)
         } else {
             db..db + 1
         };
-        for key in keys {
+        let copied: Vec<u64> = dbs.filter(|db| self.target_db(*db).is_some()).collect();
+        for key in keys.iter().filter(|_| !copied.is_empty()) {
             self.add_by_value(key);
-            let copied: Vec<u64> = dbs.clone().filter(|db| self.target_db(*db).is_some()).collect();
-            self.stale.extend(copied.into_iter().map(|db| (db, Box::from(*key))));
+            self.stale.extend(copied.iter().map(|db| (*db, Box::from(*key))));
         }
     }
 
-    /// Whether the target can replay commands on these keys as one request.
-    fn can_replay(&self, keys: &[&[u8]]) -> bool {
-        let is_one_slot = || keys.iter().all(|key| slot_of(key) == slot_of(keys[0]));
-        !keys.is_empty()
-            && !keys.iter().any(|key| self.is_by_value(key))
-            && (!self.target.is_cluster() || is_one_slot())
+    /// Whether a command finds at the target what it has found at the source.
+    fn has_current_inputs(&self, args: Args<'_>, keys: &[&[u8]]) -> bool {
+        let are_all_current = || !self.target.is_cluster() && !self.has_any_by_value();
+        !keys.iter().any(|key| self.is_by_value(key)) && (!has_hidden_keys(args) || are_all_current())
+    }
+
+    /// The request that replays commands together; `None` if the target cannot do so.
+    fn replay_request(&self, commands: &[(u64, OwnedArgs)]) -> Option<Request> {
+        let (first_db, _) = commands.first()?;
+        let mut slot = None;
+        for (db, command) in commands {
+            let args = command.as_args();
+            let Effect::Keys(keys) = effect_of(args) else { return None };
+            let first_slot = *slot.get_or_insert(slot_of(keys[0]));
+            let is_cross_slot = self.target.is_cluster() && keys.iter().any(|key| slot_of(key) != first_slot);
+            // The numbers of the databases differ between source and target.
+            let is_cross_db = db != first_db || self.only_db.is_some() && is_cross_db(args);
+            if is_cross_slot || is_cross_db || !self.has_current_inputs(args, &keys) {
+                return None;
+            }
+        }
+        let mut commands: Vec<OwnedArgs> = commands.iter().map(|(_, command)| command.clone()).collect();
+        if commands.len() > 1 {
+            commands.insert(0, OwnedArgs::from_slices(&["MULTI"]));
+            commands.push(OwnedArgs::from_slices(&["EXEC"]));
+        }
+        Some(Request { db: self.target_db(*first_db)?, slot, commands, is_repeatable: false })
     }
 
     /// Queues one command, or those of a transaction, each with its database. Call [`Self::flush`] afterwards.
+    ///
+    /// # Errors
+    /// The target cannot follow the source beyond this point.
     pub fn add_commands(
         &mut self,
         commands: Vec<(u64, OwnedArgs)>,
         source: &mut KeyReader<'_>,
     ) -> anyhow::Result<()> {
-        let Some(db) = commands.first().map(|(db, _)| *db) else { return Ok(()) };
-        let plain_keys = |(own_db, command): &'_ (u64, OwnedArgs)| {
-            let args = command.as_args();
-            let has_hidden_keys =
-                spec_of(args)?.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
-            let is_plain = *own_db == db && !has_hidden_keys && !is_among(&CROSS_DB_COMMANDS, args);
-            keys_of(args)
-                .filter(|keys| is_plain && !keys.is_empty())
-                .map(|keys| keys.into_iter().map(Box::from).collect())
-        };
-        let keys: Vec<Box<[u8]>> =
-            commands.iter().map(plain_keys).collect::<Option<Vec<Vec<_>>>>().unwrap_or_default().concat();
-        let keys: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
-        if self.target_db(db).is_some() && self.can_replay(&keys) {
-            let mut commands: Vec<OwnedArgs> = commands.into_iter().map(|(_, command)| command).collect();
-            if commands.len() > 1 {
-                commands.insert(0, OwnedArgs::from_slices(&["MULTI"]));
-                commands.push(OwnedArgs::from_slices(&["EXEC"]));
-            }
-            self.add_sample(db, keys[0]);
-            self.queue.push(Request {
-                db: self.target_db(db).unwrap_or(0),
-                slot: Some(slot_of(keys[0])),
-                commands,
-                is_repeatable: false,
-            });
+        // The old owner's DEL of such a key is in another stream, and may be replayed later.
+        let is_migration = |(_, command): &(u64, OwnedArgs)| is_among(&["restore-asking"], command.as_args());
+        if !self.is_only_source && commands.iter().any(is_migration) {
+            bail!("the source moves slots between its primaries");
+        }
+        if let Some(request) = self.replay_request(&commands) {
+            self.queue.push(request);
             return Ok(());
         }
         match <[_; 1]>::try_from(commands) {
-            Ok([(db, command)]) => self.add_special(db, command, source),
+            Ok([(db, command)]) => self.add_special(db, &command, source),
             Err(commands) => {
                 // A transaction that cannot be replayed as a whole loses its atomicity.
                 for command in commands {
@@ -310,35 +272,55 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Handles a command that has no keys, or that cannot be replayed.
-    fn add_special(&mut self, db: u64, command: OwnedArgs, source: &mut KeyReader<'_>) -> anyhow::Result<()> {
+    fn add_special(
+        &mut self,
+        db: u64,
+        command: &OwnedArgs,
+        source: &mut KeyReader<'_>,
+    ) -> anyhow::Result<()> {
         let args = command.as_args();
-        let keys: Vec<Vec<u8>> = match keys_of(args) {
-            Some(keys) => keys.into_iter().map(Vec::from).collect(),
-            None => source.keys_of(args)?,
-        };
-        if !keys.is_empty() {
-            self.mark_stale(db, args, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
-            return Ok(());
+        // A retry would run after later commands, so a failure of such a request ends the import.
+        let for_all_nodes =
+            |db| Request { db, slot: None, commands: vec![command.clone()], is_repeatable: false };
+        let may_repeat = self.is_only_source && !(self.only_db.is_some() && is_among(&["swapdb"], args));
+        match effect_of(args) {
+            Effect::Keys(_) | Effect::Unknown if self.target_db(db).is_none() && !is_cross_db(args) => {
+                self.skip_key(db);
+            }
+            Effect::Keys(keys) => match split_by_key(args) {
+                Some(parts) => {
+                    for part in parts {
+                        self.add_commands(vec![(db, part)], source)?;
+                    }
+                }
+                None => self.mark_stale(db, args, &keys),
+            },
+            Effect::Unknown => {
+                let keys =
+                    source.keys_of(args).with_context(|| format!("the source ran {}", name_of(args)))?;
+                if keys.is_empty() {
+                    self.skipped.add(&format!("command {}", name_of(args)), 1);
+                }
+                self.mark_stale(db, args, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            }
+            Effect::Databases if may_repeat && is_among(&["flushdb"], args) => {
+                self.queue.extend(self.target_db(db).map(for_all_nodes));
+            }
+            Effect::Databases if may_repeat => self.queue.push(for_all_nodes(0)),
+            Effect::Functions => self.queue.push(for_all_nodes(0)),
+            Effect::Message if self.target.is_replica() => self.queue.push(for_all_nodes(0)),
+            Effect::Message | Effect::None => {}
+            Effect::Databases | Effect::Refused => {
+                bail!("the source ran {}, which the import cannot repeat", name_of(args));
+            }
         }
-        let Some(spec) = spec_of(args) else { return Ok(()) };
-        let is_scripting = spec.group == CommandGroup::Scripting;
-        let is_of_db = is_among(&["flushdb"], args) || spec.script.is_some();
-        let Some(db) =
-            (if is_of_db { self.target_db(db) } else { Some(0) }).filter(|_| spec.has(WRITE) || is_scripting)
-        else {
-            return Ok(());
-        };
-        let is_plain_swap = self.only_db.is_none() && self.by_value.as_ref().is_some_and(HashSet::is_empty);
-        if !is_scripting && !self.is_only_source || is_among(&["swapdb"], args) && !is_plain_swap {
-            let name = String::from_utf8_lossy(&args[0]).to_uppercase();
-            bail!("the source ran {name}, which the import cannot repeat; flush the target and import again");
-        }
-        // A retry would run after later commands, so a failure ends the import.
-        self.queue.push(Request { db, slot: None, commands: vec![command], is_repeatable: false });
         Ok(())
     }
 
     /// Replays the queued commands, and copies the marked keys by value.
+    ///
+    /// # Errors
+    /// As for [`Self::add_commands`].
     pub fn flush(&mut self, source: &mut KeyReader<'_>) -> anyhow::Result<()> {
         for requests in std::mem::take(&mut self.queue).chunks(PIPELINE_MAX) {
             let replies = self.run(requests)?;
@@ -346,55 +328,54 @@ impl<T: ImportTarget> Copier<T> {
                 self.check_replay(request, reply)?;
             }
         }
-        while !self.stale.is_empty() {
-            let keys: Vec<DbKey> = self.stale.iter().take(FETCHED_MAX).cloned().collect();
-            let request = |((db, key), value): (&DbKey, Option<(Vec<u8>, u64)>)| {
+        let stale = Vec::from_iter(std::mem::take(&mut self.stale));
+        for keys in stale.chunks(FETCHED_MAX) {
+            let request = |((db, key), value): (&DbKey, Option<FetchedValue>)| {
                 let db = self.target_db(*db).unwrap_or(0);
-                let Some((value, ttl_ms)) = value else {
+                let Some(value) = value else {
                     let commands = vec![OwnedArgs::from_slices(&[&b"DEL"[..], key])];
                     return Request { db, slot: Some(slot_of(key)), commands, is_repeatable: true };
                 };
-                restore(db, key, value, ttl_ms, &[])
+                restore(db, key, value, &[])
             };
-            let requests: Vec<Request> = keys.iter().zip(source.fetch(&keys)?).map(request).collect();
+            let requests: Vec<Request> = keys.iter().zip(source.fetch(keys)?).map(request).collect();
             self.store(&requests)?;
-            for key in &keys {
-                self.stale.remove(key);
-            }
         }
         Ok(())
     }
 
     /// Marks the keys of a replayed request if it failed, or if an earlier one with any of its keys did.
     fn check_replay(&mut self, request: &Request, reply: &OwnedFrame) -> anyhow::Result<()> {
-        if let (None, OwnedFrame::Error(text)) = (request.slot, reply) {
-            bail!("the target refuses a command of the source: {text}");
+        match reply {
+            OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
+            OwnedFrame::Error(text) if request.slot.is_none() => {
+                bail!("the target refuses {} of the source: {text}", name_of(request.commands[0].as_args()));
+            }
+            _ => {}
         }
-        let inner = if request.commands.len() > 1 { &request.commands[1..] } else { &request.commands[..] };
-        let replies = match reply {
-            OwnedFrame::Array(replies) if request.commands.len() > 1 => &replies[..],
-            reply => std::slice::from_ref(reply),
-        };
-        let has_expired = |(command, reply): (&OwnedArgs, &OwnedFrame)| {
-            *reply == OwnedFrame::Integer(0) && is_among(&EXPIRY_COMMANDS, command.as_args())
-        };
-        let keys: Vec<&[u8]> =
-            inner.iter().filter_map(|command| keys_of(command.as_args())).flatten().collect();
-        if is_error(reply)
-            || inner.iter().zip(replies).any(has_expired)
-            || keys.iter().any(|key| self.is_by_value(key))
-        {
-            self.mark_stale(self.only_db.unwrap_or(request.db), inner[0].as_args(), &keys);
+        for command in &request.commands {
+            let args = command.as_args();
+            // A value that was fetched after the swap at the source would now be in the wrong database.
+            if is_among(&["swapdb"], args) && self.has_any_by_value() {
+                bail!("the source ran SWAPDB after keys were copied by value");
+            }
+            if let Effect::Keys(keys) = effect_of(args)
+                && (is_error(reply) || !self.has_current_inputs(args, &keys))
+            {
+                self.mark_stale(self.only_db.unwrap_or(request.db), args, &keys);
+            }
         }
         Ok(())
     }
 }
 
-/// RESTORE with REPLACE, for a type byte and a body.
-fn restore(db: u64, key: &[u8], mut value: Vec<u8>, ttl_ms: u64, options: &[&str]) -> Request {
+/// RESTORE with REPLACE.
+fn restore(db: u64, key: &[u8], fetched: FetchedValue, options: &[&str]) -> Request {
+    let FetchedValue { mut value, expires_at_ms } = fetched;
     value_dump::close_body(&mut value);
-    let ttl = ttl_ms.to_string();
-    let words = [&b"RESTORE"[..], key, ttl.as_bytes(), &value, b"REPLACE"]
+    // For RESTORE, 0 means no expiration.
+    let expires_at = expires_at_ms.map_or(0, |expires_at_ms| expires_at_ms.max(1)).to_string();
+    let words = [&b"RESTORE"[..], key, expires_at.as_bytes(), &value, b"REPLACE", b"ABSTTL"]
         .into_iter()
         .chain(options.iter().map(|word| word.as_bytes()));
     let commands = vec![OwnedArgs::from_slices(&words.collect::<Vec<_>>())];

@@ -7,9 +7,11 @@ use std::time::Duration;
 use anyhow::bail;
 use redis_protocol::resp2::types::OwnedFrame;
 
+use crate::base::slot::Slot;
 use crate::client::connection::decode_reply;
 use crate::client::endpoint::{Endpoint, ServerTarget};
 use crate::command::import_client::ImportClient;
+use crate::config::tls::TlsFiles;
 use crate::hub::Hub;
 use crate::hub::persistence::{ImportPhase, PrimaryLink, Restriction};
 use crate::persistence::redis::follow::copier::Copier;
@@ -29,14 +31,18 @@ struct LocalTarget<'a> {
 
 /// Replicates a primary until its link is cancelled, or the import fails.
 pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
-    let endpoint = Endpoint::Tcp(link.host.clone(), link.port);
-    // CONFIG SET may correct the credentials between two attempts.
+    // CONFIG SET may correct the credentials and certificates between two attempts.
     let source = || {
         let config = hub.config.load();
+        let endpoint = match config.tls_replication {
+            true => Endpoint::Tls(link.host.clone(), link.port, Some(TlsFiles::read(&config)?.into())),
+            false => Endpoint::Tcp(link.host.clone(), link.port),
+        };
         let user = config.masteruser.clone();
         let password = config.masterauth.expose().to_owned();
-        ServerTarget { endpoint: endpoint.clone(), user, password, timeout: STEP_TIMEOUT }
+        Ok(ServerTarget { endpoint, user, password, timeout: STEP_TIMEOUT })
     };
+    let endpoint = format!("{}:{}", link.host, link.port);
     let report = |line: &str| tracing::info!("replication of {endpoint}: {line}");
     let options = FollowOptions {
         source: &source,
@@ -44,7 +50,9 @@ pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
         attempts: u64::MAX,
         report: &report,
     };
-    let target = LocalTarget { hub, link, client: ImportClient::new(Arc::clone(hub)), is_loading: false };
+    let client = ImportClient::new(Arc::clone(hub));
+    client.set_import_source();
+    let target = LocalTarget { hub, link, client, is_loading: false };
     let mut copier = Copier::new(target, None, true);
     match follow(&options, &mut copier, &link.progress, &hub.clock) {
         Err(reason) if !link.progress.is_cancelled.load(Ordering::Acquire) => {
@@ -61,6 +69,14 @@ pub fn replicate(hub: &Arc<Hub>, link: &PrimaryLink) {
 impl ImportTarget for LocalTarget<'_> {
     fn is_cluster(&self) -> bool {
         false
+    }
+
+    fn is_replica(&self) -> bool {
+        true
+    }
+
+    fn keeps_expired(&self, _: Slot) -> bool {
+        true
     }
 
     fn databases(&self) -> u64 {

@@ -1,5 +1,8 @@
 //! A server or cluster as the target of an import. Requests go to the owners of their slots, in one pipeline for each
 //! node.
+//!
+//! During a live import, each connection makes its node keep expired keys. That guarantee ends for a slot when the
+//! connection is lost, or the slot moves.
 
 use std::thread;
 use std::time::Duration;
@@ -7,6 +10,7 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
+use crate::base::slot::{SLOT_COUNT, Slot};
 use crate::client::connection::{ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
@@ -26,21 +30,27 @@ pub struct NetworkTarget {
     /// For each primary, with the selected database.
     links: Vec<Option<(ServerConnection, u64)>>,
     databases: u64,
+    /// Whether commands follow the snapshot, which need the expired keys.
+    is_live: bool,
+    /// For each slot, whether its owners have kept expired keys so far.
+    keeps_expired: Vec<bool>,
 }
 
 impl NetworkTarget {
-    /// Connects to a server, or to any node of a cluster.
+    /// Connects to a server, or to any node of a cluster. `is_live` says that commands will follow the snapshot.
     ///
     /// # Errors
     /// One line for the user.
-    pub fn open(seed: &ServerTarget) -> anyhow::Result<Self> {
+    pub fn open(seed: &ServerTarget, is_live: bool) -> anyhow::Result<Self> {
         let topology = Topology::discover(std::slice::from_ref(seed))?;
         let OwnedFrame::Array(pair) = ServerConnection::open(seed)?.call(&["CONFIG", "GET", "databases"])?
         else {
             bail!("invalid reply to CONFIG GET");
         };
         let databases = pair.get(1).and_then(text_of).and_then(|count| count.parse().ok()).unwrap_or(1);
-        Ok(Self { seed: seed.clone(), links: Vec::new(), topology, databases })
+        let links = topology.primaries.iter().map(|_| None).collect();
+        let keeps_expired = vec![true; SLOT_COUNT];
+        Ok(Self { seed: seed.clone(), links, topology, databases, is_live, keeps_expired })
     }
 
     /// Runs `with` on the connection to a primary. After an error the connection is dropped.
@@ -49,12 +59,30 @@ impl NetworkTarget {
         node: usize,
         with: impl FnOnce(&mut ServerConnection, &mut u64) -> anyhow::Result<R>,
     ) -> anyhow::Result<R> {
-        self.links.resize_with(self.topology.primaries.len(), || None);
-        let (mut link, mut db) = match self.links[node].take() {
-            Some(open) => open,
-            None => (ServerConnection::open(&self.topology.primaries[node])?, 0),
-        };
-        with(&mut link, &mut db).inspect(|_| self.links[node] = Some((link, db)))
+        let open = self.links[node].take().map_or_else(|| self.connect(node).map(|link| (link, 0)), Ok);
+        let result = open.and_then(|(mut link, mut db)| {
+            with(&mut link, &mut db).inspect(|_| self.links[node] = Some((link, db)))
+        });
+        result.inspect_err(|_| self.note_expiry(node))
+    }
+
+    fn connect(&mut self, node: usize) -> anyhow::Result<ServerConnection> {
+        let mut link = ServerConnection::open(&self.topology.primaries[node])?;
+        if self.is_live {
+            link.send_command(&["CLIENT", "IMPORT-SOURCE", "ON"])?;
+            // The gateway refuses it, and so do other servers.
+            if let OwnedFrame::Error(_) = link.reply()? {
+                self.note_expiry(node);
+            }
+        }
+        Ok(link)
+    }
+
+    /// Notes that a primary may remove expired keys.
+    fn note_expiry(&mut self, node: usize) {
+        for (keeps_expired, owner) in self.keeps_expired.iter_mut().zip(&self.topology.owners) {
+            *keeps_expired &= *owner != node;
+        }
     }
 
     /// Runs the requests with these numbers once, and stores their replies. An error of any node counts.
@@ -87,11 +115,15 @@ impl NetworkTarget {
 
     /// Reads the owners of the slots again. The next attempt shows if no node has answered.
     fn refresh(&mut self) {
-        if let Ok(topology) =
-            Topology::discover(&[&self.topology.primaries[..], std::slice::from_ref(&self.seed)].concat())
-        {
-            self.topology = topology;
-            self.links = Vec::new();
+        let seeds = [&self.topology.primaries[..], std::slice::from_ref(&self.seed)].concat();
+        let Ok(topology) = Topology::discover(&seeds) else { return };
+        let earlier = std::mem::replace(&mut self.topology, topology);
+        let earlier_node = |primary| earlier.primaries.iter().position(|known| known == primary);
+        let earlier_nodes: Vec<Option<usize>> = self.topology.primaries.iter().map(earlier_node).collect();
+        // The connections to the remaining primaries stay open, so that they keep their expired keys.
+        self.links = earlier_nodes.iter().map(|node| self.links[(*node)?].take()).collect();
+        for (slot, keeps_expired) in self.keeps_expired.iter_mut().enumerate() {
+            *keeps_expired &= earlier_nodes[self.topology.owners[slot]] == Some(earlier.owners[slot]);
         }
     }
 }
@@ -130,6 +162,14 @@ impl ImportTarget for NetworkTarget {
         self.topology.is_cluster
     }
 
+    fn is_replica(&self) -> bool {
+        false
+    }
+
+    fn keeps_expired(&self, slot: Slot) -> bool {
+        self.keeps_expired[usize::from(slot.number())]
+    }
+
     fn databases(&self) -> u64 {
         self.databases
     }
@@ -165,7 +205,8 @@ impl ImportTarget for NetworkTarget {
     }
 
     fn begin_snapshot(&mut self, is_first: bool) -> anyhow::Result<()> {
-        let advice = "the source no longer has the missed changes; raise its repl-backlog-size, flush the target and import again";
+        let advice = "the source cannot continue after a lost connection; raise its repl-backlog-size and the \
+            client-output-buffer-limit of replicas, flush the target and import again";
         if is_first { Ok(()) } else { Err(anyhow!(advice)) }
     }
 }

@@ -1,4 +1,4 @@
-//! The source of an import: its replication protocol, and a second connection that reads single keys.
+//! The replication protocol of the source of an import.
 //!
 //! The source is untrusted. A value or a command may have [`ITEM_MAX_BYTES`], and only one is held at a time.
 
@@ -7,13 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use crate::rdb::reader::{Batch, BatchReader};
-use crate::rdb::value_dump::FOOTER_BYTES;
-use crate::resp::args::{Args, OwnedArgs};
 
 /// Longest value or command. RESTORE accepts no more by default.
 pub const ITEM_MAX_BYTES: usize = 512 << 20;
@@ -53,13 +50,13 @@ impl<'a> ReplicationLink<'a> {
         is_cancelled: &'a AtomicBool,
     ) -> anyhow::Result<Self> {
         let mut connection = ServerConnection::open(source)?;
-        connection.call(&["PING"])?;
+        connection.call_status(&["PING"])?;
         // Older servers know none of these options. Valkey 9 sends hashes with field TTLs only to its own version.
         if let Some(port) = port {
-            let _ = connection.call(&["REPLCONF", "listening-port", &port.to_string()]);
+            let _ = connection.call_status(&["REPLCONF", "listening-port", &port.to_string()]);
         }
-        let _ = connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
-        let _ = connection.call(&["REPLCONF", "version", "9.0.0"]);
+        let _ = connection.call_status(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
+        let _ = connection.call_status(&["REPLCONF", "version", "9.0.0"]);
         connection.limit_reads(POLL)?;
         Ok(Self { connection, is_cancelled, silent_polls: 0 })
     }
@@ -158,83 +155,4 @@ impl Read for ReplicationLink<'_> {
             }
         }
     }
-}
-
-/// A value without the footer of DUMP, and its TTL in ms or 0. `None` for a missing key.
-pub type FetchedValue = Option<(Vec<u8>, u64)>;
-
-/// Reads single keys of the source. It connects at the first use, and again after a connection was lost.
-pub struct KeyReader<'a> {
-    source: &'a dyn Fn() -> ServerTarget,
-    connection: Option<ServerConnection>,
-}
-
-impl<'a> KeyReader<'a> {
-    pub fn new(source: &'a dyn Fn() -> ServerTarget) -> Self {
-        Self { source, connection: None }
-    }
-
-    /// Runs a pipeline of commands that only read.
-    fn run(&mut self, commands: &[OwnedArgs]) -> anyhow::Result<Vec<OwnedFrame>> {
-        let mut pipeline = Vec::new();
-        for command in commands {
-            command.as_args().encode_into(&mut pipeline);
-        }
-        let attempt = |connection: Option<ServerConnection>| {
-            let mut connection = connection.map_or_else(|| ServerConnection::open(&(self.source)()), Ok)?;
-            connection.send(&pipeline)?;
-            let replies = commands.iter().map(|_| connection.reply()).collect::<Result<Vec<_>, _>>()?;
-            anyhow::Ok((connection, replies))
-        };
-        // The source may have closed an idle connection.
-        let (connection, replies) = attempt(self.connection.take()).or_else(|_| attempt(None))?;
-        self.connection = Some(connection);
-        Ok(replies)
-    }
-
-    /// Asks the source for the keys of a command that Larder does not know.
-    ///
-    /// # Errors
-    /// The source does not answer.
-    pub fn keys_of(&mut self, args: Args<'_>) -> anyhow::Result<Vec<Vec<u8>>> {
-        let words: Vec<&[u8]> = [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(args.iter()).collect();
-        let Some(OwnedFrame::Array(keys)) = self.run(&[OwnedArgs::from_slices(&words)])?.pop() else {
-            return Ok(Vec::new());
-        };
-        Ok(keys
-            .into_iter()
-            .filter_map(|key| if let OwnedFrame::BulkString(key) = key { Some(key) } else { None })
-            .collect())
-    }
-
-    /// The current values of keys, which are given with their databases.
-    ///
-    /// # Errors
-    /// The source does not answer, or refuses DUMP.
-    pub fn fetch(&mut self, keys: &[(u64, Box<[u8]>)]) -> anyhow::Result<Vec<FetchedValue>> {
-        let commands = keys.iter().flat_map(|(db, key)| {
-            let db = db.to_string();
-            [[b"SELECT", db.as_bytes()], [b"DUMP", key], [b"PTTL", key]]
-                .map(|words: [&[u8]; 2]| OwnedArgs::from_slices(&words))
-        });
-        let replies = self.run(&commands.collect::<Vec<_>>())?;
-        let value = |((db, _), replies): (&(u64, _), &[OwnedFrame])| match replies {
-            // The source has no such database. A cluster may refuse even database 0.
-            [OwnedFrame::Error(_), ..] if *db != 0 => Ok(None),
-            [_, OwnedFrame::Error(text), _] => {
-                Err(anyhow!("the source refuses DUMP: {}", text.escape_default()))
-            }
-            [_, dump, ttl] => Ok(fetched_value(dump, ttl)),
-            _ => Ok(None),
-        };
-        keys.iter().zip(replies.chunks(3)).map(value).collect()
-    }
-}
-
-/// The value by the replies to DUMP and PTTL.
-pub fn fetched_value(dump: &OwnedFrame, ttl: &OwnedFrame) -> FetchedValue {
-    let (OwnedFrame::BulkString(payload), OwnedFrame::Integer(ttl_ms @ (-1 | 1..))) = (dump, ttl) else {
-        return None;
-    };
-    Some((payload[..payload.len().checked_sub(FOOTER_BYTES)?].to_vec(), (*ttl_ms).max(0).cast_unsigned()))
 }

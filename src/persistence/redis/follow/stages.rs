@@ -1,15 +1,18 @@
 //! The stages of an import from one server: the snapshot, and then its stream of commands. After a lost connection, it
-//! continues from the source's backlog if possible.
+//! continues from the source's backlog if possible. A replica that cannot follow a command asks for a new snapshot.
 
 use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use anyhow::anyhow;
+
 use crate::base::clock::Clock;
 use crate::client::endpoint::ServerTarget;
 use crate::hub::persistence::{ImportPhase, ImportProgress};
-use crate::persistence::redis::follow::copier::Copier;
-use crate::persistence::redis::follow::source::{KeyReader, ReplicationLink, StreamPosition};
+use crate::persistence::redis::follow::copier::{Copier, TargetTooSmall};
+use crate::persistence::redis::follow::keys::KeyReader;
+use crate::persistence::redis::follow::source::{ReplicationLink, StreamPosition};
 use crate::persistence::redis::follow::stream::{CommandStream, StreamUnit};
 use crate::persistence::redis::follow::target::ImportTarget;
 use crate::rdb::item::Item;
@@ -20,10 +23,15 @@ const ACK_MS: u64 = 250;
 /// Pause before the next connection, in steps after which a cancellation ends it.
 const RECONNECT_STEP: Duration = Duration::from_millis(50);
 const RECONNECT_STEPS: usize = 20;
+/// Each snapshot makes the source fork. So the pause before one that a command has caused doubles, at most this often:
+/// up to four minutes.
+const DOUBLINGS_MAX: u32 = 8;
+/// Time without such a command after which the pause is short again.
+const CALM_MS: u64 = 600_000;
 
 /// The settings of an import from one server.
 pub struct FollowOptions<'a> {
-    pub source: &'a dyn Fn() -> ServerTarget,
+    pub source: &'a dyn Fn() -> anyhow::Result<ServerTarget>,
     /// The port that the source lists for this replica.
     pub port: Option<u16>,
     /// Connections in a row that may fail.
@@ -36,6 +44,8 @@ pub struct FollowOptions<'a> {
 enum Failure {
     /// Another connection may succeed.
     Link(anyhow::Error),
+    /// The target lacks a change, which only a new snapshot can bring.
+    Outdated(anyhow::Error),
     Final(anyhow::Error),
 }
 
@@ -50,6 +60,9 @@ struct Follower<'a, T> {
     position: Option<StreamPosition>,
     is_first_snapshot: bool,
     failed_attempts: u64,
+    /// Unix ms of the last [`Failure::Outdated`], and the doublings of the pause after it.
+    outdated_ms: u64,
+    doublings: u32,
 }
 
 /// Copies the keys and changes of a source, until the target has those up to `progress.last_offset`.
@@ -62,7 +75,7 @@ pub fn follow<T: ImportTarget>(
     progress: &ImportProgress,
     clock: &Clock,
 ) -> anyhow::Result<()> {
-    let keys = KeyReader::new(options.source);
+    let keys = KeyReader::new(options.source, &progress.is_cancelled, clock);
     let mut follower = Follower {
         options,
         copier,
@@ -72,14 +85,21 @@ pub fn follow<T: ImportTarget>(
         position: None,
         is_first_snapshot: true,
         failed_attempts: 0,
+        outdated_ms: 0,
+        doublings: 0,
     };
     let is_cancelled = || progress.is_cancelled.load(Ordering::Acquire);
     let mut last_reason = String::new();
     loop {
+        let mut steps = RECONNECT_STEPS;
         let reason = match follower.run_connection() {
             Ok(()) => return follower.copier.check_evictions(),
             Err(Failure::Final(reason)) => return Err(reason),
             Err(Failure::Link(reason)) => reason,
+            Err(Failure::Outdated(reason)) => {
+                steps <<= follower.start_over();
+                reason.context("a new snapshot is needed")
+            }
         };
         *progress.phase.lock() = ImportPhase::Connecting;
         follower.failed_attempts += 1;
@@ -92,15 +112,36 @@ pub fn follow<T: ImportTarget>(
             (options.report)(&format!("{reason}; trying again"));
         }
         last_reason = reason;
-        for _ in (0..RECONNECT_STEPS).take_while(|_| !is_cancelled()) {
+        for _ in (0..steps).take_while(|_| !is_cancelled()) {
             thread::sleep(RECONNECT_STEP);
         }
     }
 }
 
 impl<T: ImportTarget> Follower<'_, T> {
+    /// Makes the next connection ask for a snapshot. Returns how often the pause before it doubles.
+    fn start_over(&mut self) -> u32 {
+        let now_ms = self.clock.wall_ms();
+        let is_calm = now_ms >= self.outdated_ms + CALM_MS;
+        self.position = None;
+        self.outdated_ms = now_ms;
+        self.doublings = if is_calm { 0 } else { DOUBLINGS_MAX.min(self.doublings + 1) };
+        self.doublings
+    }
+
+    /// The consequence of a change that has not reached the target.
+    fn lost_change(&mut self, reason: anyhow::Error) -> Failure {
+        if reason.is::<TargetTooSmall>() {
+            Failure::Final(reason)
+        } else if self.copier.target().is_replica() {
+            Failure::Outdated(reason)
+        } else {
+            Failure::Final(anyhow!("{reason:#}; flush the target and import again"))
+        }
+    }
+
     fn run_connection(&mut self) -> Result<(), Failure> {
-        let source = (self.options.source)();
+        let source = (self.options.source)().map_err(Failure::Link)?;
         let mut link = ReplicationLink::open(&source, self.options.port, &self.progress.is_cancelled)
             .map_err(Failure::Link)?;
         let (mut position, has_snapshot) = link.synchronize(self.position.as_ref()).map_err(Failure::Link)?;
@@ -137,7 +178,7 @@ impl<T: ImportTarget> Follower<'_, T> {
                 });
                 stream_db = selected.map_or(0, u64::from);
             }
-            let keys = self.copier.copy_batch(batch, self.clock.wall_ms())?;
+            let keys = self.copier.copy_batch(batch)?;
             self.progress.keys.fetch_add(keys, Ordering::Relaxed);
             Ok(())
         });
@@ -176,11 +217,12 @@ impl<T: ImportTarget> Follower<'_, T> {
                     StreamUnit::AckRequest => ack_due_ms = 0,
                     StreamUnit::Commands(commands) => {
                         self.progress.commands.fetch_add(commands.len() as u64, Ordering::Relaxed);
-                        self.copier.add_commands(commands, &mut self.keys).map_err(Failure::Final)?;
+                        let added = self.copier.add_commands(commands, &mut self.keys);
+                        added.map_err(|reason| self.lost_change(reason))?;
                     }
                 }
             }
-            self.copier.flush(&mut self.keys).map_err(Failure::Final)?;
+            self.copier.flush(&mut self.keys).map_err(|reason| self.lost_change(reason))?;
             self.progress.offset.store(stream.position().offset, Ordering::Release);
         }
     }

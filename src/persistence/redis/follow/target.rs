@@ -22,7 +22,13 @@ pub trait ImportTarget {
     /// Whether the keys of a request must share a slot.
     fn is_cluster(&self) -> bool;
 
+    /// Whether it is a replica of the source: it gets its published messages, and a new snapshot replaces its keys.
+    fn is_replica(&self) -> bool;
+
     fn databases(&self) -> u64;
+
+    /// Whether it has kept the expired keys of a slot so far. If not, it may lack a key that the stream still uses.
+    fn keeps_expired(&self, slot: Slot) -> bool;
 
     /// Runs requests in order. Returns the last reply of each; a request that failed on its way gets an error reply.
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>>;
