@@ -5,6 +5,7 @@
 
 mod cluster;
 mod data;
+mod differential;
 mod files;
 mod format_levels;
 mod from_redis;
@@ -12,6 +13,7 @@ mod full_disks;
 #[expect(dead_code, reason = "the tests with partitions use the other checks")]
 #[path = "../cluster/partitions/history.rs"]
 mod history;
+mod import_faults;
 mod payloads;
 mod snapshots;
 mod subsets;
