@@ -2,11 +2,14 @@
 //!
 //! No input may cause a panic. The commands and the offset do not depend on the pieces in which the bytes arrive.
 
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
 
-use larder::client::endpoint::{Endpoint, ServerTarget};
+use anyhow::anyhow;
+use larder::base::clock::Clock;
+use larder::base::slot::Slot;
 use larder::persistence::redis::follow::copier::Copier;
-use larder::persistence::redis::follow::source::{KeyReader, StreamPosition};
+use larder::persistence::redis::follow::keys::KeyReader;
+use larder::persistence::redis::follow::source::StreamPosition;
 use larder::persistence::redis::follow::stream::{CommandStream, StreamUnit};
 use larder::persistence::redis::follow::target::{ImportTarget, Request};
 use redis_protocol::resp2::types::OwnedFrame;
@@ -16,6 +19,14 @@ struct CheckingTarget;
 
 impl ImportTarget for CheckingTarget {
     fn is_cluster(&self) -> bool {
+        true
+    }
+
+    fn is_replica(&self) -> bool {
+        false
+    }
+
+    fn keeps_expired(&self, _: Slot) -> bool {
         true
     }
 
@@ -56,15 +67,12 @@ pub fn run(input: &[u8]) {
     let pieces = units(input, 3);
     assert_eq!((whole.0.len(), &whole.1), (pieces.0.len(), &pieces.1));
     assert!(whole.1.offset <= input.len() as u64);
-    let endpoint = Endpoint::Unix("/nonexistent".into());
-    let source = || ServerTarget {
-        endpoint: endpoint.clone(),
-        user: String::new(),
-        password: String::new(),
-        timeout: Duration::ZERO,
-    };
+    let source = || Err(anyhow!("there is no source"));
+    // A cancelled reader does not wait for further attempts.
+    let is_cancelled = AtomicBool::new(true);
+    let clock = Clock::manual(0);
     let mut copier = Copier::new(CheckingTarget, None, true);
-    let mut keys = KeyReader::new(&source);
+    let mut keys = KeyReader::new(&source, &is_cancelled, &clock);
     for unit in whole.0 {
         if let StreamUnit::Commands(commands) = unit {
             drop(copier.add_commands(commands, &mut keys));
