@@ -342,7 +342,7 @@ fn ping_and_healthcheck_return_an_exit_status() {
             let mut request = [0; 64];
             let read = stream.read(&mut request).expect("a request");
             assert_eq!(&request[..read], b"*1\r\n$4\r\nPING\r\n");
-            let replies = b"+PONG\r\n-ERR This instance has cluster support disabled\r\n";
+            let replies = b"+PONG\r\n-ERR This instance has cluster support disabled\r\n$0\r\n\r\n";
             stream.write_all(replies).expect("replies");
         }
     });
