@@ -1,7 +1,7 @@
 //! Upstreams of one worker. They are opened on demand, and closed when they are idle or when their node is
 //! silent or has left the cluster.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -28,6 +28,8 @@ pub struct UpstreamPool {
     dedicated: RefCell<Vec<Weak<Upstream>>>,
     /// Those of them that no client uses now, for the next [`Watcher`].
     spare: RefCell<Vec<(UpstreamKey, Rc<Upstream>)>>,
+    /// 0 once another thread has taken the clients over.
+    spare_max: Cell<usize>,
 }
 
 impl UpstreamPool {
@@ -39,6 +41,7 @@ impl UpstreamPool {
             for_scripts: RefCell::default(),
             dedicated: RefCell::default(),
             spare: RefCell::default(),
+            spare_max: Cell::new(GATEWAY_SPARE_UPSTREAMS),
         }
     }
 
@@ -103,6 +106,7 @@ impl UpstreamPool {
         for upstream in shared.values().chain(for_scripts.values().flatten()) {
             upstream.close();
         }
+        self.spare_max.set(0);
         for (_, upstream) in self.spare.take() {
             upstream.close();
         }
@@ -158,7 +162,7 @@ impl Deref for Watcher {
 impl Drop for Watcher {
     fn drop(&mut self) {
         let mut spare = self.pool.spare.borrow_mut();
-        if self.is_closed() || self.in_flight() > 0 || spare.len() >= GATEWAY_SPARE_UPSTREAMS {
+        if self.is_closed() || self.in_flight() > 0 || spare.len() >= self.pool.spare_max.get() {
             return self.close();
         }
         self.unwatch();
