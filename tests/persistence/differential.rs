@@ -16,10 +16,6 @@ use crate::support::cluster::Cluster;
 use crate::support::frame::Frame;
 use crate::support::nightly;
 use crate::support::server::{Server, wait_until};
-use crate::support::tool;
-
-/// The TTLs of hash fields that Larder sends to Valkey.
-const FIELD_TTLS_TO_VALKEY: FieldTtls = FieldTtls::None;
 
 /// A TTL is one of these, in ms. Only the last one outlasts the test.
 const TTLS_MS: [u64; 7] = [1, 2, 3, 5, 20, 100, LASTING_MS];
@@ -94,8 +90,6 @@ const COMMANDS: &[&str] = &[
     "MOVE $key 1",
     "MULTI;INCR $number;PEXPIRE $number $ttl;RPUSH $list $n;EXEC",
     "EVAL return{redis.call('incr',KEYS[1]),redis.call('pexpire',KEYS[1],$ttl)} 1 $number",
-];
-const FIELD_TTL_COMMANDS: &[&str] = &[
     "HPEXPIRE $hash $fieldttl FIELDS 2 $n $n",
     "HPEXPIRE $hash $fieldttl XX FIELDS 2 $n $n",
     "HSETEX $hash PX $fieldttl FIELDS 1 $n $n",
@@ -106,7 +100,6 @@ const FIELD_TTL_COMMANDS: &[&str] = &[
 /// The TTLs that a workload gives to hash fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum FieldTtls {
-    None,
     /// Only TTLs that outlast the test. With expired fields, Valkey 9.1 differs from its own replicas after HSETNX, and
     /// its process for snapshots may crash.
     Lasting,
@@ -117,16 +110,13 @@ pub enum FieldTtls {
 pub struct Workload {
     client: Client,
     rng: Rng,
-    templates: Vec<&'static str>,
     field_ttls: FieldTtls,
     round: usize,
 }
 
 impl Workload {
     pub fn new(source: &Server, field_ttls: FieldTtls) -> Self {
-        let templates =
-            [COMMANDS, if field_ttls == FieldTtls::None { &[] } else { FIELD_TTL_COMMANDS }].concat();
-        Self { client: source.connect(), rng: Rng::seeded(nightly::seed()), templates, field_ttls, round: 0 }
+        Self { client: source.connect(), rng: Rng::seeded(nightly::seed()), field_ttls, round: 0 }
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
@@ -181,8 +171,8 @@ impl Workload {
                 thread::sleep(Duration::from_millis(1));
                 let mut lines = Vec::new();
                 for _ in 0..COMMANDS_PER_BATCH {
-                    let at = self.rng.below(self.templates.len() as u64) as usize;
-                    lines.push(self.fill(self.templates[at]));
+                    let template = self.pick(COMMANDS);
+                    lines.push(self.fill(template));
                 }
                 self.send(&lines);
             }
@@ -260,10 +250,6 @@ pub fn assert_same(what: &str, found: &LastingKeys, expected: &LastingKeys) {
     assert!(differing.is_empty() && !expected.is_empty(), "{what}, seed {}: {differing:#?}", nightly::seed());
 }
 
-pub fn start_valkey(flags: &[&str]) -> Option<Server> {
-    tool::is_installed("valkey-server", &["--version"]).then(|| Server::start_program("valkey-server", flags))
-}
-
 /// Waits until replicas have all commands that the source has run.
 pub fn wait_for_replicas(source: &Server, replicas: &[&Server]) {
     let mark = source.connect().line("INCR mark").integer();
@@ -335,7 +321,7 @@ fn larder_follows_redis_as_its_replica_does() {
 
 #[test]
 fn larder_follows_valkey_as_its_replica_does() {
-    follow_from(start_valkey, FieldTtls::Lasting);
+    follow_from(Server::start_valkey, FieldTtls::Lasting);
 }
 
 #[test]
@@ -387,7 +373,7 @@ fn redis_follows_larder() {
 
 #[test]
 fn valkey_follows_larder() {
-    if let Some(replica) = start_valkey(&[]) {
-        follow_larder(&replica, FIELD_TTLS_TO_VALKEY);
+    if let Some(replica) = Server::start_valkey(&[]) {
+        follow_larder(&replica, FieldTtls::Lasting);
     }
 }

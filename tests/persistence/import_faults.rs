@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use crate::data::{LIBRARY, fill_strings, info, larder, larder_command, pipeline, wait_for_info};
-use crate::differential::{assert_same, lasting_keys, start_valkey, wait_for_replicas};
+use crate::differential::{assert_same, lasting_keys, wait_for_replicas};
 use crate::from_redis::{NO_DELAY, REPLICATION_LOGIN, REPLICATION_USER, RunningImport, replication_url, url};
 use crate::snapshots::directory;
 use crate::support::cluster::Cluster;
@@ -42,7 +42,7 @@ fn keys_of_redis_whose_ttl_is_shorter_than_the_lag_keep_their_values() {
 
 #[test]
 fn keys_of_valkey_whose_ttl_is_shorter_than_the_lag_keep_their_values() {
-    if let Some(source) = start_valkey(&NO_DELAY) {
+    if let Some(source) = Server::start_valkey(&NO_DELAY) {
         follow_with_lag(source);
     }
 }
