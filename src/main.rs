@@ -38,7 +38,9 @@ fn run() -> anyhow::Result<ExitCode> {
         Invocation::Probe(probe) => print(probe.run()?),
         Invocation::Status { target, json } => return report(&health::status(&target, json)?),
         Invocation::Cluster(call) => return report(&call.run()?),
-        Invocation::Transfer(server, transfer) => print(&transfer.run(&server, &|line| eprintln!("{line}"))?),
+        Invocation::Transfer(server, transfer) => {
+            return report(&transfer.run(&server, &|line| eprintln!("{line}"))?);
+        }
         Invocation::Serve(config) => serve(Arc::new(config)),
     };
     outcome.map(|()| ExitCode::SUCCESS)

@@ -16,7 +16,8 @@ const ID_SHOWN: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
     pub text: String,
-    /// 0, or for a status 2 if it is degraded and 3 if it is down. Errors have the exit code 1.
+    /// Usually 0. A status has 2 if it is degraded and 3 if it is down, and an import has 2 if it has skipped keys.
+    /// Errors have the exit code 1.
     pub exit_code: u8,
 }
 

@@ -22,10 +22,14 @@ fn is_cluster_node(link: &mut ServerConnection) -> anyhow::Result<bool> {
         Ok(fields) => return Ok(fields.get("cluster_enabled").is_some_and(|on| on == "1")),
         Err(refusal) => refusal,
     };
-    // A user for replication may not run INFO, but every user may run HELLO.
-    let Ok(OwnedFrame::Array(fields)) = link.call(&["HELLO", "2"]) else { return Err(refusal) };
-    let is = |frame: &OwnedFrame, text: &str| text_of(frame).is_some_and(|own| own == text);
-    Ok(fields.windows(2).any(|pair| is(&pair[0], "mode") && is(&pair[1], "cluster")))
+    hello_field(link, "mode").map(|mode| mode == "cluster").ok_or(refusal)
+}
+
+/// A field of the reply to HELLO, which every user may run; `None` if the server does not tell. A user for replication
+/// may not run INFO.
+pub fn hello_field(link: &mut ServerConnection, name: &str) -> Option<String> {
+    let OwnedFrame::Array(fields) = link.call(&["HELLO", "2"]).ok()? else { return None };
+    text_of(&fields.chunks_exact(2).find(|pair| text_of(&pair[0]).is_some_and(|own| own == name))?[1])
 }
 
 impl Topology {

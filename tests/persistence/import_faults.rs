@@ -308,3 +308,45 @@ fn a_file_with_commands_after_its_snapshot_is_refused() {
     std::fs::write(&path, snapshot).expect("a file");
     assert_eq!(larder(server.address(), &["import", &path]).stdout, "imported 1 keys\n");
 }
+
+#[test]
+fn a_wrong_target_or_source_is_refused_before_any_write() {
+    let Some(source) = Server::start_redis(&NO_DELAY) else { return };
+    source.connect().check_all("SELECT 3 => OK\nSET k v => OK");
+    let replica = start_replica(&source, &[]);
+    let server = Server::start(&[]);
+    let redis = url(source.address());
+    let refused = |target: &Server, words: &[&str], reason: &str| {
+        assert_fails(&larder(target.address(), &[&["import", "--cut-over"], words].concat()), reason);
+    };
+    refused(&source, &[&redis], "is not a Larder server");
+    refused(&server, &[&url(server.address())], "is also the source");
+    refused(&server, &[&url(replica.address())], "is a replica");
+    refused(&server, &[&redis, &url(replica.address())], "nodes of one cluster");
+    refused(&server, &[&format!("{redis}/1"), &format!("{redis}/2")], "different databases");
+    let mut client = server.connect();
+    client.check("ACL SETUSER default -select", "OK");
+    refused(&server, &[&redis], "refuses SELECT");
+    client.check("DBSIZE", "0");
+}
+
+#[test]
+fn a_skipped_key_loses_its_old_value_and_changes_the_exit_code() {
+    let Some(source) = Server::start_redis(&NO_DELAY) else { return };
+    source.connect().check("SET k old", "OK");
+    let server = Server::start(&[]);
+    let mut import = RunningImport::start(server.address(), &[&url(source.address())]);
+    import.wait_for("following its changes");
+    source.connect().check_all("ARSET array 0 x => 1\nRENAME array k => OK");
+    let output = import.cut_over();
+    assert!(output.status.code() == Some(2) && output.stdout.contains("skipped keys"), "{}", output.all());
+    server.connect().check("EXISTS k", "0");
+}
+
+#[test]
+fn a_replica_stops_at_an_eviction_that_short_commands_cause() {
+    let Some(source) = Server::start_redis(&NO_DELAY) else { return };
+    let replica = start_replica(&source, &["--maxmemory", "8mb"]);
+    pipeline(&mut source.connect(), (0..40).map(|number| format!("SETRANGE key:{number} 500000 x")));
+    wait_until("the link fails", || info(&mut replica.connect(), "master_link_error").contains("too small"));
+}

@@ -16,7 +16,10 @@ use super::source::Source;
 use super::verify::{self, Compared};
 use super::{LiveImport, ProgressTimer, Report};
 use crate::base::clock::Clock;
+use crate::cli::health::Output;
+use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
+use crate::client::topology::Topology;
 use crate::config::types::human_memory;
 use crate::persistence::redis::follow::copier::Copier;
 use crate::persistence::redis::follow::network::NetworkTarget;
@@ -32,12 +35,33 @@ const ATTEMPTS: u64 = 10;
 const CAUGHT_UP_BYTES: u64 = 1 << 20;
 /// Renewals of the pause within its duration.
 const RENEWALS_PER_PAUSE: u32 = 4;
+/// The exit code of an import that has ended, but has left out keys.
+const SKIPPED_EXIT_CODE: u8 = 2;
 
-fn skipped_line(skipped: &SkippedKeys) -> String {
-    if skipped.total() == 0 { String::new() } else { format!("skipped keys: {skipped}\n") }
+/// The result of an import that has ended: its first line, the keys that it has left out, and `next`.
+fn output(first_line: &str, skipped: &SkippedKeys, next: &str) -> Output {
+    if skipped.total() == 0 {
+        return Output { text: format!("{first_line}\n{next}"), exit_code: 0 };
+    }
+    Output { text: format!("{first_line}\nskipped keys: {skipped}\n{next}"), exit_code: SKIPPED_EXIT_CODE }
 }
 
-pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
+/// Fails unless the target is a Larder that is not among the sources. Both have the same default port, and an import into
+/// its own source would overwrite new values with old ones.
+fn check_target(server: &ServerTarget, sources: &[Source]) -> anyhow::Result<()> {
+    for primary in Topology::discover(std::slice::from_ref(server))?.primaries {
+        let info = ServerConnection::open(&primary)?.call_fields(&["INFO", "server"])?;
+        if !info.contains_key("larder_version") {
+            bail!("{} is not a Larder server; name the target with --host and --port", primary.endpoint);
+        }
+        if sources.iter().any(|source| source.run_id.as_ref() == info.get("run_id")) {
+            bail!("{} is also the source; name the target with --host and --port", primary.endpoint);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
     let unreadable = || format!("cannot read {}", path.display());
     let open = || {
         let file = File::open(path).with_context(unreadable)?;
@@ -66,7 +90,7 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
         }
     }
     copier.check_evictions()?;
-    Ok(format!("imported {keys} keys\n{}", skipped_line(copier.skipped())))
+    Ok(output(&format!("imported {keys} keys"), copier.skipped(), ""))
 }
 
 /// The copier of a source whose stream has ended; `None` if it was cancelled.
@@ -87,8 +111,9 @@ fn check_known_slot_owners(sources: &[Source]) -> anyhow::Result<()> {
 }
 
 impl LiveImport {
-    pub(super) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
+    pub(super) fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
         let sources = Source::discover(&self.seeds).context("cannot use the source")?;
+        check_target(server, &sources).context("cannot use the target")?;
         // A missing permission must show now, not after hours of copying.
         self.pause(&sources, 0)?;
         self.copy_and_compare(&sources, server, report).or_else(|reason| {
@@ -123,7 +148,7 @@ impl LiveImport {
         sources: &[Source],
         server: &ServerTarget,
         report: Report<'_>,
-    ) -> anyhow::Result<String> {
+    ) -> anyhow::Result<Output> {
         let is_only = sources.len() == 1;
         thread::scope(|scope| {
             let threads: Vec<_> = sources
@@ -219,7 +244,7 @@ impl LiveImport {
         bail!("the import has stopped")
     }
 
-    fn summary(&self, sources: &[Source], compared: &[Compared], skipped: &SkippedKeys) -> String {
+    fn summary(&self, sources: &[Source], compared: &[Compared], skipped: &SkippedKeys) -> Output {
         let (keys, commands) = totals(sources);
         let equal: u64 = compared.iter().map(|own| own.equal_keys).sum();
         let check = match compared.iter().map(|own| own.remaining_keys).sum::<u64>() {
@@ -235,7 +260,7 @@ impl LiveImport {
                 "The source accepts writes again in {seconds} s: switch the clients to the target now."
             ),
         };
-        format!("imported {keys} keys and {commands} commands; {check}\n{}{next}\n", skipped_line(skipped))
+        output(&format!("imported {keys} keys and {commands} commands; {check}"), skipped, &(next + "\n"))
     }
 }
 

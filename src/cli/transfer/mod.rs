@@ -15,9 +15,10 @@ mod verify;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 
+use crate::cli::health::Output;
 use crate::client::endpoint::{Endpoint, ServerTarget};
 use crate::config::Config;
 use crate::config::tls::TlsFiles;
@@ -93,6 +94,9 @@ impl Transfer {
             if let Endpoint::Tls(_, _, files) = &mut seed.endpoint {
                 *files = Some(TlsFiles::read(config)?.into());
             }
+            if only_db.is_some() && db.is_some() && only_db != db {
+                bail!("import: the sources name different databases; import one after the other");
+            }
             seeds.push(seed);
             only_db = only_db.or(db);
         }
@@ -105,18 +109,19 @@ impl Transfer {
         }))
     }
 
-    /// Runs the subcommand on a server, or on the cluster of this node. Returns the text to print.
+    /// Runs the subcommand on a server, or on the cluster of this node. An import that has skipped keys has the exit code 2.
     ///
     /// # Errors
     /// One line for the user.
-    pub fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
+    pub fn run(&self, server: &ServerTarget, report: Report<'_>) -> anyhow::Result<Output> {
         let server = &ServerTarget { timeout: STEP_TIMEOUT, ..server.clone() };
-        match self {
-            Self::ImportFile(path) => import::from_file(path, server, report),
-            Self::ImportLive(import) => import.run(server, report),
-            Self::Export(args) => export::run(server, args, report),
-            Self::Upgrade => upgrade::run(server, report),
-        }
+        let text = match self {
+            Self::ImportFile(path) => return import::from_file(path, server, report),
+            Self::ImportLive(import) => return import.run(server, report),
+            Self::Export(args) => export::run(server, args, report)?,
+            Self::Upgrade => upgrade::run(server, report)?,
+        };
+        Ok(Output { text, exit_code: 0 })
     }
 }
 

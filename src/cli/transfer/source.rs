@@ -11,7 +11,7 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
-use crate::client::topology::Topology;
+use crate::client::topology::{Topology, hello_field};
 use crate::hub::persistence::{ImportPhase, ImportProgress};
 use crate::persistence::redis::follow::source::ReplicationLink;
 
@@ -30,6 +30,8 @@ type SlotOwners = BTreeSet<String>;
 pub(super) struct Source {
     pub server: ServerTarget,
     pub progress: ImportProgress,
+    /// The `run_id` in its INFO; `None` if the user may not read that.
+    pub run_id: Option<String>,
     /// Whether the user may run [`READ_PROBES`]. The usual user for replication may not.
     may_read: bool,
     /// Its view at the start; `None` outside a cluster.
@@ -54,6 +56,17 @@ impl Source {
     /// One line for the user, as for all methods.
     pub fn discover(seeds: &[ServerTarget]) -> anyhow::Result<Vec<Self>> {
         let topology = Topology::discover(seeds)?;
+        let endpoints = |found: &Topology| -> BTreeSet<String> {
+            found.primaries.iter().map(|primary| primary.endpoint.to_string()).collect()
+        };
+        // A seed that does not answer may be a failed node of the cluster.
+        let is_of_another_cluster =
+            |seed| Topology::discover(seed).is_ok_and(|own| endpoints(&own) != endpoints(&topology));
+        if seeds.len() > 1 && (!topology.is_cluster || seeds.chunks(1).any(is_of_another_cluster)) {
+            bail!(
+                "several sources must be nodes of one cluster; import different servers one after the other"
+            );
+        }
         let open = |server: &ServerTarget| Self::open(server.clone(), topology.is_cluster);
         let sources = topology.primaries.iter().map(open).collect::<anyhow::Result<_>>()?;
         // The primaries may have described a later state than the seed.
@@ -69,6 +82,7 @@ impl Source {
         if slot_owners.iter().flatten().any(|owner| owner.contains('[')) {
             bail!("{} is moving slots; import when the source is stable", server.endpoint);
         }
+        let run_id = link.call_fields(&["INFO", "server"]).ok().and_then(|mut info| info.remove("run_id"));
         let mut may_read = true;
         for words in READ_PROBES {
             link.send_command(words)?;
@@ -77,6 +91,7 @@ impl Source {
         Ok(Self {
             server,
             progress: ImportProgress::default(),
+            run_id,
             may_read,
             slot_owners,
             is_paused: false.into(),
@@ -97,6 +112,9 @@ impl Source {
     /// The end of the source's replication stream.
     fn offset(&self) -> anyhow::Result<u64> {
         let fields = ServerConnection::open(&self.server)?.call_fields(&["INFO", "replication"])?;
+        if fields.get("master_link_status").is_some_and(|status| status != "up") {
+            bail!("{} has lost its own primary, so it may be outdated", self.server.endpoint);
+        }
         fields
             .get("master_repl_offset")
             .and_then(|offset| offset.parse().ok())
@@ -127,6 +145,13 @@ impl Source {
     pub fn pause(&self, seconds: u64) -> anyhow::Result<()> {
         self.is_paused.fetch_or(seconds > 0, Ordering::Relaxed);
         let mut link = ServerConnection::open(&self.server)?;
+        if hello_field(&mut link, "role").is_some_and(|role| role == "replica") {
+            bail!(
+                "{} is a replica, whose pause stops no writes; name its primary, \
+                 or use --pause 0 and stop the writers before the cut-over",
+                self.server.endpoint
+            );
+        }
         link.call_status(&["CLIENT", "PAUSE", &(seconds * 1000).to_string(), "WRITE"]).map_err(|why| {
             anyhow!(
                 "cannot pause the source: {why:#}; use --pause 0, and stop its writers before the cut-over"

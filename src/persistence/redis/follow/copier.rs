@@ -144,6 +144,7 @@ impl<T: ImportTarget> Copier<T> {
 
     /// Runs requests that store whole values.
     fn store(&mut self, requests: &[Request]) -> anyhow::Result<()> {
+        let mut deletions = Vec::new();
         for (request, reply) in requests.iter().zip(self.run(requests)?) {
             match reply {
                 OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
@@ -151,20 +152,23 @@ impl<T: ImportTarget> Copier<T> {
                     self.skipped.add("invalid function library", 1)
                 }
                 OwnedFrame::Error(text) if text.starts_with("ERR") => {
-                    self.skipped.add("unknown type or invalid value", 1)
+                    self.skipped.add("unknown type or invalid value", 1);
+                    // The key must not keep an earlier value.
+                    deletions.push(delete(request.db, &request.commands[0].as_args()[1]));
                 }
                 OwnedFrame::Error(text) => bail!("the target refuses keys: {text}"),
                 _ => {}
             }
         }
-        Ok(())
+        self.run(&deletions).map(drop)
     }
 
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
         let replies = self.target.run(requests)?;
         let commands = requests.iter().flat_map(|request| &request.commands);
         self.unchecked_bytes += commands.map(|command| command.as_args().total_bytes()).sum::<usize>();
-        if self.unchecked_bytes >= CHECK_BYTES {
+        // A replica serves its keys already, and a short command can make it evict.
+        if self.unchecked_bytes >= CHECK_BYTES || self.target.is_replica() {
             self.check_evictions()?;
         }
         Ok(replies)
@@ -322,6 +326,10 @@ impl<T: ImportTarget> Copier<T> {
     /// # Errors
     /// As for [`Self::add_commands`].
     pub fn flush(&mut self, source: &mut KeyReader<'_>) -> anyhow::Result<()> {
+        // A replica also evicts in the background, and no command may be replayed on an evicted key.
+        if self.target.is_replica() {
+            self.check_evictions()?;
+        }
         for requests in std::mem::take(&mut self.queue).chunks(PIPELINE_MAX) {
             let replies = self.run(requests)?;
             for (request, reply) in requests.iter().zip(&replies) {
@@ -332,11 +340,7 @@ impl<T: ImportTarget> Copier<T> {
         for keys in stale.chunks(FETCHED_MAX) {
             let request = |((db, key), value): (&DbKey, Option<FetchedValue>)| {
                 let db = self.target_db(*db).unwrap_or(0);
-                let Some(value) = value else {
-                    let commands = vec![OwnedArgs::from_slices(&[&b"DEL"[..], key])];
-                    return Request { db, slot: Some(slot_of(key)), commands, is_repeatable: true };
-                };
-                restore(db, key, value, &[])
+                value.map_or_else(|| delete(db, key), |value| restore(db, key, value, &[]))
             };
             let requests: Vec<Request> = keys.iter().zip(source.fetch(keys)?).map(request).collect();
             self.store(&requests)?;
@@ -367,6 +371,11 @@ impl<T: ImportTarget> Copier<T> {
         }
         Ok(())
     }
+}
+
+fn delete(db: u64, key: &[u8]) -> Request {
+    let commands = vec![OwnedArgs::from_slices(&[&b"DEL"[..], key])];
+    Request { db, slot: Some(slot_of(key)), commands, is_repeatable: true }
 }
 
 /// RESTORE with REPLACE.

@@ -7,7 +7,7 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::base::slot::{SLOT_COUNT, Slot};
@@ -48,6 +48,12 @@ impl NetworkTarget {
             bail!("invalid reply to CONFIG GET");
         };
         let databases = pair.get(1).and_then(text_of).and_then(|count| count.parse().ok()).unwrap_or(1);
+        // Requests are pipelined behind their SELECT. If that were refused, they would change another database.
+        if databases > 1 {
+            ServerConnection::open(seed)?
+                .call_status(&["SELECT", "0"])
+                .context("the target refuses SELECT")?;
+        }
         let links = topology.primaries.iter().map(|_| None).collect();
         let keeps_expired = vec![true; SLOT_COUNT];
         Ok(Self { seed: seed.clone(), links, topology, databases, is_live, keeps_expired })
