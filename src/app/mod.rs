@@ -71,7 +71,8 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     };
     shutdown::handle_signals(&hub, on_hangup).context("cannot install signal handlers")?;
     let snapshot = restart::find_snapshot(&hub, &config, inherited.snapshot)?;
-    hub.persistence.set_primary(config.replicaof.0.clone());
+    let primary = inherited.primary.map_or_else(|| config.replicaof.0.clone(), |changed| changed.address);
+    hub.persistence.set_primary(primary);
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
     let server = Server::start(Arc::clone(&hub), &config, inherited.listeners)?;

@@ -61,6 +61,14 @@ pub struct Program {
 struct Settings {
     parameters: Vec<ChangedParameter>,
     users: LocalUsers,
+    primary: Option<ChangedPrimary>,
+}
+
+/// The effect of a REPLICAOF command, if it differs from the configuration.
+#[derive(Serialize, Deserialize)]
+pub struct ChangedPrimary {
+    /// Host and port; `None` after REPLICAOF NO ONE.
+    pub address: Option<(String, u16)>,
 }
 
 /// The sockets, keys and settings of the program that this one has replaced.
@@ -70,6 +78,7 @@ pub struct Inherited {
     pub snapshot: Option<File>,
     pub parameters: Vec<ChangedParameter>,
     pub users: Option<LocalUsers>,
+    pub primary: Option<ChangedPrimary>,
     /// The reason why the earlier program has restarted instead of the new one.
     pub failure: Option<String>,
 }
@@ -197,7 +206,10 @@ impl Program {
 }
 
 fn save_settings(hub: &Hub) -> io::Result<File> {
-    let settings = Settings { parameters: hub.config.changed_parameters(), users: LocalUsers::of(hub) };
+    let address = hub.persistence.status().primary.as_ref().map(|link| (link.host.clone(), link.port));
+    let primary = (address != hub.config.load().replicaof.0).then_some(ChangedPrimary { address });
+    let settings =
+        Settings { parameters: hub.config.changed_parameters(), users: LocalUsers::of(hub), primary };
     let mut file = File::from(memfd_create("larder-settings", MemfdFlags::CLOEXEC)?);
     file.write_all(&postcard::to_allocvec(&settings).map_err(io::Error::other)?)?;
     file.rewind()?;
@@ -272,11 +284,11 @@ pub fn inherit() -> anyhow::Result<Inherited> {
             descriptors.extend(received);
         }
     }
-    let Settings { parameters, users } =
+    let Settings { parameters, users, primary } =
         load_settings(descriptors.pop()).context("cannot read the settings of the earlier program")?;
     let snapshot = descriptors.pop_if(|_| kind == WITH_SNAPSHOT).map(File::from);
     let listeners = descriptors.into_iter().map(TcpListener::from).collect();
-    Ok(Inherited { listeners, snapshot, parameters, users: Some(users), failure })
+    Ok(Inherited { listeners, snapshot, parameters, users: Some(users), primary, failure })
 }
 
 /// Writes a snapshot to a file without a name, in memory.

@@ -122,3 +122,15 @@ fn a_node_keeps_its_keys_over_an_upgrade() {
     assert_equal(&cluster_contents(&cluster), &expected);
     assert!(!cluster.dir(1).join("dump.rdb").exists());
 }
+
+/// A server that became a replica again would replace its keys by those of its former primary.
+#[test]
+fn an_upgrade_keeps_the_effect_of_replicaof() {
+    let primary = Server::start(&[]);
+    let server = Server::start(&["--replicaof", "127.0.0.1", &primary.port()]);
+    wait_for_info(&mut server.connect(), "master_link_status", "up");
+    server.connect().check_all("REPLICAOF NO ONE => OK\nSET own 1 => OK");
+    let upgraded = larder(server.address(), &["upgrade"]);
+    assert!(upgraded.status.success(), "{}", upgraded.all());
+    server.connect().check("INCR own", "2");
+}

@@ -170,6 +170,16 @@ fn sighup_loads_only_the_users_that_have_changed_in_the_file() {
 }
 
 #[test]
+fn sighup_with_an_emptied_file_does_not_open_the_server() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = Server::start(&["--aclfile", &write(dir.path(), "users", "user default on >pw ~* +@all\n")]);
+    write(dir.path(), "users", "");
+    server.signal("HUP");
+    wait_until("the file is loaded", || server.output().contains("loaded the users"));
+    server.connect().check_all("PING => -NOAUTH Authentication required.\nAUTH pw => OK");
+}
+
+#[test]
 fn a_user_that_the_cluster_has_deleted_does_not_return_from_a_saved_file() {
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::start(1, &["--aclfile", &write(dir.path(), "users", "")]);

@@ -186,6 +186,13 @@ fn merge(users: &mut UserSources, loaded: &UserMap, requirepass: &str) {
         if earlier == new {
             continue;
         }
+        // The file may be only half written, and the default user without a definition may need no password.
+        if name == DEFAULT_USER && new.is_none() {
+            warn!(
+                "the configuration no longer defines the user default, which stays as it is until ACL LOAD"
+            );
+            continue;
+        }
         let replaced = match loaded.get(name) {
             Some(user) => users.local.insert(name.clone(), Arc::clone(user)),
             None => users.local.remove(name),
