@@ -270,6 +270,12 @@ impl Reply {
         self.out.extend(b"\r\n");
     }
 
+    /// Whether so many further bytes fit the [limit](Self::set_limit). If not, the output counts as truncated, and the
+    /// caller leaves them out.
+    pub fn make_room(&mut self, bytes: usize) -> bool {
+        self.out.make_room(bytes)
+    }
+
     /// Copies replies that are already encoded.
     pub fn raw(&mut self, encoded: &[u8]) {
         self.out.extend(encoded);

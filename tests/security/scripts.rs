@@ -164,6 +164,22 @@ fn one_string_as_many_arguments_is_not_copied_without_bound() {
 }
 
 #[test]
+fn replies_of_each_type_respect_the_limit_of_clients() {
+    let server = Server::start(&["--maxmemory", "64mb"]);
+    let before_bytes = peak_bytes(&server);
+    for element in ["{err=s}", "{ok=s}", "{big_number=s}", "{verbatim_string={format='txt', string=s}}"] {
+        let script =
+            format!("local s, t = ('1'):rep(2^21), {{}} for i = 1, 100 do t[i] = {element} end return t");
+        let mut client = server.connect().hello3();
+        client.send(&["EVAL_RO", &script, "0"]);
+        // The server replies with an error, or evicts the client.
+        assert!(client.try_receive().ok().is_none_or(|reply| reply.is_error()), "{element}");
+        let grown_bytes = peak_bytes(&server) - before_bytes;
+        assert!(grown_bytes < GROWTH_MAX_BYTES, "{element}: {grown_bytes} bytes");
+    }
+}
+
+#[test]
 fn a_long_log_line_is_cut() {
     let script = format!("{MANY} redis.log(0, unpack(many)) redis.log(3, unpack(many)) return 'done'");
     let server = assert_bounded(&[(&script, "done")]);

@@ -29,6 +29,8 @@ const VALUES_PER_CHECK: usize = 256;
 
 /// Most errors within a reply that are reported for the error statistics.
 const ERRORS_MAX: usize = 64;
+/// Bytes that are reported of each. The statistics need only the first word.
+const ERROR_START_BYTES: usize = 256;
 
 /// Errors in a reply that the error statistics do not include yet.
 #[derive(Debug, Default)]
@@ -211,7 +213,7 @@ impl LuaReplyWriter<'_> {
         put_line(self.reply, b'-', line);
         self.errors.is_error = true;
         if !counted && self.errors.lines.len() < ERRORS_MAX {
-            self.errors.lines.push(line.to_vec());
+            self.errors.lines.push(line[..line.len().min(ERROR_START_BYTES)].to_vec());
         }
     }
 }
@@ -254,6 +256,9 @@ fn number(value: Value) -> Value {
 
 /// Writes a line with the script's text, in which spaces replace line breaks.
 pub fn put_line(reply: &mut Reply, kind: u8, text: &[u8]) {
+    if !reply.make_room(text.len() + 3) {
+        return;
+    }
     reply.raw(&[kind]);
     reply.raw(&on_one_line(text));
     reply.raw(b"\r\n");
@@ -270,6 +275,9 @@ fn put_verbatim(reply: &mut Reply, format: &[u8], text: &[u8]) {
     let mut head = format!("={}\r\n", text.len() + 4).into_bytes();
     head.extend((0..3).map(|at| format.get(at).copied().unwrap_or(b' ')));
     head.push(b':');
+    if !reply.make_room(head.len() + text.len() + 2) {
+        return;
+    }
     reply.raw(&head);
     reply.raw(text);
     reply.raw(b"\r\n");

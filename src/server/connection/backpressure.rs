@@ -51,11 +51,14 @@ impl Backpressure {
     }
 }
 
-/// Replaces a truncated reply with an error on a link from a gateway, because other clients share that link. `mark` is
-/// the start of the reply, or `None` on any other connection.
+/// Replaces a reply that exceeds `maxmemory-clients` with an error on a link from a gateway, because other clients share
+/// that link. `mark` is the start of the reply, or `None` on any other connection.
 #[inline]
 pub(super) fn keep_link_open(reply: &mut Reply, mark: Option<OutputMark>) {
-    if mark.is_some_and(|mark| reply.undo_truncation(mark)) {
+    let Some(mark) = mark else { return };
+    // Shared values are never truncated, but they count when the link is checked for eviction.
+    reply.enforce_limit(mark);
+    if reply.undo_truncation(mark) {
         reply.error(&Error::Fixed("ERR the command has run, but its reply exceeds maxmemory-clients"));
     }
 }

@@ -89,3 +89,15 @@ fn transactions_reuse_the_link_that_has_watched_keys() {
     let commands = link.rsplit_once("tot-cmds=").and_then(|(_, count)| count.parse::<usize>().ok());
     assert!(commands >= Some(5 * 6), "{links}");
 }
+
+/// The eviction of the link would fail the requests of all other clients.
+#[test]
+fn a_reply_of_too_many_large_values_fails_alone() {
+    let cluster = start_measured(&["--maxmemory-clients", "16mb"]);
+    let key = key_of(&cluster, 1);
+    let mut client = connect(&cluster, 0);
+    assert_eq!(client.cmd(&["SET", &key, &"x".repeat(1 << 20)]).to_string(), "OK");
+    let reply = client.cmd(&[&["MGET"], &[key.as_str(); 100][..]].concat()).to_string();
+    assert!(reply.contains("its reply exceeds maxmemory-clients"), "{reply:.200}");
+    assert!(cluster.connect(1).line("INFO stats").text().contains("evicted_clients:0"));
+}
