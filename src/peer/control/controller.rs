@@ -78,7 +78,7 @@ pub async fn run(node: Arc<Node>) {
 }
 
 /// The waits for absent members, by the configuration of this node.
-pub(super) fn grace(node: &Node) -> Grace {
+pub(super) fn configured_grace(node: &Node) -> Grace {
     let config = node.hub().config.load();
     Grace { failure_s: config.cluster_failure_grace as u32, restart_s: config.cluster_restart_grace as u32 }
 }
@@ -115,7 +115,9 @@ pub async fn broadcast_table(node: Arc<Node>) {
 /// Records the absence of the members whose leases have expired.
 async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absences) {
     let expired = node.lease_grantor().expire(table).await;
-    let begin = |member: &Member| absences.begin(member, grace(node), node.now_ms(), node.clock().wall_ms());
+    let begin = |member: &Member| {
+        absences.begin(member, configured_grace(node), node.now_ms(), node.clock().wall_ms())
+    };
     let begun: Vec<NewAbsence> = expired.iter().map(begin).collect();
     if begun.is_empty()
         || !matches!(node.consensus().propose(TableChange::SetAbsent(begun.clone())).await, Ok(Ok(_)))

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{ChangeError, Member, MembershipState, NewAbsence, TableChange};
 use crate::hub::cluster::AdminError;
-use crate::peer::control::controller::grace;
+use crate::peer::control::controller::configured_grace;
 use crate::peer::control::linger::Linger;
 use crate::peer::node::Node;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
@@ -129,7 +129,7 @@ async fn stop_as_member(node: &Arc<Node>, state: MembershipState) {
         slots => tracing::warn!("no other node has taken {slots} slots over; their keys are lost"),
     }
     let Some(own) = node.listed().filter(|_| node.is_leased()) else { return };
-    let wait_s = if keeps_keys { grace(node).with_snapshot_s() } else { 0 };
+    let wait_s = if keeps_keys { configured_grace(node).with_snapshot_s() } else { 0 };
     let absence =
         NewAbsence { id: own.id, joined_at: own.joined_at, state, since_ms: node.clock().wall_ms(), wait_s };
     // Without it, the leader records the absence when the lease has expired.

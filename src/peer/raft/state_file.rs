@@ -299,7 +299,8 @@ impl StateFile {
         Ok(())
     }
 
-    /// Reserves at least this much space, if that leaves as much free.
+    /// Fills the reserve file to at least `bytes`, so that the state can still be written when the disk is full. Does
+    /// nothing if the reserve would take more than half of the free space.
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         if fs::metadata(&self.reserve_path).is_ok_and(|reserve| reserve.len() >= bytes) {
             return Ok(());

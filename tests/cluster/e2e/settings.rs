@@ -30,12 +30,7 @@ fn libraries_and_keys_survive_a_restart_of_all_nodes() {
     cluster.connect(0).check("FUNCTION DELETE deleted", "OK");
     cluster.run(2, 3);
     cluster.wait_ok();
-    for number in 0..3 {
-        cluster.signal(number, "TERM");
-    }
-    for number in 0..3 {
-        assert_eq!(cluster.wait_exit(number), Some(0));
-    }
+    cluster.stop_together(&[0, 1, 2]);
     for number in 0..3 {
         cluster.run(number, 3);
     }
