@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use crate::app::{cluster_secret, cluster_users};
+use crate::app::{cluster_rules, cluster_secret, cluster_users};
 use crate::base::limits::{CLUSTER_NAME_MAX_BYTES, GOSSIP_VALUE_MAX_BYTES};
 use crate::base::rng::Rng;
 use crate::cluster::saved_node::SavedNode;
@@ -95,6 +95,7 @@ pub fn start(
                     follow_maxmemory(&hub, &node);
                     cluster_secret::follow_files(&node, listen);
                     tokio::spawn(cluster_users::save_changes(Arc::clone(&node)));
+                    tokio::spawn(cluster_rules::save_changes(Arc::clone(&node)));
                     drop(report.send(Ok(())));
                     if let Some(file) = file {
                         tokio::spawn(release_snapshot(Arc::clone(&node), file));

@@ -1,12 +1,14 @@
 //! Composes the server from its modules and runs it.
 //!
 //! - [`cluster`]: starts the cluster node
+//! - `cluster_rules`: keeps the cluster's prefix rules in `dir`
 //! - `cluster_secret`: checks the secrets of the cluster, and reloads them
 //! - `cluster_users`: keeps the cluster's users in `dir`
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
 //! - `security`: loads users and certificates, and reloads them
 
 pub mod cluster;
+mod cluster_rules;
 mod cluster_secret;
 mod cluster_users;
 pub mod metrics_endpoint;
@@ -21,6 +23,7 @@ use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::version;
 use crate::cluster::routing::SlotRouter;
+use crate::command::cache::rule_sources;
 use crate::command::families;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
@@ -34,6 +37,7 @@ use crate::hub::process::ProcessState;
 use crate::hub::pubsub::keyspace_events::EventDispatcher;
 use crate::hub::pubsub::keyspace_notifications;
 use crate::hub::replication::Replication;
+use crate::hub::rules::Rules;
 use crate::hub::security::Security;
 use crate::hub::security::users::Users;
 use crate::hub::stats::Stats;
@@ -63,6 +67,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     let refused = upgrade::restore_parameters(&hub.config, &inherited.parameters);
     hub.persistence.status().upgrade = inherited.failure.or(refused).map(Err);
     let config = hub.config.load();
+    rule_sources::load(&hub, inherited.rules)?;
     let reload = security::start(&hub, inherited.users)?;
     // The request fails if one is pending, or if there is nothing to reload.
     let on_hangup = move || {
@@ -191,6 +196,8 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         config: store,
         keyspace,
         keyspace_events: events,
+        // The thread for long scripts follows the workers.
+        rules: Rules::new(config.rules(), config.worker_count() + 1),
         clients: Clients::new(),
         pubsub,
         tracking,

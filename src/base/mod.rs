@@ -8,6 +8,7 @@
 //! limits   every fixed bound                 version      versions of Redis and Larder
 //! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
 //! format   levels of the cluster's formats   file         creates files with safe modes
+//! rules/   options for keys with a prefix
 //! ```
 
 pub mod clock;
@@ -22,5 +23,6 @@ pub mod lock;
 pub mod long_double;
 pub mod num;
 pub mod rng;
+pub mod rules;
 pub mod slot;
 pub mod version;

@@ -19,6 +19,8 @@ pub const USERS: &str = "users";
 pub const LIBRARIES: &str = "libraries";
 /// The kind of the parameters that decide guarantees: values as CONFIG GET shows them, by name.
 pub const PARAMETERS: &str = "parameters";
+/// The kind of the rules of PREFIX SET: their options, by prefix and database.
+pub const RULES: &str = "rules";
 
 /// New values by name; `None` removes one.
 pub type Entries = Vec<(String, Option<Arc<[u8]>>)>;
@@ -76,7 +78,10 @@ fn propose(
 fn refusal(kind: &str, error: &AdminError) -> Error {
     let why = match error {
         AdminError::Rejected(ChangeError::SettingsTooLarge) => {
-            format!("users and function libraries together must not exceed {} KiB", SETTINGS_MAX_BYTES / 1024)
+            format!(
+                "users, function libraries and prefix rules together must not exceed {} KiB",
+                SETTINGS_MAX_BYTES / 1024
+            )
         }
         error => error.to_string(),
     };

@@ -12,7 +12,7 @@ use crate::command::data::{
     zset,
 };
 use crate::command::scripting::{self, function};
-use crate::command::{cluster, pubsub, transaction};
+use crate::command::{cache, cluster, pubsub, transaction};
 
 static FAMILIES: &[&[Spec]] = &[
     string::read::COMMANDS,
@@ -72,6 +72,7 @@ static FAMILIES: &[&[Spec]] = &[
     scan::COMMANDS,
     object::COMMANDS,
     flush::COMMANDS,
+    cache::prefix::COMMANDS,
     monitor::COMMANDS,
     pubsub::subscribe::COMMANDS,
     pubsub::publish::COMMANDS,

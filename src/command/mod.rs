@@ -4,6 +4,7 @@
 //! - `families`: the list of all commands.
 //! - `dispatch`: the path of a request: routing, checks, locks, execution, blocked clients.
 //! - `data`: commands on keys, by data type.
+//! - `cache`: the commands for caches that Redis lacks.
 //! - `transaction`: MULTI, EXEC, WATCH.
 //! - `scripting`: EVAL, SCRIPT, FUNCTION, and the host that runs their commands.
 //! - `pubsub`: PUBLISH, SUBSCRIBE, PUBSUB.
@@ -16,6 +17,7 @@
 pub mod acl;
 pub mod admin;
 pub mod agreed;
+pub mod cache;
 pub mod cluster;
 pub mod core;
 pub mod data;

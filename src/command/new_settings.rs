@@ -3,7 +3,8 @@
 use crate::cluster::slot_table::SlotTable;
 use crate::command::acl::sources::{self, AgreedUsers};
 use crate::command::admin::config;
-use crate::command::agreed::{LIBRARIES, PARAMETERS};
+use crate::command::agreed::{LIBRARIES, PARAMETERS, RULES};
+use crate::command::cache::rule_sources;
 use crate::command::scripting::function::shared;
 use crate::hub::Hub;
 use crate::hub::persistence::Restriction;
@@ -26,14 +27,18 @@ pub fn install(hub: &Hub, before: &SlotTable, table: &SlotTable) {
     if let Some(parameters) = changed(PARAMETERS) {
         config::install_agreed(hub, parameters);
     }
+    if changed(RULES).is_some() {
+        rule_sources::install_agreed(hub, table);
+    }
 }
 
-/// Records that the table has the present users of the cluster, because the leader has granted a lease for it.
+/// Records that the table has the present users and rules of the cluster, because the leader has granted a lease for it.
 pub fn confirm(hub: &Hub, table: &SlotTable) {
     // The saved users may be those of another cluster, whose versions mean nothing here.
     if AgreedUsers::version_in(table) != hub.security.users.read(|users| users.agreed_version) {
         sources::install_agreed(hub, &AgreedUsers::of(table));
     }
+    rule_sources::install_agreed(hub, table);
     hub.security.users.confirm_logins();
     hub.persistence.set(Restriction::Joining, false);
 }

@@ -9,6 +9,7 @@
 //! - [`redis_only`]: parameters of Redis that Larder lacks
 //! - [`types`], [`choices`], [`persistence`]: value types, their parsing and printing
 //! - [`file`](mod@file), [`sources`]: the TOML file; precedence of flags, environment and file
+//! - `rules`: the prefix rules
 //! - [`secret`], [`tls`]: passwords and certificates, and their files
 //! - [`error`]: invalid values and settings
 //! - [`store`]: the published snapshot, CONFIG GET and SET
@@ -22,6 +23,7 @@ pub mod param;
 pub mod params;
 pub mod persistence;
 pub mod redis_only;
+mod rules;
 pub mod secret;
 pub mod sources;
 pub mod store;

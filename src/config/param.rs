@@ -135,7 +135,7 @@ impl Param {
 
     /// The text between the elements of a list, and between the values of a repeated flag.
     pub fn separator(&self) -> &'static str {
-        if self.name == "user" { "\n" } else { " " }
+        if matches!(self.name, "user" | "prefix-rule") { "\n" } else { " " }
     }
 
     /// Hides its value in logs and help.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::format::FormatLevels;
 use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
+use crate::base::rules::definition::{JITTER_PERCENT_MAX, RuleDefinitions};
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
     LogFormat, LogLevel, WriteAcks,
@@ -145,6 +146,16 @@ parameters! {
         maxmemory_policy: EvictionPolicy = Param::plain("maxmemory-policy", "allkeys-lru").mutable();
         /// Whether FLUSHALL and FLUSHDB without ASYNC or SYNC free memory in the background.
         lazyfree_lazy_user_flush: bool = Param::plain("lazyfree-lazy-user-flush", "no").mutable();
+    }
+    "Prefix rules" {
+        /// Stampede protection for all keys: after a miss, one client loads the value while the others wait for it.
+        guard: bool = Param::plain("guard", "no");
+        /// Shortens the TTL of each plain SET by a random part of up to this many percent, so that keys which are
+        /// written together do not expire together.
+        ttl_jitter: u64 = Param::integer("ttl-jitter", 0, JITTER_PERCENT_MAX as i64, "0");
+        /// Rules for the keys with a prefix: the arguments of PREFIX SET on each line, or in each element of a list.
+        /// `guard` and `ttl-jitter` are the rule for the empty prefix. PREFIX SET overrides a rule until PREFIX DEL.
+        prefix_rule: RuleDefinitions = Param::plain("prefix-rule", "").many();
     }
     "Data types" {
         /// Maximum number of fields of a hash with the listpack encoding.

@@ -156,6 +156,7 @@ pub fn configure(settings: &[Setting]) -> Result<Config, SettingError> {
     if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {
         return Err(SettingError::new("port 0: a cluster node with only tls-port requires tls-cluster"));
     }
+    config.check_rules()?;
     config.read_secret_files()?;
     Ok(config)
 }

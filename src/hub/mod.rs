@@ -8,6 +8,7 @@
 //! cluster/         routing, node status and counters of the cluster
 //! security/        users, certificates, ACL LOG and the audit log
 //! stats/           statistics of INFO, SLOWLOG and LATENCY
+//! rules            the prefix rules in effect
 //! health           the verdict on this server or its cluster
 //! process          identity of this process, and its memory headroom
 //! memory_headroom  reserve of maxmemory against fragmentation
@@ -28,6 +29,7 @@ pub mod process;
 pub mod pubsub;
 pub mod replica_feed;
 pub mod replication;
+pub mod rules;
 pub mod scripting;
 pub mod security;
 pub mod shutdown_signal;
@@ -48,6 +50,7 @@ pub struct Hub {
     pub clock: Clock,
     pub keyspace: Arc<Keyspace>,
     pub keyspace_events: Arc<pubsub::keyspace_events::EventDispatcher>,
+    pub rules: rules::Rules,
     pub clients: clients::Clients,
     pub pubsub: Arc<pubsub::PubSub>,
     pub tracking: tracking::Tracking,

@@ -28,6 +28,7 @@ use tracing::{error, info, warn};
 
 use crate::base::file;
 use crate::base::format::FormatLevels;
+use crate::base::rules::definition::print_lines;
 use crate::base::version::LARDER_VERSION;
 use crate::command::acl::sources::LocalUsers;
 use crate::config::sources::UPGRADE_VARIABLE;
@@ -78,6 +79,8 @@ pub struct Inherited {
     pub snapshot: Option<File>,
     pub parameters: Vec<ChangedParameter>,
     pub users: Option<LocalUsers>,
+    /// The rules of PREFIX SET, one on each line.
+    pub rules: Option<String>,
     pub primary: Option<ChangedPrimary>,
     /// The reason why the earlier program has restarted instead of the new one.
     pub failure: Option<String>,
@@ -212,14 +215,18 @@ fn save_settings(hub: &Hub) -> io::Result<File> {
         Settings { parameters: hub.config.changed_parameters(), users: LocalUsers::of(hub), primary };
     let mut file = File::from(memfd_create("larder-settings", MemfdFlags::CLOEXEC)?);
     file.write_all(&postcard::to_allocvec(&settings).map_err(io::Error::other)?)?;
+    // The rules follow as text, so a release without rules reads and writes the same file.
+    file.write_all(hub.rules.of_commands(|present| print_lines(&present.rules)).as_bytes())?;
     file.rewind()?;
     Ok(file)
 }
 
-fn load_settings(descriptor: Option<OwnedFd>) -> anyhow::Result<Settings> {
+/// Returns the settings, and the rules of PREFIX SET if there are any.
+fn load_settings(descriptor: Option<OwnedFd>) -> anyhow::Result<(Settings, Option<String>)> {
     let mut bytes = Vec::new();
     File::from(descriptor.context("they are missing")?).read_to_end(&mut bytes)?;
-    Ok(postcard::from_bytes(&bytes)?)
+    let (settings, rules) = postcard::take_from_bytes(&bytes)?;
+    Ok((settings, (!rules.is_empty()).then(|| String::from_utf8_lossy(rules).into_owned())))
 }
 
 /// Repeats the CONFIG SET of the earlier program, except for parameters that have changed in the configuration since.
@@ -284,11 +291,11 @@ pub fn inherit() -> anyhow::Result<Inherited> {
             descriptors.extend(received);
         }
     }
-    let Settings { parameters, users, primary } =
+    let (Settings { parameters, users, primary }, rules) =
         load_settings(descriptors.pop()).context("cannot read the settings of the earlier program")?;
     let snapshot = descriptors.pop_if(|_| kind == WITH_SNAPSHOT).map(File::from);
     let listeners = descriptors.into_iter().map(TcpListener::from).collect();
-    Ok(Inherited { listeners, snapshot, parameters, users: Some(users), primary, failure })
+    Ok(Inherited { listeners, snapshot, parameters, users: Some(users), rules, primary, failure })
 }
 
 /// Writes a snapshot to a file without a name, in memory.

@@ -127,7 +127,7 @@ impl WorkerContext {
 
     /// Drops this thread's interpreters, so that their memory is no longer counted.
     fn drop_interpreters(&self) {
-        let WorkerLocal { hub, state } = &mut self.scratch.borrow_mut().worker;
+        let WorkerLocal { hub, state, .. } = &mut self.scratch.borrow_mut().worker;
         scripting::manage::clear_interpreter(hub, state);
         scripting::function::manage::clear_interpreter(hub, state);
     }

@@ -20,6 +20,7 @@ mod lists;
 mod long_scripts;
 mod notifications;
 mod oracle;
+mod prefix_rules;
 mod pubsub;
 mod scan;
 mod scripts;

@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
+use crate::base::rules::lookup::Rule;
 use crate::base::slot::Slot;
 use crate::command::core::pending_wait::PendingWait;
 use crate::command::core::registry::{Command, LastCommand};
@@ -22,6 +23,7 @@ use crate::config::store::ConfigReader;
 use crate::hub::Hub;
 use crate::hub::clients::blocked::BlockedKey;
 use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
+use crate::hub::rules::RuleReader;
 use crate::hub::tracking::PendingInvalidations;
 use crate::metrics::workers::WorkerStats;
 use crate::resp::reply::Reply;
@@ -40,6 +42,7 @@ const CLIENT_HOLD_MAX_MS: u64 = 5000;
 pub struct WorkerLocal {
     pub hub: Arc<Hub>,
     pub state: WorkerState,
+    pub rules: RuleReader,
 }
 
 /// Hands the clients that wait for this thread to others. If another thread then continues with the worker's
@@ -143,7 +146,7 @@ impl WorkerLocal {
             client_release: None,
             clock,
         };
-        Self { hub, state }
+        Self { hub, state, rules: RuleReader::new(number) }
     }
 
     /// Reads the clock and the current configuration. Called once per batch of requests.
@@ -249,6 +252,8 @@ pub struct Data<'a> {
     /// EXEC or a script holds the locks across several commands.
     pub keeps_locks: bool,
     pub db: usize,
+    /// The prefix rules as of the start of the command, transaction or script; `None` if there are none.
+    pub rules: Option<&'a RuleReader>,
     now_ms: u64,
     /// False for CLIENT NO-TOUCH: reads do not update the access time.
     counts_access: bool,
@@ -275,6 +280,7 @@ impl<'a> Data<'a> {
             hashed_key: None,
             keeps_locks: false,
             db,
+            rules: None,
             now_ms,
             counts_access,
             keeps_expired: false,
@@ -289,6 +295,12 @@ impl<'a> Data<'a> {
     /// The time by which keys and hash fields have expired, in Unix ms. A TTL begins at [`Cx::now_ms`].
     pub fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    /// The prefix rule of a key in the session's database.
+    #[inline]
+    pub fn rule(&self, key: &[u8]) -> Option<&'a Rule> {
+        self.rules?.find(self.db, key)
     }
 
     /// Makes expired keys and hash fields count as present.
@@ -466,6 +478,9 @@ impl<'a> Data<'a> {
                 self.misses += 1;
                 self.notify(EventClass::Miss, "keymiss", key.bytes);
             }
+        }
+        if let Some(rules) = self.rules {
+            rules.count_read(self.db, key.bytes, found.is_some());
         }
         found
     }

@@ -52,7 +52,7 @@ pub fn run(
     request: AdmittedRequest<'_>,
 ) -> CommandOutcome {
     let AdmittedRequest { command, args, slot } = request;
-    let WorkerLocal { hub, state } = worker;
+    let WorkerLocal { hub, state, rules } = worker;
     let started_ns = state.last_end_ns;
     let now_ms = state.now_ms;
     let data = Data::new(&hub.keyspace, session.db, now_ms, !session.no_touch);
@@ -71,6 +71,7 @@ pub fn run(
     };
     // Sets flags and locks in place, because moving the data is slow.
     restrict_expiry(&mut cx);
+    cx.data.rules = rules.current(&cx.hub.rules);
     cx.data.event_classes = cx.hub.keyspace_events.enabled_classes();
     locks::lock(&mut cx.data, &mut cx.worker.lookahead, command, args, slot);
     // EXEC locks its shards itself, and then checks ownership.

@@ -1,0 +1,84 @@
+//! The counters of a rule on this node. They only grow, as Prometheus requires.
+//!
+//! Each thread counts reads in its own cache line. The other events are rare beside them, and share their counters.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Buckets of the costs of loads. Bucket `n` counts costs below 2^n ms, and the last one all others.
+pub const COST_BUCKETS: usize = 18;
+
+/// A counter that any thread may increase.
+#[derive(Debug, Default)]
+pub struct SharedCount(AtomicU64);
+
+impl SharedCount {
+    pub fn increment(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The reads of one thread.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct Reads {
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+/// The counters of a rule.
+#[derive(Debug, Default)]
+pub struct RuleStats {
+    reads: Box<[Reads]>,
+    /// Writes that have ended a fill lease.
+    pub fills: SharedCount,
+    /// Reads that have waited for a fill.
+    pub waits: SharedCount,
+    /// Reads that were chosen to reload a key before its TTL has ended.
+    pub early_refreshes: SharedCount,
+    /// Writes with a fill lease that was no longer valid.
+    pub refused_fills: SharedCount,
+    /// Evicted keys that no command has accessed since they were created.
+    pub unread_evictions: SharedCount,
+    costs: [SharedCount; COST_BUCKETS],
+}
+
+impl RuleStats {
+    /// Creates the counters for this many threads that run commands.
+    pub fn new(threads: usize) -> Self {
+        Self { reads: (0..threads).map(|_| Reads::default()).collect(), ..Self::default() }
+    }
+
+    /// Counts a read, without a locked instruction. Two threads with the same number may lose counts.
+    #[inline]
+    pub fn count_read(&self, thread: usize, is_hit: bool) {
+        if let Some(reads) = self.reads.get(thread) {
+            let count = if is_hit { &reads.hits } else { &reads.misses };
+            count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        }
+    }
+
+    /// Reads that have found their key.
+    pub fn hits(&self) -> u64 {
+        self.reads.iter().map(|reads| reads.hits.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Reads that have not found their key.
+    pub fn misses(&self) -> u64 {
+        self.reads.iter().map(|reads| reads.misses.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Records the time between a miss and its fill.
+    pub fn record_cost(&self, cost_ms: u64) {
+        let bucket = (u64::BITS - cost_ms.leading_zeros()) as usize;
+        self.costs[bucket.min(COST_BUCKETS - 1)].increment();
+    }
+
+    /// The number of loads in each of the [`COST_BUCKETS`].
+    pub fn costs(&self) -> [u64; COST_BUCKETS] {
+        self.costs.each_ref().map(SharedCount::get)
+    }
+}

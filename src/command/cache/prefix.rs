@@ -1,0 +1,130 @@
+//! PREFIX: sets, removes and lists the rules for the keys with a prefix.
+
+use crate::base::rules::definition::{self, RuleOptions, RuleScope};
+use crate::base::rules::lookup::Rule;
+use crate::command::admin::introspect::help_row;
+use crate::command::cache::rule_sources;
+use crate::command::core::context::Cx;
+use crate::command::core::spec::arg::Arg;
+use crate::command::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::command::core::spec::{CommandGroup, Spec};
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::reply::Reply;
+use crate::resp::shape::Shape;
+
+/// Rows of the command table.
+pub const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)
+    .group(CommandGroup::Server)
+    .since("7.4.0")
+    .complexity("Depends on the subcommand.")
+    .summary("Manages the rules for the keys with a prefix.")
+    .finish()];
+
+const DB: Arg = Arg::integer("index").token("DB").optional();
+const YES_OR_NO: &[Arg] = &[Arg::flag("yes", "YES"), Arg::flag("no", "NO")];
+
+const SUBCOMMANDS: &[Spec] = &[
+    Spec::new("set", set)
+        .arity(-3)
+        .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
+        .group(CommandGroup::Server)
+        .since("7.4.0")
+        .complexity("O(N) where N is the number of rules.")
+        .summary("Creates or replaces the rule for the keys with a prefix.")
+        .args(&[
+            Arg::string("prefix"),
+            DB,
+            Arg::one_of("guard", YES_OR_NO).token("GUARD").optional(),
+            Arg::integer("percent").token("JITTER").optional(),
+            Arg::integer("seconds").token("TTL").optional(),
+            Arg::integer("max-seconds").token("MAXTTL").optional(),
+            Arg::one_of("evict", YES_OR_NO).token("EVICT").optional(),
+        ])
+        .reply(Shape::Ok)
+        .finish(),
+    Spec::new("del", del)
+        .arity(-3)
+        .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
+        .group(CommandGroup::Server)
+        .since("7.4.0")
+        .complexity("O(N) where N is the number of rules.")
+        .summary("Removes a rule that PREFIX SET has created.")
+        .args(&[Arg::string("prefix"), DB])
+        .reply(Shape::Integer)
+        .finish(),
+    Spec::new("list", list)
+        .arity(2)
+        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
+        .group(CommandGroup::Server)
+        .since("7.4.0")
+        .complexity("O(N) where N is the number of rules.")
+        .summary("Returns the rules in effect.")
+        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::OneOf(&[Shape::BulkOrNull, Shape::Integer]))))
+        .finish(),
+    help_row("7.4.0", CommandGroup::Server, 0),
+];
+
+fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let (scope, options) = parse(args)?;
+    if scope.db.is_some_and(|db| db as u64 >= cx.worker.config().databases) {
+        return Err(Error::err("DB index is out of range"));
+    }
+    if rule_sources::change(cx, &scope, Some(options))?.is_some() {
+        cx.reply.ok();
+    }
+    Ok(())
+}
+
+fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if args.len() != 3 && !(args.len() == 5 && args[3].eq_ignore_ascii_case(b"DB")) {
+        return Err(Error::Syntax);
+    }
+    let (scope, _) = parse(args)?;
+    let Some(is_removed) = rule_sources::change(cx, &scope, None)? else { return Ok(()) };
+    if !is_removed && cx.hub.rules.load().with_scope(&scope).is_some() {
+        return Err(Error::err(format_args!(
+            "the rule for {scope} comes from the configuration; remove it there, or override it with PREFIX SET"
+        )));
+    }
+    cx.reply.integer(is_removed.into());
+    Ok(())
+}
+
+fn parse(args: Args<'_>) -> Result<(RuleScope, RuleOptions), Error> {
+    definition::parse(&args[2], args.from_index(3).iter()).map_err(Error::err)
+}
+
+fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    let rules = cx.hub.rules.load();
+    cx.reply.array(rules.all().len());
+    for rule in rules.all() {
+        write_rule(cx.reply, rule);
+    }
+    Ok(())
+}
+
+fn write_rule(reply: &mut Reply, rule: &Rule) {
+    let RuleOptions { guard, jitter_percent, ttl_seconds, max_ttl_seconds, is_pinned } = rule.options;
+    let yes_or_no = |is_yes: bool| if is_yes { "yes" } else { "no" };
+    reply.map(8);
+    reply.bulk_str("prefix");
+    reply.bulk(&rule.scope.prefix);
+    reply.bulk_str("db");
+    match rule.scope.db {
+        Some(db) => reply.integer(db as i64),
+        None => reply.null(),
+    }
+    reply.bulk_str("guard");
+    reply.bulk_str(yes_or_no(guard));
+    for (name, number) in
+        [("jitter", jitter_percent.into()), ("ttl", ttl_seconds), ("maxttl", max_ttl_seconds)]
+    {
+        reply.bulk_str(name);
+        reply.integer(number.into());
+    }
+    reply.bulk_str("evict");
+    reply.bulk_str(yes_or_no(!is_pinned));
+    reply.bulk_str("source");
+    reply.bulk_str(if rule.is_configured { "config" } else { "command" });
+}

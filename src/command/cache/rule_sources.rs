@@ -1,0 +1,129 @@
+//! Keeps the rules of PREFIX SET: in `dir`, so that they hold before the snapshot is loaded, and in a cluster as agreed
+//! settings.
+
+use std::convert::Infallible;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::Context;
+use tracing::error;
+
+use crate::base::file::{self, FILE_MODE};
+use crate::base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
+use crate::cluster::slot_table::{SlotTable, TableVersion};
+use crate::command::agreed::{self, RULES};
+use crate::command::core::context::Cx;
+use crate::config::Config;
+use crate::hub::Hub;
+use crate::hub::rules::CommandRules;
+use crate::resp::error::Error;
+
+/// The file has one rule on each line.
+const RULES_FILE: &str = "prefix.rules";
+/// The longest line has 600 bytes.
+const FILE_MAX_BYTES: usize = 1024 * definition::RULES_MAX;
+
+/// The path of the file with the rules; `None` without `dir`.
+pub fn path(config: &Config) -> Option<PathBuf> {
+    (!config.dir.is_empty()).then(|| Path::new(&config.dir).join(RULES_FILE))
+}
+
+/// Installs the rules of an earlier process: `inherited` after an upgrade in place, or else those in `dir`.
+///
+/// # Errors
+/// The rules cannot be read or are invalid.
+pub fn load(hub: &Hub, inherited: Option<String>) -> anyhow::Result<()> {
+    let rules = match (inherited, path(&hub.config.load())) {
+        (Some(text), _) => definition::parse_lines(&text).context("cannot take over the prefix rules")?,
+        (None, Some(path)) => read(&path).with_context(|| {
+            format!("cannot load {}; correct it, or remove it and repeat PREFIX SET", path.display())
+        })?,
+        (None, None) => return Ok(()),
+    };
+    replace(hub, CommandRules { rules, agreed_version: None });
+    Ok(())
+}
+
+fn read(path: &Path) -> anyhow::Result<RuleDefinitions> {
+    match file::read(path, FILE_MAX_BYTES) {
+        // A later step of the start reports a `dir` that is no directory.
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(RuleDefinitions::new())
+        }
+        bytes => Ok(definition::parse_lines(&String::from_utf8(bytes?)?)?),
+    }
+}
+
+/// Replaces the file with the rules.
+///
+/// # Errors
+/// Those of the system. The file is unchanged.
+pub fn save(path: &Path, rules: &RuleDefinitions) -> io::Result<()> {
+    file::replace(path, (definition::print_lines(rules) + "\n").as_bytes(), FILE_MODE)
+}
+
+fn replace(hub: &Hub, new: CommandRules) {
+    let Ok(()) = hub.rules.change(|present| {
+        *present = new;
+        Ok::<_, Infallible>(())
+    });
+}
+
+/// Sets or removes a rule: in a cluster at all nodes, and otherwise also in `dir`. Returns whether there was a rule to
+/// set or remove, or `None` if the command must retry.
+///
+/// # Errors
+/// There would be too many rules, the file cannot be written, or the cluster does not agree.
+pub(super) fn change(
+    cx: &mut Cx<'_>,
+    scope: &RuleScope,
+    options: Option<RuleOptions>,
+) -> Result<Option<bool>, Error> {
+    let hub = cx.hub;
+    if hub.cluster.is_enabled() {
+        let plan = |_: &mut Cx<'_>| {
+            let is_change =
+                edit(&mut hub.rules.of_commands(|present| present.rules.clone()), scope, options)?;
+            let value = options.map(|options| Arc::from(options.to_string().as_bytes()));
+            Ok(Vec::from_iter(is_change.then(|| (scope.to_string(), value))))
+        };
+        return Ok(agreed::change(cx, RULES, plan)?.map(|entries| entries > 0));
+    }
+    hub.rules.change(|present| {
+        let is_change = edit(&mut present.rules, scope, options)?;
+        if is_change && let Some(path) = path(&hub.config.load()) {
+            save(&path, &present.rules)
+                .map_err(|error| Error::err(format_args!("cannot save {}: {error}", path.display())))?;
+        }
+        Ok(Some(is_change))
+    })
+}
+
+/// Returns false if the rule to remove is missing.
+fn edit(rules: &mut RuleDefinitions, scope: &RuleScope, options: Option<RuleOptions>) -> Result<bool, Error> {
+    let Some(options) = options else { return Ok(rules.remove(scope).is_some()) };
+    rules.insert(scope.clone(), options);
+    if rules.len() > definition::RULES_MAX {
+        return Err(Error::err(definition::RuleError::TooMany));
+    }
+    Ok(true)
+}
+
+/// Replaces the rules of PREFIX SET by those of a slot table, unless they are the same version. A rule that this release
+/// does not understand costs only itself.
+pub fn install_agreed(hub: &Hub, table: &SlotTable) {
+    let agreed = table.settings_of(RULES);
+    let agreed_version = Some(TableVersion { generation: table.generation, version: agreed.version });
+    if hub.rules.of_commands(|present| present.agreed_version == agreed_version) {
+        return;
+    }
+    let mut rules = RuleDefinitions::new();
+    for (scope, options) in &agreed.entries {
+        match definition::parse_lines(&format!("{scope}{}", String::from_utf8_lossy(options))) {
+            Ok(rule) => rules.extend(rule),
+            Err(why) => error!("this node ignores the cluster's rule for {scope}: {why}"),
+        }
+    }
+    replace(hub, CommandRules { rules, agreed_version });
+}

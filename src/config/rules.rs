@@ -1,0 +1,60 @@
+//! The prefix rules of the configuration: `prefix-rule`, and its short forms `guard` and `ttl-jitter`.
+
+use crate::base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
+use crate::config::Config;
+use crate::config::error::{InvalidValue, SettingError};
+use crate::config::param::ValueKind;
+use crate::config::types::Value;
+
+impl Value for RuleDefinitions {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+        *self = definition::parse_lines(text).map_err(|error| InvalidValue(error.to_string()))?;
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        definition::print_lines(self)
+    }
+
+    fn toml(&self, kind: &ValueKind) -> toml_edit::Value {
+        self.print(kind).lines().collect()
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        String::from("rules such as `session: EVICT no`")
+    }
+}
+
+impl Config {
+    /// All rules of the configuration.
+    pub fn rules(&self) -> RuleDefinitions {
+        let mut rules = self.prefix_rule.clone();
+        rules.extend(self.short_rule().map(|options| (RuleScope::default(), options)));
+        rules
+    }
+
+    /// The options for all keys that `guard` and `ttl-jitter` give, if any.
+    fn short_rule(&self) -> Option<RuleOptions> {
+        let options = RuleOptions {
+            guard: self.guard,
+            jitter_percent: self.ttl_jitter as u8,
+            ..RuleOptions::default()
+        };
+        (options != RuleOptions::default()).then_some(options)
+    }
+
+    /// Checks the rules against the other parameters.
+    pub(super) fn check_rules(&self) -> Result<(), SettingError> {
+        if self.short_rule().is_some() && self.prefix_rule.contains_key(&RuleScope::default()) {
+            return Err(SettingError::new(
+                "prefix-rule: guard and ttl-jitter also define the rule for \"\"; move them into that rule",
+            ));
+        }
+        match self.prefix_rule.keys().find(|scope| scope.db.is_some_and(|db| db as u64 >= self.databases)) {
+            Some(scope) => {
+                Err(SettingError(format!("prefix-rule: {scope}: this server has no such database")))
+            }
+            None => Ok(()),
+        }
+    }
+}
