@@ -26,18 +26,18 @@ fn an_invalid_rule_is_refused() {
     both_protocols(&["--databases", "4"], |_, client| {
         client.check_all(
             r#"
-            PREFIX SET a JITTER 51         => (error) ERR JITTER must be an integer between 0 and 50
-            PREFIX SET a TTL -1            => (error) ERR TTL must be an integer between 0 and 4294967295
-            PREFIX SET a MAXTTL 4294967296 => (error) ERR MAXTTL must be an integer between 0 and 4294967295
-            PREFIX SET a TTL 2 MAXTTL 1    => (error) ERR TTL must not exceed MAXTTL
-            PREFIX SET a GUARD             => (error) ERR GUARD must be 'yes' or 'no'
-            PREFIX SET a DB 4              => (error) ERR DB index is out of range
-            PREFIX SET a TTL 1 TTL 1       => (error) ERR syntax error: unknown or repeated option 'TTL'; use DB, GUARD, JITTER, TTL, MAXTTL or EVICT
-            PREFIX DEL a TTL 1             => (error) ERR syntax error
+            PREFIX SET a JITTER 51         => -ERR JITTER must be an integer between 0 and 50
+            PREFIX SET a TTL -1            => -ERR TTL must be an integer between 0 and 4294967295
+            PREFIX SET a MAXTTL 4294967296 => -ERR MAXTTL must be an integer between 0 and 4294967295
+            PREFIX SET a TTL 2 MAXTTL 1    => -ERR TTL must not exceed MAXTTL
+            PREFIX SET a GUARD             => -ERR GUARD must be 'yes' or 'no'
+            PREFIX SET a DB 4              => -ERR DB index is out of range
+            PREFIX SET a TTL 1 TTL 1       => -ERR syntax error: unknown or repeated option 'TTL'; use DB, GUARD, JITTER, TTL, MAXTTL or EVICT
+            PREFIX DEL a TTL 1             => -ERR syntax error
             PREFIX LIST                    => []
             "#,
         );
         let long = format!("PREFIX SET {}", "p".repeat(129));
-        client.check(&long, "(error) ERR a prefix must not exceed 128 bytes");
+        client.check(&long, "-ERR a prefix must not exceed 128 bytes");
     });
 }
