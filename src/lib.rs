@@ -45,6 +45,7 @@
 //!   `server/connection/held.rs`
 //! - plain writes wait for a replica that lags: `peer/replication/lag.rs`
 //! - FLUSHALL, KEYS and DBSIZE over all slots: `command/core/cover.rs`, `command/cluster/gateway/coverage.rs`
+//! - PURGE: `command/cache/purge.rs` starts it, `hub/purge.rs` runs its slices on all workers
 //! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/followed.rs` selects the slots
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`
 //! - a slot with blocked, subscribed or caching clients moves away: `peer/slots/client_notices.rs`

@@ -202,6 +202,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         pubsub,
         tracking,
         scripting: Default::default(),
+        purges: Default::default(),
         cluster: ClusterHandle::new(if config.is_clustered() {
             SlotRouter::clustered()
         } else {

@@ -19,6 +19,16 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     matches_counted(pattern, text, nocase).0
 }
 
+/// Whether `pattern` matches every text that starts with `prefix`: it matches the prefix, and ends with a star.
+pub fn matches_all_with_prefix(pattern: &[u8], prefix: &[u8]) -> bool {
+    // The last byte may be an escaped star, or part of an unclosed class.
+    let mut at = 0;
+    while at + 1 < pattern.len() {
+        at += element_bytes(pattern, at);
+    }
+    pattern.get(at) == Some(&b'*') && matches(pattern, prefix, false)
+}
+
 /// Like [`matches()`], and returns the steps spent on failed attempts.
 #[inline(always)]
 fn matches_counted(pattern: &[u8], text: &[u8], nocase: bool) -> (bool, usize) {

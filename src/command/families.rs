@@ -73,6 +73,7 @@ static FAMILIES: &[&[Spec]] = &[
     object::COMMANDS,
     flush::COMMANDS,
     cache::prefix::COMMANDS,
+    cache::purge::COMMANDS,
     monitor::COMMANDS,
     pubsub::subscribe::COMMANDS,
     pubsub::publish::COMMANDS,

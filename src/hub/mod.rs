@@ -12,6 +12,7 @@
 //! health           the verdict on this server or its cluster
 //! process          identity of this process, and its memory headroom
 //! memory_headroom  reserve of maxmemory against fragmentation
+//! purge            running purges, which all workers advance
 //! replication      progress of the replicas, for replies that wait for them
 //! persistence      requests and progress of snapshots, and of replication with Redis
 //! replica_feed     messages and WAIT for a Redis that replicates this server
@@ -27,6 +28,7 @@ pub mod memory_headroom;
 pub mod persistence;
 pub mod process;
 pub mod pubsub;
+pub mod purge;
 pub mod replica_feed;
 pub mod replication;
 pub mod rules;
@@ -55,6 +57,7 @@ pub struct Hub {
     pub pubsub: Arc<pubsub::PubSub>,
     pub tracking: tracking::Tracking,
     pub scripting: scripting::Scripting,
+    pub purges: purge::PurgeQueue,
     /// Empty without cluster support.
     pub cluster: cluster::ClusterHandle,
     pub replication: replication::Replication,
@@ -141,6 +144,17 @@ impl Hub {
             &mut pending,
         );
         self.with_delivery(now_ms, |delivery| self.tracking.send_invalidations(&mut pending, None, delivery));
+    }
+
+    /// Sends the invalidations of keys that were changed outside of commands. The caller holds no lock.
+    pub fn send_background_invalidations(&self, now_ms: u64) {
+        if self.keyspace.has_modified_keys() {
+            let mut pending = tracking::PendingInvalidations::default();
+            self.tracking.collect_pending(&self.keyspace, &mut pending);
+            self.with_delivery(now_ms, |delivery| {
+                self.tracking.send_invalidations(&mut pending, None, delivery)
+            });
+        }
     }
 
     /// Performs one bounded step of the invalidations after a slot loss; returns whether more steps follow.

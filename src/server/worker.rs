@@ -25,6 +25,7 @@ use crate::command::core::context::WorkerLocal;
 use crate::command::scripting;
 use crate::hub::Hub;
 use crate::hub::clients::{flag, signal};
+use crate::hub::purge::PurgeProgress;
 use crate::hub::security::audit::AuditEvent;
 use crate::hub::stats::rates::Throughput;
 use crate::server::connection::Connection;
@@ -37,6 +38,9 @@ use crate::server::pubsub_delivery;
 use crate::server::replacement::InheritedState;
 use crate::server::threads::Threads;
 use crate::store::maintenance::MaintenanceLoop;
+
+/// Pause before a worker tries again to advance a purge.
+const PURGE_RETRY: Duration = Duration::from_millis(1);
 
 /// Parameters of a worker, which are sent to its thread.
 pub struct WorkerConfig {
@@ -71,13 +75,16 @@ pub async fn serve(mut config: WorkerConfig) {
     let mut stop = config.stop.clone();
     let inherited = mem::take(&mut config.inherited.connections);
     let context = WorkerContext::new(config);
-    if context.hub.config.load().gateway_port != 0 {
+    // PURGE uses upstreams also on a node without a gateway.
+    if context.hub.cluster.is_enabled() {
         let context = Rc::clone(&context);
-        spawn_local(async move { gateway::maintain(&context.upstreams, index == 0).await });
+        let receives_invalidations = index == 0 && context.hub.config.load().gateway_port != 0;
+        spawn_local(async move { gateway::maintain(&context.upstreams, receives_invalidations).await });
     }
     let thread = &context.thread;
     thread.spawn_background(run_client_checks(Rc::clone(&context)));
     thread.spawn_background(run_maintenance(Rc::clone(&context)));
+    thread.spawn_background(run_purges(Rc::clone(&context)));
     if context.hub.cluster.is_enabled() {
         thread.spawn_background(pubsub_delivery::deliver(Rc::clone(&context)));
     }
@@ -225,6 +232,20 @@ async fn run_maintenance(context: Rc<WorkerContext>) {
                 }
             }
             _ => sleep(Duration::from_millis(pause_ms)).await,
+        }
+    }
+}
+
+/// Advances the running purges. Between two slices, the runtime polls the sockets.
+async fn run_purges(context: Rc<WorkerContext>) {
+    let hub = &context.hub;
+    let mut additions = hub.purges.subscribe();
+    loop {
+        match hub.purges.run_slice(hub) {
+            PurgeProgress::Advanced => yield_now().await,
+            PurgeProgress::Stalled => sleep(PURGE_RETRY).await,
+            // The hub has the sender, so this cannot fail.
+            PurgeProgress::Finished => drop(additions.changed().await),
         }
     }
 }

@@ -33,7 +33,7 @@ use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 use crate::store::observe::invalidation::{ModifiedKeys, PendingModifiedKeys};
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
-pub(super) const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
+pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
 /// Eviction slices that every write may run, and the bytes of a write that allow one more.
 const SLICES_MIN: usize = 8;
 const SLICE_BYTES: usize = 256;

@@ -22,6 +22,7 @@ mod notifications;
 mod oracle;
 mod prefix_rules;
 mod pubsub;
+mod purge;
 mod scan;
 mod scripts;
 mod server;

@@ -5,9 +5,11 @@
 //! bounded.
 
 use crate::support::client::Client;
+use crate::support::embedded::EmbeddedServer;
 use crate::support::frame::Frame;
 use crate::support::server::{Server, both_protocols};
 use larder::base::rng::Rng;
+use larder::config::Config;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -87,6 +89,32 @@ fn options_and_errors() {
         DBSIZE x                    => -ERR wrong number of arguments for 'dbsize' command
         "#,
     );
+}
+
+#[test]
+fn count_bounds_the_matches_of_a_pattern_except_in_a_script() {
+    let mut server = EmbeddedServer::with_manual_clock(Config::default());
+    for number in 0..5_000 {
+        let prefix = if number % 200 == 0 { "rare" } else { "common" };
+        server.line(&format!("SET {prefix}:{number} v"));
+    }
+    let mut cursor = "0".to_owned();
+    for expected in [10, 10, 5] {
+        let reply = server.line(&format!("SCAN {cursor} MATCH rare:*"));
+        assert_eq!(reply.items()[1].items().len(), expected);
+        cursor = reply.items()[0].text();
+    }
+    assert_eq!(cursor, "0");
+    assert_eq!(server.line("SCAN 0 MATCH none").items()[0].text(), "0");
+    assert_ne!(server.line("EVAL \"return redis.call('SCAN', 0, 'MATCH', 'none')[1]\" 0").text(), "0");
+}
+
+#[test]
+fn a_time_slice_ends_a_scan_without_matches() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    client.check("DEBUG POPULATE 100000", "OK");
+    assert_ne!(step(&mut client, "0", "MATCH none").0, "0");
 }
 
 #[test]

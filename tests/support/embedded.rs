@@ -1,7 +1,11 @@
 //! A server without sockets: one worker and one connection on the calling thread. For tests of what commands
 //! do inside.
 
+use crate::support::frame::Frame;
+use crate::support::line;
 use larder::app;
+use larder::base::clock::Clock;
+use larder::base::rng::Rng;
 use larder::command::core::context::WorkerLocal;
 use larder::command::core::session::Session;
 use larder::command::dispatch::execute::{CommandOutcome, execute};
@@ -42,6 +46,32 @@ impl EmbeddedServer {
     /// A server with no other clients.
     pub fn new(config: Config) -> EmbeddedServer {
         EmbeddedServer::on(app::build(Arc::new(ConfigStore::new(config, None))))
+    }
+
+    /// As [`Self::new`], with fixed random numbers and a clock that only the test moves. So no time slice ends.
+    pub fn with_manual_clock(config: Config) -> EmbeddedServer {
+        let store = Arc::new(ConfigStore::new(config, None));
+        let hub = app::build_with(store, Clock::manual(1_800_000_000_000), Rng::seeded(1));
+        let mut server = EmbeddedServer::on(hub);
+        server.worker.state.rng = Rng::seeded(2);
+        server
+    }
+
+    /// Runs the command of a [line](line::split). Returns its reply, or `None` if it must be repeated.
+    pub fn try_line(&mut self, line: &str) -> Option<Frame> {
+        self.worker.refresh_now();
+        let request = OwnedArgs::from_slices(&line::split(line));
+        let outcome = execute(&mut self.worker, &mut self.session, &mut self.reply, request.as_args());
+        let mut bytes = Vec::new();
+        self.reply.take_into(&mut bytes);
+        (outcome != CommandOutcome::Retry)
+            .then(|| Frame::read(&mut &bytes[..], &mut Vec::new()).expect("a reply"))
+    }
+
+    /// Runs the command of a line, which must not wait, and returns its reply.
+    #[track_caller]
+    pub fn line(&mut self, line: &str) -> Frame {
+        self.try_line(line).expect("the command does not wait")
     }
 
     /// One more worker with one connection on the same server.

@@ -238,6 +238,9 @@ fn selector_denial(selector: &Selector, command: &Command, args: Args<'_>) -> Op
     }
     // A script may ask about an incomplete request.
     spec.accepts(args.len()).then_some(())?;
+    if spec.written_prefix.is_some_and(|prefix_of| !selector.has_prefix(prefix_of(args), permission::WRITE)) {
+        return Some(Denied { reason: DenialReason::Key, at: args.len() - 1 });
+    }
     // SORT reads keys that its patterns name.
     let has_hidden_keys = spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args));
     let is_denied = has_hidden_keys && !selector.has_all_keys(permission::READ);

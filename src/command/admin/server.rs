@@ -7,14 +7,12 @@ use crate::base::version::LARDER_VERSION;
 use crate::command::admin::introspect::help_row;
 use crate::command::cluster::fewest_replicas;
 use crate::command::core::context::Cx;
-use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::session::Origin;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, FAST, LOADING, NOSCRIPT, READONLY, STALE};
 use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Spec, category};
-use crate::hub::Hub;
-use crate::hub::replication::WritePosition;
+use crate::command::dispatch::acks;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -116,10 +114,11 @@ fn wait(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         // A gateway's client may have written over any link. The in-sync count caps the replicas wanted, so that
         // WAIT cannot block a pooled link forever.
         Origin::Link(link) if !cx.data.keeps_locks => {
-            let writes = link.awaited_writes.get_or_insert_default();
             if session.retrying_since_ms == 0 {
-                **writes = all_writes(cx.hub);
+                link.awaited_writes = None;
+                acks::note_all_writes(cx.hub, &mut link.awaited_writes);
             }
+            let writes = link.awaited_writes.get_or_insert_default();
             wanted = wanted.min(in_sync as i64);
             writes.copies(&cx.hub.replication, &session.client).map(|copies| copies.min(in_sync))
         }
@@ -164,16 +163,6 @@ fn reply_or_retry(cx: &mut Cx<'_>, copies: Option<usize>, wanted: i64, timeout_m
     // After a failover, the writes may be lost, and waiting does not help.
     cx.reply.integer(copies.unwrap_or(0) as i64);
     Ok(())
-}
-
-/// The writes of all clients until now. No lock may be held.
-fn all_writes(hub: &Hub) -> ReplicatedWrites {
-    let mut writes = ReplicatedWrites::default();
-    for shard in 0..hub.keyspace.shards() {
-        let Some(block) = hub.keyspace.lock(shard).log_position() else { continue };
-        writes.add(&hub.replication, WritePosition { slot: None, shard: shard as u8, block });
-    }
-    writes
 }
 
 /// Parses a timeout in ms; 0 for none.

@@ -23,7 +23,7 @@ pub struct Cover {
     /// The wanted slots that this node served at the start.
     pub slots: SlotSet,
     /// Version of the slot table at the start.
-    table_version: u64,
+    pub table_version: u64,
 }
 
 impl Cover {

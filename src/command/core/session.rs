@@ -12,6 +12,7 @@ use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::subscriptions::Subscriptions;
 use crate::hub::clients::{Client, flag};
 use crate::hub::cluster::AdminOutcome;
+use crate::hub::purge::Purge;
 use crate::hub::security::user::User;
 use crate::rdb::version::RdbVersion;
 use crate::resp::args::OwnedArgs;
@@ -125,6 +126,14 @@ pub struct Proposal {
     pub entries: usize,
 }
 
+/// A purge for whose end a command waits.
+#[derive(Debug)]
+pub struct RunningPurge {
+    pub purge: Arc<Purge>,
+    /// Version of the slot table at the start, if the reply must name the covered slots.
+    pub table_version: Option<u64>,
+}
+
 /// The user of a session.
 #[derive(Debug, Default)]
 pub struct Login {
@@ -214,6 +223,8 @@ pub struct Session {
     pub replicated_writes: Option<Box<ReplicatedWrites>>,
     /// Present after SAVE or REPLCONF, and after WAIT for a Redis replica.
     pub snapshots: Option<Box<SnapshotSession>>,
+    /// Present while the next request is a PURGE that has started.
+    pub purge: Option<Box<RunningPurge>>,
 }
 
 impl Session {
@@ -241,6 +252,7 @@ impl Session {
             caching: CachingState::default(),
             replicated_writes: None,
             snapshots: None,
+            purge: None,
         }
     }
 

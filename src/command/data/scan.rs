@@ -3,6 +3,9 @@
 //! They lock one shard at a time and visit a bounded number of entries under each lock. Within EXEC, all shards
 //! are locked already.
 //!
+//! With MATCH or TYPE, COUNT bounds the keys that a SCAN call returns, and a time slice bounds the keys that it visits.
+//! Frameworks clear a cache with the default COUNT, and would otherwise need a round trip for every ten keys.
+//!
 //! A SCAN cursor is a position in an order that depends on the keys alone: the hash slot, then the hash. Every
 //! number is a valid cursor, 0 is the start, and nothing is remembered between two calls.
 //! ```text
@@ -17,7 +20,7 @@
 //! nodes, so a slot whose epoch has changed starts over. Wherever slots move, no key is therefore missed.
 
 use crate::base::glob;
-use crate::base::limits::SHARDS_MAX;
+use crate::base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
 use crate::base::num::parse_i64;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 use crate::cluster::routing::RoutingView;
@@ -159,16 +162,19 @@ fn owned_until(view: &RoutingView, slot: u32) -> u32 {
     })
 }
 
-/// Visits about `count` entries from `next` on, in all visible slots or in owned ones up to `owned_end`. Returns
-/// the next position.
+/// Collects keys from `next` on, in all visible slots or in owned ones up to `owned_end`. Returns the next position.
 fn walk(
     cx: &mut Cx<'_>,
     mut next: KeyspaceCursor,
     owned_end: Option<u32>,
-    mut count: usize,
-    wanted_type: Option<ValueType>,
-    mut visit: impl FnMut(&[u8]),
+    options: &KeyOptions<'_>,
+    found: &mut KeyList,
 ) -> Result<KeyspaceCursor, Error> {
+    let wanted_type = if let TypeFilter::One(wanted) = options.type_filter { Some(wanted) } else { None };
+    // A transaction or script saves no round trips, and would hold all locks for longer.
+    let has_time_slice = options.has_filter() && !cx.data.keeps_locks;
+    let end_ns = has_time_slice.then(|| cx.worker.clock.mono_ns() + YIELD_AFTER_NS);
+    let mut visited = 0;
     let number = cx.session.db;
     let now_ms = cx.now_ms;
     let shard_map = cx.hub.keyspace.shard_map();
@@ -181,14 +187,21 @@ fn walk(
     }
     while let Some(slot) = Slot::new(next.slot as u16)
         && next.slot < end
-        && count > 0
+        && found.ends.len() < options.count
+        && (visited < options.count || end_ns.is_some_and(|end_ns| cx.worker.clock.mono_ns() < end_ns))
     {
         let shard = shard_map.shard_of(slot);
         let from = ScanCursor { slot: shard_map.slot_in_shard(slot), position: next.position };
-        let wanted = count.min(ENTRIES_PER_LOCK_MAX);
+        let counted = if has_time_slice { found.ends.len() } else { visited };
+        let wanted = (options.count - counted).min(ENTRIES_PER_LOCK_MAX);
+        let visit = |key: &[u8]| {
+            if options.matches(key) {
+                found.push(key);
+            }
+        };
         let (step, seen, is_hiding) = cx.data.with_shard(shard, |locked| {
             let Some(db) = locked.existing_db_mut(number) else { return (None, 0, false) };
-            let (step, seen) = db.scan_slot(from, wanted, now_ms, wanted_type, &mut visit);
+            let (step, seen) = db.scan_slot(from, wanted, now_ms, wanted_type, visit);
             let owned = LocalSlot::from_index((end as usize).saturating_sub(shard).div_ceil(shards));
             let passed = from.slot..step.map_or(owned, |step| step.slot.min(owned));
             (step, seen, owned_end.is_some() && db.hides_any(passed))
@@ -197,7 +210,7 @@ fn walk(
             // The slot has just changed its owner.
             return Err(Error::SlotNotServed);
         }
-        count = count.saturating_sub(seen);
+        visited += seen;
         let following = step.and_then(|step| shard_map.slot_at(shard, step.slot));
         ahead[shard] = following.map_or(END, |slot| slot.number().into());
         next = KeyspaceCursor {
@@ -245,6 +258,10 @@ impl<'a> KeyOptions<'a> {
         Ok(options)
     }
 
+    fn has_filter(&self) -> bool {
+        self.pattern.is_some() || self.type_filter != TypeFilter::Any
+    }
+
     fn matches(&self, key: &[u8]) -> bool {
         self.type_filter != TypeFilter::Unknown
             && self.pattern.is_none_or(|pattern| glob::matches(pattern, key, false))
@@ -262,13 +279,8 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if owned_end == Some(from.slot) {
         return Err(Error::SlotNotServed);
     }
-    let wanted_type = if let TypeFilter::One(wanted) = options.type_filter { Some(wanted) } else { None };
     let mut found = KeyList::default();
-    let next = walk(cx, from, owned_end, options.count, wanted_type, |key| {
-        if options.matches(key) {
-            found.push(key);
-        }
-    })?;
+    let next = walk(cx, from, owned_end, &options, &mut found)?;
     // Slots that left during the call may have been emptied before the call visited them.
     if owned_end.is_some_and(|end| owned_until(&cx.hub.cluster.router.view(), from.slot) < end) {
         return Err(Error::SlotNotServed);

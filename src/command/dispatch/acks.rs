@@ -10,9 +10,11 @@ use crate::base::slot::Slot;
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
+use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::spec::flags::{READONLY, WRITE};
 use crate::command::core::spec::rules::MultiRule;
 use crate::config::choices::WriteAcks;
+use crate::hub::Hub;
 use crate::hub::replication::WritePosition;
 use crate::resp::args::Args;
 
@@ -81,6 +83,18 @@ fn note_slot(cx: &mut Cx<'_>, slot: Slot) {
     // A slot without replicas has no log. WAIT must know of the write all the same.
     let at = WritePosition { slot: Some(slot), shard: number as u8, block: block.unwrap_or(0) };
     cx.session.replicated_writes.get_or_insert_default().add(&cx.hub.replication, at);
+}
+
+/// Notes the writes of all clients until now, so that the reply waits for them. No lock may be held.
+pub fn note_all_writes(hub: &Hub, writes: &mut Option<Box<ReplicatedWrites>>) {
+    if !hub.replication.is_active() {
+        return;
+    }
+    for shard in 0..hub.keyspace.shards() {
+        let Some(block) = hub.keyspace.lock(shard).log_position() else { continue };
+        let at = WritePosition { slot: None, shard: shard as u8, block };
+        writes.get_or_insert_default().add(&hub.replication, at);
+    }
 }
 
 fn note_all_slots(cx: &mut Cx<'_>) {

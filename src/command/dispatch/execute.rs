@@ -192,6 +192,7 @@ fn reject(
 ) {
     // The rejected request may be a retry. No later one must take its outcome.
     session.login.proposal = None;
+    session.purge = None;
     worker.hub.stats.errors.count(error.code());
     worker.state.stats.error_replies.add(1);
     if let Some(command) = command {

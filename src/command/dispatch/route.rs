@@ -14,7 +14,7 @@ use crate::command::core::link::Refusal;
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::flags::{BLOCKING, MAY_REPLICATE, READONLY, WRITE};
-use crate::command::core::spec::rules::MultiRule;
+use crate::command::core::spec::rules::{GatewayRule, MultiRule};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
@@ -51,6 +51,7 @@ pub fn admit(
     }
     let slot = match data_scope(worker, session, command, args) {
         Ok(DataScope::Nothing) => return Ok(None),
+        Ok(DataScope::Node) if covers_cluster(session, command) => return Err(AdmitError::Remote(None)),
         Ok(DataScope::Node) => None,
         Ok(DataScope::Slot(slot)) => Some(slot),
         Err(error) => {
@@ -85,6 +86,15 @@ pub fn admit(
         }
         _ => Ok(slot),
     }
+}
+
+/// Returns whether this node sends a client's command to the owners of all slots.
+fn covers_cluster(session: &Session, command: &Command) -> bool {
+    // Later checks reject the command in a transaction, and from a subscriber.
+    command.spec.gateway == GatewayRule::WholeCluster
+        && session.link().is_none()
+        && session.transaction.is_none()
+        && !session.subscriber_only()
 }
 
 /// Returns whether a command may read from this node's copy of a slot that another node serves: after READONLY,
@@ -144,8 +154,12 @@ fn not_served_reason(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64) 
 /// owners](crate::cluster::routing::SlotRouter::is_ownership_changing).
 #[inline]
 pub fn changes_all_keys(command: &Command) -> bool {
+    let spec = command.spec;
     // SCRIPT and FUNCTION subcommands change no keys.
-    command.spec.has(WRITE) && !command.spec.has_keys() && command.spec.group != CommandGroup::Scripting
+    spec.has(WRITE)
+        && !spec.has_keys()
+        && spec.group != CommandGroup::Scripting
+        && spec.gateway != GatewayRule::WholeCluster
 }
 
 /// Retries a command, or rejects it after the longest pause. `execute` resets the start of the pause after

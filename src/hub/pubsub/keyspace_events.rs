@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::lock::{Condvar, Mutex, RwLock};
 use crate::config::choices::KeyspaceEvents;
-use crate::store::keyspace::Keyspace;
+use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::observe::events::{KeyEvent, ShardEvent};
 
 /// Event classes of `notify-keyspace-events`.
@@ -192,18 +192,23 @@ impl EventDispatcher {
 
     /// Delivers the events that the store recorded outside of commands. The caller must hold no shard lock.
     pub fn publish_store_events(&self, keyspace: &Keyspace) {
-        let enabled = self.enabled_classes();
         let mut shards = keyspace.take_shards_with_events();
         while shards != 0 {
             let number = shards.trailing_zeros() as usize;
             shards &= shards - 1;
-            let mut shard = keyspace.lock(number);
-            let events = shard.take_events().into_iter().map(KeyspaceEvent::from);
-            let events = events.filter(|event| enabled & event.class as u32 != 0).collect();
-            let delivery = self.queue(1 << number, events);
-            drop(shard);
-            drop(delivery);
+            self.unlock_and_publish(keyspace.lock(number), Vec::new());
         }
+    }
+
+    /// Unlocks a shard, and delivers the events that the store has recorded there, followed by `later`. The caller
+    /// must hold no other shard lock.
+    pub fn unlock_and_publish(&self, mut shard: ShardGuard<'_>, later: Vec<KeyspaceEvent>) {
+        let enabled = self.enabled_classes();
+        let events = shard.take_events().into_iter().map(KeyspaceEvent::from);
+        let events = events.filter(|event| enabled & event.class as u32 != 0).chain(later).collect();
+        let delivery = self.queue(1 << shard.number(), events);
+        drop(shard);
+        drop(delivery);
     }
 
     /// Queues the events of a command for delivery. The caller holds the locks of `shards`, a bit set.

@@ -44,6 +44,12 @@ impl Selector {
         self.keys.iter().any(|(pattern, granted)| pattern == "*" && granted & wanted == wanted)
     }
 
+    /// Whether one pattern gives this [`permission`] to all keys that start with a prefix.
+    pub fn has_prefix(&self, prefix: &[u8], wanted: u8) -> bool {
+        let mut patterns = self.keys.iter().filter(|(_, granted)| granted & wanted == wanted);
+        patterns.any(|(pattern, _)| glob::matches_all_with_prefix(pattern.as_bytes(), prefix))
+    }
+
     pub fn has_all_channels(&self) -> bool {
         self.channels == ["*"]
     }

@@ -1,7 +1,7 @@
 //! Gateway connections: collect the replies of other nodes in order, and delay requests that must wait for
 //! them.
 
-use std::task::Context;
+use std::task::{Context, Waker};
 
 use super::{Connection, ConnectionState, NextStep, TurnBudget};
 use crate::base::limits::INPUT_BACKLOG_BYTES;
@@ -11,7 +11,13 @@ use crate::hub::clients::flag;
 use crate::resp::reply::Reply;
 use crate::server::connection::held::hold;
 use crate::server::connection::scratch::{Scratch, reply_buffer};
-use crate::server::gateway::GatewayContext;
+use crate::server::gateway::{GatewayContext, Pipeline};
+
+/// Creates the pipeline of a connection. The connection has its waker from the first poll on.
+#[cold]
+pub(super) fn new_pipeline(waker: Option<&Waker>) -> Box<Pipeline> {
+    Box::new(Pipeline::new(waker.unwrap_or(Waker::noop()).clone()))
+}
 
 impl Connection {
     /// Writes the replies that have arrived from other nodes.
@@ -30,6 +36,9 @@ impl Connection {
         if pipeline.has_lease_expired() {
             self.movable.state = ConnectionState::Aborted;
             scratch.output = Reply::default();
+        }
+        if !pipeline.has_pending() && !self.guard.client.has(flag::GATEWAY) {
+            self.pipeline = None;
         }
         if self.movable.unsent.is_none()
             && self.movable.state != ConnectionState::Aborted

@@ -61,6 +61,7 @@ use crate::server::yield_task::yield_task;
 
 use crate::server::connection::backpressure::Backpressure;
 use crate::server::connection::batching::BatchedInput;
+use crate::server::connection::gateway::new_pipeline;
 use crate::server::connection::held::{held_bytes, hold};
 use crate::server::connection::movable::MovableState;
 use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
@@ -79,7 +80,7 @@ pub struct Connection {
     /// Set while the next request waits for the end of CLIENT PAUSE or of a migration's pause.
     pause: Option<Pin<Box<Sleep>>>,
     waker: Option<Waker>,
-    /// Requests that the gateway has forwarded; `None` on other ports.
+    /// Requests that the gateway has forwarded. On other ports it exists only during a PURGE.
     pipeline: Option<Box<Pipeline>>,
     guard: ClientGuard,
 }
@@ -180,7 +181,7 @@ impl Connection {
             self.waker = Some(cx.waker().clone());
             self.guard.client.set_waker(cx.waker().clone());
             if self.guard.client.has(flag::GATEWAY) && self.pipeline.is_none() {
-                self.pipeline = Some(Box::new(Pipeline::new(cx.waker().clone())));
+                self.pipeline = Some(new_pipeline(self.waker.as_ref()));
             }
         }
     }
@@ -525,7 +526,8 @@ impl Connection {
                 return true;
             }
             (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
-            (CommandOutcome::Remote(slot), Some(pipeline)) => {
+            (CommandOutcome::Remote(slot), pipeline) => {
+                let pipeline = pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref()));
                 let raw = (input[0] == b'*').then(|| &input[..length]);
                 let pool = &self.guard.context.upstreams;
                 let mut context =
@@ -534,7 +536,7 @@ impl Connection {
                     return false;
                 }
             }
-            (CommandOutcome::Retry | CommandOutcome::Remote(_), pipeline) => {
+            (CommandOutcome::Retry, pipeline) => {
                 if pipeline.as_mut().is_some_and(|pipeline| pipeline.wait_until_drained()) {
                     return false;
                 }

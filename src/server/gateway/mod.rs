@@ -12,7 +12,7 @@
 //! `command::core::link`.
 //!
 //! Invariants:
-//! - A write with an unknown result is never sent again, except for a flush.
+//! - A write with an unknown result is never sent again, except for a flush or a purge.
 //! - No reply overtakes an earlier one.
 //! - Commands of one connection on one slot keep their order, also while the slot migrates.
 //!
@@ -54,10 +54,10 @@ use crate::server::gateway::feeds::maintain_feeds;
 pub use crate::server::gateway::pipeline::Pipeline;
 pub use crate::server::gateway::pool::UpstreamPool;
 
-/// Closes unused upstreams for as long as the worker runs. The `first` worker also receives the invalidations
-/// of other nodes.
-pub async fn maintain(pool: &UpstreamPool, first: bool) {
-    if first {
+/// Closes unused upstreams for as long as the worker runs. One worker of a node with a gateway also receives the
+/// invalidations of other nodes.
+pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
+    if receives_invalidations {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }
     loop {

@@ -117,7 +117,7 @@ pub enum RequestKind {
     /// EXEC on the upstream that watches the keys. If the slot or the upstream is lost, so are the watched
     /// keys.
     ExecAfterWatch,
-    /// Script, transaction with one, or WAIT, on a script upstream.
+    /// Script, transaction with one, WAIT or PURGE, on a script upstream.
     Script,
     /// Blocking command on a dedicated upstream.
     Blocking,

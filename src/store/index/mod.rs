@@ -18,12 +18,14 @@
 //! bucket     a packed array of tags and handles
 //! position   the order of the entries in a slot, and iteration in steps
 //! scan       iteration over the visible keys of a database, and random keys
+//! purge      removes the keys that match, in steps
 //! prefetch   loads the cache lines of a batch of commands
 //! ```
 
 pub(super) mod bucket;
 pub mod position;
 pub mod prefetch;
+pub mod purge;
 pub mod scan;
 
 use crate::store::cpu;

@@ -74,6 +74,7 @@ impl Db {
             Some(position) => ScanCursor { slot, position },
             None => ScanCursor { slot: slot.next(), position: ScanPosition::default() },
         };
+        self.prefetch_keys(&handles);
         for &handle in &handles {
             let expires_at_ms = self.handle_expires_at_ms(handle);
             if expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms)

@@ -95,6 +95,27 @@ fn a_conditional_write_waits_for_a_suspended_replica() {
 }
 
 #[test]
+fn purged_keys_do_not_return_with_a_failover() {
+    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
+    cluster.wait_ok();
+    let names = (0..3_000).map(|number| format!("{}:{number}", if number % 3 == 0 { "kept" } else { "old" }));
+    cluster.fill(names.map(|name| (name, "v".to_owned())));
+    let mut client = cluster.connect(0);
+    // A node may lose its lease on a busy machine. The purge then fails, and is repeated.
+    cluster.wait("the purge succeeds", || !client.line("PURGE PREFIX old:").is_error());
+    cluster.kill(2);
+    cluster.wait_ok();
+    for node in cluster.running() {
+        let mut keys = Frame::Null;
+        cluster.wait("the node answers", || {
+            keys = cluster.connect(node).line("KEYS *");
+            !keys.is_error()
+        });
+        assert!(keys.items().iter().all(|key| key.text().starts_with("kept:")), "{keys}");
+    }
+}
+
+#[test]
 fn info_and_memory_stats_show_the_backlog_of_a_suspended_replica() {
     const WRITTEN_BYTES: usize = 4_000_000;
     let (cluster, replica, mut client, key) = start_pair(&["--cluster-write-acks", "none"]);

@@ -2,7 +2,7 @@
 //! slots in rounds, each with the latest slot table, until every slot is covered once.
 //!
 //! The command fails if a node refuses it and keeps its slots, if a slot has no owner for [`GATEWAY_RETRY_MAX_MS`], or
-//! if slots are still missing after [`MIGRATION_PAUSE_MAX_MS`].
+//! if no further slot is covered for [`MIGRATION_PAUSE_MAX_MS`].
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -31,8 +31,8 @@ pub struct Coverage {
     results: Vec<Vec<u8>>,
     /// The reply of a node that has ended the command.
     failure: Option<Vec<u8>>,
-    /// Unix time at which the first round ended.
-    first_round_ms: Option<u64>,
+    /// Unix time at the end of the first round, or of the last one that has covered slots.
+    progress_ms: Option<u64>,
 }
 
 impl Coverage {
@@ -44,7 +44,7 @@ impl Coverage {
             asked: BTreeMap::new(),
             results: Vec::new(),
             failure: None,
-            first_round_ms: None,
+            progress_ms: None,
         }
     }
 
@@ -73,6 +73,9 @@ impl Coverage {
     ) -> bool {
         for ((node, asked), reply) in take(&mut self.asked).into_iter().zip(replies) {
             if let Some((covered, result)) = split_reply(reply).filter(|(slots, _)| slots.is_subset(&asked)) {
+                if !covered.is_empty() {
+                    self.progress_ms = Some(now_ms);
+                }
                 self.missing = self.missing.without(&covered);
                 self.results.push(result.to_vec());
                 continue;
@@ -86,7 +89,7 @@ impl Coverage {
         }
         let has_owners = self.missing.iter().all(|slot| view.owner(slot).is_some());
         let patience_ms = if has_owners { MIGRATION_PAUSE_MAX_MS } else { GATEWAY_RETRY_MAX_MS };
-        !self.missing.is_empty() && now_ms < *self.first_round_ms.get_or_insert(now_ms) + patience_ms
+        !self.missing.is_empty() && now_ms < *self.progress_ms.get_or_insert(now_ms) + patience_ms
     }
 
     /// Writes the merged results, or an error unless all slots are covered.

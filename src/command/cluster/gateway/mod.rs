@@ -89,7 +89,10 @@ pub(in crate::command) fn admit(
     let slot = match data_scope(worker, session, command, args) {
         Ok(DataScope::Slot(slot)) => slot,
         Ok(DataScope::Nothing | DataScope::Node)
-            if matches!(command.spec.gateway, GatewayRule::AllNodes(_) | GatewayRule::AllSlots(_)) =>
+            if matches!(
+                command.spec.gateway,
+                GatewayRule::AllNodes(_) | GatewayRule::AllSlots(_) | GatewayRule::WholeCluster
+            ) =>
         {
             return Err(AdmitError::Remote(None));
         }

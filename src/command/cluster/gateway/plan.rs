@@ -50,7 +50,13 @@ pub enum GatewayPlan {
     /// Send several requests and merge the replies.
     Split { parts: Vec<PlannedPart>, merge_rule: MergeRule, writes: bool },
     /// Ask the owners of all slots, and merge their results.
-    Cover { coverage: Box<Coverage>, merge_rule: MergeRule, writes: bool },
+    Cover {
+        coverage: Box<Coverage>,
+        merge_rule: MergeRule,
+        writes: bool,
+        /// No time limit applies, as for a script.
+        is_long: bool,
+    },
     /// Forward over a dedicated connection, because the command may block.
     Block { slot: Slot, command: &'static Command },
     /// WATCH keys on another node, over a dedicated connection.
@@ -105,7 +111,11 @@ pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<
                 CoverMerge::Sum => MergeRule::Sum,
                 CoverMerge::Concat => MergeRule::Concat,
             };
-            GatewayPlan::Cover { coverage: Box::new(Coverage::new(args)), merge_rule, writes }
+            GatewayPlan::Cover { coverage: Box::new(Coverage::new(args)), merge_rule, writes, is_long: false }
+        }
+        (_, GatewayRule::WholeCluster) => {
+            let coverage = Box::new(Coverage::new(args));
+            GatewayPlan::Cover { coverage, merge_rule: MergeRule::Sum, writes, is_long: true }
         }
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
         (Some(slot), _) if wait::may_block(command, args) => GatewayPlan::Block { slot, command },

@@ -62,6 +62,7 @@ impl SpecBuilder {
                 secret_args: None,
                 channels: None,
                 hidden_keys: None,
+                written_prefix: None,
                 for_subscribers: false,
                 runs_while_joining: false,
                 all_shards: false,
@@ -220,6 +221,12 @@ impl SpecBuilder {
     /// with an [unknown](KeySpec::unknown) key spec.
     pub const fn hidden_keys(mut self, finder: fn(Args<'_>) -> bool) -> Self {
         self.spec.hidden_keys = Some(finder);
+        self
+    }
+
+    /// For a command that changes keys which it does not name, see [`Spec::written_prefix`].
+    pub const fn written_prefix(mut self, finder: super::rules::PrefixFinder) -> Self {
+        self.spec.written_prefix = Some(finder);
         self
     }
 

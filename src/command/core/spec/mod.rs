@@ -219,6 +219,8 @@ pub struct Spec {
     pub secret_args: Option<SecretFinder>,
     /// Returns whether a request accesses keys that are not among its arguments.
     pub hidden_keys: Option<fn(Args<'_>) -> bool>,
+    /// The user needs the permission to write all keys with this prefix.
+    pub written_prefix: Option<rules::PrefixFinder>,
     /// The arguments that need a permission for channels.
     pub channels: Option<rules::ChannelArgs>,
     /// RESP2 clients may send the command while they are subscribed.

@@ -26,6 +26,9 @@ pub enum GatewayRule {
     TwoSlots(TransferRule),
     /// The owners of all slots, until each slot is [covered](crate::command::core::cover) once.
     AllSlots(CoverMerge),
+    /// As `AllSlots` with a sum, but also for clients of the client port. The command may run for long. It checks each
+    /// slot under the lock itself, so it need not wait while slots change owners.
+    WholeCluster,
     /// All nodes, or one after the other for a scan.
     AllNodes(NodeMerge),
     /// The node that the client is connected to. Not allowed in a transaction, which may run elsewhere.
@@ -147,6 +150,9 @@ pub enum ScriptSource {
     /// Name of a library's function.
     Function,
 }
+
+/// Returns the prefix of all keys that a request may change.
+pub type PrefixFinder = fn(Args<'_>) -> &[u8];
 
 /// Returns whether the argument at a position is secret.
 pub type SecretFinder = fn(Args<'_>, usize) -> bool;

@@ -301,10 +301,10 @@ impl Pipeline {
                 self.barrier |= is_exclusive;
                 true
             }
-            GatewayPlan::Cover { mut coverage, merge_rule, writes } => {
+            GatewayPlan::Cover { mut coverage, merge_rule, writes, is_long } => {
                 let parts = coverage.begin_round(&self.current_view(&context.worker.hub));
                 let parts = parts.into_iter().map(RequestPart::from).collect();
-                let request = PendingRequest::new(RequestKind::Plain, parts, merge_rule, writes);
+                let request = PendingRequest::new(request_kind(is_long), parts, merge_rule, writes);
                 self.send_request(context, reply, PendingRequest { coverage: Some(coverage), ..request });
                 self.barrier = true;
                 true

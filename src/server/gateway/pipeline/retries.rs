@@ -40,7 +40,7 @@ impl Pipeline {
         let mut pending = mem::take(&mut self.pending);
         fail_overtaken_reads(context.worker, pending.iter_mut());
         for request in &mut pending {
-            // A flush may be repeated, because that only causes misses.
+            // A flush or purge may be repeated, because that only causes misses.
             let writes = request.writes && request.coverage.is_none();
             let policy = RetryPolicy { view: &view, proto, kind: request.kind, writes };
             for part in &mut request.parts {

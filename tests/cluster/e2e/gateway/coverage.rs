@@ -1,4 +1,4 @@
-//! FLUSHALL, KEYS and DBSIZE cover each slot once, also while slots move.
+//! FLUSHALL, PURGE, KEYS and DBSIZE cover each slot once, also while slots move.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,6 +65,32 @@ fn no_key_survives_a_flush_while_slots_move() {
         fill(&mut client);
         client.check("FLUSHDB", "OK");
         assert_eq!(client.cmd(&exists).integer(), 0);
+    });
+}
+
+#[test]
+fn no_key_survives_a_purge_at_either_port_while_slots_move() {
+    let cluster = start(LINGER);
+    let mut client = connect(&cluster, 0);
+    let mut direct = cluster.connect(1).hello3();
+    client.check("SET other v", "OK");
+    fill(&mut client);
+    direct.check("PURGE PREFIX key:1", "111");
+    client.check("PURGE MATCH key:*", &(KEYS - 111).to_string());
+    direct.check_all(
+        "MULTI => OK
+        PURGE PREFIX other => -ERR Command not allowed inside a transaction
+        DISCARD => OK",
+    );
+    repeat_while_slots_move(cluster, || {
+        fill(&mut client);
+        direct.send_line("PURGE PREFIX key:1");
+        direct.send_line("PING");
+        assert!(direct.reply().integer() <= 111);
+        direct.expect("PONG");
+        client.check("DBSIZE", &(KEYS + 1 - 111).to_string());
+        client.line("PURGE MATCH key:*").integer();
+        client.check("KEYS *", r#"["other"]"#);
     });
 }
 

@@ -1,0 +1,120 @@
+//! PURGE: removes keys by prefix or pattern, and replies when they are gone.
+//!
+//! The handler runs the first slice itself, which is enough for a small purge. Otherwise all workers continue
+//! ([`crate::hub::purge`]), and the connection repeats the request until they are done.
+//!
+//! In a cluster, a client's request does not reach the handler. The node sends it to the owners of all slots, as its
+//! gateway would, and each of them [covers](crate::command::core::cover) its share.
+
+use std::sync::Arc;
+
+use crate::command::admin::introspect::help_row;
+use crate::command::core::context::Cx;
+use crate::command::core::cover::Cover;
+use crate::command::core::session::RunningPurge;
+use crate::command::core::spec::arg::Arg;
+use crate::command::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
+use crate::command::core::spec::rules::GatewayRule;
+use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
+use crate::command::data::elements::checked_pattern;
+use crate::command::dispatch::acks;
+use crate::hub::purge::{PURGES_MAX, Purge, PurgeProgress};
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::shape::Shape;
+use crate::store::index::purge::PurgeTarget;
+
+/// Rows of the command table.
+pub const COMMANDS: &[Spec] = &[Spec::container("purge", SUBCOMMANDS)
+    .group(CommandGroup::Generic)
+    .since("0.1.0")
+    .complexity("Depends on the subcommand.")
+    .summary("Removes many keys, in a cluster on all nodes.")
+    .finish()];
+
+const SUBCOMMANDS: &[Spec] = &[
+    row("prefix", prefix)
+        .arity(3)
+        .written_prefix(|args| args.get(2).unwrap_or_default())
+        .complexity("O(N) where N is the number of keys in the database.")
+        .summary("Removes all keys that start with a prefix.")
+        .args(&[Arg::string("prefix")])
+        .finish(),
+    row("match", pattern)
+        .arity(3)
+        .written_prefix(|_| b"")
+        .complexity("O(N) where N is the number of keys in the database.")
+        .summary("Removes all keys that match a pattern.")
+        .args(&[Arg::pattern("pattern")])
+        .finish(),
+    help_row("0.1.0", CommandGroup::Generic, category::KEYSPACE),
+];
+
+/// The row has no tips, so cluster clients send the command to one node.
+const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
+    Spec::new(name, handler)
+        .flags(WRITE | NOSCRIPT | NO_MULTI)
+        .group(CommandGroup::Generic)
+        .since("0.1.0")
+        .gateway(GatewayRule::WholeCluster)
+        .reply(Shape::Integer)
+}
+
+fn prefix(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    purge(cx, || Ok(PurgeTarget::Prefix(args[2].into())))
+}
+
+fn pattern(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    purge(cx, || Ok(PurgeTarget::Pattern(checked_pattern(&args[2])?.into())))
+}
+
+/// Starts a purge, or continues the one that this request has started before.
+fn purge(cx: &mut Cx<'_>, parse: impl FnOnce() -> Result<PurgeTarget, Error>) -> Result<(), Error> {
+    let is_new = cx.session.purge.is_none();
+    let running = match cx.session.purge.take() {
+        Some(running) => running,
+        None => start(cx, parse)?,
+    };
+    if running.purge.run_slice(cx.hub) == PurgeProgress::Finished {
+        return finish(cx, *running);
+    }
+    if is_new {
+        cx.hub.purges.push(Arc::clone(&running.purge));
+    }
+    cx.session.purge = Some(running);
+    cx.must_retry = true;
+    Ok(())
+}
+
+fn start(
+    cx: &mut Cx<'_>,
+    parse: impl FnOnce() -> Result<PurgeTarget, Error>,
+) -> Result<Box<RunningPurge>, Error> {
+    let cover = Cover::begin(cx);
+    let target = parse()?;
+    if !cx.hub.purges.has_room(&target) {
+        return Err(Error::Custom(format!("TRYAGAIN {PURGES_MAX} purges are running; try again later")));
+    }
+    let table_version = cover.as_ref().map(|cover| cover.table_version);
+    let slots = cover.map_or_else(|| cx.hub.cluster.router.served(), |cover| cover.slots);
+    let purge = Purge::new(cx.hub, &cx.session.client, cx.session.db, slots, target);
+    Ok(Box::new(RunningPurge { purge: Arc::new(purge), table_version }))
+}
+
+/// Replies with the number of removed keys. It includes those of slots that are not covered, because no other node
+/// will find them.
+fn finish(cx: &mut Cx<'_>, RunningPurge { purge, table_version }: RunningPurge) -> Result<(), Error> {
+    cx.data.dirty += purge.removed();
+    // Another client may have removed a matching key, and a failover must not bring that back either.
+    acks::note_all_writes(cx.hub, &mut cx.session.replicated_writes);
+    if cx.hub.clients.blocked.any() {
+        cx.data.for_each_shard(|_, shard| shard.take_ready_keys(&mut cx.worker.ready_keys));
+    }
+    if let Some(table_version) = table_version {
+        Cover { slots: purge.purged_slots(), table_version }.finish(cx);
+    } else if purge.has_skipped_slots() {
+        return Err(Error::SlotNotServed);
+    }
+    cx.reply.integer(purge.removed() as i64);
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! The store's part of PURGE: removes the matching keys of a database in bounded steps.
+//!
+//! A walk visits slots in ascending order, and the buckets of a slot by their hashes. So it meets every entry that
+//! exists throughout the walk, whatever happens between two steps.
+
+use crate::base::glob;
+use crate::store::db::{Db, Found};
+use crate::store::index::KeyHash;
+use crate::store::local_slot::LocalSlot;
+use crate::store::memory::arena::Handle;
+
+/// A step ends with the bucket in which it has examined this many entries. If it removes them all, that takes about
+/// 20 µs.
+const ENTRIES_PER_STEP: usize = 128;
+/// Prefetched bytes of an entry: header, expiration and most keys.
+const KEY_PREFETCH_BYTES: usize = 64;
+
+/// The keys that a purge removes.
+#[derive(Debug)]
+pub enum PurgeTarget {
+    Prefix(Box<[u8]>),
+    /// A [glob pattern](glob).
+    Pattern(Box<[u8]>),
+}
+
+/// The position at which a purge continues in one database. The default is the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PurgeCursor {
+    slot: LocalSlot,
+    /// The lowest hash of the slot that was not examined.
+    hash: u64,
+}
+
+/// The caller's part in a step.
+pub trait PurgeVisitor {
+    /// Returns whether the entries of a slot may be removed. Otherwise the purge skips them.
+    fn enter_slot(&mut self, slot: LocalSlot) -> bool;
+
+    /// Gets each removed key that commands could have read.
+    fn removed(&mut self, key: &[u8]);
+}
+
+impl Db {
+    /// Runs one step of a purge. Returns the next position, or `None` at the end.
+    pub fn purge_step(
+        &mut self,
+        target: &PurgeTarget,
+        from: PurgeCursor,
+        now_ms: u64,
+        visitor: &mut impl PurgeVisitor,
+    ) -> Option<PurgeCursor> {
+        match target {
+            PurgeTarget::Prefix(prefix) => {
+                self.purge_matching(|key| key.starts_with(prefix), from, now_ms, visitor)
+            }
+            PurgeTarget::Pattern(pattern) => {
+                self.purge_matching(|key| glob::matches(pattern, key, false), from, now_ms, visitor)
+            }
+        }
+    }
+
+    fn purge_matching(
+        &mut self,
+        matches: impl Fn(&[u8]) -> bool,
+        mut next: PurgeCursor,
+        now_ms: u64,
+        visitor: &mut impl PurgeVisitor,
+    ) -> Option<PurgeCursor> {
+        let mut examined = 0;
+        while examined < ENTRIES_PER_STEP {
+            let slot = self.index.next_occupied(next.slot)?;
+            let hash = if slot == next.slot { next.hash } else { 0 };
+            next = PurgeCursor { slot: slot.next(), hash: 0 };
+            if !visitor.enter_slot(slot) {
+                examined += 1;
+                continue;
+            }
+            let mut handles = std::mem::take(&mut self.handle_buffer);
+            handles.clear();
+            if let Some(hash) = self.index.scan_whole_bucket(slot, hash, &mut handles) {
+                next = PurgeCursor { slot, hash };
+            }
+            // A bucket may be empty.
+            examined += handles.len().max(1);
+            self.prefetch_keys(&handles);
+            for &handle in &handles {
+                if matches(self.key_of(handle)) {
+                    self.purge_entry(slot, handle, now_ms, visitor);
+                }
+            }
+            self.handle_buffer = handles;
+        }
+        Some(next)
+    }
+
+    /// Prefetches the keys of entries, so that their cache misses overlap.
+    pub(super) fn prefetch_keys(&self, handles: &[Handle]) {
+        for &handle in handles {
+            self.prefetch_entry_bytes(handle, KEY_PREFETCH_BYTES);
+        }
+    }
+
+    /// Removes an entry as DEL does. An expired one is removed too, because a replica's clock may be late.
+    fn purge_entry(&mut self, slot: LocalSlot, handle: Handle, now_ms: u64, visitor: &mut impl PurgeVisitor) {
+        let key = self.key_of(handle);
+        let hashed = KeyHash { slot, hash: self.shard_map.hash(key) };
+        let Some((place, _)) = self.index.find(hashed, |other| other == handle) else { return };
+        let found = Found { handle, place };
+        if self.expires_at_ms(found).is_none_or(|expires_at_ms| expires_at_ms > now_ms) {
+            visitor.removed(key);
+        }
+        self.remove(hashed, found);
+    }
+}

@@ -1,0 +1,121 @@
+//! PURGE on a single server. `cluster/e2e` tests it over several nodes.
+
+use crate::support::embedded::EmbeddedServer;
+use crate::support::server::{Server, both_protocols, wait_until};
+use crate::tracking::tracking;
+use larder::config::Config;
+use larder::hub::purge::{PURGES_MAX, PurgeProgress};
+use std::sync::Arc;
+
+#[test]
+fn keys_of_all_types_are_removed_from_one_database() {
+    both_protocols(&[], |_, client| {
+        client.check_all(
+            r#"
+            MSET a:1 v a:2 v a v b:1 v a*x v => OK
+            RPUSH a:list x              => 1
+            SELECT 1                    => OK
+            SET a:1 v                   => OK
+            SELECT 0                    => OK
+            PURGE PREFIX a*             => 1
+            PURGE PREFIX a:             => 3
+            PURGE PREFIX a:             => 0
+            PURGE MATCH ?:[0-9]         => 1
+            KEYS *                      => ["a"]
+            PURGE PREFIX ""             => 1
+            SELECT 1                    => OK
+            DBSIZE                      => 1
+            SELECT 2                    => OK
+            PURGE MATCH *               => 0
+            PURGE PREFIX                => -ERR wrong number of arguments for 'purge|prefix' command
+            PURGE MATCH a b             => -ERR wrong number of arguments for 'purge|match' command
+            MULTI                       => OK
+            PURGE PREFIX a              => -ERR Command not allowed inside a transaction
+            DISCARD                     => OK
+            "#,
+        );
+        let refusal = client.line("EVAL \"return redis.call('PURGE', 'PREFIX', 'a')\" 0").to_string();
+        assert!(refusal.contains("not allowed from script"), "{refusal}");
+        assert!(client.line("PURGE HELP").to_string().contains("PREFIX"));
+    });
+}
+
+#[test]
+fn a_large_purge_keeps_the_order_of_a_pipeline() {
+    let server = Server::start(&["--threads", "2"]);
+    let mut client = server.connect();
+    for prefix in ["old", "{one-slot}old", "kept"] {
+        client.check(&format!("DEBUG POPULATE 20000 {prefix}"), "OK");
+    }
+    for line in ["PURGE MATCH *old:*", "SET old:1 new", "DBSIZE", "PURGE PREFIX kept:1"] {
+        client.send_line(line);
+    }
+    for reply in ["40000", "OK", "20001", "11111"] {
+        client.expect(reply);
+    }
+}
+
+#[test]
+fn other_clients_see_ordinary_deletions() {
+    let server = Server::start(&["--notify-keyspace-events", "Eg"]);
+    let mut client = server.connect();
+    client.check("SET a:cached v", "OK");
+    client.check("XGROUP CREATE b:stream g $ MKSTREAM", "OK");
+    let mut cache = tracking(&server, "");
+    cache.check("GET a:cached", r#""v""#);
+    let mut watcher = server.connect();
+    watcher.check("WATCH a:cached", "OK");
+    let mut subscriber = server.connect();
+    subscriber.send_line("SUBSCRIBE __keyevent@0__:del");
+    subscriber.receive();
+    let mut reader = server.connect();
+    reader.send_line("XREADGROUP GROUP g c BLOCK 0 STREAMS b:stream >");
+    wait_until("the reader blocks", || client.line("INFO clients").text().contains("blocked_clients:1"));
+
+    client.check("PURGE PREFIX a:", "1");
+    assert_eq!(cache.receive().to_string(), r#">["invalidate", ["a:cached"]]"#);
+    assert_eq!(subscriber.receive().to_string(), r#"["message", "__keyevent@0__:del", "a:cached"]"#);
+    watcher.check_all("MULTI => OK\nEXEC => nil");
+    client.check("PURGE PREFIX b:", "1");
+    assert!(reader.reply().is_error());
+}
+
+#[test]
+fn a_user_purges_only_keys_that_it_may_write() {
+    let server = Server::start(&[]);
+    server.connect().check_all(
+        r#"
+        ACL SETUSER app on nopass +@all ~app:* %R~* ~one ~star\* ~x?z* => OK
+        ACL SETUSER writer on nopass +@all %W~* => OK
+        AUTH app any                => OK
+        PURGE PREFIX app:           => 0
+        PURGE PREFIX app:user:      => 0
+        PURGE PREFIX xyz            => 0
+        PURGE PREFIX app            => -NOPERM No permissions to access a key
+        PURGE PREFIX one            => -NOPERM No permissions to access a key
+        PURGE PREFIX star*          => -NOPERM No permissions to access a key
+        PURGE MATCH app:*           => -NOPERM No permissions to access a key
+        AUTH writer any             => OK
+        PURGE MATCH app:*           => 0
+        "#,
+    );
+}
+
+#[test]
+fn purges_wait_in_a_bounded_queue_and_end_without_their_clients() {
+    let mut server = EmbeddedServer::with_manual_clock(Config::default());
+    let hub = Arc::clone(&server.hub);
+    server.line("MSET a v b v");
+    hub.replication.set_lagging(true);
+    for _ in 0..PURGES_MAX {
+        assert_eq!(server.try_line("PURGE PREFIX a"), None);
+        server.session.purge = None;
+    }
+    assert!(server.line("PURGE PREFIX b").to_string().starts_with("-TRYAGAIN"));
+    assert_eq!(hub.purges.run_slice(&hub), PurgeProgress::Stalled);
+    assert_eq!(server.line("DBSIZE").integer(), 2);
+    hub.replication.set_lagging(false);
+    while hub.purges.run_slice(&hub) == PurgeProgress::Advanced {}
+    assert_eq!(server.line("KEYS *").to_string(), r#"["b"]"#);
+    assert_eq!(server.line("PURGE PREFIX b").integer(), 1);
+}
