@@ -59,6 +59,8 @@
 //!
 //! Data:
 //! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
+//! - prefix rules: `base/rules` has their types, `hub/rules.rs` those in effect; `command/cache/rule_effects.rs` and
+//!   `store/eviction/pinned.rs` apply them
 //! - expired keys and hash fields: `store/expiry`; its `active.rs` removes those that no command reads
 //! - the bytes of an entry: `store/entry.rs`; the encoding of a data type: `store/value`
 //! - the copy of a slot, and the changes that replicas receive: `store/transfer`
@@ -124,10 +126,12 @@
 //! - **origin**: where the requests of a session come from: a client, a client of the gateway, a gateway's link, or the
 //!   server itself.
 //! - **pause**: the last step of a migration, in which commands on its slots wait.
+//! - **pinned key**: a key with the rule `EVICT no`.
 //! - **primary**: the owner of a slot. Every node is the primary of its share.
 //! - **quorum**: more than half of the voters.
 //! - **recovery**: an operator restores a cluster that has lost its quorum.
 //! - **replica**: a node with a copy of a slot, which follows the changes of the primary.
+//! - **rule**: options for the keys with a prefix, from the configuration or from PREFIX SET.
 //! - **seed**: an address of `cluster-seeds`, at which a node looks for others.
 //! - **shard**: a part of one node's store with its own lock; not a shard of Redis Cluster.
 //! - **slot**: one of 16,384 parts of the key space, by the CRC16 of the key or its hash tag.

@@ -101,6 +101,7 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         evicted: evicted.into_iter().map(|(policy, count)| (policy.name(), count)).collect(),
         expired: removals.expired,
         memory_used_bytes: hub.keyspace.used_bytes(),
+        memory_pinned_bytes: hub.keyspace.pinned_bytes(),
         memory_limit_bytes: hub.keyspace.limit_bytes(),
         memory_reserved_bytes: hub.keyspace.reserved_bytes(),
         memory_resident_bytes: process::resident_bytes(),

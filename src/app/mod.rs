@@ -192,12 +192,13 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
     let replication = Replication::new(keyspace.shard_map());
     let run_id = (0..5).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
     let users = Users::new(config.requirepass.expose());
+    // The thread for long scripts follows the workers.
+    let rules = Rules::new(config.rules(), config.worker_count() + 1, Arc::clone(&keyspace));
     let hub = Arc::new(Hub {
         config: store,
         keyspace,
         keyspace_events: events,
-        // The thread for long scripts follows the workers.
-        rules: Rules::new(config.rules(), config.worker_count() + 1),
+        rules,
         clients: Clients::new(),
         pubsub,
         tracking,

@@ -13,6 +13,7 @@ use crate::base::rules::definition::RuleDefinitions;
 use crate::base::rules::lookup::{Rule, RuleSet};
 use crate::base::rules::stats::RuleStats;
 use crate::cluster::slot_table::TableVersion;
+use crate::store::keyspace::Keyspace;
 
 /// The rules that PREFIX SET has defined.
 #[derive(Clone, Debug, Default)]
@@ -32,17 +33,19 @@ pub struct Rules {
     /// Grows with each change; 0 as long as there has never been a rule.
     version: AtomicU64,
     threads: usize,
+    keyspace: Arc<Keyspace>,
 }
 
 impl Rules {
     /// Publishes the rules of the configuration. `threads` is the number of threads whose reads are counted.
-    pub fn new(configured: RuleDefinitions, threads: usize) -> Self {
+    pub fn new(configured: RuleDefinitions, threads: usize, keyspace: Arc<Keyspace>) -> Self {
         let rules = Self {
             configured,
             of_commands: Mutex::default(),
             current: RwLock::default(),
             version: AtomicU64::new(0),
             threads,
+            keyspace,
         };
         if !rules.configured.is_empty() {
             rules.publish(&RuleDefinitions::new());
@@ -103,7 +106,9 @@ impl Rules {
             let is_configured = !of_commands.contains_key(scope);
             rules.push(Rule { scope: scope.clone(), options, is_configured, stats });
         }
-        *self.current.write() = Arc::new(RuleSet::new(rules));
+        let rules = Arc::new(RuleSet::new(rules));
+        self.keyspace.set_rules(&rules);
+        *self.current.write() = rules;
         self.version.fetch_add(1, Ordering::Release);
     }
 }

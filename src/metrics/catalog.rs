@@ -61,6 +61,8 @@ catalog! {
     KEYS = Gauge "larder_database_keys" ["db"] "Keys per logical database.";
     EXPIRING_KEYS = Gauge "larder_database_expiring_keys" ["db"] "Keys with a TTL per logical database.";
     MEMORY_USED = Gauge "larder_memory_used_bytes" [] "Memory used that counts towards maxmemory.";
+    MEMORY_PINNED = Gauge "larder_memory_pinned_bytes" []
+        "Memory of the keys with the rule EVICT no. Their writes fail above half of maxmemory.";
     MEMORY_MAX = Gauge "larder_memory_max_bytes" [] "Value of maxmemory; 0 for no limit.";
     MEMORY_RESERVED = Gauge "larder_memory_reserved_bytes" []
         "Part of maxmemory withheld from data for clients, or because resident memory exceeds its target.";

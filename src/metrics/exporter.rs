@@ -101,6 +101,8 @@ pub struct MetricsSample {
     pub expired: u64,
     /// Counted towards maxmemory.
     pub memory_used_bytes: u64,
+    /// The part of it for keys with the rule `EVICT no`.
+    pub memory_pinned_bytes: u64,
     /// `maxmemory`; 0 for no limit.
     pub memory_limit_bytes: u64,
     /// Part of maxmemory withheld from data.
@@ -271,6 +273,7 @@ impl Exporter {
         }
         self.counter(&catalog::EXPIRED, &[], sample.expired);
         self.gauge(&catalog::MEMORY_USED, &[], sample.memory_used_bytes as f64);
+        self.gauge(&catalog::MEMORY_PINNED, &[], sample.memory_pinned_bytes as f64);
         self.gauge(&catalog::MEMORY_MAX, &[], sample.memory_limit_bytes as f64);
         self.gauge(&catalog::MEMORY_RESERVED, &[], sample.memory_reserved_bytes as f64);
         self.gauge(&catalog::RESIDENT_MEMORY, &[], sample.memory_resident_bytes as f64);

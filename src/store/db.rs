@@ -8,6 +8,8 @@
 //! hash. An entry is in the expiry index if and only if it has an expiration. It is in an eviction queue if and
 //! only if the policy may evict it; during a queue rebuild, evictable entries may be missing.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Queue};
@@ -16,6 +18,7 @@ use super::index::{EntryLocation, Index, KeyHash};
 use super::key::{Key, ShardMap};
 use super::local_slot::LocalSlot;
 use super::value::Value;
+use crate::base::rules::lookup::RuleTable;
 use crate::base::slot::slot_of;
 use crate::store::cpu;
 use crate::store::eviction::policy::Policy;
@@ -75,6 +78,9 @@ pub struct Db {
     pub(super) field_expiry: ExpiryIndex,
     pub(super) objects: ObjectTable,
     pub(super) policy: Policy,
+    /// The prefix rules of this database, and whether one of them has `EVICT no`.
+    pub(super) rules: Option<Arc<RuleTable>>,
+    pub(super) pins_any: bool,
     /// Next block of the queue rebuild that follows a change of policy.
     pub(super) queue_rebuild_block: Option<usize>,
     /// Source and progress of the entries' defragmentation.
@@ -105,6 +111,8 @@ impl Db {
             shard_map,
             expiry_origin_ms,
             policy,
+            rules: None,
+            pins_any: false,
             queue_rebuild_block: None,
             defrag: DefragState::default(),
             defrag_index_next: false,
@@ -587,7 +595,9 @@ impl Db {
             let expiry_of = |handle| entry::expires_at_ms(arena.cell(handle), *expiry_origin_ms).unwrap_or(0);
             self.expiry.insert(expires_at_ms, handle, expiry_of);
         }
-        if self.is_evictable(key.hashed.slot, expires_at_ms) {
+        if self.is_pinned(handle) {
+            self.update_queue_membership(handle, self.footprint(handle));
+        } else if self.is_evictable(key.hashed.slot, expires_at_ms) {
             let bytes = self.footprint(handle);
             self.queues.admit(&mut self.arena, handle, key.hashed.hash, bytes);
         }

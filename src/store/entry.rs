@@ -58,6 +58,8 @@ pub enum Queue {
     Small = 1,
     /// The queue of entries that were accessed again.
     Main = 2,
+    /// The entry has the rule `EVICT no`. This queue has no order, and only counts bytes.
+    Pinned = 3,
 }
 
 /// The forms of an expiration. Near ones, which are the most frequent, are the shortest.
@@ -254,6 +256,7 @@ pub fn queue(cell: &[u8]) -> Queue {
     match cell[0] >> QUEUE_SHIFT {
         1 => Queue::Small,
         2 => Queue::Main,
+        3 => Queue::Pinned,
         _ => Queue::None,
     }
 }

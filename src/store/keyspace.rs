@@ -24,6 +24,7 @@ use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use crate::base::limits::SHARDS_MAX;
 use crate::base::lock::{Mutex, MutexGuard};
 use crate::base::slot::Slot;
+use crate::store::eviction::pinned::PinnedTotal;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::rounds::{Rounds, VictimSearch};
 use crate::store::expiry::active::EXPIRED_PER_SLICE;
@@ -96,6 +97,7 @@ pub struct Keyspace {
     evicts: AtomicBool,
     pub(super) rounds: Rounds,
     pub(super) roles: Roles,
+    pub(super) pinned: PinnedTotal,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
     /// SET-ACTIVE-EXPIRE).
     active_expire: AtomicBool,
@@ -154,6 +156,7 @@ impl Keyspace {
             policy: Mutex::new(policy),
             evicts: AtomicBool::new(policy != Policy::NoEviction),
             roles: Roles::default(),
+            pinned: PinnedTotal::default(),
             active_expire: AtomicBool::new(true),
             keeps_expired: AtomicBool::new(false),
             dropper: spawn_dropper(Arc::clone(&drops_pending)),
@@ -566,6 +569,10 @@ impl ShardGuard<'_> {
             let mut modified = ModifiedKeys::default();
             self.take_modified_keys(&mut modified);
             self.keyspace.pending_modified_keys.add(&mut modified);
+        }
+        if self.published_pinned_bytes.is_some() {
+            let total = &self.keyspace.pinned;
+            self.publish_pinned_bytes(total);
         }
         self.touched_dbs = 0;
         self.keyspace.publish(self.shared, delta, self.exact);

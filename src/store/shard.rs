@@ -7,6 +7,7 @@ use super::db::Db;
 use super::key::ShardMap;
 use crate::base::limits::DATABASES_MAX;
 use crate::base::rng::Rng;
+use crate::base::rules::lookup::RuleSet;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::rounds::Quota;
 use crate::store::eviction::s3fifo::EvictionSlice;
@@ -29,6 +30,10 @@ pub struct Shard {
     shard_map: ShardMap,
     expiry_origin_ms: u64,
     pub(super) policy: Policy,
+    pub(super) rules: Option<Arc<RuleSet>>,
+    /// This shard's part of [`Keyspace::pinned_bytes`](super::keyspace::Keyspace::pinned_bytes); `None` until a rule pins
+    /// keys.
+    pub(super) published_pinned_bytes: Option<i64>,
     pub(super) rng: Rng,
     /// The amounts that eviction may still take from the small and from the main queues in their present rounds.
     pub(super) quotas: [Quota; 2],
@@ -65,6 +70,8 @@ impl Shard {
             shard_map,
             expiry_origin_ms,
             policy,
+            rules: None,
+            published_pinned_bytes: None,
             rng: Rng::seeded(seed),
             quotas: Default::default(),
             removals: RemovalStats::default(),
@@ -99,6 +106,7 @@ impl Shard {
             db.set_modified_keys_enabled(true);
         }
         self.dbs[number] = Some(db);
+        self.pass_rules(number);
     }
 
     /// A database of this shard, if it exists, for changes.
@@ -172,6 +180,7 @@ impl Shard {
         let observers_b = self.db(b).take_observers();
         self.dbs.swap(a, b);
         for (number, other, observers) in [(a, b, observers_a), (b, a, observers_b)] {
+            self.pass_rules(number);
             if let Some(observers) = observers {
                 let aside = self.dbs[other].take();
                 self.db(number).adopt_observers(observers, aside.as_deref(), now_ms);
@@ -227,12 +236,15 @@ impl Shard {
         freed
     }
 
-    /// Evicts from the largest database, or else from any. Returns the freed bytes, or `None` if no entry may be
-    /// evicted.
+    /// Evicts from the database that is largest without its pinned keys, or else from any. Returns the freed bytes, or
+    /// `None` if no entry may be evicted.
     fn evict(&mut self, slice: &mut EvictionSlice) -> Option<usize> {
         self.touched_dbs = u16::MAX;
         let Self { dbs, rng, .. } = self;
-        let fullest = dbs.iter_mut().flatten().max_by_key(|db| db.used_bytes())?;
+        let fullest = dbs
+            .iter_mut()
+            .flatten()
+            .max_by_key(|db| db.used_bytes().saturating_sub(db.queues.pinned_bytes()))?;
         let freed = fullest.evict(rng, slice);
         if freed.is_some() || slice.stop.is_some() {
             return freed;

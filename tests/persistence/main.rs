@@ -15,6 +15,7 @@ mod full_disks;
 mod history;
 mod import_faults;
 mod payloads;
+mod prefix_rules;
 mod snapshots;
 mod subsets;
 #[path = "../support/mod.rs"]

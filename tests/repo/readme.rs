@@ -14,8 +14,13 @@ use support::server::Server;
 use support::tool;
 
 /// Pages whose commands need one server.
-const ON_A_SERVER: [&str; 4] =
-    ["config/README.md", "config/security/README.md", "src/command/README.md", "tests/bench/README.md"];
+const ON_A_SERVER: [&str; 5] = [
+    "config/README.md",
+    "config/security/README.md",
+    "src/command/README.md",
+    "src/command/cache/README.md",
+    "tests/bench/README.md",
+];
 /// Pages whose commands run in this order, because the later ones use the cluster of the first.
 const ON_A_CLUSTER: [&str; 3] = [FRONT_PAGE, "src/cluster/README.md", "src/server/gateway/README.md"];
 /// The page whose commands start their own servers, a Redis among them.

@@ -42,6 +42,21 @@ pub struct RuleOptions {
     pub is_pinned: bool,
 }
 
+impl RuleOptions {
+    /// The value of `TTL` in ms.
+    pub fn default_ttl_ms(self) -> Option<u64> {
+        (self.ttl_seconds != 0).then_some(u64::from(self.ttl_seconds) * 1000)
+    }
+
+    /// Shortens a TTL to `MAXTTL`. `None` stands for no TTL.
+    pub fn limit_ttl_ms(self, ttl_ms: Option<u64>) -> Option<u64> {
+        match u64::from(self.max_ttl_seconds) * 1000 {
+            0 => ttl_ms,
+            max_ms => Some(ttl_ms.map_or(max_ms, |ttl_ms| ttl_ms.min(max_ms))),
+        }
+    }
+}
+
 /// The reason why words are no rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {

@@ -90,6 +90,14 @@ impl RuleTable {
         table
     }
 
+    /// Whether a rule has `EVICT no`.
+    pub fn pins_any(&self) -> bool {
+        self.of_all_keys
+            .iter()
+            .chain(self.nodes.iter().map(|node| &node.rule))
+            .any(|rule| rule.options.is_pinned)
+    }
+
     /// The rule with the longest prefix of the key. Of two with that prefix, the one that names the database wins.
     #[inline]
     pub fn find(&self, key: &[u8]) -> Option<&Rule> {

@@ -5,6 +5,7 @@ use tracing::{error, warn};
 use crate::cluster::slot_table::settings::AgreedSettings;
 use crate::command::admin::introspect::help_row;
 use crate::command::agreed::{self, PARAMETERS};
+use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
@@ -86,7 +87,12 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.map(found.len());
     for (name, value) in &found {
         cx.reply.bulk_str(name);
-        cx.reply.bulk_str(value);
+        let is_policy = name.eq_ignore_ascii_case("maxmemory-policy");
+        cx.reply.bulk_str(if is_policy {
+            rule_effects::shown_policy(cx.hub, cx.session).name()
+        } else {
+            value
+        });
     }
     Ok(())
 }

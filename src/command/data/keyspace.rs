@@ -4,6 +4,7 @@
 //! background.
 
 use crate::base::num::parse_i64;
+use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
@@ -270,6 +271,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let db = cx.data.db_by_number(&to, to_db);
     db.attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
     cx.data.notify_in(to_db, EventClass::Generic, "copy_to", to.bytes);
+    rule_effects::note_target_db(cx, to_db);
     cx.data.dirty += 1;
     cx.reply.integer(1);
     Ok(())
@@ -297,6 +299,7 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     db.attach(&key, None, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
     cx.data.notify(EventClass::Generic, "move_from", key.bytes);
     cx.data.notify_in(to_db, EventClass::Generic, "move_to", key.bytes);
+    rule_effects::note_target_db(cx, to_db);
     cx.data.dirty += 1;
     cx.reply.integer(1);
     Ok(())

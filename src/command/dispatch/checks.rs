@@ -4,6 +4,7 @@
 use crate::base::slot::Slot;
 use crate::command::acl;
 use crate::command::acl::check::{AclRequest, DenialContext};
+use crate::command::cache::rule_effects;
 use crate::command::cluster::gateway;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::registry::Command;
@@ -42,7 +43,7 @@ pub fn check(
     } else {
         route::admit(worker, session, command, args)?
     };
-    check_memory(worker, command, args)?;
+    check_memory(worker, session, command, args)?;
     check_subscriber(session, command)?;
     if worker.hub.scripting.running.any_over_threshold() {
         check_busy_script(worker, session, command)?;
@@ -53,11 +54,19 @@ pub fn check(
 
 /// Evicts keys for a command that may use more memory, or rejects the command.
 #[inline]
-fn check_memory(worker: &mut WorkerLocal, command: &Command, args: Args<'_>) -> Result<(), Error> {
+fn check_memory(
+    worker: &mut WorkerLocal,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
     if !command.spec.has(DENYOOM) {
         return Ok(());
     }
     let bytes = args.total_bytes();
+    if worker.hub.keyspace.exceeds_pinned_share(bytes) {
+        rule_effects::reject_pinned_keys(&worker.hub, session, command, args)?;
+    }
     let wanted_bytes = if bytes < EVICTION_CHECK_MIN_BYTES { 0 } else { bytes };
     if wanted_bytes == 0 && !worker.hub.keyspace.is_over_limit() {
         return Ok(());

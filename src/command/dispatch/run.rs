@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::base::slot::Slot;
 use crate::command::admin::{latency, monitor, slowlog};
+use crate::command::cache::rule_effects;
 use crate::command::core::context::{Cx, Data, WorkerLocal};
 use crate::command::core::registry::Command;
 use crate::command::core::session::{RunMode, Session};
@@ -173,7 +174,10 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 
 #[inline]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) -> Result<(), Error> {
-    let result = (command.handler)(cx, args);
+    let result = match cx.data.rules {
+        None => (command.handler)(cx, args),
+        Some(_) => rule_effects::call_handler(cx, command, args),
+    };
     locks::record_effects(cx, command, args);
     result
 }

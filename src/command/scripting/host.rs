@@ -14,6 +14,7 @@ use crate::cluster::routing::SlotLocation;
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl;
 use crate::command::acl::check::{AclRequest, DenialContext};
+use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::{self, Command};
@@ -192,9 +193,14 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         if self.cx.worker.is_restricted && !self.cx.session.is_internal() {
             restrictions::check_writable(self.cx.hub, spec)?;
         }
-        let is_full = self.permissions.out_of_memory && !self.permissions.allow_oom && !self.has_written;
-        if is_full && spec.has(DENYOOM) {
-            return Err(Error::OutOfMemory);
+        // A script that has begun to write runs to its end.
+        if spec.has(DENYOOM) && !self.permissions.allow_oom && !self.has_written {
+            if self.permissions.out_of_memory {
+                return Err(Error::OutOfMemory);
+            }
+            if self.cx.hub.keyspace.exceeds_pinned_share(args.total_bytes()) {
+                rule_effects::reject_pinned_keys(self.cx.hub, self.cx.session, command, args)?;
+            }
         }
         let uses_data = spec.has(READONLY) || spec.has(WRITE) || spec.has_keys();
         if !self.cx.worker.is_cluster_member || !uses_data {

@@ -6,11 +6,12 @@
 //! ```text
 //! policy  the maxmemory policies         fifo    one queue of entries
 //! s3fifo  the algorithm behind most      ghost   fingerprints of evicted keys
-//! rounds  the choice of the shard
+//! rounds  the choice of the shard        pinned  keys with the rule EVICT no
 //! ```
 
 pub(super) mod fifo;
 pub mod ghost;
+pub mod pinned;
 pub mod policy;
 pub(super) mod rounds;
 pub mod s3fifo;
@@ -38,7 +39,7 @@ impl Db {
     /// Evicts one entry by the policy and returns the bytes of its cell and object. `None` if no entry may be
     /// evicted or the slice has reached a bound. An entry of a paused slot gets another turn, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
-        let handle = if self.follows_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
+        let handle = if self.spares_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
         let queue = entry::queue(self.arena.cell(handle));
         let bytes = self.footprint(handle);
         let (hashed, found) = self.find_by_handle(handle)?;
@@ -50,6 +51,7 @@ impl Db {
             slice.evicted += 1;
             return Some(0);
         }
+        self.count_if_unread(handle);
         self.set_removal_cause(KeyEvent::Evicted);
         self.remove(hashed, found);
         if self.policy.uses_queues() {
@@ -58,6 +60,11 @@ impl Db {
         self.removals.evicted += 1;
         slice.evicted += 1;
         Some(bytes)
+    }
+
+    /// Whether entries may be followed or pinned, so that the policy must not choose among all.
+    fn spares_any(&self) -> bool {
+        self.follows_any() || self.pins_any
     }
 
     /// The next victim of the policy among all entries.
@@ -75,7 +82,7 @@ impl Db {
         }
     }
 
-    /// The next victim among the entries of slots that this node does not follow. The policies without queues draw
+    /// The next victim among the entries that are neither followed nor pinned. The policies without queues draw
     /// at random, and take the oldest such entry if they draw none.
     fn own_victim(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<Handle> {
         if self.queues.entries() == 0 && self.queue_rebuild_block.is_none() {
@@ -107,7 +114,7 @@ impl Db {
                 Policy::AllkeysRandom => self.draw_any(rng),
                 _ => self.expiry.sample(rng.next_u64()),
             })
-            .filter(|&handle| !self.is_handle_followed(handle))
+            .filter(|&handle| !self.is_handle_followed(handle) && !self.is_pinned(handle))
     }
 
     /// Returns a victim of `volatile-ttl`, or stops the slice if it expires after the deadline.
@@ -123,12 +130,12 @@ impl Db {
     /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was found.
     fn early_expiry_ms(&self, rng: &mut Rng) -> Option<u64> {
         let expiry_of = |handle| self.handle_expires_at_ms(handle);
-        let mut times: Vec<u64> = if self.follows_any() {
+        let mut times: Vec<u64> = if self.spares_any() {
             self.draw_own(rng).filter_map(expiry_of).collect()
         } else {
             self.expiry.first_set(u64::MAX)?.filter_map(expiry_of).collect()
         };
-        let rank = if self.follows_any() {
+        let rank = if self.spares_any() {
             times.len() / EARLY_DRAWN_SHARE
         } else {
             self.expiry.entries() / EARLY_SHARE
@@ -137,7 +144,7 @@ impl Db {
         Some(*times.select_nth_unstable(rank).1)
     }
 
-    /// Whether this node may evict an entry with this expiration. If this
+    /// Whether this node may evict an entry with this expiration, unless it is pinned. If this
     /// node is a replica of it, only the primary evicts.
     #[inline]
     pub(in crate::store) fn is_evictable(&self, slot: LocalSlot, expires_at_ms: Option<u64>) -> bool {
@@ -148,6 +155,7 @@ impl Db {
     pub(in crate::store) fn is_handle_evictable(&self, handle: Handle) -> bool {
         (!self.policy.is_volatile() || self.handle_expires_at_ms(handle).is_some())
             && !self.is_handle_followed(handle)
+            && !self.is_pinned(handle)
     }
 
     /// Whether an entry is in a followed slot. The slot is computed only if this node follows any.
@@ -163,15 +171,21 @@ impl Db {
     /// As [`Db::update_queue_membership`], with the queue for an entry that is in none.
     fn update_queue(&mut self, handle: Handle, bytes: usize, new_queue: Queue) {
         let queue = entry::queue(self.arena.cell(handle));
-        match (self.is_handle_evictable(handle), queue) {
-            (true, Queue::None) => self.queues.push(&mut self.arena, new_queue, handle, bytes),
-            (false, Queue::Small | Queue::Main) => self.dequeue(handle, bytes),
-            _ => return,
+        let wanted = match queue {
+            _ if self.is_pinned(handle) => Queue::Pinned,
+            _ if !self.is_handle_evictable(handle) => Queue::None,
+            Queue::None | Queue::Pinned => new_queue,
+            Queue::Small | Queue::Main => queue,
+        };
+        if wanted == queue {
+            return;
         }
+        self.dequeue(handle, bytes);
+        self.queues.push(&mut self.arena, wanted, handle, bytes);
         self.has_changed = true;
     }
 
-    /// Removes an entry that is no longer evictable from its queue. An entry of the main queue gets a frequency of at
+    /// Removes an entry from its queue, if it is in one. An entry of the main queue gets a frequency of at
     /// least 1, which puts it back there if it becomes evictable again.
     fn dequeue(&mut self, handle: Handle, bytes: usize) {
         let cell = self.arena.cell_mut(handle);
@@ -179,8 +193,8 @@ impl Db {
         self.queues.remove(&mut self.arena, handle, bytes);
     }
 
-    /// The next victim of the S3-FIFO queues. Entries that a changed policy no longer evicts leave the queues
-    /// here.
+    /// The next victim of the S3-FIFO queues. Entries that a changed policy or rule no longer evicts leave the
+    /// queues here.
     fn queued_victim(&mut self, slice: &mut EvictionSlice) -> Option<Handle> {
         self.has_changed = true;
         loop {
@@ -195,7 +209,7 @@ impl Db {
             if self.is_handle_evictable(handle) {
                 return Some(handle);
             }
-            self.dequeue(handle, self.footprint(handle));
+            self.update_queue_membership(handle, self.footprint(handle));
             if !slice.count_examined() {
                 return None;
             }
@@ -224,7 +238,7 @@ impl Db {
         }
     }
 
-    /// Updates the queue membership of a bounded number of entries, after a change of the policy or of the
+    /// Updates the queue membership of a bounded number of entries, after a change of the policy, the rules or the
     /// followed slots. Entries that were accessed join the main queue. Returns true while work remains.
     pub fn rebuild_queues_slice(&mut self) -> bool {
         let Some(mut block) = self.queue_rebuild_block else { return false };

@@ -22,6 +22,9 @@ const SHARE_START: f64 = 0.10;
 /// Entries that one slice of eviction examines at most, for all its victims together.
 pub(in crate::store) const CANDIDATES_MAX: usize = 1024;
 
+/// Estimated bytes of a pinned entry in the index and the expiry index.
+const PINNED_INDEX_BYTES: usize = 12;
+
 /// Index of the small queue in arrays with a value for each queue.
 pub(super) const SMALL: usize = 0;
 /// Index of the main queue.
@@ -114,6 +117,8 @@ pub struct S3Fifo {
     small_share: f64,
     /// Plain S3-FIFO for the LFU policies: the share is fixed, and new entries need a second access to stay.
     is_share_fixed: bool,
+    /// Memory of the entries in [`Queue::Pinned`].
+    pinned_bytes: usize,
 }
 
 impl S3Fifo {
@@ -126,6 +131,7 @@ impl S3Fifo {
             main_ghost: GhostQueue::default(),
             small_share: SHARE_START,
             is_share_fixed,
+            pinned_bytes: 0,
         }
     }
 
@@ -140,6 +146,11 @@ impl S3Fifo {
     /// Number of entries in both queues.
     pub fn entries(&self) -> usize {
         self.small.fifo.entries() + self.main.fifo.entries()
+    }
+
+    /// Memory of the pinned entries in bytes.
+    pub fn pinned_bytes(&self) -> usize {
+        self.pinned_bytes
     }
 
     /// Bytes of the entries in the small and in the main queue.
@@ -174,14 +185,22 @@ impl S3Fifo {
 
     /// Removes an entry from its queue, if it is in one.
     pub fn remove(&mut self, arena: &mut Arena, handle: Handle, bytes: usize) {
-        let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) else { return };
+        let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) else {
+            if entry::queue(arena.cell(handle)) == Queue::Pinned {
+                self.pinned_bytes -= bytes + PINNED_INDEX_BYTES;
+                entry::set_queue(arena.cell_mut(handle), Queue::None);
+            }
+            return;
+        };
         queue.bytes -= bytes;
         queue.fifo.remove(arena, handle);
     }
 
     /// Follows an entry that moved to another cell with its header, and whose size may have changed.
     pub fn relocated(&mut self, arena: &Arena, to: Handle, bytes_before: usize, bytes: usize) {
-        let Some(queue) = self.queue_mut(entry::queue(arena.cell(to))) else { return };
+        let Some(queue) = self.queue_mut(entry::queue(arena.cell(to))) else {
+            return self.resized(arena, to, bytes_before, bytes);
+        };
         queue.bytes = queue.bytes + bytes - bytes_before;
         queue.fifo.relocated(arena, to);
     }
@@ -190,6 +209,8 @@ impl S3Fifo {
     pub fn resized(&mut self, arena: &Arena, handle: Handle, bytes_before: usize, bytes: usize) {
         if let Some(queue) = self.queue_mut(entry::queue(arena.cell(handle))) {
             queue.bytes = queue.bytes + bytes - bytes_before;
+        } else if entry::queue(arena.cell(handle)) == Queue::Pinned {
+            self.pinned_bytes = self.pinned_bytes + bytes - bytes_before;
         }
     }
 
@@ -243,7 +264,7 @@ impl S3Fifo {
         let (ghost, entries) = match queue {
             Queue::Small => (&mut self.small_ghost, resident * 3 / 4),
             Queue::Main => (&mut self.main_ghost, resident / 4),
-            Queue::None => return,
+            Queue::None | Queue::Pinned => return,
         };
         ghost.resize(entries);
         ghost.insert(hash);
@@ -251,6 +272,10 @@ impl S3Fifo {
 
     /// Appends an entry that is in no queue.
     pub fn push(&mut self, arena: &mut Arena, queue: Queue, handle: Handle, bytes: usize) {
+        if queue == Queue::Pinned {
+            self.pinned_bytes += bytes + PINNED_INDEX_BYTES;
+            entry::set_queue(arena.cell_mut(handle), queue);
+        }
         let Some(queue) = self.queue_mut(queue) else { return };
         queue.bytes += bytes;
         queue.fifo.push(arena, handle);
@@ -279,7 +304,7 @@ impl S3Fifo {
 
     fn queue_mut(&mut self, queue: Queue) -> Option<&mut SizedFifo> {
         match queue {
-            Queue::None => None,
+            Queue::None | Queue::Pinned => None,
             Queue::Small => Some(&mut self.small),
             Queue::Main => Some(&mut self.main),
         }
@@ -293,6 +318,10 @@ impl S3Fifo {
                 queue.fifo.validate(arena).iter().map(|&handle| footprint(arena, handle)).sum();
             assert_eq!(bytes, queue.bytes);
         }
+        let used = (0..arena.block_count()).flat_map(|block| arena.used_cells(block, 0));
+        let pinned = used.filter(|&handle| entry::queue(arena.cell(handle)) == Queue::Pinned);
+        let pinned_bytes: usize = pinned.map(|handle| footprint(arena, handle) + PINNED_INDEX_BYTES).sum();
+        assert_eq!(pinned_bytes, self.pinned_bytes);
         self.entries()
     }
 }

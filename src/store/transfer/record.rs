@@ -268,7 +268,9 @@ impl EntryMeta {
     #[inline]
     fn encode_into(&self, out: &mut Vec<u8>) {
         let expiry = if self.expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
-        let queue = (self.queue as u8) << QUEUE_SHIFT;
+        // The rules of the receiver decide whether an entry is pinned.
+        let queue = if self.queue == Queue::Pinned { Queue::None } else { self.queue };
+        let queue = (queue as u8) << QUEUE_SHIFT;
         let frequency = self.frequency.min(FREQUENCY_MAX) << FREQUENCY_SHIFT;
         let [clock_low, clock_high] = self.access_clock.to_le_bytes();
         out.extend_from_slice(&[

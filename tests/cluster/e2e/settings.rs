@@ -1,4 +1,6 @@
-//! Function libraries and the parameters that decide guarantees are changed at one node, and hold at all.
+//! Function libraries, prefix rules and the parameters that decide guarantees are changed at one node, and hold at all.
+
+use std::fs;
 
 use crate::health::{PORTS, gateway, larder};
 use crate::support::client::Client;
@@ -161,4 +163,54 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
     let failed = larder(own, &words);
     let names_it = failed.stderr.contains(&format!("changed at 2 of 3 nodes, but not at {lost}"));
     assert!(failed.status.code() == Some(1) && names_it, "{}", failed.all());
+}
+
+#[test]
+fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
+    const JOBS: usize = 60;
+    let flags = [PORTS, &["--dir", "{dir}", "--maxmemory", "16mb"]].concat();
+    let mut cluster = Cluster::start(3, &flags);
+    cluster.wait_ok();
+    let mut client = Client::connect(gateway(&cluster, 0)).expect("a connection");
+    client.check_all(
+        "
+        PREFIX SET job: EVICT no TTL 9000 => OK
+        PREFIX SET gone: GUARD yes        => OK
+        PREFIX DEL gone:                  => 1
+        PREFIX DEL gone:                  => 0
+        PREFIX SET job: DB 1              => -ERR DB index is out of range
+        ",
+    );
+    let rules = client.line("PREFIX LIST").to_string();
+    let value = "v".repeat(50_000);
+    for number in 0..JOBS {
+        // The reply to a write with a condition waits for the replica.
+        assert_eq!(client.cmd(&["SET", &format!("job:{number}"), &value, "NX"]).to_string(), "OK");
+    }
+    for number in 0..1000 {
+        assert_eq!(client.cmd(&["SET", &format!("page:{number}"), &value]).to_string(), "OK");
+    }
+    let pinned_bytes = |number| {
+        let info = cluster.connect(number).line("INFO memory").text();
+        let field = info.lines().find_map(|line| line.strip_prefix("mem_pinned_bytes:"));
+        field.and_then(|bytes| bytes.parse::<usize>().ok()).expect("a number")
+    };
+    cluster.wait("primaries and replicas count the jobs", || {
+        (0..3).map(pinned_bytes).sum::<usize>() >= 2 * JOBS * value.len()
+    });
+    cluster.wait("the rules are saved", || {
+        fs::read_to_string(cluster.dir(2).join("prefix.rules"))
+            .is_ok_and(|text| text == "job: TTL 9000 EVICT no\n")
+    });
+    for number in 0..JOBS {
+        assert!((1..=9000).contains(&client.line(&format!("TTL job:{number}")).integer()), "job {number}");
+    }
+    cluster.stop_together(&[0, 1, 2]);
+    for number in 0..3 {
+        cluster.run(number, 3);
+    }
+    cluster.wait_ok();
+    for number in 0..3 {
+        cluster.connect(number).check("PREFIX LIST", &rules);
+    }
 }

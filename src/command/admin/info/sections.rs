@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::base::version::{LARDER_COMMIT, LARDER_VERSION, REDIS_VERSION};
 use crate::command::admin::info::{InfoContext, InfoText};
+use crate::command::cache::rule_effects;
 use crate::command::cluster::{owned_slot_count, reachable_member_count};
 use crate::command::core::context::Cx;
 use crate::command::core::registry;
@@ -137,7 +138,6 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         }
     });
     let buffers: u64 = hub.clients.list().iter().map(|client| client.memory_bytes() as u64).sum();
-    let config = context.cx.worker.config();
     text.field("used_memory", used);
     text.field("used_memory_human", human(used));
     text.field("used_memory_rss", resident);
@@ -155,7 +155,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     script_fields(text, hub);
     text.field("maxmemory", keyspace.limit_bytes());
     text.field("maxmemory_human", human(keyspace.limit_bytes()));
-    text.field("maxmemory_policy", config.maxmemory_policy.name());
+    text.field("maxmemory_policy", rule_effects::shown_policy(hub, context.cx.session).name());
     text.field("mem_fragmentation_ratio", ratio(resident, hub.process.memory_headroom.accounted_bytes(used)));
     text.field(
         "mem_fragmentation_bytes",
@@ -163,6 +163,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     );
     text.field("mem_reusable_bytes", keyspace.reusable_bytes());
     text.field("mem_reserved_bytes", hub.keyspace.reserved_bytes());
+    text.field("mem_pinned_bytes", keyspace.pinned_bytes());
     text.field("mem_not_counted_for_evict", buffers);
     text.field("mem_clients_normal", buffers);
     text.field("mem_clients_slaves", 0);

@@ -4,6 +4,7 @@
 //! shows "raw".
 
 use crate::base::num::parse_i64;
+use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
@@ -121,6 +122,9 @@ pub fn evict_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, grows_bytes: usize) -> R
     }
     if cx.data.keeps_locks {
         return Ok(());
+    }
+    if cx.hub.keyspace.exceeds_pinned_share(grows_bytes) {
+        rule_effects::reject_if_pinned(cx.hub, cx.session, key.bytes)?;
     }
     let keyspace = &cx.hub.keyspace;
     let shard = key.shard;

@@ -1,5 +1,6 @@
 //! MGET, MSET and MSETNX: atomic commands on several keys, under the locks of all their shards.
 
+use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
@@ -69,7 +70,7 @@ fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn mset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_pairs(args, "mset")?;
-    set_all(cx, args)?;
+    set_all(cx, args.from_index(1), ExpiryUpdate::Clear, true)?;
     cx.reply.ok();
     Ok(())
 }
@@ -83,7 +84,7 @@ fn msetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             return Ok(());
         }
     }
-    set_all(cx, args)?;
+    set_all(cx, args.from_index(1), ExpiryUpdate::Clear, false)?;
     cx.reply.integer(1);
     Ok(())
 }
@@ -92,12 +93,14 @@ fn check_pairs(args: Args<'_>, command: &'static str) -> Result<(), Error> {
     if args.len().is_multiple_of(2) { Err(Error::wrong_arity(command)) } else { Ok(()) }
 }
 
-/// Sets every pair. The last value of a repeated key counts.
-fn set_all(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    for at in (1..args.len()).step_by(2) {
-        let key = cx.data.key(&args[at]);
+/// Sets every pair. The last value of a repeated key counts. Each key of a plain write gets its own
+/// [jitter](rule_effects::with_jitter).
+fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, expiry: ExpiryUpdate, is_plain: bool) -> Result<(), Error> {
+    for at in (0..pairs.len()).step_by(2) {
+        let key = cx.data.key(&pairs[at]);
         let found = cx.data.find_for_update(&key);
-        store(cx, &key, found, &args[at + 1], "set", ExpiryUpdate::Clear)?;
+        let expiry = if is_plain { rule_effects::with_jitter(cx, key.bytes, expiry) } else { expiry };
+        store(cx, &key, found, &pairs[at + 1], "set", expiry)?;
     }
     Ok(())
 }

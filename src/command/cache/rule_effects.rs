@@ -1,0 +1,163 @@
+//! The effects of the prefix rules on writes: `JITTER`, `TTL`, `MAXTTL`, and the share of the keys with `EVICT no`.
+//!
+//! `TTL` and `MAXTTL` correct the keys of a write after its handler, under the same locks. So they hold for every
+//! command, and replicas get the result. Only the handlers know which writes are plain, so they ask for the jitter.
+//!
+//! The writes of an import stay as their source has made them.
+
+use crate::base::rules::definition::RuleOptions;
+use crate::command::core::context::Cx;
+use crate::command::core::keys;
+use crate::command::core::registry::Command;
+use crate::command::core::session::Session;
+use crate::command::core::spec::flags::{DENYOOM, WRITE};
+use crate::command::core::spec::key_spec::{OW, RW};
+use crate::config::choices::EvictionPolicy;
+use crate::hub::Hub;
+use crate::hub::clients::flag;
+use crate::hub::pubsub::keyspace_events::EventClass;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::store::db::ExpiryUpdate;
+use crate::store::eviction::pinned::PINNED_PERCENT_MAX;
+use crate::store::value::ValueType;
+
+/// Calls the handler of a command, and then applies `TTL` and `MAXTTL` to the strings that it has changed.
+///
+/// # Errors
+/// That of the handler, or `OOM` if the store has no room for an expiration.
+#[inline(never)]
+pub fn call_handler(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
+    if !command.spec.has(WRITE) {
+        return (command.handler)(cx, args);
+    }
+    let dirty = cx.data.dirty;
+    let mark = cx.reply.mark();
+    let mut result = (command.handler)(cx, args);
+    if result.is_ok() && cx.data.dirty != dirty && !is_import(cx.session) {
+        // The handler has accepted the keys.
+        let _ = keys::for_each_key(command.spec, args, |at, flags| {
+            // EXPIRE, PERSIST and GETEX write no value.
+            let is_new_value = command.spec.has(DENYOOM) || flags & OW != 0;
+            if flags & (RW | OW) != 0 && limit_ttl(cx, &args[at], is_new_value).is_err() {
+                cx.reply.truncate_to(mark);
+                result = Err(Error::OutOfMemory);
+            }
+        });
+    }
+    cx.data.db = cx.session.db;
+    result
+}
+
+/// Says that the command has written its key to another database, whose rules apply. The handler calls it last.
+pub fn note_target_db(cx: &mut Cx<'_>, db: usize) {
+    if cx.data.rules.is_some() {
+        cx.data.db = db;
+    }
+}
+
+fn is_import(session: &Session) -> bool {
+    session.is_internal() || session.client.has(flag::IMPORT_SOURCE)
+}
+
+/// Corrects the expiration of a string by its rule.
+fn limit_ttl(cx: &mut Cx<'_>, name: &[u8], is_new_value: bool) -> Result<(), Error> {
+    let Some(options) = ttl_options(cx, name) else { return Ok(()) };
+    let key = cx.data.key(name);
+    let now_ms = cx.now_ms;
+    let db = cx.data.db(&key);
+    let Some(found) = db.peek_live(&key, now_ms).filter(|&found| db.value_type(found) == ValueType::String)
+    else {
+        return Ok(());
+    };
+    let present_ms = db.expires_at_ms(found).map(|expires_at_ms| expires_at_ms - now_ms);
+    let ttl_ms = options.limit_ttl_ms(present_ms.or(options.default_ttl_ms().filter(|_| is_new_value)));
+    if ttl_ms != present_ms {
+        db.set_expiry(&key, found, ttl_ms.map(|ttl_ms| now_ms + ttl_ms)).map_err(|_| Error::OutOfMemory)?;
+        if present_ms.is_none() {
+            cx.data.notify(EventClass::Generic, "expire", name);
+        }
+    }
+    Ok(())
+}
+
+/// The options of a key's rule, if they include `TTL` or `MAXTTL`.
+fn ttl_options(cx: &Cx<'_>, key: &[u8]) -> Option<RuleOptions> {
+    let options = cx.data.rule(key)?.options;
+    (options.ttl_seconds != 0 || options.max_ttl_seconds != 0).then_some(options)
+}
+
+/// Whether a string under this key may have its TTL from a rule. An application that counts with INCR and `EXPIRE … NX`
+/// expects no TTL then, so such an option must still shorten it.
+pub fn may_have_ttl_of_rule(cx: &Cx<'_>, key: &[u8]) -> bool {
+    ttl_options(cx, key).is_some() && !is_import(cx.session)
+}
+
+/// The expiration of a plain write, with the jitter of the key's rule. A write is plain if it has no condition, and
+/// either a relative TTL or none.
+#[inline]
+pub fn with_jitter(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {
+    if cx.data.rules.is_some() { jittered(cx, key, expiry) } else { expiry }
+}
+
+#[inline(never)]
+fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {
+    // A script may write a lock, or a set of tags that must outlive its members.
+    let is_exempt = cx.session.in_script || is_import(cx.session);
+    let Some(options) = cx.data.rule(key).filter(|_| !is_exempt).map(|rule| rule.options) else {
+        return expiry;
+    };
+    let wanted_ms = match expiry {
+        ExpiryUpdate::Keep => return expiry,
+        ExpiryUpdate::Clear => options.default_ttl_ms(),
+        ExpiryUpdate::At(expires_at_ms) => Some(expires_at_ms - cx.now_ms),
+    };
+    // The limit comes first, or all keys above it would expire together.
+    let Some(ttl_ms) = options.limit_ttl_ms(wanted_ms) else { return expiry };
+    let jitter_max_ms = (u128::from(ttl_ms) * u128::from(options.jitter_percent) / 100) as u64;
+    ExpiryUpdate::At(cx.now_ms + ttl_ms - cx.worker.rng.below(jitter_max_ms + 1))
+}
+
+/// Rejects a command for which the keys with `EVICT no` have no room, if it writes one of them.
+///
+/// # Errors
+/// `OOM`.
+#[cold]
+pub fn reject_pinned_keys(
+    hub: &Hub,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let mut result = Ok(());
+    // The handler rejects malformed keys.
+    let _ = keys::for_each_key(command.spec, args, |at, flags| {
+        if flags & (RW | OW) != 0 && result.is_ok() {
+            result = reject_if_pinned(hub, session, &args[at]);
+        }
+    });
+    result
+}
+
+/// As [`reject_pinned_keys`], for one key.
+///
+/// # Errors
+/// `OOM`.
+pub fn reject_if_pinned(hub: &Hub, session: &Session, key: &[u8]) -> Result<(), Error> {
+    if is_import(session) || !is_pinned(hub, session, key) {
+        return Ok(());
+    }
+    Err(Error::Custom(format!(
+        "OOM command not allowed when keys with EVICT no use more than {PINNED_PERCENT_MAX}% of 'maxmemory'."
+    )))
+}
+
+fn is_pinned(hub: &Hub, session: &Session, key: &[u8]) -> bool {
+    hub.rules.load().find(session.db, key).is_some_and(|rule| rule.options.is_pinned)
+}
+
+/// The value of `maxmemory-policy` for a connection: `noeviction` if its database has `EVICT no` for the empty prefix.
+/// Libraries for queues check it.
+pub fn shown_policy(hub: &Hub, session: &Session) -> EvictionPolicy {
+    if is_pinned(hub, session, b"") { EvictionPolicy::NoEviction } else { hub.config.load().maxmemory_policy }
+}

@@ -1,0 +1,212 @@
+//! Pinned keys: those with the rule `EVICT no`.
+//!
+//! The rules alone decide whether a key may be evicted, so a change of them holds at once, also for existing keys. The
+//! header of a pinned entry names [`Queue::Pinned`](crate::store::entry::Queue), which only counts bytes. After a change
+//! of the rules, the queue rebuild corrects the headers, and with them the count.
+//!
+//! Pinned keys may fill a share of `maxmemory`. The copies of other nodes' keys count, too, so a replica has as much less
+//! room for pinned keys of its own. Only commands check the share: a replica evicts for whatever its primary has accepted.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use crate::base::rules::lookup::{RuleSet, RuleTable};
+use crate::store::db::Db;
+use crate::store::entry::{self, Queue};
+use crate::store::keyspace::Keyspace;
+use crate::store::memory::arena::Handle;
+use crate::store::shard::Shard;
+
+/// The share of `maxmemory` for pinned keys. With half, a node that has used it up still has room for the copies of
+/// another such node.
+pub const PINNED_PERCENT_MAX: u64 = 50;
+/// Largest difference between a shard's pinned bytes and its share of the total.
+const UNPUBLISHED_BYTES_MAX: i64 = 1024;
+
+/// The pinned keys of all shards.
+#[derive(Debug, Default)]
+pub(in crate::store) struct PinnedTotal {
+    /// Whether a rule has `EVICT no`.
+    has_rule: AtomicBool,
+    bytes: AtomicI64,
+}
+
+impl Keyspace {
+    /// Replaces the rules of every database. Calls must not overlap, and the caller holds no lock.
+    pub fn set_rules(&self, rules: &Arc<RuleSet>) {
+        let has_rule = rules.all().iter().any(|rule| rule.options.is_pinned);
+        self.pinned.has_rule.store(has_rule, Ordering::Relaxed);
+        for number in 0..self.shards() {
+            let mut shard = self.lock(number);
+            shard.rules = Some(Arc::clone(rules));
+            if has_rule {
+                shard.published_pinned_bytes.get_or_insert(0);
+            }
+            for db in 0..shard.dbs.len() {
+                shard.pass_rules(db);
+            }
+        }
+    }
+
+    /// Memory of the pinned keys in bytes, including copies. Each shard's part may be off by a KiB.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.pinned.bytes.load(Ordering::Relaxed).max(0).cast_unsigned()
+    }
+
+    /// Whether pinned keys would exceed their share with `added_bytes` more. Without eviction they have no share.
+    #[inline]
+    pub fn exceeds_pinned_share(&self, added_bytes: usize) -> bool {
+        self.pinned.has_rule.load(Ordering::Relaxed) && self.exceeds_share(added_bytes as u64)
+    }
+
+    fn exceeds_share(&self, added_bytes: u64) -> bool {
+        let share_bytes = self.limit_bytes() / 100 * PINNED_PERCENT_MAX;
+        self.limit_bytes() != 0
+            && self.evicts()
+            && self.pinned_bytes().saturating_add(added_bytes) > share_bytes
+    }
+}
+
+impl Shard {
+    /// Gives a database the rules for its number.
+    pub(in crate::store) fn pass_rules(&mut self, number: usize) {
+        if let (Some(rules), Some(db)) = (&self.rules, &mut self.dbs[number]) {
+            db.set_rules(rules.of_db(number));
+        }
+    }
+
+    /// Corrects the total by the change of this shard's pinned bytes, unless that is small.
+    #[inline(never)]
+    pub(in crate::store) fn publish_pinned_bytes(&mut self, total: &PinnedTotal) {
+        let bytes = self.dbs().map(|(_, db)| db.queues.pinned_bytes()).sum::<usize>() as i64;
+        let change = bytes - self.published_pinned_bytes.unwrap_or(0);
+        if change.abs() >= UNPUBLISHED_BYTES_MAX || change != 0 && bytes == 0 {
+            total.bytes.fetch_add(change, Ordering::Relaxed);
+            self.published_pinned_bytes = Some(bytes);
+        }
+    }
+}
+
+impl Db {
+    fn set_rules(&mut self, rules: &Arc<RuleTable>) {
+        let pinned_before = self.pins_any;
+        self.pins_any = rules.pins_any();
+        self.rules = Some(Arc::clone(rules));
+        if pinned_before || self.pins_any {
+            self.queue_rebuild_block = Some(0);
+        }
+    }
+
+    /// Whether an entry has the rule `EVICT no`.
+    #[inline]
+    pub(in crate::store) fn is_pinned(&self, handle: Handle) -> bool {
+        self.pins_any && self.has_pinning_rule(handle)
+    }
+
+    #[inline(never)]
+    fn has_pinning_rule(&self, handle: Handle) -> bool {
+        let rule = self.rules.as_ref().and_then(|rules| rules.find(self.key_of(handle)));
+        rule.is_some_and(|rule| rule.options.is_pinned)
+    }
+
+    /// Counts the eviction of an entry for its rule, if no command has accessed the entry.
+    pub(super) fn count_if_unread(&self, handle: Handle) {
+        let Some(rules) = &self.rules else { return };
+        let cell = self.arena.cell(handle);
+        if entry::queue(cell) == Queue::Small
+            && entry::frequency(cell) == 0
+            && let Some(rule) = rules.find(self.key_of(handle))
+        {
+            rule.stats.unread_evictions.increment();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::base::rules::definition::parse_lines;
+    use crate::base::rules::lookup::{Rule, RuleSet};
+    use crate::store::db::{ExpiryUpdate, NewString};
+    use crate::store::eviction::policy::Policy;
+    use crate::store::eviction::s3fifo::EvictionSlice;
+    use crate::store::key::ShardMap;
+    use crate::store::keyspace::Keyspace;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const KEYS: usize = 2000;
+
+    fn set_rules(keyspace: &Keyspace, text: &str) -> Arc<RuleSet> {
+        let rule = |(scope, options)| Rule { scope, options, is_configured: true, stats: Arc::default() };
+        let rules = Arc::new(RuleSet::new(parse_lines(text).expect("rules").into_iter().map(rule).collect()));
+        keyspace.set_rules(&rules);
+        rules
+    }
+
+    fn write(keyspace: &Keyspace, prefix: &str, value: &[u8]) {
+        for number in 0..KEYS {
+            let name = format!("{prefix}{number}");
+            let key = keyspace.shard_map().key(name.as_bytes());
+            let mut shard = keyspace.lock(0);
+            let found = shard.db(0).find(&key, NOW_MS);
+            let expiry = ExpiryUpdate::At(NOW_MS + 1000 + number as u64);
+            shard
+                .db(0)
+                .set_string(&key, found, NewString { bytes: value, raw: false }, expiry, NOW_MS)
+                .expect("room");
+        }
+    }
+
+    /// Evicts until no entry of a database may be evicted, and returns the number of entries that stay.
+    fn evict_all(keyspace: &Keyspace, db: usize) -> usize {
+        let mut shard = keyspace.lock(0);
+        let has_ended = (0..10 * KEYS).any(|_| {
+            let mut slice = EvictionSlice::default();
+            shard.evict_bytes(i64::MAX, &mut slice);
+            slice.evicted == 0 && !slice.is_exhausted()
+        });
+        assert!(has_ended);
+        while shard.db(db).rebuild_queues_slice() {}
+        shard.db(db).validate();
+        shard.db(db).entries()
+    }
+
+    #[test]
+    fn no_policy_evicts_a_key_while_its_rule_exists() {
+        for policy in [
+            Policy::AllkeysLru,
+            Policy::AllkeysLfu,
+            Policy::AllkeysRandom,
+            Policy::VolatileLru,
+            Policy::VolatileRandom,
+            Policy::VolatileTtl,
+        ] {
+            let keyspace = Keyspace::new(ShardMap::seeded(0, 1), policy, 0, 1, NOW_MS);
+            write(&keyspace, "old:", b"value");
+            let rules = set_rules(&keyspace, "\"\" EVICT no\ncache:");
+            write(&keyspace, "new:", b"value");
+            write(&keyspace, "cache:", b"value");
+            write(&keyspace, "new:", &[b'v'; 1000]);
+            assert_eq!(evict_all(&keyspace, 0), 2 * KEYS, "{policy:?}");
+            assert_eq!(rules.all()[1].stats.unread_evictions.get(), KEYS as u64, "{policy:?}");
+            assert!(keyspace.pinned_bytes() > 1000 * KEYS as u64);
+            set_rules(&keyspace, "old: EVICT no");
+            assert_eq!(evict_all(&keyspace, 0), KEYS, "{policy:?}");
+            assert!((20 * KEYS as u64..100 * KEYS as u64).contains(&keyspace.pinned_bytes()));
+            drop(keyspace.lock(0).take_db(0));
+            assert_eq!(keyspace.pinned_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn swapped_databases_get_the_rules_of_their_new_numbers() {
+        let keyspace = Keyspace::new(ShardMap::seeded(0, 1), Policy::AllkeysLru, 0, 1, NOW_MS);
+        set_rules(&keyspace, "a DB 0 EVICT no\nb DB 1 EVICT no\nc DB 1 EVICT no");
+        for prefix in ["a", "b", "c"] {
+            write(&keyspace, prefix, b"value");
+        }
+        keyspace.lock(0).swap_dbs(0, 1, NOW_MS);
+        assert_eq!(evict_all(&keyspace, 1), 2 * KEYS);
+    }
+}

@@ -1,0 +1,36 @@
+//! The rules of PREFIX SET last over restarts and upgrades of a single server.
+
+use std::fs;
+
+use crate::data::{LARDER, larder, wait_for_info};
+use crate::snapshots::directory;
+use crate::support::server::Server;
+use crate::support::tool;
+
+#[test]
+fn dir_keeps_the_rules_over_a_crash() {
+    let (_dir, dir) = directory();
+    let mut server = Server::start(&["--dir", &dir]);
+    let mut client = server.connect();
+    client.check_all("PREFIX SET \"a b\" DB 2 EVICT no => OK\nPREFIX SET gone => OK\nPREFIX DEL gone => 1");
+    let rules = client.line("PREFIX LIST").to_string();
+    server.signal("KILL");
+    server.wait_exit();
+    Server::start(&["--dir", &dir]).connect().check("PREFIX LIST", &rules);
+
+    fs::write(format!("{dir}/prefix.rules"), "a JITTER 99").expect("a file");
+    let start = tool::run(std::process::Command::new(LARDER).args(["--port", "0", "--dir", &dir]), b"");
+    assert!(start.all().contains("prefix.rules; correct it"), "{}", start.all());
+}
+
+#[test]
+fn an_upgrade_keeps_the_rules_without_a_disk() {
+    let server = Server::start(&["--ttl-jitter", "10"]);
+    server.connect().check("PREFIX SET queue: EVICT no", "OK");
+    let rules = server.connect().line("PREFIX LIST").to_string();
+    assert!(larder(server.address(), &["upgrade"]).status.success());
+    server.signal("HUP");
+    let mut client = server.connect();
+    wait_for_info(&mut client, "loading", "0");
+    client.check("PREFIX LIST", &rules);
+}
