@@ -62,6 +62,7 @@
 //! - prefix rules: `base/rules` has their types, `hub/rules.rs` those in effect; `command/cache/rule_effects.rs` and
 //!   `store/eviction/pinned.rs` apply them
 //! - expired keys and hash fields: `store/expiry`; its `active.rs` removes those that no command reads
+//! - stale windows, cache tags and their index: `store/attributes`
 //! - the bytes of an entry: `store/entry.rs`; the encoding of a data type: `store/value`
 //! - the copy of a slot, and the changes that replicas receive: `store/transfer`
 //!
@@ -93,10 +94,12 @@
 //!
 //! # Glossary
 //!
+//! - **attributes**: the optional parts of a string's entry: stale window, cache tags, and the cost of its load.
 //! - **backlog**: the blocks that a primary keeps until its replicas have acknowledged them.
 //! - **block**: in replication, a sealed part of a shard's log, which travels and is applied as a whole. In the arena,
 //!   an allocation that is divided into cells of one size.
 //! - **bootstrap**: the first nodes of a cluster create its slot table.
+//! - **cache tag**: a name that `SET … TAGS` gives to keys, so that they can be purged together; not a hash tag.
 //! - **cell**: the piece of the arena that holds one entry or one bucket of the index.
 //! - **client tracking**: the server remembers the keys that clients have cached, and sends invalidations.
 //! - **drain**: a node migrates all its slots to others, then leaves the cluster.
@@ -138,6 +141,7 @@
 //! - **slot table**: the members, the owner of each slot, and the migrations in progress; replicated by Raft.
 //! - **snapshot**: the keys of a node in Redis's RDB format.
 //! - **source**, **target**: the node that gives slots in a migration, and the one that receives them.
+//! - **stale window**: the time after its TTL for which an entry stays, visible to GETLEASE only.
 //! - **term**: the number of a Raft election.
 //! - **unit**: in replication, changes that replicas apply together, such as those of a transaction. In placement, what
 //!   has one owner: today, a slot.

@@ -234,10 +234,7 @@ fn has_expired_watched_key(cx: &mut Cx<'_>) -> bool {
     session.watched.iter().any(|watched| {
         let key = data.key(&watched.key);
         let db = data.db_by_number(&key, watched.db);
-        let has_expired = db
-            .peek(&key)
-            .and_then(|found| db.expires_at_ms(found))
-            .is_some_and(|expires_at_ms| expires_at_ms <= *now_ms);
+        let has_expired = db.peek(&key).is_some_and(|found| !db.is_fresh(found, *now_ms));
         has_expired && watched.existed
     })
 }
@@ -259,7 +256,7 @@ fn watch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
         // Removes an expired key first, so that its removal does not count as a change.
-        let existed = cx.data.find_for_update(&key).is_some();
+        let existed = cx.data.find(&key).is_some();
         if cx.data.db(&key).watch(bytes, Arc::clone(&cx.session.watch_flag)) {
             cx.session.watched.push(WatchedKey { db: number, key: bytes.into(), existed });
             cx.session.client.watched_bytes.fetch_add(bytes.len(), Ordering::Relaxed);

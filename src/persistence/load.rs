@@ -25,7 +25,8 @@ use crate::rdb::reader::{Batch, BatchReader, ReadError};
 use crate::rdb::section::{self, Section, SectionReader, Trailer};
 use crate::rdb::skipped::SkippedKeys;
 use crate::resp::args::OwnedArgs;
-use crate::store::capture::load::{LOADED_PER_STEP, LoadedKey, LoadedValue};
+use crate::store::capture::load::{LOADED_PER_STEP, LoadedKey};
+use crate::store::put::NewValue;
 use crate::store::value::Thresholds;
 use crate::store::value::rdb::{self, RdbReader, kind};
 
@@ -229,7 +230,7 @@ impl Loader<'_> {
         for item in batch.items() {
             match item {
                 Ok((db, Item::Key(_))) if db >= self.databases => skip(&format!("database {db}"), 1),
-                Ok((_, Item::Key(key))) if key.meta.expires_at_ms.is_some_and(|ms| ms <= now_ms) => {
+                Ok((_, Item::Key(key))) if key.meta.has_expired(now_ms) => {
                     counts.expired_keys += 1;
                 }
                 Ok((db, Item::Key(key))) => {
@@ -269,8 +270,8 @@ impl Loader<'_> {
 
     fn decode<'k>(&self, db: usize, key: KeyRecord<'k>) -> Option<LoadedKey<'k>> {
         let value = match key.kind {
-            kind::STRING => LoadedValue::String(RdbReader::new(key.body).string().ok()?),
-            kind => LoadedValue::Collection(rdb::decode_body(kind, key.body, &self.thresholds).ok()?),
+            kind::STRING => NewValue::String(RdbReader::new(key.body).string().ok()?),
+            kind => NewValue::Decoded(rdb::decode_body(kind, key.body, &self.thresholds).ok()?),
         };
         Some(LoadedKey { db, name: key.name, meta: key.meta, value })
     }

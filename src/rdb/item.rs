@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use crate::rdb::skip;
-use crate::store::capture::records::KeyMeta;
+use crate::store::attributes::Attributes;
+use crate::store::capture::records::{ATTRIBUTES_FIELD, KeyMeta, put_attributes};
 use crate::store::value::rdb::{MalformedValue, RdbReader, opcode};
 
 /// Length of the magic word and the version at the start of a file.
@@ -49,11 +50,20 @@ impl Format {
 /// A key with its encoded value.
 #[derive(Debug, PartialEq, Eq)]
 pub struct KeyRecord<'a> {
-    pub meta: KeyMeta,
+    pub meta: KeyMeta<'a>,
     pub name: Cow<'a, [u8]>,
     /// Type byte of the value.
     pub kind: u8,
     pub body: &'a [u8],
+}
+
+impl KeyRecord<'_> {
+    /// The key's DUMP payload without its footer.
+    pub fn dump_body(&self) -> Vec<u8> {
+        let mut body = [&[self.kind], self.body].concat();
+        put_attributes(&mut body, self.meta.attributes);
+        body
+    }
 }
 
 /// One item of a file.
@@ -127,7 +137,10 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
             opcode::FREQUENCY => meta.counter = Some(reader.byte()?),
             opcode::SELECT_DB => return Ok(Item::SelectDb(reader.number()?)),
             opcode::FUNCTION => return Ok(Item::Function(reader.string()?)),
-            opcode::AUX => return Ok(Item::Aux(reader.string()?, reader.string()?)),
+            opcode::AUX => match reader.string()? {
+                name if name == ATTRIBUTES_FIELD => meta.attributes = read_attributes(reader)?,
+                name => return Ok(Item::Aux(name, reader.string()?)),
+            },
             opcode::RESIZE_DB => return Ok(skip::numbers(reader, 2).map(|()| Item::Ignored)?),
             opcode::SLOT_INFO => return Ok(skip::numbers(reader, 3).map(|()| Item::Ignored)?),
             opcode::MODULE_AUX => return Ok(skip::module_value(reader).map(|_| Item::Ignored)?),
@@ -137,10 +150,16 @@ fn read_item<'a>(reader: &mut RdbReader<'a>, format: Format) -> Result<Item<'a>,
     }
 }
 
+/// Reads the value of the auxiliary field [`ATTRIBUTES_FIELD`].
+pub(super) fn read_attributes<'a>(reader: &mut RdbReader<'a>) -> Result<Attributes<'a>, MalformedValue> {
+    let Cow::Borrowed(bytes) = reader.string()? else { return Err(MalformedValue) };
+    Attributes::parse(bytes).ok_or(MalformedValue)
+}
+
 fn read_key<'a>(
     reader: &mut RdbReader<'a>,
     kind: u8,
-    meta: KeyMeta,
+    meta: KeyMeta<'a>,
     format: Format,
 ) -> Result<Item<'a>, FormatError> {
     if !skip::is_known(kind, format.vendor) {

@@ -1,8 +1,14 @@
 //! Payload of DUMP and RESTORE: a value in RDB format, the RDB version (2 bytes) and a CRC-64 of both (8
 //! bytes), all little-endian.
+//!
+//! A string's attributes follow its value, as the same auxiliary field as in a file. Redis and Valkey read only the
+//! value.
 
 use crate::base::crc64::crc64;
-use crate::store::value::rdb::{self, Dialect, MalformedValue};
+use crate::rdb::item::read_attributes;
+use crate::store::attributes::Attributes;
+use crate::store::capture::records::ATTRIBUTES_FIELD;
+use crate::store::value::rdb::{self, Dialect, MalformedValue, RdbReader, kind, opcode};
 use crate::store::value::{Thresholds, Value, ValueRef};
 
 /// RDB version and checksum.
@@ -65,12 +71,36 @@ pub fn verify_footer(payload: &[u8]) -> Result<&[u8], InvalidDump> {
     Ok(&payload[..body])
 }
 
-/// Decodes the value of a DUMP payload.
+/// Decodes the value and the attributes of a DUMP payload.
 ///
 /// # Errors
-/// [`InvalidDump`] if the footer or the value is invalid.
-pub fn read(payload: &[u8], thresholds: &Thresholds) -> Result<Value, InvalidDump> {
-    Ok(rdb::decode(verify_footer(payload)?, thresholds)?)
+/// [`InvalidDump`] if the footer, the value or the attributes are invalid.
+pub fn read<'a>(payload: &'a [u8], thresholds: &Thresholds) -> Result<(Value, Attributes<'a>), InvalidDump> {
+    Ok(read_body(verify_footer(payload)?, thresholds)?)
+}
+
+/// As [`read`], for a payload without its footer.
+///
+/// # Errors
+/// The value or the attributes are invalid.
+pub fn read_body<'a>(
+    body: &'a [u8],
+    thresholds: &Thresholds,
+) -> Result<(Value, Attributes<'a>), MalformedValue> {
+    let mut reader = RdbReader::new(body);
+    let mut value = body;
+    let mut attributes = Attributes::default();
+    if reader.byte()? == kind::STRING {
+        reader.skip_string()?;
+        value = &body[..body.len() - reader.rest().len()];
+        if reader.byte() == Ok(opcode::AUX) && reader.string()? == ATTRIBUTES_FIELD {
+            attributes = read_attributes(&mut reader)?;
+        }
+        if value.len() < body.len() && (attributes.is_empty() || !reader.rest().is_empty()) {
+            return Err(MalformedValue);
+        }
+    }
+    Ok((rdb::decode(value, thresholds)?, attributes))
 }
 
 #[cfg(test)]
@@ -84,7 +114,7 @@ mod tests {
         let expected = b"\x00\x03bar\x0a\x00";
         let payload = write(ValueRef::Str(b"bar"));
         assert_eq!(&payload[..7], expected);
-        let value = read(&payload, &Thresholds::default()).unwrap();
+        let (value, _) = read(&payload, &Thresholds::default()).unwrap();
         assert!(matches!(value, Value::Str(bytes) if bytes == "bar"));
         for at in 0..payload.len() {
             let mut damaged = payload.clone();

@@ -130,6 +130,14 @@ impl Index<usize> for Args<'_> {
     }
 }
 
+impl PartialEq for Args<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for Args<'_> {}
+
 impl fmt::Debug for Args<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_list().entries(self.iter().map(<[u8]>::escape_ascii)).finish()

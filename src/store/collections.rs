@@ -7,17 +7,17 @@
 //!
 //! An edit that empties the value removes the key. An edit that reports no change only counts as an access.
 
-use super::db::{Db, ExpiryUpdate, Found, NewString};
-use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX};
+use super::db::{Db, Found};
+use super::entry::{self, EntryKind};
 use super::key::Key;
 use super::value::{Typed, Value, ValueRef, ValueType};
-use crate::store::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle};
+use crate::store::memory::arena::{ArenaFull, Handle};
 use crate::store::observe::change::Edit;
 
 /// Longest packed value that is stored in its key's entry. Beyond that, an object is cheaper than copying.
 pub const PACKED_INLINE_MAX: usize = 1024;
 /// Largest edit buffer that is kept for reuse.
-const SCRATCH_MAX_BYTES: usize = 64 * 1024;
+pub(super) const SCRATCH_MAX_BYTES: usize = 64 * 1024;
 
 /// The result of an edit, and whether it changed the value.
 #[derive(Clone, Copy, Debug)]
@@ -163,7 +163,7 @@ impl Db {
             if !edited.changed || value.is_empty() {
                 return Ok((edited.result, KeyOutcome::Untouched));
             }
-            self.store_value(key, None, value.into_value(), None, now_ms)?;
+            self.put_collection(key, None, value.into_value(), None, now_ms)?;
             return Ok((edited.result, KeyOutcome::Created));
         };
         match entry::kind(self.arena.cell(self.handle(found))) {
@@ -201,7 +201,7 @@ impl Db {
             self.recycle_buffer(value.into_value());
             return Ok((edited.result, KeyOutcome::Removed));
         }
-        self.store_value(key, Some(found), value.into_value(), expires_at_ms, now_ms)?;
+        self.put_collection(key, Some(found), value.into_value(), expires_at_ms, now_ms)?;
         Ok((edited.result, KeyOutcome::Changed))
     }
 
@@ -257,53 +257,5 @@ impl Db {
         let part = if edited.preserves_watches { Edit::Unwatched } else { Edit::Elements };
         self.notify_edit(key, found, part);
         Ok((edited.result, KeyOutcome::Changed))
-    }
-
-    /// Stores a value under a key, replacing any present one. A string that fits its entry is copied there.
-    pub fn set_value(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        value: Value,
-        expiry: ExpiryUpdate,
-        now_ms: u64,
-    ) -> Result<(), ArenaFull> {
-        if let Value::Str(bytes) = &value
-            && bytes.len() <= CELL_BYTES_MAX
-        {
-            return self.set_string(key, found, NewString { bytes, raw: false }, expiry, now_ms);
-        }
-        let expires_at_ms = self.resolve_expiry(found, expiry);
-        self.store_value(key, found, value, expires_at_ms, now_ms)
-    }
-
-    pub(super) fn store_value(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        value: Value,
-        expires_at_ms: Option<u64>,
-        now_ms: u64,
-    ) -> Result<(), ArenaFull> {
-        let fits = key.bytes.len() <= INLINE_KEY_MAX
-            && value.packed().is_some_and(|(_, bytes)| bytes.len() < PACKED_INLINE_MAX);
-        let encoding = value.packed().map(|(encoding, _)| encoding);
-        let Some(encoding) = encoding.filter(|_| fits) else {
-            return self.set_object(key, found, value.without_slack(), expires_at_ms, false, now_ms);
-        };
-        let mut payload = value.into_packed().expect("the value has a packed encoding");
-        payload.push(encoding as u8);
-        let content = EntryContent {
-            kind: EntryKind::Packed,
-            key: key.bytes,
-            expires_at_ms,
-            payload: &payload,
-            raw: false,
-        };
-        let result = self.replace_value(key, found, content, now_ms);
-        if payload.capacity() <= SCRATCH_MAX_BYTES {
-            self.scratch = payload;
-        }
-        result
     }
 }

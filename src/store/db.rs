@@ -5,14 +5,16 @@
 //! lock. Replaced and removed values go to `garbage`. The holder of the lock drops them after its release.
 //!
 //! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once, under its key's
-//! hash. An entry is in the expiry index if and only if it has an expiration. It is in an eviction queue if and
-//! only if the policy may evict it; during a queue rebuild, evictable entries may be missing.
+//! hash. An entry is in the expiry index if and only if it has an expiration, there under its
+//! [deadline](super::attributes::stale). It is in an eviction queue if and only if the policy may evict it;
+//! during a queue rebuild, evictable entries may be missing.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Queue};
+use super::attributes::tags::TagIndex;
+use super::entry::{self, EntryKind, Metadata, Queue};
 use super::expiry::ExpiryIndex;
 use super::index::{EntryLocation, Index, KeyHash};
 use super::key::{Key, ShardMap};
@@ -24,12 +26,11 @@ use crate::store::cpu;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::S3Fifo;
 use crate::store::index::bucket::ShrinkMode;
-use crate::store::memory::arena::{Arena, ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};
+use crate::store::memory::arena::{Arena, Handle};
 use crate::store::memory::object::{Object, ObjectTable};
 use crate::store::memory::sparse_blocks::DefragState;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 use crate::store::observe::change::{Change, Edit, KeyState};
-use crate::store::observe::events::KeyEvent;
 use crate::store::observe::observers::Observers;
 
 /// Leading bytes of an entry that are prefetched; the processor's own prefetcher continues with longer ones.
@@ -45,7 +46,7 @@ pub struct Found {
 /// The expiration of a key whose value is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryUpdate {
-    /// Keeps the present expiration. A new entry has none.
+    /// Keeps the present expiration, and the attributes as an edit does. A new entry has none.
     Keep,
     Clear,
     /// Expires the key at this Unix time in ms.
@@ -76,6 +77,9 @@ pub struct Db {
     pub(super) expiry: ExpiryIndex,
     /// Hashes by their next field expiration ([`crate::store::expiry::hash_fields`]).
     pub(super) field_expiry: ExpiryIndex,
+    pub(super) tags: TagIndex,
+    /// Number of entries with a stale mark.
+    pub(super) stale_entries: usize,
     pub(super) objects: ObjectTable,
     pub(super) policy: Policy,
     /// The prefix rules of this database, and whether one of them has `EVICT no`.
@@ -107,6 +111,8 @@ impl Db {
             queues: S3Fifo::new(policy.is_lfu()),
             expiry: ExpiryIndex::default(),
             field_expiry: ExpiryIndex::default(),
+            tags: TagIndex::default(),
+            stale_entries: 0,
             objects: ObjectTable::default(),
             shard_map,
             expiry_origin_ms,
@@ -124,7 +130,8 @@ impl Db {
         }
     }
 
-    /// Number of entries, including expired ones that were not removed yet. Entries of hidden slots do not count.
+    /// Number of entries, including stale ones and expired ones that were not removed yet. Entries of hidden slots
+    /// do not count.
     pub fn entries(&self) -> usize {
         self.index.entries() - self.hidden_counts().0
     }
@@ -180,24 +187,15 @@ impl Db {
         cpu::prefetch(&cell[..cell.len().min(bytes)]);
     }
 
-    /// Finds the key's entry. An expired entry is removed first.
+    /// Finds the key's entry if it is fresh. An expired entry is removed. A stale one stays, until a write replaces it.
     #[inline]
     pub fn find(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
         let found = self.peek(key)?;
-        match self.expires_at_ms(found) {
-            Some(expires_at_ms) if expires_at_ms <= now_ms => {
-                self.count_expired(key.hashed);
-                self.remove(key.hashed, found);
-                None
-            }
-            _ => Some(found),
+        if self.is_fresh(found, now_ms) {
+            return Some(found);
         }
-    }
-
-    /// Counts an entry that is removed because it expired. In a hidden slot, the slot's owner counts it.
-    pub(super) fn count_expired(&mut self, hashed: KeyHash) {
-        self.removals.expired += u64::from(!self.is_hidden(hashed.slot));
-        self.set_removal_cause(KeyEvent::Expired);
+        self.expire_found(key.hashed, found, now_ms);
+        None
     }
 
     /// Records an access: frequency and access clock.
@@ -254,7 +252,12 @@ impl Db {
         entry::is_raw(self.arena.cell(self.handle(found)))
     }
 
-    /// When the entry expires, in Unix ms.
+    /// The expiration, encoding and attributes of an entry.
+    pub fn metadata(&self, found: Found) -> Metadata<'_> {
+        entry::metadata(self.arena.cell(self.handle(found)), self.expiry_origin_ms)
+    }
+
+    /// When the entry's TTL ends, in Unix ms.
     #[inline]
     pub fn expires_at_ms(&self, found: Found) -> Option<u64> {
         self.handle_expires_at_ms(self.handle(found))
@@ -279,78 +282,17 @@ impl Db {
         entry::frequency(self.arena.cell(self.handle(found)))
     }
 
-    /// Memory of an entry in bytes: cell, object, and its share of index and expiry index.
+    /// Memory of an entry in bytes: cell, object, and its share of the indexes.
     pub fn entry_bytes(&self, found: Found) -> usize {
         let expiry = if self.expires_at_ms(found).is_some() { size_of::<Handle>() } else { 0 };
-        self.footprint(self.handle(found)) + 6 + expiry
-    }
-
-    /// Stores a string under a key. `found` must come from [`Db::find`] in the same call.
-    pub fn set_string(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        new: NewString<'_>,
-        expiry: ExpiryUpdate,
-        now_ms: u64,
-    ) -> Result<(), ArenaFull> {
-        let expires_at_ms = self.resolve_expiry(found, expiry);
-        let inline = key.bytes.len() <= INLINE_KEY_MAX
-            && entry::entry_bytes(key.bytes.len(), expires_at_ms, new.bytes.len(), self.expiry_origin_ms)
-                <= CELL_BYTES_MAX;
-        if inline {
-            let content = EntryContent {
-                kind: EntryKind::Inline,
-                key: key.bytes,
-                expires_at_ms,
-                payload: new.bytes,
-                raw: new.raw,
-            };
-            return self.replace_value(key, found, content, now_ms);
-        }
-        self.set_object(
-            key,
-            found,
-            Value::Str(Bytes::copy_from_slice(new.bytes)),
-            expires_at_ms,
-            new.raw,
-            now_ms,
-        )
-    }
-
-    /// Sets or removes the expiration of an entry.
-    pub fn set_expiry(
-        &mut self,
-        key: &Key<'_>,
-        found: Found,
-        expires_at_ms: Option<u64>,
-    ) -> Result<(), ArenaFull> {
-        let cell = self.arena.cell(self.handle(found));
-        let mut scratch = std::mem::take(&mut self.scratch);
-        scratch.clear();
-        scratch.extend_from_slice(entry::payload(cell));
-        let kind = entry::kind(cell);
-        let raw = entry::is_raw(cell);
-        let stored_key = if key.bytes.len() <= INLINE_KEY_MAX { key.bytes } else { &[] };
-        let content = EntryContent { kind, key: stored_key, expires_at_ms, payload: &scratch, raw };
-        let result = if kind != EntryKind::Inline
-            || entry::entry_bytes(stored_key.len(), expires_at_ms, scratch.len(), self.expiry_origin_ms)
-                <= CELL_BYTES_MAX
-        {
-            self.write_entry(key, Some(found), content, None)
-        } else {
-            let value = Value::Str(Bytes::copy_from_slice(&scratch));
-            self.set_object(key, Some(found), value, expires_at_ms, raw, 0)
-        };
-        self.scratch = scratch;
-        result
+        self.footprint(self.handle(found)) + 6 + expiry + TagIndex::bytes_of(self.attributes(found))
     }
 
     /// Removes an entry, and its expiration from the expiry index.
     pub fn remove(&mut self, hashed: KeyHash, found: Found) {
         let handle = self.handle(found);
-        if let Some(expires_at_ms) = self.handle_expires_at_ms(handle) {
-            self.expiry.remove(expires_at_ms, handle);
+        if let Some(deadline_ms) = self.deadline_ms(handle) {
+            self.expiry.remove(deadline_ms, handle);
         }
         self.remove_unscheduled(hashed, found, ShrinkMode::Eager);
     }
@@ -363,6 +305,8 @@ impl Db {
         self.unindex_fields(handle, self.next_field_expiry_ms(handle));
         if self.observers.is_some() {
             let before = KeyState::of(self.expires_at_ms(found));
+            // Clients have seen the end of a stale entry at its TTL.
+            let is_stale = entry::is_marked_stale(self.arena.cell(handle));
             let key: Box<[u8]> = self.key_of(handle).into();
             self.notify_change(Change {
                 slot: hashed.slot,
@@ -370,8 +314,11 @@ impl Db {
                 before,
                 after: KeyState::Absent,
                 entry: None,
-                edit: Edit::Whole,
+                edit: if is_stale { Edit::Unwatched } else { Edit::Whole },
             });
+        }
+        if entry::has_attributes(self.arena.cell(handle)) {
+            self.unlink_attributes(hashed.slot, handle);
         }
         let bytes = self.footprint(handle);
         self.queues.remove(&mut self.arena, handle, bytes);
@@ -406,202 +353,9 @@ impl Db {
         Some((hashed, Found { handle, place }))
     }
 
-    /// Used bytes of the entry's cell.
-    pub(super) fn entry_length(&self, handle: Handle) -> usize {
-        entry::length(self.arena.cell(handle))
-    }
-
     /// Bytes of cell and object.
     pub(super) fn footprint(&self, handle: Handle) -> usize {
         footprint(&self.arena, &self.objects, handle)
-    }
-
-    pub(super) fn resolve_expiry(&self, found: Option<Found>, expiry: ExpiryUpdate) -> Option<u64> {
-        match expiry {
-            ExpiryUpdate::Keep => found.and_then(|found| self.expires_at_ms(found)),
-            ExpiryUpdate::Clear => None,
-            ExpiryUpdate::At(expires_at_ms) => Some(expires_at_ms),
-        }
-    }
-
-    pub(super) fn set_object(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        value: Value,
-        expires_at_ms: Option<u64>,
-        raw: bool,
-        now_ms: u64,
-    ) -> Result<(), ArenaFull> {
-        let (stored_key, own_key) = if key.bytes.len() <= INLINE_KEY_MAX {
-            (key.bytes, None)
-        } else {
-            (&[][..], Some(key.bytes.into()))
-        };
-        self.has_changed = true;
-        let number = self.objects.insert(Object { key: own_key, value, spare_bytes: 0 });
-        let payload = number.to_le_bytes();
-        let content =
-            EntryContent { kind: EntryKind::Object, key: stored_key, expires_at_ms, payload: &payload, raw };
-        let result = self.replace_value(key, found, content, now_ms);
-        if result.is_err() {
-            self.objects.remove(number);
-        }
-        result
-    }
-
-    /// Replaces an entry's value. This counts as an access and a change, and the old object becomes garbage.
-    pub(super) fn replace_value(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        content: EntryContent<'_>,
-        now_ms: u64,
-    ) -> Result<(), ArenaFull> {
-        let old_object = found.and_then(|found| {
-            let cell = self.arena.cell(self.handle(found));
-            (entry::kind(cell) == EntryKind::Object).then(|| entry::object_number(cell))
-        });
-        self.write_entry(key, found, content, Some(access_clock(now_ms)))?;
-        if let Some(number) = old_object {
-            self.has_changed = true;
-            let object = self.objects.remove(number);
-            self.garbage.extend(object);
-        }
-        Ok(())
-    }
-
-    /// Writes a new entry of this length.
-    #[inline]
-    fn insert_entry(
-        &mut self,
-        key: &Key<'_>,
-        content: EntryContent<'_>,
-        length: usize,
-        access_clock: Option<u16>,
-    ) -> Result<(), ArenaFull> {
-        self.has_changed = true;
-        let handle = self.arena.allocate(length)?;
-        let cell = self.arena.cell_mut(handle);
-        entry::reset(cell, access_clock.unwrap_or(0));
-        entry::write(cell, content, self.expiry_origin_ms);
-        self.link_entry(key, handle, content.expires_at_ms)?;
-        self.reindex_fields(handle, None, handle);
-        self.notify_change(Change {
-            slot: key.hashed.slot,
-            key: key.bytes,
-            before: KeyState::Absent,
-            after: KeyState::of(content.expires_at_ms),
-            entry: Some(handle),
-            edit: Edit::Whole,
-        });
-        Ok(())
-    }
-
-    /// Writes an entry into its cell, or into a new one if the size no longer fits. Updates index, queues and
-    /// expiry index.
-    fn write_entry(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Found>,
-        content: EntryContent<'_>,
-        access_clock: Option<u16>,
-    ) -> Result<(), ArenaFull> {
-        self.before_change(key.hashed, found.map(|found| found.handle));
-        let origin_ms = self.expiry_origin_ms;
-        let length =
-            entry::entry_bytes(content.key.len(), content.expires_at_ms, content.payload.len(), origin_ms);
-        let Some(found) = found else {
-            return self.insert_entry(key, content, length, access_clock);
-        };
-        let old = self.handle(found);
-        let old_expires_at_ms = self.handle_expires_at_ms(old);
-        let old_fields_ms = self.next_field_expiry_ms(old);
-        let bytes_before = self.footprint(old);
-        let new = if is_good_fit(self.arena.cell(old).len(), length) {
-            old
-        } else {
-            self.arena.allocate(length)?
-        };
-        if new != old {
-            let header = entry::header(self.arena.cell(old));
-            entry::copy_access_stats(self.arena.cell_mut(new), &header);
-            self.index.replace(key.hashed, found.place, new);
-            self.arena.free(old);
-        }
-        let cell = self.arena.cell_mut(new);
-        entry::write(cell, content, origin_ms);
-        if let Some(clock) = access_clock {
-            entry::touch(cell, clock);
-        }
-        if (old, old_expires_at_ms) != (new, content.expires_at_ms) {
-            let index_bytes = self.expiry.bytes();
-            self.reschedule_expiry(old, old_expires_at_ms, new, content.expires_at_ms);
-            // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
-            self.has_changed |= self.expiry.bytes() != index_bytes;
-        }
-        self.reindex_fields(old, old_fields_ms, new);
-        let bytes = self.footprint(new);
-        if new != old {
-            self.queues.relocated(&self.arena, new, bytes_before, bytes);
-        } else if bytes != bytes_before {
-            self.queues.resized(&self.arena, new, bytes_before, bytes);
-        }
-        if new != old || old_expires_at_ms.is_some() != content.expires_at_ms.is_some() {
-            self.has_changed = true;
-            self.update_queue_membership(new, bytes);
-        }
-        self.notify_change(Change {
-            slot: key.hashed.slot,
-            key: key.bytes,
-            before: KeyState::of(old_expires_at_ms),
-            after: KeyState::of(content.expires_at_ms),
-            entry: Some(new),
-            // A new value counts as an access.
-            edit: if access_clock.is_some() { Edit::Whole } else { Edit::Expiry },
-        });
-        Ok(())
-    }
-
-    /// Moves an entry within the expiry index.
-    pub(super) fn reschedule_expiry(
-        &mut self,
-        old: Handle,
-        old_expires_at_ms: Option<u64>,
-        new: Handle,
-        expires_at_ms: Option<u64>,
-    ) {
-        if let Some(expires_at_ms) = old_expires_at_ms {
-            self.expiry.remove(expires_at_ms, old);
-        }
-        if let Some(expires_at_ms) = expires_at_ms {
-            let arena = &self.arena;
-            let origin_ms = self.expiry_origin_ms;
-            let expiry_of = |handle| entry::expires_at_ms(arena.cell(handle), origin_ms).unwrap_or(0);
-            self.expiry.insert(expires_at_ms, new, expiry_of);
-        }
-    }
-
-    fn link_entry(
-        &mut self,
-        key: &Key<'_>,
-        handle: Handle,
-        expires_at_ms: Option<u64>,
-    ) -> Result<(), ArenaFull> {
-        let Self { index, arena, objects, shard_map, expiry_origin_ms, .. } = self;
-        let hash_of = |handle| shard_map.hash(key_in(arena, objects, handle));
-        index.insert(key.hashed, handle, hash_of).inspect_err(|_| arena.free(handle))?;
-        if let Some(expires_at_ms) = expires_at_ms {
-            let expiry_of = |handle| entry::expires_at_ms(arena.cell(handle), *expiry_origin_ms).unwrap_or(0);
-            self.expiry.insert(expires_at_ms, handle, expiry_of);
-        }
-        if self.is_pinned(handle) {
-            self.update_queue_membership(handle, self.footprint(handle));
-        } else if self.is_evictable(key.hashed.slot, expires_at_ms) {
-            let bytes = self.footprint(handle);
-            self.queues.admit(&mut self.arena, handle, key.hashed.hash, bytes);
-        }
-        Ok(())
     }
 
     /// Checks every invariant; for tests.
@@ -609,11 +363,12 @@ impl Db {
     pub fn validate(&self) {
         self.arena.validate(self.defrag.retired_block());
         self.index.validate(|handle| self.key_hash(handle).hash);
-        self.expiry.validate(|handle| self.handle_expires_at_ms(handle).unwrap());
+        self.expiry.validate(|handle| self.deadline_ms(handle).unwrap());
         let queued = self.queues.validate(&self.arena, |_, handle| self.footprint(handle));
         assert_eq!(self.index.entries(), self.arena.live_count());
-        let used = (0..self.arena.block_count()).flat_map(|block| self.arena.used_cells(block, 0));
-        self.validate_fields(used);
+        let used = || (0..self.arena.block_count()).flat_map(|block| self.arena.used_cells(block, 0));
+        self.validate_fields(used());
+        self.validate_attributes(used());
         let mut with_ttl = 0;
         let mut evictable = 0;
         let mut objects = 0;
@@ -655,8 +410,9 @@ pub(super) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) ->
     }
 }
 
+/// The key of an entry, for callers that have borrowed other parts of the database.
 #[inline]
-fn key_in<'a>(arena: &'a Arena, objects: &'a ObjectTable, handle: Handle) -> &'a [u8] {
+pub(super) fn key_in<'a>(arena: &'a Arena, objects: &'a ObjectTable, handle: Handle) -> &'a [u8] {
     let cell = arena.cell(handle);
     let key = entry::key(cell);
     if !key.is_empty() || entry::kind(cell) != EntryKind::Object {

@@ -2,16 +2,19 @@
 //! [`crate::store::memory::arena`].
 //!
 //! ```text
-//! 0      kind (2 bits) · form of the expiration (2 bits) · raw encoding · reserved · queue (2 bits)
-//! 1      slack: unused bytes at the end (6 bits; 63: the cell's last two bytes hold it) · frequency (2 bits)
+//! 0      kind (2 bits) · form of the expiration (2 bits) · raw encoding · has attributes · queue (2 bits)
+//! 1      slack: bytes after the value (6 bits; 63: the cell's last two bytes hold it) · frequency (2 bits)
 //! 2      length of the key; a key above 255 bytes is stored in the object
 //! 3–4    access clock for OBJECT IDLETIME: seconds, wraps after 18 hours
 //! 5      segment of the eviction queue that holds the entry
 //! 6–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
+//! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
-//! The reserved bit will mark optional fields between expiration and key: stale window, write stamp, tags,
-//! version, rule id. Entries without them need no extra bytes.
+//! The [attributes](crate::store::attributes) lie in the slack, so a read of key or value does not look at them.
 
+use std::ops::Range;
+
+use crate::store::attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes};
 use crate::store::memory::arena::CELL_BYTES_MAX;
 use crate::store::value::PackedEncoding;
 
@@ -24,9 +27,13 @@ pub const FREQUENCY_MAX: u8 = 3;
 
 const KIND_MASK: u8 = 0b11;
 const RAW: u8 = 1 << 4;
+const HAS_ATTRIBUTES: u8 = 1 << 5;
 const QUEUE_SHIFT: u8 = 6;
 const SLACK_MASK: u8 = 0b11_1111;
 const FREQUENCY_SHIFT: u8 = 6;
+/// Bytes before the attributes, and the stale mark in them.
+const ATTRIBUTES_HEAD_BYTES: usize = size_of::<u16>();
+const STALE_MARK: u16 = 1 << 15;
 
 /// 2026-01-01T00:00:00Z in Unix ms.
 const EXPIRY_EPOCH_MS: u64 = 1_767_225_600_000;
@@ -35,6 +42,7 @@ const _: () = assert!(
     crate::store::memory::arena::class_bytes(crate::store::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX
 );
 const _: () = assert!(CELL_BYTES_MAX <= u16::MAX as usize);
+const _: () = assert!(ATTRIBUTES_BYTES_MAX < STALE_MARK as usize);
 
 /// Meaning of the bytes after the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,14 +104,26 @@ fn encode_expiry(expires_at_ms: Option<u64>, origin_ms: u64) -> (u8, u64) {
     }
 }
 
-/// Size of an entry in bytes.
-pub fn entry_bytes(
-    key_bytes: usize,
-    expires_at_ms: Option<u64>,
-    payload_bytes: usize,
-    origin_ms: u64,
-) -> usize {
-    HEADER_BYTES + expiry_bytes(encode_expiry(expires_at_ms, origin_ms).0) + key_bytes + payload_bytes
+/// Bytes that attributes need in a cell.
+#[inline]
+fn attributes_bytes(attributes: Attributes<'_>) -> usize {
+    if attributes.is_empty() {
+        return 0;
+    }
+    let bytes = ATTRIBUTES_HEAD_BYTES + attributes.as_bytes().len();
+    // A long slack has its length in the last bytes of the cell, which must not be those of the attributes.
+    if bytes + size_of::<u16>() > SLACK_MASK as usize { bytes + size_of::<u16>() } else { bytes }
+}
+
+/// All that an entry holds besides key, value and access statistics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Metadata<'a> {
+    /// The end of the TTL, in Unix ms.
+    pub expires_at_ms: Option<u64>,
+    /// The string was edited in place, so its encoding is `raw`.
+    pub raw: bool,
+    /// Only a string has attributes.
+    pub attributes: Attributes<'a>,
 }
 
 /// The contents that [`write()`] stores in a cell.
@@ -112,26 +132,111 @@ pub struct EntryContent<'a> {
     pub kind: EntryKind,
     /// Empty if the object holds the key.
     pub key: &'a [u8],
-    pub expires_at_ms: Option<u64>,
     pub payload: &'a [u8],
-    /// The string was edited in place, so its encoding is `raw`.
-    pub raw: bool,
+    pub metadata: Metadata<'a>,
 }
 
-/// Writes an entry. Queue, segment, frequency and access clock remain.
-pub fn write(cell: &mut [u8], content: EntryContent<'_>, origin_ms: u64) {
-    let (expiry_flags, stored) = encode_expiry(content.expires_at_ms, origin_ms);
+impl EntryContent<'_> {
+    /// Size of the entry.
+    #[inline]
+    pub fn bytes(&self, origin_ms: u64) -> usize {
+        let Metadata { expires_at_ms, attributes, .. } = self.metadata;
+        let expiry_size = expiry_bytes(encode_expiry(expires_at_ms, origin_ms).0);
+        HEADER_BYTES + expiry_size + self.key.len() + self.payload.len() + attributes_bytes(attributes)
+    }
+}
+
+/// Writes an entry, without a stale mark. Queue, segment, frequency and access clock remain.
+pub fn write(cell: &mut [u8], content: &EntryContent<'_>, origin_ms: u64) {
+    let (expiry_flags, stored) = encode_expiry(content.metadata.expires_at_ms, origin_ms);
     let expiry_size = expiry_bytes(expiry_flags);
     let key_at = HEADER_BYTES + expiry_size;
     let payload_at = key_at + content.key.len();
     let end = payload_at + content.payload.len();
-    let raw = if content.raw { RAW } else { 0 };
+    let raw = if content.metadata.raw { RAW } else { 0 };
     cell[0] = (cell[0] & (0b11 << QUEUE_SHIFT)) | content.kind as u8 | expiry_flags | raw;
     set_length(cell, end);
     cell[2] = content.key.len() as u8;
     cell[HEADER_BYTES..key_at].copy_from_slice(&stored.to_le_bytes()[..expiry_size]);
     cell[key_at..payload_at].copy_from_slice(content.key);
     cell[payload_at..end].copy_from_slice(content.payload);
+    if !content.metadata.attributes.is_empty() {
+        write_attributes(cell, content.metadata.attributes.as_bytes());
+    }
+}
+
+#[inline(never)]
+fn write_attributes(cell: &mut [u8], bytes: &[u8]) {
+    cell[0] |= HAS_ATTRIBUTES;
+    set_attributes_head(cell, bytes.len() as u16);
+    let range = attributes_range(cell);
+    cell[range].copy_from_slice(bytes);
+}
+
+/// The metadata of an entry. `origin_ms` must be the value passed to [`write()`].
+pub fn metadata(cell: &[u8], origin_ms: u64) -> Metadata<'_> {
+    Metadata {
+        expires_at_ms: expires_at_ms(cell, origin_ms),
+        raw: is_raw(cell),
+        attributes: attributes(cell),
+    }
+}
+
+/// Whether the entry has attributes.
+#[inline]
+pub fn has_attributes(cell: &[u8]) -> bool {
+    cell[0] & HAS_ATTRIBUTES != 0
+}
+
+/// The entry's attributes.
+#[inline]
+pub fn attributes(cell: &[u8]) -> Attributes<'_> {
+    if has_attributes(cell) {
+        Attributes::from_stored(&cell[attributes_range(cell)])
+    } else {
+        Attributes::default()
+    }
+}
+
+/// Sets the cost of the load to 0, if the entry has one.
+#[inline]
+pub fn clear_cost(cell: &mut [u8]) {
+    if has_attributes(cell) {
+        let range = attributes_range(cell);
+        attributes::clear_cost(&mut cell[range]);
+    }
+}
+
+/// Whether the entry has a [stale mark](crate::store::attributes::stale).
+#[inline]
+pub fn is_marked_stale(cell: &[u8]) -> bool {
+    has_attributes(cell) && attributes_head(cell) & STALE_MARK != 0
+}
+
+/// Sets the stale mark of an entry that has attributes.
+pub fn mark_stale(cell: &mut [u8]) {
+    set_attributes_head(cell, attributes_head(cell) | STALE_MARK);
+}
+
+fn attributes_head(cell: &[u8]) -> u16 {
+    let at = length(cell);
+    u16::from_le_bytes([cell[at], cell[at + 1]])
+}
+
+fn set_attributes_head(cell: &mut [u8], head: u16) {
+    let at = length(cell);
+    cell[at..at + ATTRIBUTES_HEAD_BYTES].copy_from_slice(&head.to_le_bytes());
+}
+
+fn attributes_range(cell: &[u8]) -> Range<usize> {
+    let start = length(cell) + ATTRIBUTES_HEAD_BYTES;
+    start..start + usize::from(attributes_head(cell) & !STALE_MARK)
+}
+
+/// Size of the entry: the bytes of the cell that it needs.
+#[inline]
+pub fn size(cell: &[u8]) -> usize {
+    length(cell) + attributes_bytes(attributes(cell))
 }
 
 /// Initializes the header of a newly allocated cell.
@@ -178,7 +283,7 @@ pub fn payload(cell: &[u8]) -> &[u8] {
     &cell[at..length(cell)]
 }
 
-/// Used bytes of the cell.
+/// Bytes of the cell up to the end of the payload.
 #[inline]
 pub fn length(cell: &[u8]) -> usize {
     let slack = cell[1] & SLACK_MASK;
@@ -189,7 +294,7 @@ pub fn length(cell: &[u8]) -> usize {
     cell.len() - u16::from_le_bytes([cell[at], cell[at + 1]]) as usize
 }
 
-/// Records how many bytes of the cell are used.
+/// Records where the payload ends.
 pub fn set_length(cell: &mut [u8], bytes: usize) {
     let slack = cell.len() - bytes;
     cell[1] = (cell[1] & !SLACK_MASK) | slack.min(SLACK_MASK as usize) as u8;
@@ -311,6 +416,7 @@ pub fn set_segment_id(cell: &mut [u8], segment_id: u8) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX};
     use crate::store::db::{Db, ExpiryUpdate, NewString};
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
@@ -328,22 +434,15 @@ mod tests {
             Some(1_800_000_000_123),
         ] {
             for slack in [0, 1, 62, 63, 64, 1000] {
-                let mut cell = vec![0xAA; entry_bytes(3, expiry, 5, ORIGIN_MS) + slack];
+                let metadata = Metadata { expires_at_ms: expiry, raw: true, ..Metadata::default() };
+                let content =
+                    EntryContent { kind: EntryKind::Inline, key: b"abc", payload: b"12345", metadata };
+                let mut cell = vec![0xAA; content.bytes(ORIGIN_MS) + slack];
                 reset(&mut cell, 77);
                 set_queue(&mut cell, Queue::Main);
                 set_frequency(&mut cell, 2);
                 set_segment_id(&mut cell, 200);
-                write(
-                    &mut cell,
-                    EntryContent {
-                        kind: EntryKind::Inline,
-                        key: b"abc",
-                        expires_at_ms: expiry,
-                        payload: b"12345",
-                        raw: true,
-                    },
-                    ORIGIN_MS,
-                );
+                write(&mut cell, &content, ORIGIN_MS);
                 let read = (key(&cell), payload(&cell), expires_at_ms(&cell, ORIGIN_MS));
                 assert_eq!(read, (&b"abc"[..], &b"12345"[..], expiry));
                 assert_eq!(
@@ -355,6 +454,27 @@ mod tests {
                 touch(&mut cell, 79);
                 assert_eq!((frequency(&cell), access_clock(&cell), payload(&cell)), (3, 79, &b"12345"[..]));
                 assert_eq!(length(&cell), cell.len() - slack);
+            }
+        }
+    }
+
+    /// The lengths include those at which attributes and unused bytes together become a long slack.
+    #[test]
+    fn attributes_round_trip_with_any_slack() {
+        for tag_bytes in 1..=TAG_BYTES_MAX {
+            let name = vec![b't'; tag_bytes];
+            let encoded = AttributesBuf::new(0, 0, CacheTag::new(&name).into_iter());
+            let written = Metadata { attributes: encoded.as_attributes(), ..Metadata::default() };
+            let content =
+                EntryContent { kind: EntryKind::Inline, key: b"k", payload: b"v", metadata: written };
+            for unused in 0..70 {
+                let mut cell = vec![0xAA; content.bytes(ORIGIN_MS) + unused];
+                write(&mut cell, &content, ORIGIN_MS);
+                assert!(!is_marked_stale(&cell));
+                mark_stale(&mut cell);
+                assert!(is_marked_stale(&cell));
+                assert_eq!((payload(&cell), metadata(&cell, ORIGIN_MS)), (&b"v"[..], written));
+                assert_eq!(size(&cell), cell.len() - unused);
             }
         }
     }

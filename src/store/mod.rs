@@ -10,6 +10,7 @@
 //! key          a key with its slot, shard and hash
 //! local_slot   the number of a slot within its shard
 //! entry        binary format of an entry
+//! put          writes of whole entries
 //! collections  typed reading and editing of values
 //! string_edit  edits of strings
 //! rename       RENAME, COPY and MOVE
@@ -19,6 +20,7 @@
 //!
 //! index/       key → entry, SCAN and batched prefetching
 //! value/       the data types: lists, sets, sorted sets, hashes and streams
+//! attributes/  stale windows, cache tags and the cost of a load
 //! memory/      allocation, defragmentation and maxmemory
 //! expiry/      expirations of keys and hash fields
 //! eviction/    policies and S3-FIFO
@@ -27,6 +29,7 @@
 //! capture/     snapshots: the keys as RDB records, while clients write
 //! ```
 
+pub mod attributes;
 pub mod capture;
 pub mod collections;
 mod cpu;
@@ -41,6 +44,7 @@ pub mod local_slot;
 pub mod maintenance;
 pub mod memory;
 pub mod observe;
+pub mod put;
 mod recovery;
 pub mod rename;
 pub mod shard;

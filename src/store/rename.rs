@@ -2,20 +2,29 @@
 //!
 //! Moving a long value does not copy it, and copying one shares its bytes.
 
-use smallvec::SmallVec;
-
-use super::db::{Db, ExpiryUpdate, Found, NewString};
+use super::attributes::AttributesBuf;
+use super::db::{Db, Found};
+use super::entry::Metadata;
 use super::key::Key;
+use super::put::NewValue;
 use super::value::Value;
 use super::value::dirty_elements::Tracker;
 use crate::store::memory::arena::ArenaFull;
 
-/// A value with its expiration, detached from any key.
+/// A value with its [`Metadata`], detached from any key.
 #[derive(Debug)]
 pub struct DetachedEntry {
-    payload: DetachedValue,
+    value: NewValue<'static>,
     expires_at_ms: Option<u64>,
     raw: bool,
+    attributes: AttributesBuf,
+}
+
+impl DetachedEntry {
+    fn new(value: Value, metadata: Metadata<'_>) -> Self {
+        let Metadata { expires_at_ms, raw, attributes } = metadata;
+        Self { value: NewValue::Decoded(value), expires_at_ms, raw, attributes: attributes.into() }
+    }
 }
 
 /// Proof that a database has room for one more entry.
@@ -25,21 +34,10 @@ pub struct Room(());
 /// Most arena blocks that one more entry may need, including its place in the index.
 const ENTRY_BLOCKS_MAX: usize = 64;
 
-#[derive(Debug)]
-enum DetachedValue {
-    Inline(SmallVec<[u8; 64]>),
-    Value(Value),
-}
-
 impl Db {
-    /// Copies an entry's value and expiration. Long strings are shared.
+    /// Copies an entry's value and metadata. Long strings are shared.
     pub fn copy_out(&self, found: Found) -> DetachedEntry {
-        let payload = if self.is_inline(found) {
-            DetachedValue::Inline(self.string(found).into())
-        } else {
-            DetachedValue::Value(self.copy_value(found))
-        };
-        DetachedEntry { payload, expires_at_ms: self.expires_at_ms(found), raw: self.is_raw(found) }
+        DetachedEntry::new(self.copy_value(found), self.metadata(found))
     }
 
     /// Checks that [`Db::attach`] will find room here, before the source entry is removed.
@@ -57,18 +55,16 @@ impl Db {
         self.arena.exhaust();
     }
 
-    /// Removes an entry and returns its value and expiration. Only small values are copied. `_` proves that the
+    /// Removes an entry and returns its value and metadata. Only small values are copied. `_` proves that the
     /// destination has [room](Db::room).
     pub fn detach(&mut self, key: &Key<'_>, found: Found, _: Room) -> DetachedEntry {
-        let expires_at_ms = self.expires_at_ms(found);
-        let raw = self.is_raw(found);
         let detached = match self.take_value(found) {
             Some(mut value) => {
                 // Changes are tracked by key, and the key changes.
                 for tracker in Tracker::ALL {
                     value.stop_tracking(tracker);
                 }
-                DetachedEntry { payload: DetachedValue::Value(value), expires_at_ms, raw }
+                DetachedEntry::new(value, self.metadata(found))
             }
             None => self.copy_out(found),
         };
@@ -84,15 +80,8 @@ impl Db {
         detached: DetachedEntry,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
-        let expiry = detached.expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
-        match detached.payload {
-            DetachedValue::Inline(bytes) => {
-                self.set_string(key, found, NewString { bytes: &bytes, raw: detached.raw }, expiry, now_ms)
-            }
-            DetachedValue::Value(value @ Value::Str(_)) => {
-                self.set_object(key, found, value, detached.expires_at_ms, detached.raw, now_ms)
-            }
-            DetachedValue::Value(value) => self.set_value(key, found, value, expiry, now_ms),
-        }
+        let DetachedEntry { value, expires_at_ms, raw, attributes } = detached;
+        let metadata = Metadata { expires_at_ms, raw, attributes: attributes.as_attributes() };
+        self.put(key, found, value, metadata, now_ms)
     }
 }

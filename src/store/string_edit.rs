@@ -1,14 +1,15 @@
 //! Edits of strings (APPEND, SETRANGE, SETBIT), in place where possible, and access statistics (RESTORE).
 //!
-//! An edited string is `raw` to OBJECT ENCODING.
+//! An edited string is `raw` to OBJECT ENCODING. It keeps its expiration and attributes, except for the cost.
 
 use std::ops::{Deref, DerefMut, Range};
 
 use bytes::{Bytes, BytesMut};
 
 use super::db::{Db, ExpiryUpdate, Found, NewString, access_clock};
-use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX};
+use super::entry::{self, EntryKind};
 use super::key::Key;
+use super::put::NewValue;
 use super::value::Value;
 use crate::store::memory::arena::{ArenaFull, CELL_BYTES_MAX};
 use crate::store::memory::object::Object;
@@ -121,9 +122,8 @@ impl Db {
         let length = buffer.len();
         if length > CELL_BYTES_MAX {
             // Too long for any entry: the buffer itself becomes the value.
-            let expires_at_ms = self.resolve_expiry(found, ExpiryUpdate::Keep);
-            let value = Value::Str(Bytes::from(buffer.into_boxed_slice()));
-            return self.set_object(key, found, value, expires_at_ms, true, now_ms).map(|()| length);
+            let value = NewValue::Decoded(Value::Str(Bytes::from(buffer.into_boxed_slice())));
+            return self.put_edited(key, found, value, true, now_ms).map(|()| length);
         }
         if let Some(found) = found {
             self.announce_patch(key, found, &buffer);
@@ -162,15 +162,11 @@ impl Db {
         let value = Value::Str(buffer.freeze());
         let new_number = self.objects.insert(Object { key: object.key, value, spare_bytes });
         debug_assert_eq!(number, new_number);
-        let raw = EntryContent {
-            kind: EntryKind::Object,
-            key: if key.bytes.len() <= INLINE_KEY_MAX { key.bytes } else { &[] },
-            expires_at_ms: self.expires_at_ms(found),
-            payload: &new_number.to_le_bytes(),
-            raw: true,
-        };
-        entry::write(self.arena.cell_mut(self.handle(found)), raw, self.expiry_origin_ms);
-        entry::touch(self.arena.cell_mut(self.handle(found)), access_clock(now_ms));
+        let cell = self.arena.cell_mut(self.handle(found));
+        entry::payload_mut(cell).copy_from_slice(&new_number.to_le_bytes());
+        entry::set_raw(cell);
+        entry::clear_cost(cell);
+        entry::touch(cell, access_clock(now_ms));
         let after = self.footprint(self.handle(found));
         self.queues.resized(&self.arena, self.handle(found), before, after);
         let changed = changed.unwrap_or_default();
@@ -187,6 +183,7 @@ impl Db {
             return false;
         }
         entry::payload_mut(cell).copy_from_slice(value);
+        entry::clear_cost(cell);
         entry::touch(cell, access_clock(now_ms));
         self.notify_edit(key, found, Edit::Whole);
         true
@@ -248,6 +245,7 @@ impl Db {
         entry::touch(cell, access_clock(now_ms));
         if changes > 0 {
             entry::set_raw(cell);
+            entry::clear_cost(cell);
             self.notify_edit(key, found, part);
         }
         Some(changes)

@@ -86,6 +86,23 @@ fn expired_keys_cause_events_on_access_and_in_the_background() {
     assert_eq!(recorder.take(), ["expired swept"]);
 }
 
+#[test]
+fn a_key_with_a_stale_window_expires_once_at_its_ttl() {
+    let mut recorder = Recorder::of(KeyspaceEvents::ALL | KeyspaceEvents::NEW);
+    for key in ["replaced", "swept"] {
+        recorder.run(&format!("SET {key} v EX 1000 STALE 1000"));
+        recorder.advance_clock(1_000_000);
+        assert_eq!(recorder.run(&format!("GET {key}")), [format!("expired {key}")]);
+        if key == "replaced" {
+            assert_eq!(recorder.run("SET replaced v"), ["new replaced", "set replaced"]);
+        }
+    }
+    recorder.advance_clock(1_000_000);
+    recorder.maintain();
+    recorder.publish_store_events();
+    assert!(recorder.take().is_empty());
+}
+
 /// As in Redis, SET creates the key all the same. Applications that schedule by expiry may be late.
 #[test]
 fn set_with_a_past_expiration_publishes_an_expired_event() {

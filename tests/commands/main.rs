@@ -29,6 +29,7 @@ mod server;
 mod sets;
 mod sort;
 mod sorted_sets;
+mod stale_and_tags;
 mod stream_groups;
 mod streams;
 mod strings;

@@ -3,6 +3,7 @@
 //! `LARDER_TEST_ROUNDS` sets the number of
 //! crashes and restarts in the tests that repeat them.
 
+mod attributes;
 mod cluster;
 mod data;
 mod differential;

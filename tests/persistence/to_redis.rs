@@ -16,7 +16,7 @@ use crate::support::server::{Server, wait_until};
 use crate::support::tool;
 
 /// Starts the replication, and waits until the replica has loaded its snapshot.
-fn follow(replica: &Server, primary: SocketAddr) -> Client {
+pub fn follow(replica: &Server, primary: SocketAddr) -> Client {
     let mut client = replica.connect();
     client.check(&format!("REPLICAOF {} {}", primary.ip(), primary.port()), "OK");
     wait_for_info(&mut client, "master_link_status", "up");

@@ -16,6 +16,7 @@ use crate::persistence::redis::follow::network::NetworkTarget;
 use crate::persistence::redis::follow::source::ReplicationLink;
 use crate::persistence::redis::follow::target::{ImportTarget, Request};
 use crate::rdb::item::Item;
+use crate::rdb::value_dump;
 use crate::resp::args::OwnedArgs;
 use crate::store::value::digest::{StepwiseDigest, of_value};
 use crate::store::value::{Thresholds, ValueRef, rdb};
@@ -82,7 +83,7 @@ fn key_counts(reader: &mut KeyReader<'_>) -> anyhow::Result<Vec<(u64, u64)>> {
 
 /// The digest of an encoded value at a time; `None` if it is a hash whose fields have all expired then.
 fn digest_of(value: &[u8], now_ms: u64) -> Result<Option<u64>, rdb::MalformedValue> {
-    let value = rdb::decode(value, &Thresholds::default())?;
+    let (value, _) = value_dump::read_body(value, &Thresholds::default())?;
     Ok(match value.as_ref() {
         ValueRef::Hash(hash) if hash.is_empty(now_ms) => None,
         // This digest does not depend on how a server divides the entries into nodes.
@@ -139,8 +140,8 @@ impl Comparison<'_> {
                 if let (db, Item::Key(key)) = item?
                     && self.copier.target_db(db).is_some()
                 {
-                    let value = [&[key.kind], key.body].concat();
-                    let value = FetchedValue { value, expires_at_ms: key.meta.expires_at_ms };
+                    let value =
+                        FetchedValue { value: key.dump_body(), expires_at_ms: key.meta.expires_at_ms };
                     originals.push(((db, key.name.into()), value));
                 }
             }

@@ -99,7 +99,7 @@ fn usage(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
     }
     let key = cx.data.key(&args[2]);
-    match cx.data.find_for_update(&key) {
+    match cx.data.find(&key) {
         Some(found) => cx.reply.integer(cx.data.db(&key).entry_bytes(found) as i64),
         None => cx.reply.null(),
     }

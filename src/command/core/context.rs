@@ -488,7 +488,7 @@ impl<'a> Data<'a> {
     /// Finds a key to read its metadata. Counts a hit or miss, but no access.
     #[inline]
     pub fn get_untouched(&mut self, key: &Key<'_>) -> Option<Found> {
-        let found = self.find_for_update(key);
+        let found = self.find(key);
         match found {
             Some(_) => self.hits += 1,
             None => self.misses += 1,
@@ -496,9 +496,25 @@ impl<'a> Data<'a> {
         found
     }
 
-    /// Finds a key to change it. Counts neither a hit or miss nor an access.
+    /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is outdated from now on.
     #[inline]
     pub fn find_for_update(&mut self, key: &Key<'_>) -> Option<Found> {
+        let now_ms = self.now_ms;
+        let keeps_expired = self.keeps_expired;
+        let db = self.db(key);
+        if keeps_expired {
+            return db.peek_live(key, now_ms);
+        }
+        let found = db.find(key, now_ms);
+        if found.is_none() {
+            db.remove_stale(key);
+        }
+        found
+    }
+
+    /// Finds a key. Counts neither a hit or miss nor an access.
+    #[inline]
+    pub fn find(&mut self, key: &Key<'_>) -> Option<Found> {
         let now_ms = self.now_ms;
         let keeps_expired = self.keeps_expired;
         let db = self.db(key);

@@ -3,6 +3,7 @@
 //! - `spec`: the description of a command, a constant.
 //! - `registry`: the table of all commands.
 //! - `keys`: finds the keys of a request.
+//! - `options`: reads the options of a request.
 //! - `session`: the state of a connection.
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command, with its locked shards.
@@ -15,6 +16,7 @@ pub mod context;
 pub mod cover;
 pub mod keys;
 pub mod link;
+pub mod options;
 pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;

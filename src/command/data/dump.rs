@@ -5,6 +5,7 @@
 
 use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category;
 use crate::command::core::spec::flags::{ASKING, DENYOOM, Flags, READONLY, WRITE};
@@ -17,8 +18,12 @@ use crate::rdb::value_dump::{self, InvalidDump};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
-use crate::store::db::{Db, ExpiryUpdate, Found};
+use crate::store::attributes::Attributes;
+use crate::store::capture::records::put_attributes;
+use crate::store::db::Found;
+use crate::store::entry::Metadata;
 use crate::store::key::Key;
+use crate::store::put::NewValue;
 use crate::store::value::Value;
 
 /// Rows of the command table.
@@ -92,29 +97,26 @@ struct RestoreOptions {
 impl RestoreOptions {
     fn parse(words: Args<'_>) -> Result<Self, Error> {
         let mut options = Self::default();
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            if is(b"replace") {
-                options.replace = true;
-            } else if is(b"absttl") {
-                options.absolute = true;
-            } else if is(b"idletime") && options.freq.is_none() {
-                let number = words.next().ok_or(Error::Syntax)?;
-                let seconds = parse_i64(number).ok_or(Error::NotAnInteger)?;
-                if seconds < 0 {
-                    return Err(Error::Fixed("ERR Invalid IDLETIME value, must be >= 0"));
+        let mut words = Options::new(words);
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"replace" => options.replace = true,
+                b"absttl" => options.absolute = true,
+                b"idletime" if options.freq.is_none() => {
+                    let seconds = words.integer()?;
+                    if seconds < 0 {
+                        return Err(Error::Fixed("ERR Invalid IDLETIME value, must be >= 0"));
+                    }
+                    options.idle_seconds = Some(seconds);
                 }
-                options.idle_seconds = Some(seconds);
-            } else if is(b"freq") && options.idle_seconds.is_none() {
-                let number = words.next().ok_or(Error::Syntax)?;
-                let freq = parse_i64(number).ok_or(Error::NotAnInteger)?;
-                if !(0..=FREQ_MAX).contains(&freq) {
-                    return Err(Error::Fixed("ERR Invalid FREQ value, must be >= 0 and <= 255"));
+                b"freq" if options.idle_seconds.is_none() => {
+                    let freq = words.integer()?;
+                    if !(0..=FREQ_MAX).contains(&freq) {
+                        return Err(Error::Fixed("ERR Invalid FREQ value, must be >= 0 and <= 255"));
+                    }
+                    options.freq = Some(freq);
                 }
-                options.freq = Some(freq);
-            } else {
-                return Err(Error::Syntax);
+                _ => return Err(Error::Syntax),
             }
         }
         Ok(options)
@@ -127,7 +129,9 @@ fn dump_value(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.null();
         return Ok(());
     };
-    let mut payload = value_dump::body(cx.data.db(&key).value(found));
+    let db = cx.data.db(&key);
+    let mut payload = value_dump::body(db.value(found));
+    put_attributes(&mut payload, db.attributes(found));
     locks::release(cx, args);
     value_dump::close_body(&mut payload);
     cx.reply.bulk_shared(payload.into());
@@ -141,16 +145,18 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let ttl_ms = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let ttl_ms = u64::try_from(ttl_ms).map_err(|_| Error::Fixed("ERR Invalid TTL value, must be >= 0"))?;
     make_room(cx, key.shard, &args[3])?;
-    let value = decode(cx, &args[3])?;
+    let (value, attributes) = decode(cx, &args[3])?;
     let found = find_replaced(cx, &key, options)?;
     let expires_at_ms = if options.absolute { ttl_ms } else { cx.now_ms.saturating_add(ttl_ms) };
     if ttl_ms > 0 && expires_at_ms <= cx.data.now_ms() {
         cx.data.delete_key(&key);
     } else {
-        let expiry = if ttl_ms == 0 { ExpiryUpdate::Clear } else { ExpiryUpdate::At(expires_at_ms) };
+        let expires_at_ms = (ttl_ms > 0).then_some(expires_at_ms);
+        let attributes = attributes.for_expiration(expires_at_ms);
+        let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
         let now_ms = cx.now_ms;
         let db = cx.data.db(&key);
-        store_restored(db, &key, found, value, expiry, now_ms)?;
+        db.put(&key, found, NewValue::Decoded(value), metadata, now_ms).map_err(|_| Error::OutOfMemory)?;
         db.set_access_stats(&key, options.idle_seconds, options.freq, now_ms);
         cx.data.notify(EventClass::Generic, "restore", key.bytes);
         cx.data.dirty += 1;
@@ -195,7 +201,7 @@ fn make_room(cx: &mut Cx<'_>, shard: usize, payload: &[u8]) -> Result<(), Error>
 }
 
 /// Validates and decodes a payload. Other commands may run in between, so entries must be looked up again.
-fn decode(cx: &mut Cx<'_>, payload: &[u8]) -> Result<Value, Error> {
+fn decode<'a>(cx: &mut Cx<'_>, payload: &'a [u8]) -> Result<(Value, Attributes<'a>), Error> {
     let thresholds = cx.thresholds();
     let read = || value_dump::read(payload, &thresholds);
     let is_unlocked = payload.len() >= UNLOCKED_MIN_BYTES && !cx.data.keeps_locks;
@@ -204,19 +210,4 @@ fn decode(cx: &mut Cx<'_>, payload: &[u8]) -> Result<Value, Error> {
         InvalidDump::Footer => Error::Fixed("ERR DUMP payload version or checksum are wrong"),
         InvalidDump::Malformed => Error::Fixed("ERR Bad data format"),
     })
-}
-
-/// Stores a decoded value, replacing any other value of the key.
-///
-/// # Errors
-/// `OOM` if the store has no room for another entry.
-pub fn store_restored(
-    db: &mut Db,
-    key: &Key<'_>,
-    found: Option<Found>,
-    value: Value,
-    expiry: ExpiryUpdate,
-    now_ms: u64,
-) -> Result<(), Error> {
-    db.set_value(key, found, value, expiry, now_ms).map_err(|_| Error::OutOfMemory)
 }

@@ -124,7 +124,7 @@ pub fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
     };
     keys.iter().any(|name| {
         let key = cx.data.key(name);
-        let found = cx.data.find_for_update(&key);
+        let found = cx.data.find(&key);
         found.is_some_and(|found| cx.data.db(&key).value_type(found) == wanted)
     })
 }

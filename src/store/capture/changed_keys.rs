@@ -3,6 +3,7 @@
 //! The replica gets the current value of each such key, not the commands. So the snapshot needs no common moment for
 //! all slots, and a key that changes often is sent once. One replica at a time can follow.
 
+use crate::store::capture::records::put_attributes;
 use crate::store::keyspace::Keyspace;
 use crate::store::transfer::dirty_keys::DirtyKeys;
 use crate::store::value::rdb::{self, Dialect};
@@ -17,7 +18,7 @@ const BYTES_PER_STEP: usize = 128 * 1024;
 pub struct ChangedKey {
     pub db: usize,
     pub name: Box<[u8]>,
-    /// Type byte and body in RDB format; empty if the key does not exist.
+    /// A DUMP payload without its footer; empty if the key does not exist.
     pub value: Vec<u8>,
     /// Unix ms.
     pub expires_at_ms: Option<u64>,
@@ -115,6 +116,7 @@ impl ShardChanges<'_> {
             let mut value = Vec::new();
             if let Some(found) = found {
                 rdb::encode(db.value(found), dialect, &mut value);
+                put_attributes(&mut value, db.attributes(found));
             }
             let expires_at_ms = found.and_then(|found| db.expires_at_ms(found));
             bytes += value.len();

@@ -1,10 +1,13 @@
 //! Entries as RDB records, and the buffer that holds them until they are written.
 //!
 //! The eviction state of a key travels in Redis's own optional fields, the idle time and the LFU counter. So it
-//! also survives the way from Redis and back.
+//! also survives the way from Redis and back. The attributes are an auxiliary field before the key, which Redis and
+//! Valkey ignore. They skip a stale key, because its expiration has passed.
 
 use bytes::Bytes;
 
+use crate::store::attributes::Attributes;
+use crate::store::attributes::stale::Freshness;
 use crate::store::capture::field_ttls::FieldTtlKeys;
 use crate::store::entry::{FREQUENCY_MAX, Queue};
 use crate::store::value::rdb::{self, kind, opcode};
@@ -14,17 +17,38 @@ const COUNTER_NEW: u8 = 5;
 /// The lowest counter of a key in the main queue.
 const COUNTER_MAIN: u8 = COUNTER_NEW + FREQUENCY_MAX + 1;
 
+/// Name of the auxiliary field with the attributes of a key.
+pub const ATTRIBUTES_FIELD: &[u8] = b"larder-attr";
+
+/// Appends the auxiliary field of attributes, unless they are empty. It is never compressed.
+pub fn put_attributes(out: &mut Vec<u8>, attributes: Attributes<'_>) {
+    if attributes.is_empty() {
+        return;
+    }
+    out.push(opcode::AUX);
+    for text in [ATTRIBUTES_FIELD, attributes.as_bytes()] {
+        rdb::put_length(out, text.len() as u64);
+        out.extend_from_slice(text);
+    }
+}
+
 /// The optional fields before a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyMeta {
+pub struct KeyMeta<'a> {
     /// Unix ms.
     pub expires_at_ms: Option<u64>,
+    pub attributes: Attributes<'a>,
     pub idle_seconds: u64,
     /// Redis's logarithmic access counter.
     pub counter: Option<u8>,
 }
 
-impl KeyMeta {
+impl KeyMeta<'_> {
+    /// Whether the key's TTL and stale window have ended.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        Freshness::of(self.expires_at_ms, || self.attributes.stale_seconds(), now_ms) == Freshness::Expired
+    }
+
     /// The counter for an entry in this queue, with this frequency.
     pub(in crate::store) fn counter_of(queue: Queue, frequency: u8) -> Option<u8> {
         let counter = frequency + if queue == Queue::Main { COUNTER_MAIN } else { COUNTER_NEW };
@@ -89,9 +113,10 @@ impl RecordBuffer {
     }
 
     /// Appends a key. `encode` must append the type byte and the value, or its beginning.
-    pub fn push<R>(&mut self, meta: KeyMeta, key: &[u8], encode: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+    pub fn push<R>(&mut self, meta: KeyMeta<'_>, key: &[u8], encode: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         let out = &mut self.tail;
         self.keys += 1;
+        put_attributes(out, meta.attributes);
         if let Some(expires_at_ms) = meta.expires_at_ms {
             out.push(opcode::EXPIRY_MS);
             out.extend_from_slice(&expires_at_ms.to_le_bytes());
@@ -116,7 +141,7 @@ impl RecordBuffer {
     }
 
     /// Appends a key with a long string.
-    pub(in crate::store) fn push_shared(&mut self, meta: KeyMeta, key: &[u8], string: Bytes) {
+    pub(in crate::store) fn push_shared(&mut self, meta: KeyMeta<'_>, key: &[u8], string: Bytes) {
         self.push(meta, key, |out| {
             out.push(kind::STRING);
             rdb::put_length(out, string.len() as u64);

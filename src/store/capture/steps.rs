@@ -8,7 +8,7 @@ use crate::store::capture::open_slot::{OPEN_SLOT_MAX_BYTES, OpenSlot, PRESERVED_
 use crate::store::capture::records::{KeyMeta, RecordBuffer};
 use crate::store::cpu;
 use crate::store::db::Db;
-use crate::store::entry;
+use crate::store::entry::{self, Metadata};
 use crate::store::index::KeyHash;
 use crate::store::key::Key;
 use crate::store::memory::arena::Handle;
@@ -178,13 +178,13 @@ impl Db {
         out: &mut RecordBuffer,
     ) -> Option<StepStart> {
         let cell = self.arena.cell(handle);
-        let expires_at_ms = self.handle_expires_at_ms(handle);
-        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
-            return None;
-        }
+        let Metadata { expires_at_ms, attributes, .. } = entry::metadata(cell, self.expiry_origin_ms);
         let idle_seconds = self.idle_seconds_at(handle, now_ms);
         let counter = KeyMeta::counter_of(entry::queue(cell), entry::frequency(cell));
-        let meta = KeyMeta { expires_at_ms, idle_seconds, counter };
+        let meta = KeyMeta { expires_at_ms, attributes, idle_seconds, counter };
+        if meta.has_expired(now_ms) {
+            return None;
+        }
         let key = self.key_of(handle);
         match self.object_of(cell).map(|object| &object.value) {
             Some(Value::Str(string)) if string.len() >= STEP_BYTES => {

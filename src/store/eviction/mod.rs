@@ -74,8 +74,7 @@ impl Db {
             Policy::AllkeysRandom => self.draw_any(rng),
             Policy::VolatileRandom => self.expiry.sample(rng.next_u64()),
             Policy::VolatileTtl => {
-                let handle =
-                    self.expiry.next_to_expire(|handle| self.handle_expires_at_ms(handle).unwrap_or(0))?;
+                let handle = self.expiry.next_to_expire(|handle| self.deadline_ms(handle).unwrap_or(0))?;
                 self.within_deadline(handle, slice)
             }
             _ => self.queued_victim(slice),
@@ -91,12 +90,10 @@ impl Db {
         let victim = match self.policy {
             Policy::NoEviction => return None,
             Policy::AllkeysRandom | Policy::VolatileRandom => self.draw_own(rng).next(),
-            Policy::VolatileTtl => {
-                match self.draw_own(rng).min_by_key(|&handle| self.handle_expires_at_ms(handle)) {
-                    Some(handle) => return self.within_deadline(handle, slice),
-                    None => None,
-                }
-            }
+            Policy::VolatileTtl => match self.draw_own(rng).min_by_key(|&handle| self.deadline_ms(handle)) {
+                Some(handle) => return self.within_deadline(handle, slice),
+                None => None,
+            },
             _ => None,
         };
         victim.or_else(|| self.queued_victim(slice))
@@ -119,7 +116,7 @@ impl Db {
 
     /// Returns a victim of `volatile-ttl`, or stops the slice if it expires after the deadline.
     fn within_deadline(&self, handle: Handle, slice: &mut EvictionSlice) -> Option<Handle> {
-        let expires_at_ms = self.handle_expires_at_ms(handle)?;
+        let expires_at_ms = self.deadline_ms(handle)?;
         if expires_at_ms > slice.deadline_ms {
             slice.stop = Some(Stop::Deadline(expires_at_ms));
             return None;
@@ -129,7 +126,7 @@ impl Db {
 
     /// A Unix time by which the next few victims of `volatile-ttl` expire; `None` if none was found.
     fn early_expiry_ms(&self, rng: &mut Rng) -> Option<u64> {
-        let expiry_of = |handle| self.handle_expires_at_ms(handle);
+        let expiry_of = |handle| self.deadline_ms(handle);
         let mut times: Vec<u64> = if self.spares_any() {
             self.draw_own(rng).filter_map(expiry_of).collect()
         } else {

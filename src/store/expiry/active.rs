@@ -6,8 +6,8 @@
 
 use smallvec::SmallVec;
 
+use crate::store::attributes::stale;
 use crate::store::db::{Db, Found};
-use crate::store::entry;
 use crate::store::index::bucket::ShrinkMode;
 use crate::store::index::{EntryLocation, KeyHash};
 use crate::store::memory::arena::Handle;
@@ -29,16 +29,16 @@ struct ExpiredEntry {
 }
 
 impl Db {
-    /// Removes up to `max` expired entries and returns their number.
+    /// Removes up to `max` expired entries, or marks them as stale, and returns their number.
     pub fn expire(&mut self, now_ms: u64, max: usize) -> usize {
         let mut expired = std::mem::take(&mut self.handle_buffer);
         expired.clear();
         let arena = &self.arena;
         let origin_ms = self.expiry_origin_ms;
-        let expiry_of = |handle| entry::expires_at_ms(arena.cell(handle), origin_ms).unwrap_or(0);
+        let expiry_of = |handle| stale::deadline_ms(arena.cell(handle), origin_ms).unwrap_or(0);
         self.expiry.take_expired(now_ms, max, &mut expired, expiry_of);
         let count = expired.len();
-        self.remove_expired(expired, count == max);
+        self.remove_expired(expired, count == max, now_ms);
         count
     }
 
@@ -52,28 +52,28 @@ impl Db {
         expired.clear();
         let mut expiry = std::mem::take(&mut self.expiry);
         let is_own = |handle| {
-            self.handle_expires_at_ms(handle).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+            self.deadline_ms(handle).is_some_and(|deadline_ms| deadline_ms <= now_ms)
                 && !self.is_handle_followed(handle)
         };
         let has_more = expiry.take_selected(now_ms, max, &mut expired, is_own);
         self.expiry = expiry;
-        self.remove_expired(expired, has_more);
+        self.remove_expired(expired, has_more, now_ms);
         has_more
     }
 
     /// Removes expired entries, which are no longer in the expiry index.
-    fn remove_expired(&mut self, expired: Vec<Handle>, has_more: bool) {
+    fn remove_expired(&mut self, expired: Vec<Handle>, has_more: bool, now_ms: u64) {
         self.has_changed |= !expired.is_empty();
         let mode = if has_more { ShrinkMode::Lazy } else { ShrinkMode::Eager };
         for batch in expired.chunks(EXPIRED_PER_SLICE) {
-            self.remove_batch(batch, mode);
+            self.remove_batch(batch, mode, now_ms);
         }
         self.handle_buffer = expired;
     }
 
     /// Removes up to [`EXPIRED_PER_SLICE`] of them. The steps run for the whole batch in turn, so that cache
     /// misses overlap: entries first, then the path to their index buckets, then the tags, then the handles.
-    fn remove_batch(&mut self, expired: &[Handle], mode: ShrinkMode) {
+    fn remove_batch(&mut self, expired: &[Handle], mode: ShrinkMode, now_ms: u64) {
         for &handle in expired {
             self.prefetch_entry_bytes(handle, EXPIRED_PREFETCH_BYTES);
         }
@@ -96,8 +96,7 @@ impl Db {
         }
         for ExpiredEntry { handle, hashed, place } in entries {
             if let Some(place) = self.index.locate(hashed, handle, place) {
-                self.count_expired(hashed);
-                self.remove_unscheduled(hashed, Found { handle, place }, mode);
+                self.pass_deadline(hashed, Found { handle, place }, now_ms, mode);
             }
         }
     }

@@ -106,7 +106,7 @@ impl Db {
         let hashed = KeyHash { slot, hash: self.shard_map.hash(key) };
         let Some((place, _)) = self.index.find(hashed, |other| other == handle) else { return };
         let found = Found { handle, place };
-        if self.expires_at_ms(found).is_none_or(|expires_at_ms| expires_at_ms > now_ms) {
+        if self.is_fresh(found, now_ms) {
             visitor.removed(key);
         }
         self.remove(hashed, found);

@@ -7,9 +7,9 @@
 use std::iter::successors;
 
 use crate::base::rng::Rng;
+use crate::store::attributes::stale::Freshness;
 use crate::store::db::{Db, Found};
 use crate::store::index::ScanPosition;
-use crate::store::key::Key;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::value::ValueType;
@@ -25,13 +25,6 @@ pub struct ScanCursor {
 }
 
 impl Db {
-    /// Finds the key's entry unless it has expired. An expired entry is not removed.
-    #[cold]
-    pub fn peek_live(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
-        self.peek(key)
-            .filter(|&found| self.expires_at_ms(found).is_none_or(|expires_at_ms| expires_at_ms > now_ms))
-    }
-
     /// Visits about `count` entries from `from` on, without expired ones and those of other types than `wanted`.
     /// Returns the next position (`None` at the end) and the number of examined entries.
     pub fn scan(
@@ -76,8 +69,7 @@ impl Db {
         };
         self.prefetch_keys(&handles);
         for &handle in &handles {
-            let expires_at_ms = self.handle_expires_at_ms(handle);
-            if expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms)
+            if self.freshness(handle, now_ms) == Freshness::Fresh
                 && wanted.is_none_or(|wanted| self.type_at(handle) == wanted)
             {
                 visit(self.key_of(handle));
@@ -142,9 +134,7 @@ impl Db {
     pub fn random_key(&self, rng: &mut Rng, now_ms: u64) -> Option<&[u8]> {
         (0..RANDOM_TRIES).find_map(|_| {
             let found = self.random_entry(rng)?;
-            self.expires_at_ms(found)
-                .is_none_or(|expires_at_ms| expires_at_ms > now_ms)
-                .then(|| self.key_of(self.handle(found)))
+            self.is_fresh(found, now_ms).then(|| self.key(found))
         })
     }
 }

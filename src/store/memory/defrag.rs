@@ -30,7 +30,8 @@ impl Db {
     /// Moves an entry to another cell; false if no cell is free.
     fn relocate(&mut self, old: Handle) -> bool {
         let Some((hashed, found)) = self.find_by_handle(old) else { return false };
-        let bytes = self.entry_length(old);
+        let bytes = entry::size(self.arena.cell(old));
+        let length = entry::length(self.arena.cell(old));
         let Ok(new) = self.arena.allocate(bytes) else { return false };
         self.has_changed = true;
         let footprint_before = self.footprint(old);
@@ -40,11 +41,12 @@ impl Db {
         copied.extend_from_slice(&self.arena.cell(old)[..bytes]);
         let cell = self.arena.cell_mut(new);
         cell[..bytes].copy_from_slice(&copied);
-        entry::set_length(cell, bytes);
+        entry::set_length(cell, length);
         self.scratch = copied;
-        if let Some(expires_at_ms) = self.handle_expires_at_ms(new) {
-            self.reschedule_expiry(old, Some(expires_at_ms), new, Some(expires_at_ms));
-        }
+        let deadline_ms = self.deadline_ms(new);
+        self.reschedule_expiry(old, deadline_ms, new, deadline_ms);
+        self.unlink_attributes(hashed.slot, old);
+        self.link_attributes(hashed.slot, new);
         self.reindex_fields(old, fields_ms, new);
         self.index.replace(hashed, found.place, new);
         let footprint = self.footprint(new);

@@ -193,12 +193,13 @@ impl Keyspace {
 #[cfg(test)]
 mod tests {
     use crate::base::slot::slot_of;
-    use crate::store::capture::load::{LoadedKey, LoadedValue};
+    use crate::store::capture::load::LoadedKey;
     use crate::store::capture::records::KeyMeta;
     use crate::store::db::{ExpiryUpdate, NewString};
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
     use crate::store::keyspace::{Backlog, Keyspace};
+    use crate::store::put::NewValue;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     const LIMIT_BYTES: u64 = 8 << 20;
@@ -379,7 +380,7 @@ mod tests {
         keyspace.begin_restore();
         for number in (0..100_000u32).take_while(|_| keyspace.counted_bytes() <= FULL_BYTES) {
             let name = number.to_string().into_bytes().into();
-            let value = LoadedValue::String(vec![b'v'; 100].into());
+            let value = NewValue::String(vec![b'v'; 100].into());
             keyspace.load_keys(
                 0,
                 &mut vec![LoadedKey { db: 0, name, meta: KeyMeta::default(), value }],

@@ -9,9 +9,10 @@ impl Db {
         self.arena.touched_bytes() + self.overhead_bytes() + self.objects.bytes()
     }
 
-    /// Bytes of index, eviction queues, expiry index and observers: everything except entries and objects.
+    /// Bytes of the indexes, eviction queues and observers: everything except entries and objects.
     pub fn overhead_bytes(&self) -> usize {
-        self.index.bytes() + self.expiry_index_bytes() + self.queues.bytes() + self.observers_bytes()
+        let indexes = self.index.bytes() + self.expiry_index_bytes() + self.tags.bytes();
+        indexes + self.queues.bytes() + self.observers_bytes()
     }
 
     /// The part of [`Db::overhead_bytes`] that expirations take.

@@ -23,11 +23,11 @@ impl KeyState {
 pub enum Edit {
     /// The value is new, and perhaps the expiration.
     Whole,
-    /// Only the expiration is new.
+    /// Only the expiration is new, or it has passed and the entry is stale.
     Expiry,
     /// Elements of a collection changed in place.
     Elements,
-    /// As `Elements`, without effect on WATCH and client-side caching.
+    /// As `Elements`, or the removal of a stale entry, without effect on WATCH and client-side caching.
     Unwatched,
     /// Bytes of a string changed in place: offset and length.
     Range(usize, usize),

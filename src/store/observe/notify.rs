@@ -21,8 +21,7 @@ impl Db {
         let Some(observers) = &mut self.observers else { return };
         let is_logged = observers.log.as_ref().is_some_and(|log| log.has_slot(change.slot));
         // Replicas remove expired keys on their own.
-        let is_expiry =
-            change.after == KeyState::Absent && observers.removal_cause == Some(KeyEvent::Expired);
+        let is_expiry = observers.removal_cause == Some(KeyEvent::Expired);
         self.has_changed |= observers.notify(change);
         if is_logged && !is_expiry {
             self.log_change(change);

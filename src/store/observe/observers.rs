@@ -136,13 +136,14 @@ impl Observers {
 
     /// Like [`Observers::notify`], without WATCH and client-side caching.
     fn notify_except_watchers(&mut self, change: &Change<'_>) -> bool {
-        let &Change { slot, key, before, after, .. } = change;
+        let &Change { slot, key, before, after, edit, .. } = change;
         if let Some(blocking) = self.blocking_keys.get_mut(key)
             && !std::mem::replace(&mut blocking.has_changed, true)
         {
             self.ready_keys.push(key.into());
         }
-        let cause = self.removal_cause.take();
+        // A stale entry has had its event at the end of its TTL.
+        let cause = self.removal_cause.take().filter(|_| edit != Edit::Unwatched);
         let flags = self.flags_of(slot);
         // The owner of a hidden slot publishes its events.
         let has_event =
@@ -180,8 +181,7 @@ impl Observers {
         let event = match (before, after) {
             (KeyState::Absent, KeyState::Absent) => None,
             (KeyState::Absent, _) => Some(KeyEvent::New),
-            (_, KeyState::Absent) => cause,
-            _ => None,
+            _ => cause,
         };
         self.events.extend(event.map(|event| (event, key.into())));
         event.is_some()

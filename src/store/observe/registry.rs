@@ -194,7 +194,7 @@ impl Db {
         other: Option<&Self>,
         now_ms: u64,
     ) {
-        let is_live = |found| self.expires_at_ms(found).is_none_or(|expires_at_ms| expires_at_ms > now_ms);
+        let is_live = |found| self.is_fresh(found, now_ms);
         for (key, flags) in &taken.watched {
             let key = self.shard_map.key(key);
             if self.peek(&key).is_some_and(is_live) || other.is_some_and(|db| db.peek(&key).is_some()) {

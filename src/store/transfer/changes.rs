@@ -159,7 +159,7 @@ impl Db {
     fn is_short(&self, slot: LocalSlot, handle: Handle) -> bool {
         let is_hot = || self.log().is_some_and(|log| log.last_change(slot) == Some(log.open_block));
         let bytes = self.arena.cell(handle);
-        let length = entry::length(bytes);
+        let length = entry::size(bytes);
         entry::kind(bytes) != EntryKind::Object
             && (length <= HOT_RECORDED_BYTES_MAX || length <= RECORDED_BYTES_MAX && !is_hot())
     }
@@ -196,7 +196,7 @@ impl Db {
         // At time 0 no entry has expired.
         let entry = self.entry_meta(handle, 0).and_then(|meta| self.inline_value(handle, meta));
         if let Some((meta, value)) = entry {
-            Record::Entry { meta, key, value }.encode_into(out);
+            Record::Entry { meta, attributes: self.attributes_at(handle), key, value }.encode_into(out);
         }
     }
 

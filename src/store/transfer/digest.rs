@@ -1,11 +1,14 @@
 //! Digests of entries, by which a primary and a replica compare their copies of a slot.
 //!
-//! A digest covers the key, the value, and whether the key has a TTL. The TTL itself differs between nodes by the
-//! transmission time. The checksum of a slot reads a large value or a stream in several steps, which bounds the time under
+//! A digest covers the key, the value, the attributes, and whether the key has a TTL. The TTL itself differs between
+//! nodes by the transmission time.
+//!
+//! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under
 //! the lock.
 
+use crate::store::attributes::stale::Freshness;
 use crate::store::db::{Db, Found};
-use crate::store::entry::INLINE_KEY_MAX;
+use crate::store::entry::{INLINE_KEY_MAX, Metadata};
 use crate::store::index::ScanPosition;
 use crate::store::local_slot::LocalSlot;
 use crate::store::value::ValueRef;
@@ -60,8 +63,8 @@ impl Db {
     pub(in crate::store) fn entry_digest(&self, found: Found, seed: u64, now_ms: u64) -> Option<EntryDigest> {
         let key = self.key_of(self.handle(found));
         let value = self.value(found);
-        let expires_at_ms = self.expires_at_ms(found);
-        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
+        let Metadata { expires_at_ms, attributes, .. } = self.metadata(found);
+        if self.freshness(self.handle(found), now_ms) == Freshness::Expired {
             return None;
         }
         let (length, is_short) = match value {
@@ -73,10 +76,13 @@ impl Db {
             ValueRef::Stream(stream) => (stream.entries().length() as usize, false),
         };
         let has_content = is_short && content_bytes(value, now_ms) <= CONTENT_BYTES_MAX;
-        let content = match has_content {
+        let mut content = match has_content {
             true => of_value(value, seed, now_ms),
             false => of_bytes(seed, length as u64, value.value_type().name().as_bytes()),
         };
+        if !attributes.is_empty() {
+            content = of_bytes(seed, content, attributes.as_bytes());
+        }
         let digest = of_bytes(
             seed,
             content ^ u64::from(expires_at_ms.is_some()),

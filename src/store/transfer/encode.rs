@@ -1,6 +1,8 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
 use crate::base::slot::Slot;
+use crate::store::attributes::Attributes;
+use crate::store::attributes::stale::Freshness;
 use crate::store::cpu;
 use crate::store::db::Db;
 use crate::store::entry::{self, EntryKind};
@@ -92,8 +94,9 @@ impl Db {
             return 0;
         };
         out.entries += 1;
+        let attributes = self.attributes_at(handle);
         if let Some((meta, value)) = self.inline_value(handle, meta) {
-            Record::Entry { meta, key, value }.encode_into(out.records_mut());
+            Record::Entry { meta, attributes, key, value }.encode_into(out.records_mut());
             return value.len();
         }
         let Object { value, .. } = self.objects.existing(entry::object_number(self.arena.cell(handle)));
@@ -104,7 +107,7 @@ impl Db {
         };
         let meta = EntryMeta { body, ..meta };
         let bytes = value.len();
-        out.push_shared(key, slot, meta, value);
+        out.push_shared(key, slot, meta, attributes, value);
         bytes
     }
 
@@ -131,7 +134,7 @@ impl Db {
     pub(in crate::store) fn entry_meta(&self, handle: Handle, now_ms: u64) -> Option<EntryMeta> {
         let bytes = self.arena.cell(handle);
         let expires_at_ms = self.handle_expires_at_ms(handle);
-        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
+        if self.freshness(handle, now_ms) == Freshness::Expired {
             return None;
         }
         Some(EntryMeta {
@@ -153,7 +156,7 @@ impl Db {
         now_ms: u64,
         out: &mut SendBuffer,
     ) -> Option<rdb::PartStart> {
-        let found = self.peek_live(key, now_ms);
+        let found = self.peek_unexpired(key, now_ms);
         let meta = found.and_then(|found| self.entry_meta(self.handle(found), now_ms));
         let mut part = Vec::new();
         let is_first = from.is_none();
@@ -167,7 +170,7 @@ impl Db {
             return None;
         };
         let body = BodyKind::PartOf { is_first, is_last: next.is_none() };
-        out.push_shared(key.bytes, key.slot, EntryMeta { body, ..meta }, part.into());
+        out.push_shared(key.bytes, key.slot, EntryMeta { body, ..meta }, Attributes::default(), part.into());
         next
     }
 
@@ -178,7 +181,7 @@ impl Db {
         now_ms: u64,
         with: impl FnOnce(&mut Value) -> R,
     ) -> Option<R> {
-        let found = self.peek_live(key, now_ms)?;
+        let found = self.peek_unexpired(key, now_ms)?;
         let bytes = self.arena.cell(self.handle(found));
         let number = (entry::kind(bytes) == EntryKind::Object).then(|| entry::object_number(bytes))?;
         let (result, before, after) = self.objects.edit(number, |object| with(&mut object.value))?;
@@ -230,11 +233,11 @@ impl Db {
         }
         let mut changes = Vec::new();
         self.with_object(key, now_ms, |value| rdb::encode_delta(value, tracker, &mut changes))?;
-        let found = self.peek_live(key, now_ms)?;
+        let found = self.peek_unexpired(key, now_ms)?;
         let meta = self.entry_meta(self.handle(found), now_ms)?;
         let meta = EntryMeta { body: BodyKind::DeltaOf, ..meta };
         let bytes = changes.len();
-        out.push_shared(key.bytes, key.slot, meta, changes.into());
+        out.push_shared(key.bytes, key.slot, meta, Attributes::default(), changes.into());
         // Encoding may have ended the tracking.
         let left = self.changed_elements(key, tracker, now_ms)?;
         Some((PartSize { elements: changed.saturating_sub(left), bytes }, left))
@@ -242,14 +245,14 @@ impl Db {
 
     /// Memory of a value that is an object in bytes; 0 for any other.
     pub(super) fn object_bytes(&self, key: &Key<'_>, now_ms: u64) -> usize {
-        let found = self.peek_live(key, now_ms);
+        let found = self.peek_unexpired(key, now_ms);
         let object = found.and_then(|found| self.object_of(self.arena.cell(self.handle(found))));
         object.map_or(0, |object| object.value.heap_bytes())
     }
 
     /// Sends the current state of a key: its entry, or its absence.
     pub(super) fn export_key(&self, key: &Key<'_>, now_ms: u64, out: &mut SendBuffer) {
-        match self.peek_live(key, now_ms) {
+        match self.peek_unexpired(key, now_ms) {
             Some(found) => {
                 self.export_entry(key.slot, self.handle(found), now_ms, out);
             }

@@ -127,7 +127,7 @@ impl SlotExport {
         let key = keyspace.shard_map().key(name);
         let mut shard = keyspace.lock(key.shard);
         let db = shard.db(MIGRATION_DB);
-        let Some(found) = db.peek_live(&key, now_ms) else { return out.push_absent(name, key.slot) };
+        let Some(found) = db.peek_unexpired(&key, now_ms) else { return out.push_absent(name, key.slot) };
         if self.unchanged.len() < UNCHANGED_KEYS_MAX
             && db.entry_digest(found, seed, now_ms) == Some(EntryDigest::Exact(digest))
         {
@@ -189,7 +189,7 @@ impl SlotExport {
             self.tracked.remove(&name);
             self.restarted_bytes += db.object_bytes(&key, now_ms) as u64;
             // A change makes the key dirty, but the end of its TTL does not.
-            if db.peek_live(&key, now_ms).is_none() {
+            if db.peek_unexpired(&key, now_ms).is_none() {
                 out.push_absent(key.bytes, key.slot);
             }
         } else {

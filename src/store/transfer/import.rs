@@ -9,11 +9,14 @@
 use std::fmt;
 
 use crate::base::slot::{Slot, slot_of};
-use crate::store::db::{Db, ExpiryUpdate, Found, NewString};
-use crate::store::entry::{self, Queue};
+use crate::store::attributes::stale::Freshness;
+use crate::store::attributes::{Attributes, AttributesBuf};
+use crate::store::db::{Db, Found};
+use crate::store::entry::{self, Metadata, Queue};
 use crate::store::key::Key;
 use crate::store::keyspace::{Keyspace, OutOfMemory};
 use crate::store::memory::arena::ArenaFull;
+use crate::store::put::NewValue;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 use crate::store::transfer::record::{
     BodyKind, EntryMeta, LONG_VALUE_BYTES, PART_BYTES, Record, RecordError,
@@ -100,6 +103,7 @@ struct PartialCollection {
 #[derive(Debug)]
 struct PartialEntry {
     meta: EntryMeta,
+    attributes: AttributesBuf,
     slot: Slot,
     key: Vec<u8>,
     key_bytes: usize,
@@ -109,12 +113,17 @@ struct PartialEntry {
 
 impl PartialEntry {
     /// Reserves memory for the whole entry, or fails.
-    fn new(meta: EntryMeta, slot: Slot, [key_bytes, value_bytes]: [usize; 2]) -> Result<Self, OutOfMemory> {
+    fn new(
+        meta: EntryMeta,
+        attributes: Attributes<'_>,
+        slot: Slot,
+        [key_bytes, value_bytes]: [usize; 2],
+    ) -> Result<Self, OutOfMemory> {
         let mut key = Vec::new();
         let mut value = Vec::new();
         let reserved = key.try_reserve_exact(key_bytes).and_then(|()| value.try_reserve_exact(value_bytes));
         reserved.map_err(|_| OutOfMemory)?;
-        Ok(Self { meta, slot, key, key_bytes, value, value_bytes })
+        Ok(Self { meta, attributes: attributes.into(), slot, key, key_bytes, value, value_bytes })
     }
 
     /// Appends a part; false if it is longer than the missing bytes.
@@ -139,15 +148,16 @@ impl PartialEntry {
     }
 }
 
-/// An imported value: a short string's bytes, or a value that was decoded before the lock was taken.
-enum ImportedValue<'a> {
-    String(&'a [u8]),
-    Decoded(Value),
+/// An entry that has arrived. A collection is decoded before the lock is taken.
+struct ImportedEntry<'a> {
+    meta: EntryMeta,
+    attributes: Attributes<'a>,
+    value: NewValue<'a>,
 }
 
 /// A change of one key that takes a short time. Its times are those of this node's clock.
 enum ImportedChange<'a> {
-    Entry(EntryMeta, ImportedValue<'a>),
+    Entry(ImportedEntry<'a>),
     Absent,
     Patch { offset: usize, bytes: &'a [u8] },
     Expiry(Option<u64>),
@@ -230,7 +240,7 @@ impl SlotImport {
         let (record, length) = Record::decode(records)?;
         let unfinished = self.partial_entry.take();
         match record {
-            Record::Entry { meta, key, value } if !meta.body.is_whole() => {
+            Record::Entry { meta, key, value, .. } if !meta.body.is_whole() => {
                 let key = keyspace.shard_map().key(key);
                 let meta = self.localized(meta);
                 self.append_elements(keyspace, &key, meta, value, now_ms)?;
@@ -245,13 +255,14 @@ impl SlotImport {
                 self.check_hidden(keyspace, slot)?;
                 Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) { length } else { 0 })
             }
-            Record::FirstPart { meta, slot, key_bytes, value_bytes, part } => {
+            Record::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part } => {
                 self.check_hidden(keyspace, slot)?;
                 keyspace.evict_for_import(
                     keyspace.shard_map().shard_of(slot),
                     key_bytes.saturating_add(value_bytes),
                 )?;
-                let entry = PartialEntry::new(self.localized(meta), slot, [key_bytes, value_bytes])?;
+                let entry =
+                    PartialEntry::new(self.localized(meta), attributes, slot, [key_bytes, value_bytes])?;
                 self.append_part(keyspace, entry, part, now_ms)?;
                 Ok(length)
             }
@@ -289,7 +300,7 @@ impl SlotImport {
             self.partial_entry = Some(entry);
             return Ok(());
         }
-        let PartialEntry { meta, slot, key, value, .. } = entry;
+        let PartialEntry { meta, attributes, slot, key, value, .. } = entry;
         let key = keyspace.shard_map().key(&key);
         if key.slot != slot {
             return Err(ImportError::OutOfSequence);
@@ -301,9 +312,11 @@ impl SlotImport {
         keyspace.evict_for_import(key.shard, key.bytes.len() + value.len() + ENTRY_OVERHEAD_BYTES)?;
         // Decoding a million members takes a third of a second, so it happens outside the lock.
         let value = decode_body(meta.body, value)?.with_clock_offset(self.clock_offset_ms);
+        let entry =
+            ImportedEntry { meta, attributes: attributes.as_attributes(), value: NewValue::Decoded(value) };
         let mut shard = keyspace.lock(key.shard);
         self.entries += 1;
-        shard.db(MIGRATION_DB).put_imported(&key, Some((meta, ImportedValue::Decoded(value))), now_ms)
+        shard.db(MIGRATION_DB).put_imported(&key, Some(entry), now_ms)
     }
 
     /// Appends a part of a large collection, and stores the collection once it is complete. A record of changed
@@ -415,9 +428,10 @@ impl SlotImport {
                 self.discard_parts(&key);
             }
             wanted += match record {
-                Record::Entry { value: bytes, .. } | Record::Patch { bytes, .. } => {
-                    key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES
+                Record::Entry { attributes, value, .. } => {
+                    key.bytes.len() + value.len() + attributes.memory_bytes() + ENTRY_OVERHEAD_BYTES
                 }
+                Record::Patch { bytes, .. } => key.bytes.len() + bytes.len() + ENTRY_OVERHEAD_BYTES,
                 _ => 0,
             };
             run.push((key, change));
@@ -429,9 +443,9 @@ impl SlotImport {
         let db = guard.db(MIGRATION_DB);
         for (key, change) in run {
             let is_applied = match change {
-                ImportedChange::Entry(meta, value) => {
+                ImportedChange::Entry(entry) => {
                     self.entries += 1;
-                    db.put_imported(&key, Some((meta, value)), now_ms).map(|()| true)
+                    db.put_imported(&key, Some(entry), now_ms).map(|()| true)
                 }
                 ImportedChange::Absent => db.put_imported(&key, None, now_ms).map(|()| true),
                 ImportedChange::Patch { offset, bytes } => db.patch_imported(&key, offset, bytes, now_ms),
@@ -450,14 +464,14 @@ impl SlotImport {
         record: Record<'a>,
     ) -> Result<Option<(&'a [u8], ImportedChange<'a>)>, ImportError> {
         Ok(Some(match record {
-            Record::Entry { meta, key, value } if meta.body.is_whole() => {
+            Record::Entry { meta, attributes, key, value } if meta.body.is_whole() => {
                 let value = match meta.body {
-                    BodyKind::String => ImportedValue::String(value),
-                    body => ImportedValue::Decoded(
+                    BodyKind::String => NewValue::String(value.into()),
+                    body => NewValue::Decoded(
                         decode_collection(body, value)?.with_clock_offset(self.clock_offset_ms),
                     ),
                 };
-                (key, ImportedChange::Entry(self.localized(meta), value))
+                (key, ImportedChange::Entry(ImportedEntry { meta: self.localized(meta), attributes, value }))
             }
             Record::Absent { key } => (key, ImportedChange::Absent),
             Record::Patch { key, offset, bytes } => (key, ImportedChange::Patch { offset, bytes }),
@@ -488,34 +502,26 @@ impl Db {
     fn put_imported(
         &mut self,
         key: &Key<'_>,
-        imported: Option<(EntryMeta, ImportedValue<'_>)>,
+        imported: Option<ImportedEntry<'_>>,
         now_ms: u64,
     ) -> Result<(), ImportError> {
         if !self.is_hidden(key.hashed.slot) {
             return Err(ImportError::UnexpectedSlot(key.slot));
         }
         let found = self.peek(key);
-        let is_live =
-            |meta: &EntryMeta| meta.expires_at_ms.is_none_or(|expires_at_ms| expires_at_ms > now_ms);
+        let is_live = |ImportedEntry { meta, attributes, .. }: &ImportedEntry<'_>| {
+            Freshness::of(meta.expires_at_ms, || attributes.stale_seconds(), now_ms) != Freshness::Expired
+        };
         // The next change from a primary may prolong the TTL, so a replica removes expired keys late.
-        let live = imported.filter(|(meta, _)| is_live(meta) || self.is_followed(key.hashed.slot));
-        let Some((meta, value)) = live else {
+        let live = imported.filter(|entry| is_live(entry) || self.is_followed(key.hashed.slot));
+        let Some(ImportedEntry { meta, attributes, value }) = live else {
             if let Some(found) = found {
                 self.remove(key.hashed, found);
             }
             return Ok(());
         };
-        let expires_at_ms = meta.expires_at_ms;
-        match value {
-            ImportedValue::String(bytes) => {
-                let expiry = expires_at_ms.map_or(ExpiryUpdate::Clear, ExpiryUpdate::At);
-                self.set_string(key, found, NewString { bytes, raw: meta.raw }, expiry, now_ms)?;
-            }
-            ImportedValue::Decoded(value @ Value::Str(_)) => {
-                self.set_object(key, found, value, expires_at_ms, meta.raw, now_ms)?;
-            }
-            ImportedValue::Decoded(value) => self.store_value(key, found, value, expires_at_ms, now_ms)?,
-        }
+        let metadata = Metadata { expires_at_ms: meta.expires_at_ms, raw: meta.raw, attributes };
+        self.put(key, found, value, metadata, now_ms)?;
         self.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
         Ok(())
     }
@@ -590,8 +596,9 @@ fn is_long_patch(record: &Record<'_>) -> bool {
 }
 
 /// An imported collection; `None` if it is empty.
-fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<(EntryMeta, ImportedValue<'a>)> {
-    (!value.is_empty()).then_some((meta, ImportedValue::Decoded(value)))
+fn non_empty_collection<'a>(meta: EntryMeta, value: Value) -> Option<ImportedEntry<'a>> {
+    let attributes = Attributes::default();
+    (!value.is_empty()).then_some(ImportedEntry { meta, attributes, value: NewValue::Decoded(value) })
 }
 
 /// Decodes a body. A string takes over the buffer.

@@ -9,10 +9,11 @@
 //!   5 part    part bytes · part
 //!   6 patch   key bytes · key · offset · bytes · new bytes   the string has these bytes from the offset on
 //!   7 expiry  key bytes · key · expiration (0: none)         the key was accessed, and has this expiration
-//! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bits 6–7 are 0)
+//! metadata  flags (bit 0 raw · bit 1 expires · bits 2–3 queue · bits 4–5 frequency · bit 6 attributes)
 //!           · body (0 string · 1 to 6 packed encoding · 16 value in DUMP's format · 32 a part of one, plus 1 for
 //!           the first and 2 for the last · 36 changed elements of one)
 //!           · last access (2 bytes, seconds modulo 2^16) · expiration, if flagged
+//!           · bytes of the attributes · attributes, if flagged
 //! ```
 //! Numbers without a given width are LEB128 in their shortest form. An entry of more than [`PART_BYTES`] is split:
 //! the bytes of key and value are sent in consecutive parts, without other records in between. A large collection
@@ -28,6 +29,7 @@
 //! accepted record encodes to the same bytes.
 
 use crate::base::slot::Slot;
+use crate::store::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
 use crate::store::entry::{FREQUENCY_MAX, Queue};
 use crate::store::value::PackedEncoding;
 
@@ -53,7 +55,8 @@ const RAW: u8 = 1;
 const HAS_EXPIRY: u8 = 1 << 1;
 const QUEUE_SHIFT: u32 = 2;
 const FREQUENCY_SHIFT: u32 = 4;
-const FLAGS: u8 = 0b11_1111;
+const HAS_ATTRIBUTES: u8 = 1 << 6;
+const FLAGS: u8 = 0b111_1111;
 const STRING: u8 = 0;
 const ENCODED: u8 = 16;
 const PART_OF: u8 = 32;
@@ -130,7 +133,7 @@ pub struct EntryMeta {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
     /// The complete entry of a key.
-    Entry { meta: EntryMeta, key: &'a [u8], value: &'a [u8] },
+    Entry { meta: EntryMeta, attributes: Attributes<'a>, key: &'a [u8], value: &'a [u8] },
     /// The key does not exist.
     Absent { key: &'a [u8] },
     /// The slot is empty.
@@ -138,6 +141,7 @@ pub enum Record<'a> {
     /// The first part of a split entry.
     FirstPart {
         meta: EntryMeta,
+        attributes: Attributes<'a>,
         slot: Slot,
         key_bytes: usize,
         value_bytes: usize,
@@ -172,9 +176,9 @@ impl Record<'_> {
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         let head = |kind: u8| VERSION << KIND_BITS | kind;
         match self {
-            Self::Entry { meta, key, value } => {
+            Self::Entry { meta, attributes, key, value } => {
                 out.push(head(ENTRY));
-                meta.encode_into(out);
+                meta.encode_into(*attributes, out);
                 put_varint(out, key.len() as u64);
                 put_varint(out, value.len() as u64);
                 out.extend_from_slice(key);
@@ -188,9 +192,9 @@ impl Record<'_> {
                 out.push(head(CLEAR));
                 out.extend_from_slice(&slot.number().to_le_bytes());
             }
-            Self::FirstPart { meta, slot, key_bytes, value_bytes, part } => {
+            Self::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part } => {
                 out.push(head(FIRST));
-                meta.encode_into(out);
+                meta.encode_into(*attributes, out);
                 out.extend_from_slice(&slot.number().to_le_bytes());
                 put_varint(out, *key_bytes as u64);
                 put_varint(out, *value_bytes as u64);
@@ -225,18 +229,18 @@ impl<'a> Record<'a> {
         }
         let record = match head & ((1 << KIND_BITS) - 1) {
             ENTRY => {
-                let meta = EntryMeta::decode(&mut input)?;
+                let (meta, attributes) = EntryMeta::decode(&mut input)?;
                 let key = input.length(PART_BYTES as u64)?;
                 let value = input.length(PART_BYTES as u64)?;
                 if key + value > PART_BYTES {
                     return Err(RecordError::TooLong);
                 }
-                Self::Entry { meta, key: input.take(key)?, value: input.take(value)? }
+                Self::Entry { meta, attributes, key: input.take(key)?, value: input.take(value)? }
             }
             ABSENT => Self::Absent { key: input.bytes(PART_BYTES)? },
             CLEAR => Self::Clear { slot: input.slot()? },
             FIRST => {
-                let meta = EntryMeta::decode(&mut input)?;
+                let (meta, attributes) = EntryMeta::decode(&mut input)?;
                 let slot = input.slot()?;
                 let key_bytes = input.length(BODY_BYTES_MAX)?;
                 let value_bytes = input.length(BODY_BYTES_MAX)?;
@@ -245,7 +249,7 @@ impl<'a> Record<'a> {
                 if part.len() as u64 > key_bytes as u64 + value_bytes as u64 {
                     return Err(RecordError::TooLong);
                 }
-                Self::FirstPart { meta, slot, key_bytes, value_bytes, part }
+                Self::FirstPart { meta, attributes, slot, key_bytes, value_bytes, part }
             }
             PART => Self::Part { part: input.bytes(PART_BYTES)? },
             PATCH => {
@@ -266,7 +270,8 @@ impl<'a> Record<'a> {
 
 impl EntryMeta {
     #[inline]
-    fn encode_into(&self, out: &mut Vec<u8>) {
+    fn encode_into(&self, attributes: Attributes<'_>, out: &mut Vec<u8>) {
+        let has_attributes = if attributes.is_empty() { 0 } else { HAS_ATTRIBUTES };
         let expiry = if self.expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
         // The rules of the receiver decide whether an entry is pinned.
         let queue = if self.queue == Queue::Pinned { Queue::None } else { self.queue };
@@ -274,7 +279,7 @@ impl EntryMeta {
         let frequency = self.frequency.min(FREQUENCY_MAX) << FREQUENCY_SHIFT;
         let [clock_low, clock_high] = self.access_clock.to_le_bytes();
         out.extend_from_slice(&[
-            u8::from(self.raw) | expiry | queue | frequency,
+            u8::from(self.raw) | expiry | queue | frequency | has_attributes,
             self.body.number(),
             clock_low,
             clock_high,
@@ -282,9 +287,12 @@ impl EntryMeta {
         if let Some(expires_at_ms) = self.expires_at_ms {
             put_varint(out, expires_at_ms);
         }
+        if !attributes.is_empty() {
+            put_bytes(out, attributes.as_bytes());
+        }
     }
 
-    fn decode(input: &mut RecordReader<'_>) -> Result<Self, RecordError> {
+    fn decode<'a>(input: &mut RecordReader<'a>) -> Result<(Self, Attributes<'a>), RecordError> {
         let flags = input.byte()?;
         let body = BodyKind::from_number(input.byte()?)?;
         let queue = match flags >> QUEUE_SHIFT & 0b11 {
@@ -298,14 +306,12 @@ impl EntryMeta {
         }
         let access_clock = u16::from_le_bytes([input.byte()?, input.byte()?]);
         let expires_at_ms = if flags & HAS_EXPIRY != 0 { Some(input.varint()?) } else { None };
-        Ok(Self {
-            body,
-            raw: flags & RAW != 0,
-            expires_at_ms,
-            queue,
-            frequency: flags >> FREQUENCY_SHIFT & 0b11,
-            access_clock,
-        })
+        let mut attributes = Attributes::default();
+        if flags & HAS_ATTRIBUTES != 0 {
+            attributes = Attributes::parse(input.bytes(ATTRIBUTES_BYTES_MAX)?).ok_or(RecordError::Unknown)?;
+        }
+        let frequency = flags >> FREQUENCY_SHIFT & 0b11;
+        Ok((Self { body, raw: flags & RAW != 0, expires_at_ms, queue, frequency, access_clock }, attributes))
     }
 }
 
@@ -381,6 +387,7 @@ mod tests {
 
     use super::{BodyKind, EntryMeta, PART_BYTES, Record, RecordError};
     use crate::base::slot::Slot;
+    use crate::store::attributes::Attributes;
     use crate::store::entry::Queue;
     use crate::store::value::PackedEncoding;
 
@@ -407,11 +414,13 @@ mod tests {
     /// One record of each kind with the same contents.
     fn all<'a>(meta: EntryMeta, slot: Slot, key: &'a [u8], value: &'a [u8]) -> [Record<'a>; 7] {
         let value_bytes = value.len().max(PART_BYTES) * 3;
+        let attributes =
+            if meta.raw { Attributes::default() } else { Attributes::parse(b"\0\x03tag").expect("a tag") };
         [
-            Record::Entry { meta, key, value },
+            Record::Entry { meta, attributes, key, value },
             Record::Absent { key },
             Record::Clear { slot },
-            Record::FirstPart { meta, slot, key_bytes: key.len(), value_bytes, part: value },
+            Record::FirstPart { meta, attributes, slot, key_bytes: key.len(), value_bytes, part: value },
             Record::Part { part: value },
             Record::Patch { key, offset: value_bytes, bytes: value },
             Record::Expiry { key, expires_at_ms: meta.expires_at_ms.filter(|&ms| ms > 0) },
@@ -465,7 +474,8 @@ mod tests {
         assert_eq!(refused(&[&[0x25][..], &[0xFF; 10]].concat()), RecordError::BadNumber);
         assert_eq!(refused(&[0x21, 0x0C, 0, 0, 0]), RecordError::Unknown, "a queue");
         assert_eq!(refused(&[0x21, 0x00, 7, 0, 0]), RecordError::Unknown, "a type");
-        assert_eq!(refused(&[0x21, 0x40, 0, 0, 0]), RecordError::Unknown, "a flag");
+        assert_eq!(refused(&[0x21, 0x80, 0, 0, 0]), RecordError::Unknown, "a flag");
+        assert_eq!(refused(&[0x21, 0x40, 0, 0, 0, 2, 0, 0]), RecordError::Unknown, "an empty tag");
         // A part longer than key and value together.
         assert_eq!(refused(&[0x24, 0, 0, 0, 0, 0, 0, 1, 1, 3, 1, 2, 3]), RecordError::TooLong);
     }

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::base::slot::Slot;
+use crate::store::attributes::{Attributes, AttributesBuf};
 use crate::store::entry::Queue;
 use crate::store::transfer::record::{BodyKind, EntryMeta, PART_BYTES, Record};
 
@@ -33,6 +34,7 @@ pub(in crate::store) enum Piece {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::store) struct SharedEntry {
     meta: EntryMeta,
+    attributes: AttributesBuf,
     slot: Slot,
     key: Box<[u8]>,
     value: Bytes,
@@ -52,10 +54,11 @@ impl SharedEntry {
     /// Appends the record that follows `sent` bytes of key and value. Returns the bytes sent after it, or `None` if it
     /// was the last record.
     pub fn encode_into(&self, sent: usize, out: &mut Vec<u8>) -> Option<usize> {
-        let Self { meta, slot, key, value } = self;
+        let Self { meta, attributes, slot, key, value } = self;
+        let attributes = attributes.as_attributes();
         let total = self.bytes();
         if total <= PART_BYTES {
-            Record::Entry { meta: *meta, key, value }.encode_into(out);
+            Record::Entry { meta: *meta, attributes, key, value }.encode_into(out);
             return None;
         }
         // Only a part that contains the end of the key and the start of the value must be joined.
@@ -72,7 +75,7 @@ impl SharedEntry {
         let record = if sent == 0 {
             let key_bytes = key.len();
             let value_bytes = value.len();
-            Record::FirstPart { meta: *meta, slot: *slot, key_bytes, value_bytes, part }
+            Record::FirstPart { meta: *meta, attributes, slot: *slot, key_bytes, value_bytes, part }
         } else {
             Record::Part { part }
         };
@@ -123,8 +126,16 @@ impl SendBuffer {
     }
 
     /// Appends an entry whose value is copied only on output.
-    pub(in crate::store) fn push_shared(&mut self, key: &[u8], slot: Slot, meta: EntryMeta, value: Bytes) {
-        self.pieces.push_back(Piece::Shared(SharedEntry { meta, slot, key: key.into(), value }, 0));
+    pub(in crate::store) fn push_shared(
+        &mut self,
+        key: &[u8],
+        slot: Slot,
+        meta: EntryMeta,
+        attributes: Attributes<'_>,
+        value: Bytes,
+    ) {
+        let entry = SharedEntry { meta, attributes: attributes.into(), slot, key: key.into(), value };
+        self.pieces.push_back(Piece::Shared(entry, 0));
     }
 
     /// Appends the removal of a key. A key that is too long for one record is sent as an expired entry.
@@ -140,7 +151,7 @@ impl SendBuffer {
             frequency: 0,
             access_clock: 0,
         };
-        self.push_shared(key, slot, meta, Bytes::new());
+        self.push_shared(key, slot, meta, Attributes::default(), Bytes::new());
     }
 
     /// The buffer for the records of small entries, at the end of the queue.

@@ -21,8 +21,8 @@ pub fn run(input: &[u8]) {
         let back = rdb::decode(&bytes, &thresholds).expect("the output can be read");
         assert_eq!(back.value_type(), value.value_type());
         assert_eq!(written(&back, Dialect::Internal).len(), bytes.len());
-        let back =
-            value_dump::read(&value_dump::write(value.as_ref()), &thresholds).expect("a payload of our own");
+        let payload = value_dump::write(value.as_ref());
+        let (back, _) = value_dump::read(&payload, &thresholds).expect("a payload of our own");
         assert_eq!(back.value_type(), value.value_type());
         if let Value::Str(bytes) = &value {
             use_as_hyperloglog(bytes.to_vec());

@@ -306,7 +306,7 @@ fn digest_value(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.array(args.len() - 2);
     for name in args.from_index(2).iter() {
         let key = cx.data.key(name);
-        let digest = match cx.data.find_for_update(&key) {
+        let digest = match cx.data.find(&key) {
             Some(found) => digest::of_entry(cx.data.db(&key), found, 0, b"", now_ms),
             None => [0; 3],
         };

@@ -4,7 +4,6 @@
 
 use super::{check_allowed, for_each_entry};
 use crate::command::core::context::Cx;
-use crate::command::data::dump;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::store::db::{Db, ExpiryUpdate};
@@ -33,5 +32,5 @@ fn reload_one(db: &mut Db, key: &Key<'_>, thresholds: &Thresholds, now_ms: u64) 
     rdb::encode(db.value(found), Dialect::Internal, &mut bytes);
     let value = rdb::decode(&bytes, thresholds)
         .map_err(|_| Error::Fixed("ERR cannot decode a value that was just encoded"))?;
-    dump::store_restored(db, key, Some(found), value, ExpiryUpdate::Keep, now_ms)
+    db.set_value(key, Some(found), value, ExpiryUpdate::Keep, now_ms).map_err(|_| Error::OutOfMemory)
 }

@@ -91,7 +91,7 @@ fn lcs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let right_found = get_string(cx, &right).map_err(|_| Error::LcsTypes)?;
     let options = LcsRequest::parse(args.from_index(3))?;
     // Reading the second key may remove an expired entry, which invalidates the first result.
-    let left_found = if left_found.is_some() { cx.data.find_for_update(&left) } else { None };
+    let left_found = if left_found.is_some() { cx.data.find(&left) } else { None };
     let left_length = length(cx, &left, left_found);
     let right_length = length(cx, &right, right_found);
     check_size(cx, left_length, right_length)?;

@@ -2,6 +2,7 @@
 //!
 //! - [`read`]: GET, STRLEN, GETRANGE, SUBSTR
 //! - [`set`]: SET and its older variants, GETEX, GETDEL
+//! - `set_options`: the options of SET and GETEX
 //! - [`multi`]: MGET, MSET, MSETNX
 //! - [`edit`]: APPEND, SETRANGE
 //! - [`incr`]: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT
@@ -24,6 +25,7 @@ pub mod lcs;
 pub mod multi;
 pub mod read;
 pub mod set;
+mod set_options;
 
 /// Rejects an entry that is not a string.
 ///
@@ -81,10 +83,16 @@ fn store(
     let db = cx.data.db(key);
     db.set_string(key, found, NewString { bytes: value, raw: false }, expiry, now_ms)
         .map_err(|_| Error::OutOfMemory)?;
+    record_write(cx, key, event, expiry);
+    Ok(())
+}
+
+/// Counts the write of a string, and records it as `event`.
+#[inline(always)]
+fn record_write(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str, expiry: ExpiryUpdate) {
     cx.data.notify(EventClass::String, event, key.bytes);
     if matches!(expiry, ExpiryUpdate::At(_)) {
         cx.data.notify(EventClass::Generic, "expire", key.bytes);
     }
     cx.data.dirty += 1;
-    Ok(())
 }

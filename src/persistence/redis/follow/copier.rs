@@ -137,8 +137,7 @@ impl<T: ImportTarget> Copier<T> {
             Some(counter) => ("FREQ", counter.into()),
             None => ("IDLETIME", key.meta.idle_seconds.min(u32::MAX.into())),
         };
-        let value =
-            FetchedValue { value: [&[key.kind], key.body].concat(), expires_at_ms: key.meta.expires_at_ms };
+        let value = FetchedValue { value: key.dump_body(), expires_at_ms: key.meta.expires_at_ms };
         Some(restore(target_db, &key.name, value, &[option, &number.to_string()]))
     }
 

@@ -27,7 +27,7 @@ pub type DbKey = (u64, Box<[u8]>);
 /// The state of a key.
 #[derive(Debug)]
 pub struct FetchedValue {
-    /// Type byte and body in RDB format.
+    /// A DUMP payload without its footer.
     pub value: Vec<u8>,
     /// Unix ms.
     pub expires_at_ms: Option<u64>,

@@ -299,7 +299,13 @@ fn parts_out_of_sequence_are_rejected() {
     };
     let part = |key: &str, value: &[u8], is_first: bool, is_last: bool| {
         let mut record = Vec::new();
-        Record::Entry { meta: meta(is_first, is_last), key: &name(key), value }.encode_into(&mut record);
+        Record::Entry {
+            meta: meta(is_first, is_last),
+            attributes: Default::default(),
+            key: &name(key),
+            value,
+        }
+        .encode_into(&mut record);
         record
     };
     let mut send = |record: &[u8]| import.apply(&target, record, START_MS).map(drop);
@@ -314,7 +320,8 @@ fn parts_out_of_sequence_are_rejected() {
     assert_eq!(send(&part("a", b"\xFFgarbage", true, true)), unknown);
     assert_eq!(send(&part("a", &set, true, true)), Ok(()));
     let mut foreign = Vec::new();
-    Record::Entry { meta: meta(true, true), key: b"elsewhere", value: &set }.encode_into(&mut foreign);
+    Record::Entry { meta: meta(true, true), attributes: Default::default(), key: b"elsewhere", value: &set }
+        .encode_into(&mut foreign);
     assert!(matches!(send(&foreign), Err(ImportError::UnexpectedSlot(_))));
     assert_eq!(entries(&target, &migrating_slots()).len(), 1);
 }

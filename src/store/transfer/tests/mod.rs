@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use crate::base::rng::Rng;
 use crate::base::slot::{Slot, slot_of};
 use crate::store::db::{Db, ExpiryUpdate, NewString};
-use crate::store::entry;
+use crate::store::entry::{self, Metadata};
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
 use crate::store::index::ScanPosition;
@@ -63,7 +63,8 @@ fn remove(keyspace: &Keyspace, key: &[u8], now_ms: u64) {
 
 pub(in crate::store) type Entries = HashMap<Vec<u8>, (Vec<u8>, Option<u64>, bool)>;
 
-/// The contents of slots, including hidden and expired entries.
+/// The contents of slots, including hidden and expired entries. A value includes its attributes, and an expiration
+/// its stale window.
 pub(in crate::store) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries {
     let mut entries = Entries::new();
     for &slot in slots {
@@ -71,7 +72,9 @@ pub(in crate::store) fn entries(keyspace: &Keyspace, slots: &[Slot]) -> Entries 
         let db = shard.db(0);
         for handle in db.index.handles(keyspace.shard_map().slot_in_shard(slot)) {
             let found = db.find_by_handle(handle).expect("it is in the index").1;
-            let value = (content(db.value(found)), db.expires_at_ms(found), db.is_raw(found));
+            let Metadata { expires_at_ms, raw, attributes } = db.metadata(found);
+            let kept_until_ms = expires_at_ms.map(|ms| ms + u64::from(attributes.stale_seconds()) * 1000);
+            let value = ([&content(db.value(found)), attributes.as_bytes()].concat(), kept_until_ms, raw);
             entries.insert(db.key_of(handle).to_vec(), value);
         }
     }

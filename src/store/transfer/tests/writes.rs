@@ -2,10 +2,13 @@
 
 use super::{MIGRATING, set};
 use crate::base::rng::Rng;
+use crate::store::attributes::{AttributesBuf, CacheTag};
 use crate::store::collections::{EditError, EditOutcome};
 use crate::store::db::{Db, ExpiryUpdate, Found};
+use crate::store::entry::Metadata;
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
+use crate::store::put::NewValue;
 use crate::store::transfer::record::PART_BYTES;
 use crate::store::value::hash::{FieldExpiryUpdate, Hash};
 use crate::store::value::list::{List, ListEnd};
@@ -49,6 +52,12 @@ fn any_expiry(rng: &mut Rng, now_ms: u64) -> ExpiryUpdate {
     }
 }
 
+fn any_attributes(rng: &mut Rng) -> AttributesBuf {
+    let names =
+        [&b"red"[..], b"blue", &[b't'; 100]].map(|name| CacheTag::new(name).filter(|_| rng.below(2) == 0));
+    AttributesBuf::new(rng.below(3) as u32, rng.below(2) as u16, names.into_iter().flatten())
+}
+
 /// Runs a random write command on a key.
 pub(in crate::store) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u64, key: &[u8]) {
     let value = any_value(rng);
@@ -57,7 +66,7 @@ pub(in crate::store) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u
     if choice < 6 {
         return add_element(keyspace, rng, now_ms, key, &value);
     }
-    if choice < 12 {
+    if choice < 10 {
         set(keyspace, key, &value, expiry, now_ms);
         return;
     }
@@ -65,6 +74,12 @@ pub(in crate::store) fn change_key(keyspace: &Keyspace, rng: &mut Rng, now_ms: u
     let mut shard = keyspace.lock(key.shard);
     let db = shard.db(0);
     let found = db.find(&key, now_ms);
+    if choice < 12 {
+        let expires_at_ms = expiry.resolve(|| None);
+        let attributes = any_attributes(rng).as_attributes().for_expiration(expires_at_ms);
+        let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
+        return db.put(&key, found, NewValue::String(value.into()), metadata, now_ms).expect("room");
+    }
     let is_string = found.is_none_or(|found| db.value_type(found) == ValueType::String);
     match (choice, found) {
         (12..=14, _) if !is_string => {}
