@@ -48,6 +48,8 @@
 //! - PURGE: `command/cache/purge.rs` starts it, `hub/purge.rs` runs its slices on all workers
 //! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/followed.rs` selects the slots
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`
+//! - GETLEASE and GUARD: `command/cache`; the leases: `store/observe/fill_leases.rs`; the wait for a key of another
+//!   node: `server/gateway/pipeline/fills.rs`
 //! - a slot with blocked, subscribed or caching clients moves away: `peer/slots/client_notices.rs`
 //! - scripts that run for long: `command/scripting/run_control.rs`, then `server/script_thread.rs` or
 //!   `server/replacement.rs`
@@ -105,6 +107,8 @@
 //! - **drain**: a node migrates all its slots to others, then leaves the cluster.
 //! - **eviction**: removal of keys because `maxmemory` is reached.
 //! - **expiry**: removal of keys or hash fields whose TTL has ended.
+//! - **fill**: the write of a value that a client has loaded from its source after a miss.
+//! - **fill lease**: the right of one client to load and fill a key, from GETLEASE or GUARD.
 //! - **followed slot**: a hidden slot that this node replicates.
 //! - **gateway**: a port on which any node serves every key, for clients without cluster support.
 //! - **generation**: the number of recoveries of a cluster; part of the slot table.

@@ -21,6 +21,7 @@ static FAMILIES: &[&[Spec]] = &[
     string::edit::COMMANDS,
     string::multi::COMMANDS,
     string::lcs::COMMANDS,
+    cache::lease::COMMANDS,
     bitmap::bit::COMMANDS,
     bitmap::count::COMMANDS,
     bitmap::op::COMMANDS,

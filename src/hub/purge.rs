@@ -24,6 +24,7 @@ use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
 use crate::store::keyspace::BACKGROUND_LOCK_WAIT;
 use crate::store::local_slot::LocalSlot;
+use crate::store::observe::fill_leases::ConnectionId;
 
 /// Purges of one kind that may be in the queue. So walks over all keys cannot keep out purges by tag.
 pub const PURGES_MAX: usize = 128;
@@ -38,6 +39,7 @@ pub struct Purge {
     slots: SlotSet,
     /// Woken at the end.
     client: Arc<Client>,
+    connection: ConnectionId,
     /// For each shard; `None` at its end. The thread that works on a shard holds its cursor.
     cursors: Box<[Mutex<Option<PurgeCursor>>]>,
     /// Number of attempted steps, which selects the next shard.
@@ -60,13 +62,21 @@ pub enum PurgeProgress {
 
 impl Purge {
     /// Creates a purge of a client's database in these slots.
-    pub fn new(hub: &Hub, client: &Arc<Client>, db: usize, slots: SlotSet, target: PurgeTarget) -> Self {
+    pub fn new(
+        hub: &Hub,
+        client: &Arc<Client>,
+        connection: ConnectionId,
+        db: usize,
+        slots: SlotSet,
+        target: PurgeTarget,
+    ) -> Self {
         let shards = hub.keyspace.shards();
         Self {
             target,
             db,
             slots,
             client: Arc::clone(client),
+            connection,
             cursors: (0..shards).map(|_| Mutex::new(Some(PurgeCursor::default()))).collect(),
             turn: AtomicUsize::new(0),
             shards_left: AtomicUsize::new(shards),
@@ -128,7 +138,10 @@ impl Purge {
         let has_listeners = hub.keyspace_events.enabled_classes() & EventClass::Generic as u32 != 0;
         let mut step =
             Step { purge: self, hub, shard: number, removed: 0, events: has_listeners.then(Vec::new) };
-        let db = shard.existing_db_mut(self.db);
+        let mut db = shard.existing_db_mut(self.db);
+        if let Some(db) = db.as_mut().filter(|_| from == PurgeCursor::default()) {
+            db.revoke_purged_fills(&self.target, self.connection);
+        }
         *cursor = db.and_then(|db| db.purge_step(&self.target, from, now_ms, &mut step));
         match step.events {
             Some(events) => hub.keyspace_events.unlock_and_publish(shard, events),

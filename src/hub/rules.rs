@@ -153,6 +153,11 @@ impl RuleReader {
         self.set.find(db, key)
     }
 
+    /// Whether any rule has GUARD.
+    pub fn has_guard(&self) -> bool {
+        self.set.has_guard()
+    }
+
     /// Counts a read for the rule of its key.
     #[inline(never)]
     pub fn count_read(&self, db: usize, key: &[u8], is_hit: bool) {

@@ -438,6 +438,7 @@ impl Keyspace {
                 removals |= db.expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
                 removals |= db.expire_fields(now_ms, FIELDS_PER_SLICE);
             }
+            housekeeping |= db.forget_fill_leases_slice(now_ms);
             housekeeping |= rebuilds_queues && db.rebuild_queues_slice();
         }
         // During mass removals, most entries that defragmentation would move are about to be removed.

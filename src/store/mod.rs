@@ -24,7 +24,7 @@
 //! memory/      allocation, defragmentation and maxmemory
 //! expiry/      expirations of keys and hash fields
 //! eviction/    policies and S3-FIFO
-//! observe/     WATCH, blocked clients, keyspace events and client-side caching
+//! observe/     WATCH, blocked clients, keyspace events, client-side caching and fill leases
 //! transfer/    copies of slots and the log of their changes, for migration and replication
 //! capture/     snapshots: the keys as RDB records, while clients write
 //! ```

@@ -11,8 +11,8 @@ use larder::resp::args::OwnedArgs;
 
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);
 
-/// Writes that only store a value, at least without options.
-const STORING: [&str; 4] = ["mset", "psetex", "set", "setex"];
+/// Writes that only store a value, at least without options, or change only a fill lease.
+const STORING: [&str; 6] = ["getlease", "mset", "psetex", "set", "setex", "unlease"];
 
 #[test]
 fn only_writes_that_store_a_value_do_not_wait() {
@@ -87,12 +87,15 @@ fn replies_wait_by_command_and_mode() {
         ("SET i v; EVAL return(redis.call('GET',KEYS[1])) 1 i", false, true),
         ("FLUSHALL", true, true),
         ("SET j v; DEL j", true, true),
+        // The key may have expired here, and not yet on the replica.
+        ("DEL missing", true, true),
+        ("GETLEASE missing", false, false),
         ("SET k v; PEXPIRE k 60000", true, true),
         ("SET l v EX 60; GETEX l PERSIST", true, true),
         ("HSET m f v", true, true),
         ("HSET n f v; HEXPIRE n 60 FIELDS 1 f", true, true),
         ("RPUSH o x", true, true),
-        ("DEL p; GET p", false, false),
+        ("DEL p; GET p", false, true),
         ("PING", false, false),
     ] {
         for (mode, expected) in [(WriteAcks::Auto, auto), (WriteAcks::All, all), (WriteAcks::None, false)] {

@@ -5,14 +5,14 @@ use crate::support::server::{Server, wait_until};
 
 /// Waits until `count` clients are blocked.
 #[track_caller]
-fn wait_for_blocked(client: &mut Client, count: usize) {
+pub fn wait_for_blocked(client: &mut Client, count: usize) {
     let wanted = format!("blocked_clients:{count}\r\n");
     wait_until(&format!("{count} clients wait"), || client.line("INFO clients").text().contains(&wanted));
 }
 
 /// Clients that sent these lines, in this order, and are blocked.
 #[track_caller]
-fn waiting(server: &Server, control: &mut Client, lines: &[&str]) -> Vec<Client> {
+pub fn waiting(server: &Server, control: &mut Client, lines: &[&str]) -> Vec<Client> {
     let mut clients = Vec::new();
     for line in lines {
         let mut client = server.connect();

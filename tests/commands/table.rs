@@ -28,6 +28,7 @@ const WRITES_WITHOUT_DENYOOM: &str = "
     xclaim xautoclaim zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop
     bzpopmin bzpopmax bzmpop srem smove spop lrem ltrim lpop rpop lmpop blpop brpop blmpop hdel hgetdel
     hgetex hpersist function|delete function|flush purge|prefix purge|match
+    getlease unlease
 ";
 
 /// Commands with the flag `readonly` that change a key, and how.

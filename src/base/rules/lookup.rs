@@ -24,6 +24,7 @@ pub struct RuleSet {
     /// Ordered by scope.
     rules: Vec<Arc<Rule>>,
     tables: [Arc<RuleTable>; DATABASES_MAX],
+    has_guard: bool,
 }
 
 impl RuleSet {
@@ -31,7 +32,13 @@ impl RuleSet {
     pub fn new(rules: Vec<Rule>) -> Self {
         let mut rules: Vec<Arc<Rule>> = rules.into_iter().map(Arc::new).collect();
         rules.sort_by(|a, b| a.scope.cmp(&b.scope));
-        Self { tables: std::array::from_fn(|db| Arc::new(RuleTable::new(&rules, db))), rules }
+        let has_guard = rules.iter().any(|rule| rule.options.guard);
+        Self { tables: std::array::from_fn(|db| Arc::new(RuleTable::new(&rules, db))), rules, has_guard }
+    }
+
+    /// Whether any rule has GUARD.
+    pub fn has_guard(&self) -> bool {
+        self.has_guard
     }
 
     /// All rules, ordered by prefix and then by database.

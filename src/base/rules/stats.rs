@@ -77,6 +77,19 @@ impl RuleStats {
         self.costs[bucket.min(COST_BUCKETS - 1)].increment();
     }
 
+    /// A lower bound of the cost that this share of the loads does not exceed, in ms: the start of its bucket. It is 0
+    /// without loads.
+    pub fn cost_percentile_ms(&self, percent: u64) -> u64 {
+        let costs = self.costs();
+        let rank = (costs.iter().sum::<u64>() * percent).div_ceil(100);
+        let mut loads = 0;
+        let bucket = costs.iter().position(|count| {
+            loads += count;
+            loads >= rank
+        });
+        (1 << bucket.unwrap_or(0)) / 2
+    }
+
     /// The number of loads in each of the [`COST_BUCKETS`].
     pub fn costs(&self) -> [u64; COST_BUCKETS] {
         self.costs.each_ref().map(SharedCount::get)

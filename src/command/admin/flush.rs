@@ -83,6 +83,7 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
         Some(how) if how.eq_ignore_ascii_case(b"sync") => false,
         Some(_) => return Err(Error::Syntax),
     };
+    revoke_fill_leases(cx, numbers.clone());
     let is_done = cover.as_ref().is_some_and(|cover| flush_some_slots(cx, cover));
     let detached = if is_done { Vec::new() } else { flush_all_slots(cx, numbers) };
     if let Some(cover) = cover {
@@ -101,6 +102,18 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
     }
     cx.reply.ok();
     Ok(())
+}
+
+/// Stops the fills that began before a flush.
+fn revoke_fill_leases(cx: &mut Cx<'_>, numbers: std::ops::Range<usize>) {
+    let by = cx.session.connection_id();
+    cx.data.for_each_shard(|_, shard| {
+        for number in numbers.clone() {
+            if let Some(db) = shard.existing_db_mut(number) {
+                db.revoke_fill_leases(by, |_| true);
+            }
+        }
+    });
 }
 
 /// Empties databases. Returns the parts that were detached, whose memory the caller must free.

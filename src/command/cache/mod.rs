@@ -1,10 +1,16 @@
 //! The commands that Redis lacks, for the needs of a cache. `README.md` is their reference.
 //!
+//! - `lease`: GETLEASE and UNLEASE, which choose the client that loads a key.
+//! - `guard`: the reads under GUARD, which do that for unchanged clients.
+//! - `fill`: the writes and deletions that meet a fill lease.
 //! - `prefix`: PREFIX, which sets and lists the rules for the keys with a prefix.
 //! - `purge`: PURGE, which removes keys by prefix, pattern or tag.
 //! - `rule_effects`: applies the rules to writes.
 //! - `rule_sources`: keeps the rules of PREFIX SET in `dir` and in the slot table.
 
+pub mod fill;
+pub mod guard;
+pub mod lease;
 pub mod prefix;
 pub mod purge;
 pub mod rule_effects;

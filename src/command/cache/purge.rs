@@ -97,7 +97,8 @@ fn start(
     }
     let table_version = cover.as_ref().map(|cover| cover.table_version);
     let slots = cover.map_or_else(|| cx.hub.cluster.router.served(), |cover| cover.slots);
-    let purge = Purge::new(cx.hub, &cx.session.client, cx.session.db, slots, target);
+    let purge =
+        Purge::new(cx.hub, &cx.session.client, cx.session.connection_id(), cx.session.db, slots, target);
     Ok(Box::new(RunningPurge { purge: Arc::new(purge), table_version }))
 }
 

@@ -5,6 +5,7 @@
 //!   only commands. Connections other than links treat it as an unknown command.
 //! - A [`Refusal`] is a reply of the RESP3 type "blob error", which no command and no script produces. An ordinary error
 //!   is data, whatever its text.
+//! - A [provisional](PROVISIONAL) reply is wrapped in a push message, with which no command and no script replies.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,19 @@ use crate::resp::reply::Reply;
 const MESSAGE_NAME: &[u8] = b"@link";
 /// First byte of a [`Refusal`].
 const REFUSAL_TYPE: u8 = b'!';
+
+/// Start of the reply to a read whose client should wait for a fill. The ordinary reply follows, and holds if the
+/// gateway does not wait.
+pub const PROVISIONAL: &[u8] = b">1\r\n";
+
+/// A client of the gateway, as fill leases need to know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkClient {
+    /// Its id at the gateway's node.
+    pub id: u64,
+    /// The request has had a provisional reply.
+    pub is_repeating: bool,
+}
 
 /// Control information from the gateway. The reply is OK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +55,8 @@ pub enum LinkMessage<'a> {
     TrackFor(u64),
     /// Limits the next command that [covers slots](crate::command::core::cover) to these ranges; `None` ends that.
     Cover(Option<&'a str>),
+    /// Names the client of the next requests, which may get provisional replies.
+    Client(LinkClient),
 }
 
 impl<'a> LinkMessage<'a> {
@@ -139,6 +155,8 @@ pub struct LinkSession {
     pub script_user: Option<Box<str>>,
     /// See [`LinkMessage::Cover`].
     pub slots_to_cover: Option<Box<SlotSet>>,
+    /// See [`LinkMessage::Client`].
+    pub client: Option<LinkClient>,
     /// The writes for which the present WAIT waits.
     pub awaited_writes: Option<Box<ReplicatedWrites>>,
 }

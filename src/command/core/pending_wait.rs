@@ -22,6 +22,15 @@ impl TimeoutReply {
     }
 }
 
+/// Details of a wait for a fill. Such a wait has no reply of its own: when it ends, the read runs again.
+#[derive(Clone, Copy, Debug)]
+pub struct FillWait {
+    /// Unix time at which the read runs again although its key has not changed.
+    pub recheck_ms: u64,
+    /// The client has not asked for the wait, so its next request ends it.
+    pub ends_at_input: bool,
+}
+
 /// A wait that a handler has started.
 pub struct PendingWait {
     /// Entry in the queues; `None` if the client was in them before.
@@ -31,4 +40,5 @@ pub struct PendingWait {
     pub on_timeout: TimeoutReply,
     /// Replaces the request when it runs again.
     pub args: Option<OwnedArgs>,
+    pub fill: Option<FillWait>,
 }

@@ -17,6 +17,7 @@ use crate::hub::security::user::User;
 use crate::rdb::version::RdbVersion;
 use crate::resp::args::OwnedArgs;
 use crate::resp::reply::Reply;
+use crate::store::observe::fill_leases::ConnectionId;
 
 /// When to close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -271,6 +272,15 @@ impl Session {
     #[inline]
     pub fn link_mut(&mut self) -> Option<&mut LinkSession> {
         if let Origin::Link(link) = &mut self.origin { Some(link) } else { None }
+    }
+
+    /// The connection of the client that has sent the current request. On a link, it is one of the gateway's.
+    pub fn connection_id(&self) -> ConnectionId {
+        let local = self.client.id;
+        ConnectionId {
+            local,
+            client: self.link().and_then(|link| link.client).map_or(local, |client| client.id),
+        }
     }
 
     /// Returns whether the client uses the gateway.

@@ -246,6 +246,9 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
     let expires_at_ms =
         unit.timestamp_ms(value, cx.now_ms).ok_or_else(|| Error::invalid_expire_time(command))?;
     let key = cx.data.key(&args[1]);
+    if expires_at_ms <= cx.data.now_ms() as i64 {
+        cx.record_deletion(&key);
+    }
     let Some(found) = cx.data.find_for_update(&key) else {
         cx.reply.integer(0);
         return Ok(());

@@ -4,7 +4,7 @@
 //! background.
 
 use crate::base::num::parse_i64;
-use crate::command::cache::rule_effects;
+use crate::command::cache::{guard, rule_effects};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
@@ -146,6 +146,7 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut removed = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
+        cx.record_deletion(&key);
         if let Some(found) = cx.data.find_for_update(&key) {
             cx.data.db(&key).remove(key.hashed, found);
             cx.data.notify(EventClass::Generic, "del", bytes);
@@ -161,7 +162,7 @@ fn exists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut present = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        present += i64::from(cx.data.get_untouched(&key).is_some());
+        present += i64::from(cx.data.get_untouched(&key).is_some() && !guard::hides(cx, &key));
     }
     cx.reply.integer(present);
     Ok(())
@@ -204,6 +205,8 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     let from = cx.data.key(&args[1]);
     let to = cx.data.key(&args[2]);
     if cx.data.find_for_update(&from).is_none() {
+        // The client wants the key gone, and a fill would bring it back.
+        cx.record_deletion(&from);
         return Err(Error::NoSuchKey);
     }
     if from.bytes == to.bytes {

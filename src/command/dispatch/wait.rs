@@ -12,7 +12,8 @@ use std::sync::Arc;
 use crate::base::long_double::{self, ParsedDecimal};
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
-use crate::command::core::pending_wait::{PendingWait, TimeoutReply};
+use crate::command::core::link::PROVISIONAL;
+use crate::command::core::pending_wait::{FillWait, PendingWait, TimeoutReply};
 use crate::command::core::registry::Command;
 use crate::command::core::session::RunMode;
 use crate::command::core::spec::rules::TimeoutArg;
@@ -79,8 +80,76 @@ pub fn block_client(cx: &mut Cx<'_>, wait: WaitRequest<'_>) -> Result<(), Error>
     // all the same, nothing could resume it.
     let skips_queues = cx.session.run_mode == RunMode::Rerun || cx.session.is_internal();
     let waiter = if skips_queues { None } else { Some(join_queues(cx, wait.keys, ticket)) };
-    cx.pending_wait = Some(PendingWait { waiter, deadline_ms, on_timeout: wait.on_timeout, args: wait.args });
+    cx.pending_wait =
+        Some(PendingWait { waiter, deadline_ms, on_timeout: wait.on_timeout, args: wait.args, fill: None });
     Ok(())
+}
+
+/// The way in which a read waits for a fill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FillOutcome {
+    /// The read may not wait, or not any longer. The handler writes its reply.
+    Unawaited,
+    /// The client is blocked. The handler must return without a reply.
+    Blocked,
+    /// The gateway waits, and repeats the read. The handler writes the reply for the case that the gateway stops
+    /// waiting, and must change nothing.
+    Provisional,
+}
+
+/// Makes a read wait for up to `timeout_ms`, until another client has filled one of the keys. A handler calls it before
+/// it writes a reply.
+///
+/// # Errors
+/// As [`block_client`].
+pub fn wait_for_fill(
+    cx: &mut Cx<'_>,
+    keys: &[&[u8]],
+    timeout_ms: u64,
+    fill: FillWait,
+) -> Result<FillOutcome, Error> {
+    if cx.data.keeps_locks || cx.session.is_internal() {
+        return Ok(FillOutcome::Unawaited);
+    }
+    if let Some(link) = cx.session.link() {
+        // Only a gateway that names its client expects a provisional reply.
+        if link.client.is_none() {
+            return Ok(FillOutcome::Unawaited);
+        }
+        cx.reply.raw(PROVISIONAL);
+        count_wait(cx, keys);
+        return Ok(FillOutcome::Provisional);
+    }
+    let first_deadline_ms = cx.session.queue_ticket.and_then(|(_, deadline_ms)| deadline_ms);
+    let deadline_ms = first_deadline_ms.unwrap_or(cx.now_ms + timeout_ms);
+    if deadline_ms <= cx.now_ms {
+        return Ok(FillOutcome::Unawaited);
+    }
+    // Otherwise the request is retried, and waits then.
+    if cx.session.pending_remote_view() == 0 {
+        count_wait(cx, keys);
+    }
+    let on_timeout = TimeoutReply::Null;
+    block_client(cx, WaitRequest { keys, timeout_ms: Some(timeout_ms), on_timeout, args: None })?;
+    if let Some(wait) = &mut cx.pending_wait {
+        wait.fill = Some(FillWait { recheck_ms: fill.recheck_ms.min(deadline_ms), ..fill });
+    }
+    Ok(FillOutcome::Blocked)
+}
+
+/// Counts the wait of a request once, for the rule of its first key.
+fn count_wait(cx: &Cx<'_>, keys: &[&[u8]]) {
+    if let Some(rule) = keys.first().filter(|_| !has_waited(cx)).and_then(|key| cx.data.rule(key)) {
+        rule.stats.waits.increment();
+    }
+}
+
+/// Returns whether the running request has already waited, here or at a gateway.
+#[inline]
+pub fn has_waited(cx: &Cx<'_>) -> bool {
+    let is_repeated =
+        cx.session.link().and_then(|link| link.client).is_some_and(|client| client.is_repeating);
+    is_repeated || cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some()
 }
 
 fn join_queues(cx: &mut Cx<'_>, names: &[&[u8]], ticket: Option<u64>) -> Arc<Waiter> {
@@ -98,12 +167,9 @@ fn join_queues(cx: &mut Cx<'_>, names: &[&[u8]], ticket: Option<u64>) -> Arc<Wai
     cx.hub.clients.blocked.register(&cx.session.client, waits_for, keys, cx.data.locked_mask(), ticket)
 }
 
-/// Returns the data that a blocking command waits for.
-///
-/// # Panics
-/// If the command's spec lacks `.blocking(…)`, which the flag `BLOCKING` requires.
+/// Returns the data that a command waits for. Without the flag `BLOCKING`, a command waits only under GUARD.
 fn wait_kind(command: &Command) -> WaitKind {
-    command.spec.blocking.expect("only commands with the flag BLOCKING block").waits_for
+    command.spec.blocking.map_or(WaitKind::Fill, |rule| rule.waits_for)
 }
 
 /// Returns whether a key has the type that the command waits for. If so, the client gets the WRONGTYPE error
@@ -117,6 +183,7 @@ pub fn has_awaited_type(cx: &mut Cx<'_>, args: Args<'_>) -> bool {
     let (wanted, keys) = match (wait_kind(command), &changed) {
         // The consumer group was deleted with the stream, which is an error for the client.
         (WaitKind::StreamGroup, _) => return true,
+        (WaitKind::Fill, _) => return true,
         (WaitKind::Stream, Some(key)) => (ValueType::Stream, vec![&**key]),
         (WaitKind::Stream, None) => (ValueType::Stream, Vec::new()),
         (WaitKind::List, _) => (ValueType::List, blocking_keys(command, args)),

@@ -29,10 +29,12 @@ pub enum WaitKind {
     Stream = 2,
     /// Entries of a stream that are new to a consumer group. Removal of the group ends the wait, too.
     StreamGroup = 3,
+    /// The end of another client's fill lease.
+    Fill = 4,
 }
 
 impl WaitKind {
-    pub const ALL: [Self; 4] = [Self::List, Self::SortedSet, Self::Stream, Self::StreamGroup];
+    pub const ALL: [Self; 5] = [Self::List, Self::SortedSet, Self::Stream, Self::StreamGroup, Self::Fill];
 
     /// Whether a client of this kind that finds no data proves that there is none for the others.
     pub fn is_interchangeable(self) -> bool {

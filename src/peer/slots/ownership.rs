@@ -157,6 +157,7 @@ impl SlotOwnership {
         }
         if !lost.is_empty() {
             self.hub.keyspace.invalidate_watched(|slot| lost.contains(slot));
+            self.hub.keyspace.forget_fill_leases(|slot| lost.contains(slot));
         }
         router.set_has_paused_slots(!state.paused.is_empty());
         router.install_view(Arc::clone(&view));

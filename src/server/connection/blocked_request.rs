@@ -2,19 +2,23 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Context;
 
 use tokio::time::Sleep;
 
+use crate::command::core::pending_wait::FillWait;
 use crate::command::core::session::Session;
 use crate::command::dispatch::blocking::{self, ParkedCommand};
 use crate::hub::Hub;
-use crate::hub::clients::blocked::{WaitState, Waiter};
+use crate::hub::clients::blocked::{UnblockReason, WaitState, Waiter};
 
 /// State of a blocked connection.
 pub struct BlockedRequest {
     pub waiter: Arc<Waiter>,
     pub deadline_ms: Option<u64>,
     pub timer: Option<Pin<Box<Sleep>>>,
+    /// Present if the client waits for a fill.
+    pub fill: Option<FillWait>,
     /// Request to run again at once, because a key changed before it was parked.
     pub retry: Option<Box<ParkedCommand>>,
     /// Another thread runs the request. It must finish even if the client has closed its sending side.
@@ -24,7 +28,17 @@ pub struct BlockedRequest {
 impl BlockedRequest {
     /// State of a connection whose request another thread runs.
     pub fn offloaded(waiter: Arc<Waiter>) -> Self {
-        Self { waiter, deadline_ms: None, timer: None, retry: None, is_offloaded: true }
+        Self { waiter, deadline_ms: None, timer: None, fill: None, retry: None, is_offloaded: true }
+    }
+
+    /// Returns the reason for which the connection itself ends the wait, if there is one. `has_input` is true if the
+    /// client has sent more, or will send no more.
+    pub fn poll_end(&mut self, cx: &mut Context<'_>, has_input: bool) -> Option<UnblockReason> {
+        if has_input && self.fill.is_some_and(|fill| fill.ends_at_input) {
+            return Some(UnblockReason::Timeout);
+        }
+        let has_fired = self.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+        has_fired.then_some(if self.fill.is_some() { UnblockReason::Retry } else { UnblockReason::Timeout })
     }
 
     /// Ends the wait when the connection closes. Returns the session, unless another thread runs the request.

@@ -51,14 +51,21 @@ impl Connection {
             slot,
             on_timeout: wait.on_timeout,
         });
-        let timer = wait_timer(wait.deadline_ms, worker.state.now_ms);
+        let timer =
+            wait_timer(wait.fill.map(|fill| fill.recheck_ms).or(wait.deadline_ms), worker.state.now_ms);
         worker.hub.clients.set_blocked(&self.guard.client, true);
         let retry = waiter.park(parked).err().and_then(|parked| parked.downcast().ok());
         if retry.is_some() {
             blocking::leave_queues(&worker.hub, &waiter);
         }
-        self.movable.blocked =
-            Some(BlockedRequest { waiter, deadline_ms: wait.deadline_ms, timer, retry, is_offloaded: false });
+        self.movable.blocked = Some(BlockedRequest {
+            waiter,
+            deadline_ms: wait.deadline_ms,
+            timer,
+            fill: wait.fill,
+            retry,
+            is_offloaded: false,
+        });
     }
 
     /// Checks whether the wait has ended, and otherwise keeps reading.
@@ -68,16 +75,19 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
+        let is_leaving = self.is_draining() || self.movable.input_ended;
+        let has_input = is_leaving || self.movable.consumed < self.movable.input.len();
         let Some(blocked) = &mut self.movable.blocked else { return NextStep::Continue };
         if let Some(parked) = blocked.retry.take() {
             self.retry_request(cx, scratch, *parked);
             return NextStep::Continue;
         }
         let mut result = blocked.waiter.take_result();
-        if result.is_none() && blocked.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready())
+        if result.is_none()
+            && let Some(reason) = blocked.poll_end(cx, has_input)
         {
             result = match blocked.waiter.take_state() {
-                WaitState::Waiting(parked) => Some(WaitState::Unblocked(parked, UnblockReason::Timeout)),
+                WaitState::Waiting(parked) => Some(WaitState::Unblocked(parked, reason)),
                 other => Some(other),
             };
         }
@@ -89,8 +99,7 @@ impl Connection {
             }
             _ => {
                 // Reading also notices when the client disconnects.
-                let is_leaving = !blocked.is_offloaded && (self.is_draining() || self.movable.input_ended);
-                return if is_leaving {
+                return if is_leaving && !blocked.is_offloaded {
                     NextStep::Close
                 } else {
                     self.read_more(cx, scratch, budget, INPUT_BACKLOG_BYTES)
@@ -108,6 +117,13 @@ impl Connection {
         reason: UnblockReason,
     ) {
         let Some(mut parked) = parked else { return };
+        if reason == UnblockReason::Timeout
+            && let Some(blocked) = self.movable.blocked.as_mut().filter(|blocked| blocked.fill.is_some())
+        {
+            // With a deadline in the past, the read returns what it finds.
+            blocked.deadline_ms = Some(0);
+            return self.retry_request(cx, scratch, *parked);
+        }
         let error = match reason {
             UnblockReason::Timeout => {
                 parked.on_timeout.write(&mut parked.reply);

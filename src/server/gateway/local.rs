@@ -21,6 +21,9 @@ use crate::server::gateway::pending::RequestPart;
 pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &RequestPart) -> Option<Vec<u8>> {
     let mut session = Session::for_link(Arc::clone(&context.session.client));
     session.no_touch = context.session.no_touch;
+    if let Some(link) = session.link_mut() {
+        link.client = part.client;
+    }
     let mut reply = Reply::new(proto);
     let mut scanner = Scanner::new();
     let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);

@@ -10,7 +10,7 @@ use crate::base::rng::Rng;
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
 use crate::command::core::context::WorkerLocal;
-use crate::command::core::link::LinkMessage;
+use crate::command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use crate::hub::Hub;
 use crate::resp::reply::Reply;
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
@@ -44,6 +44,8 @@ pub struct RequestPart {
     pub is_cached: bool,
     /// Its client, if the other node needs that: for scripts, and for commands that the audit log may cover.
     pub caller: Option<Rc<Caller>>,
+    /// Its client, if the part may meet a fill lease.
+    pub client: Option<LinkClient>,
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Unix time of the last retry; 0 before the first failure.
@@ -68,6 +70,7 @@ impl RequestPart {
             state,
             is_cached: false,
             caller: None,
+            client: None,
             redirects: 0,
             retry_deadline_ms: 0,
         }
@@ -85,6 +88,9 @@ impl RequestPart {
     pub fn send(&mut self, hub: &Hub, upstream: &Upstream, notifier: &Rc<ReplyNotifier>) {
         if let Some(caller) = &self.caller {
             upstream.set_caller(caller);
+        }
+        if let Some(client) = self.client {
+            upstream.set_client(client);
         }
         let feed = self.is_cached.then(|| hub.tracking.feeds.id_for_read(upstream.address())).flatten();
         let call = match feed {
@@ -131,6 +137,8 @@ pub struct PendingRequest {
     pub coverage: Option<Box<Coverage>>,
     /// Whether it may change data.
     pub writes: bool,
+    /// Longest time for which the client has asked to wait for a fill.
+    pub fill_wait_ms: Option<u64>,
     /// Set by CLIENT REPLY.
     pub suppress_reply: bool,
     pub kind: RequestKind,
@@ -146,6 +154,7 @@ impl PendingRequest {
             merge,
             coverage: None,
             writes,
+            fill_wait_ms: None,
             suppress_reply: false,
             kind,
             deferred_output: Reply::default(),
@@ -159,6 +168,13 @@ impl PendingRequest {
 
     /// Writes the merged reply and the output that follows it. All parts must be done.
     pub fn write_reply(mut self, rng: &mut Rng, out: &mut Reply) {
+        for part in &mut self.parts {
+            if let PartState::Done(reply) = &mut part.state
+                && reply.starts_with(PROVISIONAL)
+            {
+                reply.drain(..PROVISIONAL.len());
+            }
+        }
         if !self.suppress_reply {
             match (&self.merge, self.parts.first_mut().map(|part| &mut part.state)) {
                 (MergeRule::AsIs, Some(PartState::Done(reply))) if reply.len() < SHARED_REPLY_MIN => {

@@ -40,7 +40,7 @@ use crate::base::limits::{
     YIELD_AFTER_READS,
 };
 use crate::base::slot::Slot;
-use crate::command::core::link::{LinkMessage, Refusal};
+use crate::command::core::link::{LinkClient, LinkMessage, Refusal};
 use crate::hub::Hub;
 use crate::hub::scripting::cache::ScriptDigest;
 use crate::resp::args::OwnedArgs;
@@ -120,6 +120,7 @@ struct UpstreamState {
     synced_scripts: HashSet<ScriptKey>,
     /// The client that the other node knows.
     caller: Option<Rc<Caller>>,
+    client: Option<LinkClient>,
     /// An acknowledgement was sent and not answered yet.
     refusal_ack_pending: bool,
     /// Acknowledgements queued so far.
@@ -227,6 +228,15 @@ impl Upstream {
         let known = self.state.borrow_mut().caller.replace(Rc::clone(caller));
         if !known.is_some_and(|known| Rc::ptr_eq(&known, caller)) {
             self.push(None, &caller.message, 1);
+        }
+    }
+
+    /// Names the connection of the requests that follow, for fill leases.
+    pub fn set_client(&self, client: LinkClient) {
+        if self.state.borrow_mut().client.replace(client) != Some(client) {
+            let mut message = Vec::new();
+            LinkMessage::Client(client).encode_into(&mut message);
+            self.push(None, &message, 1);
         }
     }
 

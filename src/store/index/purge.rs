@@ -8,6 +8,7 @@ use crate::store::db::{Db, Found};
 use crate::store::index::KeyHash;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
+use crate::store::observe::fill_leases::ConnectionId;
 
 /// A step ends with the bucket in which it has examined this many entries. If it removes them all, that takes about
 /// 20 µs.
@@ -41,6 +42,17 @@ pub trait PurgeVisitor {
 }
 
 impl Db {
+    /// Stops the fills that began before a purge. Call it before the first step: a fill is then either refused, or
+    /// early enough to be removed.
+    pub fn revoke_purged_fills(&mut self, target: &PurgeTarget, by: ConnectionId) {
+        match target {
+            PurgeTarget::Prefix(prefix) => self.revoke_fill_leases(by, |key| key.starts_with(prefix)),
+            PurgeTarget::Pattern(pattern) => {
+                self.revoke_fill_leases(by, |key| glob::matches(pattern, key, false))
+            }
+        }
+    }
+
     /// Runs one step of a purge. Returns the next position, or `None` at the end.
     pub fn purge_step(
         &mut self,

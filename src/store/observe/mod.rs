@@ -11,12 +11,16 @@
 //! notify        tells all observers of a change
 //! events        keyspace events that only the store can detect
 //! invalidation  names of modified keys, for client-side caching
+//! fill_leases   the clients that load missing keys; a change ends their leases
+//! fill_registry opens, revokes and forgets these leases
 //! delivery      hands events and modified keys to commands and background tasks
 //! ```
 
 pub mod change;
 mod delivery;
 pub mod events;
+pub mod fill_leases;
+pub mod fill_registry;
 pub mod invalidation;
 mod notify;
 pub(super) mod observers;

@@ -1,5 +1,5 @@
 //! Observers of one database: WATCH, blocked clients, keyspace events, client-side caching, slot migration,
-//! replication and snapshots.
+//! replication, snapshots and fill leases.
 //!
 //! Migrations record dirty keys ([`crate::store::transfer::dirty_keys`]), and slots that are being imported stay
 //! hidden until this node owns them. All of this hangs on one pointer in [`crate::store::db::Db`]. It is null if
@@ -20,6 +20,7 @@ use crate::store::capture::open_slot::OpenSlot;
 use crate::store::local_slot::LocalSlot;
 use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::{KeyEvent, KeyEventWithKey};
+use crate::store::observe::fill_leases::FillLeases;
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::transfer::dirty_keys::{DIRTY_KEY_SETS_MAX, DirtyKeys};
 use crate::store::transfer::log::ReplicationLog;
@@ -57,6 +58,8 @@ pub(in crate::store) struct Observers {
     pub(super) ready_keys: Vec<Box<[u8]>>,
     /// Memory of `watched` and `blocking_keys` in bytes.
     pub(super) observed_bytes: usize,
+    /// `None` unless a client has recently begun to load a key.
+    pub(super) fill_leases: Option<Box<FillLeases>>,
     /// Keyspace events, and the cause of the next removal.
     pub(super) events_enabled: bool,
     pub(super) events: Vec<KeyEventWithKey>,
@@ -86,6 +89,7 @@ impl Observers {
             && !self.modified_keys_enabled
             && self.watched.is_empty()
             && self.blocking_keys.is_empty()
+            && self.fill_leases.is_none()
             && self.hidden.is_empty()
             && self.log.is_none()
             && self.open_slot.is_none()
@@ -113,7 +117,18 @@ impl Observers {
             .map(|set| set.bytes())
             .sum::<usize>();
         let log = self.log.as_ref().map_or(0, |log| log.bytes());
-        self.slot_flags.capacity() + sets + log + self.observed_bytes
+        let leases = self.fill_leases.as_ref().map_or(0, |leases| leases.bytes());
+        self.slot_flags.capacity() + sets + log + leases + self.observed_bytes
+    }
+
+    /// Makes the clients that block on a key run their commands again.
+    #[inline]
+    pub(super) fn wake_blocked(&mut self, key: &[u8]) {
+        if let Some(blocking) = self.blocking_keys.get_mut(key)
+            && !std::mem::replace(&mut blocking.has_changed, true)
+        {
+            self.ready_keys.push(key.into());
+        }
     }
 
     /// Notifies all observers of a change. Returns whether memory usage may have changed.
@@ -137,10 +152,12 @@ impl Observers {
     /// Like [`Observers::notify`], without WATCH and client-side caching.
     fn notify_except_watchers(&mut self, change: &Change<'_>) -> bool {
         let &Change { slot, key, before, after, edit, .. } = change;
-        if let Some(blocking) = self.blocking_keys.get_mut(key)
-            && !std::mem::replace(&mut blocking.has_changed, true)
+        self.wake_blocked(key);
+        // Only expiry and eviction have a cause.
+        if let Some(leases) = &mut self.fill_leases
+            && self.removal_cause.is_none()
         {
-            self.ready_keys.push(key.into());
+            leases.record_change(key);
         }
         // A stale entry has had its event at the end of its TTL.
         let cause = self.removal_cause.take().filter(|_| edit != Edit::Unwatched);

@@ -16,7 +16,7 @@ use crate::store::observe::observers::{
 use crate::store::transfer::dirty_keys::{DirtyBatch, DirtyKeys, DirtyKeysId, MIGRATION_DB};
 
 impl Db {
-    fn observers_mut(&mut self) -> &mut Observers {
+    pub(super) fn observers_mut(&mut self) -> &mut Observers {
         self.has_changed = true;
         self.observers.get_or_insert_default()
     }
@@ -217,6 +217,9 @@ impl Db {
         let empty = self.index.entries() == 0;
         for set in taken.dirty_keys.iter_mut().chain([&mut taken.changed_keys]).flatten() {
             if empty { set.mark_flushed() } else { set.mark_replaced() }
+        }
+        if let Some(leases) = &mut taken.fill_leases {
+            leases.end_all();
         }
         if let Some(open) = &mut taken.open_slot {
             open.is_broken = true;

@@ -6,6 +6,7 @@ mod administration;
 mod blocked_clients;
 mod checksums;
 mod commands;
+mod fill_leases;
 mod flush_during_migration;
 mod gateway_order;
 mod gossip;

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use super::{Coverage, KeyTransfer, MergeRule, may_have_effects};
+use crate::base::num::parse_u64;
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
@@ -17,6 +18,7 @@ use crate::command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, Node
 use crate::command::data::elements::parse_scan_cursor;
 use crate::command::data::scan::{OWNED, slot_of_cursor};
 use crate::command::dispatch::wait;
+use crate::hub::clients::blocked::WaitKind;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
 
@@ -46,6 +48,8 @@ pub enum GatewayPlan {
         writes: bool,
         /// No time limit applies.
         is_script: bool,
+        /// Longest time for which the client wants to wait for a fill.
+        fill_wait_ms: Option<u64>,
     },
     /// Send several requests and merge the replies.
     Split { parts: Vec<PlannedPart>, merge_rule: MergeRule, writes: bool },
@@ -118,14 +122,29 @@ pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<
             GatewayPlan::Cover { coverage, merge_rule: MergeRule::Sum, writes, is_long: true }
         }
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
-        (Some(slot), _) if wait::may_block(command, args) => GatewayPlan::Block { slot, command },
-        (Some(slot), _) => GatewayPlan::Forward { slot, writes, is_script: command.spec.script.is_some() },
+        (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command, args),
+        (Some(slot), _) => GatewayPlan::Forward {
+            slot,
+            writes,
+            is_script: command.spec.script.is_some(),
+            fill_wait_ms: None,
+        },
         (None, GatewayRule::EachSlot(merge)) => split(command, merge, args, writes),
         (None, GatewayRule::TwoSlots(rule)) => {
             KeyTransfer::new(rule, args).map_or_else(GatewayPlan::Refused, GatewayPlan::Transfer)
         }
         (None, _) => GatewayPlan::Refused(Error::GatewayCrossSlot),
     }
+}
+
+/// Plans a request that may block. One that waits for a fill mostly is a hit, so it takes the shared upstream.
+fn plan_blocking(slot: Slot, command: &'static Command, args: Args<'_>) -> GatewayPlan {
+    let Some(rule) = command.spec.blocking.filter(|rule| rule.waits_for == WaitKind::Fill) else {
+        return GatewayPlan::Block { slot, command };
+    };
+    // The other node reports an invalid time.
+    let fill_wait_ms = rule.timeout.position(args).and_then(|at| parse_u64(args.get(at)?));
+    GatewayPlan::Forward { slot, writes: may_have_effects(command), is_script: false, fill_wait_ms }
 }
 
 /// Splits a request by slot. Each part keeps the order of its keys.

@@ -55,7 +55,7 @@ pub(in crate::command) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<
 
 /// Writes an entry's string, or null without an entry.
 #[inline(always)]
-fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
+pub(in crate::command) fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
     let Some(found) = found else {
         return reply.null();
     };

@@ -1,6 +1,6 @@
 //! MGET, MSET and MSETNX: atomic commands on several keys, under the locks of all their shards.
 
-use crate::command::cache::rule_effects;
+use crate::command::cache::{guard, rule_effects};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
@@ -58,6 +58,9 @@ pub const COMMANDS: &[Spec] = &[
 const PAIRS: &[Arg] = &[Arg::block("data", &[Arg::key("key", 0), Arg::string("value")]).multiple()];
 
 fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if cx.data.rules.is_some() {
+        return guard::mget(cx, args.from_index(1));
+    }
     cx.reply.array(args.len() - 1);
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);

@@ -1,8 +1,9 @@
 //! GET, STRLEN, GETRANGE and SUBSTR: read-only commands.
 //!
-//! They change only access data and counters, and allocate nothing.
+//! They change only access data and counters, and allocate nothing, except for the lease of a miss under GUARD.
 
 use crate::base::num::parse_i64;
+use crate::command::cache::guard;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY};
@@ -69,6 +70,9 @@ const RANGE: &[Arg] = &[Arg::key("key", 0), Arg::integer("start"), Arg::integer(
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
+    if cx.data.rules.is_some() {
+        return guard::get(cx, &key);
+    }
     let found = get_string(cx, &key)?;
     write_value(cx.reply, cx.data.db(&key), found);
     Ok(())

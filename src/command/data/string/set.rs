@@ -3,6 +3,8 @@
 //! All options are checked before the key is looked up. Value and expiration are replaced in one step, so that no
 //! reader sees one without the other.
 
+use crate::command::cache::fill::Fill;
+use crate::command::cache::guard::{self, GuardedRead};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
@@ -60,6 +62,7 @@ pub const COMMANDS: &[Spec] = &[
             .since("2.6.12"),
             Arg::flag("get", "GET").optional().since("6.2.0"),
             Arg::one_of("expiration", SET_EXPIRATION).optional(),
+            Arg::string("token").token("LEASE").optional(),
             Arg::integer("stale-seconds").token("STALE").optional(),
             Arg::block("tags", &[Arg::integer("numtags"), Arg::string("tag").multiple()])
                 .token("TAGS")
@@ -150,7 +153,7 @@ const SET_EXPIRATION: &[Arg] = &[
 ];
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if args.len() > 3 {
+    if args.len() > 3 || cx.data.rules.is_some() {
         return set_with_options(cx, args);
     }
     let key = cx.data.key(&args[1]);
@@ -170,9 +173,20 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Expiration::Unspecified | Expiration::Persist => ExpiryUpdate::Clear,
     };
     let key = cx.data.key(&args[1]);
+    let fill = match options.token {
+        None => Fill::under_guard(cx, &key, options.is_plain()),
+        // The reply would not say whether the fill was refused.
+        Some(_) if options.get => return Err(Error::Syntax),
+        Some(token) => Fill::with_token(cx, &key, token, options.tags),
+    };
+    if options.token.is_some() && fill.is_none() {
+        cx.reply.null();
+        return Ok(());
+    }
     let found = if options.get { get_string(cx, &key)? } else { cx.data.find_for_update(&key) };
-    let writes =
-        options.condition == SetCondition::Always || options.condition.holds(cx.data.db(&key), found)?;
+    let writes = options.condition == SetCondition::Always
+        || options.condition.holds(cx.data.db(&key), found)?
+        || options.condition == SetCondition::IfAbsent && !options.get && guard::hides(cx, &key);
     // The old value is written to the reply before it is replaced. If that fails, the reply is truncated.
     let mark = cx.reply.mark();
     if options.get {
@@ -189,15 +203,15 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
-    let stored = if options.has_attributes() {
-        store_with_attributes(cx, &key, found, &args[2], expiry, &options)
+    let stored = if options.has_attributes() || fill.is_some() {
+        store_with_attributes(cx, &key, found, &args[2], expiry, &options, fill.unwrap_or_default())
     } else {
         store(cx, &key, found, &args[2], "set", expiry)
     };
     stored.inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
-/// As [`store`], with the attributes that the options request.
+/// As [`store`], with the attributes that the options request, and the effects of the key's lease.
 #[inline(never)]
 fn store_with_attributes(
     cx: &mut Cx<'_>,
@@ -206,24 +220,27 @@ fn store_with_attributes(
     value: &[u8],
     expiry: ExpiryUpdate,
     options: &SetOptions<'_>,
+    fill: Fill,
 ) -> Result<(), Error> {
     let db = cx.data.db(key);
-    let attributes = options.attributes(db, found)?;
-    let expires_at_ms = expiry.resolve(|| db.expires_at_ms(found?));
+    let expires_at_ms = fill.expires_at_ms(expiry.resolve(|| db.expires_at_ms(found?)), cx.now_ms);
+    let attributes = options.attributes(db, found, fill.stored_cost_ms(expires_at_ms, cx.now_ms))?;
     let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
     db.put(key, found, NewValue::String(value.into()), metadata, cx.now_ms)
         .map_err(|_| Error::OutOfMemory)?;
     record_write(cx, key, "set", expiry);
+    fill.finish(cx, key);
     Ok(())
 }
 
 fn setnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
-    if found.is_none() {
+    let is_absent = found.is_none() || guard::hides(cx, &key);
+    if is_absent {
         store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)?;
     }
-    cx.reply.integer(i64::from(found.is_none()));
+    cx.reply.integer(i64::from(is_absent));
     Ok(())
 }
 
@@ -243,8 +260,13 @@ fn set_with_ttl(
 ) -> Result<(), Error> {
     let expires_at_ms = parse_expires_at_ms(unit, &args[2], cx.now_ms, command)?;
     let key = cx.data.key(&args[1]);
+    let expiry = ExpiryUpdate::At(expires_at_ms);
+    let fill = Fill::under_guard(cx, &key, true);
     let found = cx.data.find_for_update(&key);
-    store(cx, &key, found, &args[3], "set", ExpiryUpdate::At(expires_at_ms))?;
+    match fill {
+        None => store(cx, &key, found, &args[3], "set", expiry)?,
+        Some(fill) => store_with_attributes(cx, &key, found, &args[3], expiry, &SetOptions::default(), fill)?,
+    }
     cx.reply.ok();
     Ok(())
 }
@@ -261,6 +283,7 @@ fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = get_string(cx, &key)?;
     write_value(cx.reply, cx.data.db(&key), found);
+    cx.record_deletion(&key);
     cx.data.delete_key(&key);
     Ok(())
 }
@@ -269,7 +292,9 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let expiration = parse_getex(args.from_index(2))?;
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
-    let Some(found) = get_string(cx, &key)? else {
+    // The command usually extends the TTL, so GUARD does not refresh its value early.
+    let GuardedRead::Entry(found) = guard::read(cx, &key)? else { return Ok(()) };
+    let Some(found) = found else {
         cx.reply.null();
         return Ok(());
     };

@@ -25,9 +25,7 @@ pub(super) fn set_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -
 
 /// Whether SET has a condition or returns the old value, as a lock or a swap needs.
 pub(super) fn has_condition_or_get(args: Args<'_>) -> bool {
-    args.len() > 3
-        && SetOptions::parse(args.from_index(3))
-            .is_ok_and(|options| options.get || options.condition != SetCondition::Always)
+    args.len() > 3 && SetOptions::parse(args.from_index(3)).is_ok_and(|options| !options.is_plain())
 }
 
 /// Parses the number of an expiration option and returns it as a Unix timestamp in ms.
@@ -124,6 +122,8 @@ pub(super) struct SetOptions<'a> {
     pub stale_seconds: Option<u32>,
     /// TAGS: at most [`TAGS_MAX`] valid names.
     pub tags: Option<Args<'a>>,
+    /// LEASE: the token of a fill lease.
+    pub token: Option<&'a [u8]>,
 }
 
 impl<'a> SetOptions<'a> {
@@ -142,6 +142,7 @@ impl<'a> SetOptions<'a> {
                     options.condition = SetCondition::IfEqual(words.value()?);
                 }
                 b"get" => options.get = true,
+                b"lease" if options.token.is_none() => options.token = Some(words.value()?),
                 b"keepttl" => options.expiration.replace(Expiration::Keep)?,
                 b"stale" if options.stale_seconds.is_none() => {
                     let seconds = u32::try_from(words.integer()?);
@@ -154,6 +155,12 @@ impl<'a> SetOptions<'a> {
         Ok(options)
     }
 
+    /// Whether the write has neither a condition nor GET, as a lock or a swap would.
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        !self.get && self.condition == SetCondition::Always
+    }
+
     /// Whether the new value may have attributes. Most have none.
     #[inline]
     pub(super) fn has_attributes(&self) -> bool {
@@ -164,7 +171,12 @@ impl<'a> SetOptions<'a> {
     ///
     /// # Errors
     /// The key would have a stale window, but no TTL.
-    pub(super) fn attributes(&self, db: &Db, found: Option<Found>) -> Result<AttributesBuf, Error> {
+    pub(super) fn attributes(
+        &self,
+        db: &Db,
+        found: Option<Found>,
+        cost_ms: u16,
+    ) -> Result<AttributesBuf, Error> {
         let kept = found.filter(|_| self.expiration == Expiration::Keep);
         let kept = kept.map(|found| db.metadata(found)).unwrap_or_default();
         let stale_seconds = self.stale_seconds.unwrap_or(kept.attributes.stale_seconds());
@@ -173,7 +185,7 @@ impl<'a> SetOptions<'a> {
             return Err(Error::Fixed("ERR STALE needs a TTL: add EX, PX, EXAT or PXAT"));
         }
         let tags = self.tags.into_iter().flat_map(Args::iter).filter_map(CacheTag::new);
-        Ok(AttributesBuf::new(stale_seconds, 0, tags))
+        Ok(AttributesBuf::new(stale_seconds, cost_ms, tags))
     }
 
     fn require(&mut self, condition: SetCondition<'a>) -> Result<(), Error> {

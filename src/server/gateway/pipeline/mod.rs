@@ -16,7 +16,7 @@
 //! - A read whose upstream was lost is not retried if a later write may have been executed.
 //!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
-//! of the client wait.
+//! of the client wait. A read that waits for a fill is repeated instead (see `fills`).
 //!
 //! Scripts use upstreams that few clients share (see `UpstreamPool`), and so do requests that wait for the end
 //! of a script. A request waits while another one of its slot is pending on the other kind of upstream.
@@ -26,6 +26,7 @@
 //! requests. The size of a reply is estimated until it arrives.
 
 mod dedicated;
+mod fills;
 mod retries;
 mod wait;
 
@@ -50,10 +51,12 @@ use crate::cluster::slot_table::Member;
 use crate::command::cluster::gateway::{
     GatewayPlan, MergeRule, PartTarget, RemoteBlockingCommand, plan, record_reads,
 };
+use crate::command::core::link::LinkClient;
 use crate::command::core::session::{ReplyMode, Session};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::cluster::counters::increment;
+use crate::hub::rules::RuleReader;
 use crate::resp::args::Args;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
@@ -62,6 +65,7 @@ use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::link::Caller;
 use crate::server::gateway::local::run_locally;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::server::gateway::pipeline::fills::FillPoll;
 use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::server::gateway::script_sync::sync_needed;
@@ -100,6 +104,9 @@ pub struct Pipeline {
     /// The client caches the keys of the request that is being submitted.
     caches_keys: bool,
     timer: Option<Pin<Box<Sleep>>>,
+    fill_poll: Option<FillPoll>,
+    /// The client has sent a request after the last pending one.
+    has_later_request: bool,
     watch: Option<WatchUpstream>,
     /// Upstream of a transaction after WATCH, until nothing is pending.
     exec_upstream: Option<Watcher>,
@@ -133,6 +140,8 @@ impl Pipeline {
             has_deferred: false,
             caches_keys: false,
             timer: None,
+            fill_poll: None,
+            has_later_request: false,
             watch: None,
             exec_upstream: None,
             caller: None,
@@ -184,9 +193,10 @@ impl Pipeline {
         }
     }
 
-    /// Whether the next request must wait to preserve the order, or because too many are pending.
+    /// Whether the next request must wait to preserve the order, or because too many are pending. Call it for each request.
     #[inline]
     pub fn must_wait(&mut self) -> bool {
+        self.has_later_request = true;
         self.stalled = self.barrier || !self.pending.is_empty() && self.is_full();
         self.stalled
     }
@@ -277,14 +287,12 @@ impl Pipeline {
     ) -> bool {
         let is_exclusive = plan.is_exclusive();
         match plan {
-            GatewayPlan::Forward { slot, writes, is_script } => {
+            GatewayPlan::Forward { slot, writes, is_script, fill_wait_ms } => {
                 let part =
                     RequestPart::new(PartTarget::Slot(slot), raw.map_or_else(|| encode(args), Box::from), 1);
-                self.send_request(
-                    context,
-                    reply,
-                    PendingRequest::single(request_kind(is_script), part, writes),
-                );
+                let request = PendingRequest::single(request_kind(is_script), part, writes);
+                self.send_request(context, reply, PendingRequest { fill_wait_ms, ..request });
+                self.barrier |= fill_wait_ms.is_some();
                 true
             }
             GatewayPlan::Split { merge_rule: MergeRule::FewestReplicas, .. }
@@ -387,7 +395,11 @@ impl Pipeline {
     ) {
         let view = self.current_view(&context.worker.hub);
         let mut sent = true;
+        let rules = context.worker.rules.current(&context.worker.hub.rules);
+        let meets_leases = request.fill_wait_ms.is_some() || rules.is_some_and(RuleReader::has_guard);
+        let client = meets_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
         for part in &mut request.parts {
+            part.client = client;
             part.is_cached = self.caches_keys;
             if request.kind == RequestKind::Script || part.slot().is_none() {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
@@ -396,10 +408,15 @@ impl Pipeline {
         }
         self.enqueue(context, reply, request);
         if !sent {
-            self.notifier.has_failures.set(true);
-            self.barrier = true;
-            self.schedule_retry();
+            self.retry_unsent();
         }
+    }
+
+    /// Arranges the retry of a part that could not be sent.
+    fn retry_unsent(&mut self) {
+        self.notifier.has_failures.set(true);
+        self.barrier = true;
+        self.schedule_retry();
     }
 
     fn enqueue(&mut self, context: &mut GatewayContext<'_>, reply: &mut Reply, mut request: PendingRequest) {
@@ -418,6 +435,7 @@ impl Pipeline {
             }
         }
         self.pending.push_back(request);
+        self.has_later_request = false;
         self.mark = Some(reply.mark());
     }
 
@@ -534,6 +552,10 @@ impl Pipeline {
                 self.schedule_retry();
                 break;
             }
+            if self.awaits_fill(cx, context, out.proto()) {
+                break;
+            }
+            self.fill_poll = None;
             let Some(mut done) = self.pending.pop_front() else { break };
             if let Some(remote_block) = &self.remote_block {
                 remote_block.report_denial(&mut done);

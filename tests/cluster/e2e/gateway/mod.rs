@@ -4,6 +4,7 @@
 mod blocking;
 mod caching;
 mod coverage;
+mod fills;
 mod limits;
 mod order;
 mod scans;

@@ -1,0 +1,184 @@
+//! GETLEASE and UNLEASE: a read that chooses the one client which loads a missing, stale or expiring value.
+//!
+//! The token of a lease is a random number. So a token of another node, of an earlier process or of an earlier lease is
+//! unknown without any agreement. [`fill`](super::fill) checks it for SET.
+
+use crate::base::num::parse_u64;
+use crate::command::cache::fill::is_refresh_time;
+use crate::command::core::context::Cx;
+use crate::command::core::pending_wait::FillWait;
+use crate::command::core::spec::arg::Arg;
+use crate::command::core::spec::flags::{BLOCKING, FAST, WRITE};
+use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RW, UPDATE};
+use crate::command::core::spec::rules::{AckRule, TimeoutArg};
+use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::string::{get_string, write_value};
+use crate::command::dispatch::wait::{self, FillOutcome};
+use crate::hub::clients::blocked::WaitKind;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::shape::Shape;
+use crate::store::db::Db;
+use crate::store::key::Key;
+use crate::store::observe::fill_leases::{FillLease, Grant, Period};
+use crate::store::observe::fill_registry::LEASED_KEY_BYTES_MAX;
+
+/// Length of a lease without the option LEASE.
+const LEASE_MS: u64 = 5_000;
+/// Largest value of LEASE and WAIT.
+const TIME_MAX_MS: u64 = 600_000;
+/// Hexadecimal digits of a token.
+const TOKEN_DIGITS: usize = 16;
+
+/// Rows of the command table. Both commands count as writes: only a primary has leases, and a user who cannot fill a key
+/// must not keep others from it. Replicas get nothing of them, so their replies do not wait.
+pub const COMMANDS: &[Spec] = &[
+    Spec::new("getlease", getlease)
+        .arity(-2)
+        .flags(WRITE | BLOCKING | FAST)
+        .keys(&[KeySpec::at(1)
+            .flags(RW | ACCESS | UPDATE)
+            .notes("The command may take the key's fill lease.")])
+        .blocking(WaitKind::Fill, TimeoutArg::Option(wait_position))
+        .acks(AckRule::Async)
+        .group(CommandGroup::String)
+        .since("7.4.0")
+        .complexity("O(1).")
+        .summary("Returns the state and the value of a key, and a token if the caller should load the value.")
+        .args(&[
+            Arg::key("key", 0),
+            Arg::integer("lease-milliseconds").token("LEASE").optional(),
+            Arg::integer("wait-milliseconds").token("WAIT").optional(),
+        ])
+        .reply(Shape::Tuple(&[Shape::Bulk, Shape::BulkOrNull, Shape::BulkOrNull]))
+        .finish(),
+    Spec::new("unlease", unlease)
+        .arity(3)
+        .flags(WRITE | FAST)
+        .keys(&[KeySpec::at(1).flags(RW | UPDATE)])
+        .acks(AckRule::Async)
+        .group(CommandGroup::String)
+        .since("7.4.0")
+        .complexity("O(1).")
+        .summary("Returns a lease of GETLEASE without a value, so that another client can load the key.")
+        .args(&[Arg::key("key", 0), Arg::string("token")])
+        .reply(Shape::Integer)
+        .finish(),
+];
+
+/// The options of GETLEASE.
+struct LeaseOptions {
+    lease_ms: u64,
+    wait_ms: u64,
+}
+
+impl LeaseOptions {
+    /// Parses the words after the key. The last value of a repeated option counts.
+    fn parse(words: Args<'_>) -> Result<Self, Error> {
+        let mut options = Self { lease_ms: LEASE_MS, wait_ms: 0 };
+        let mut words = words.iter();
+        while let Some(word) = words.next() {
+            let number = words.next().ok_or(Error::Syntax)?;
+            if word.eq_ignore_ascii_case(b"lease") {
+                options.lease_ms = parse_time_ms("LEASE", number, 1)?;
+            } else if word.eq_ignore_ascii_case(b"wait") {
+                options.wait_ms = parse_time_ms("WAIT", number, 0)?;
+            } else {
+                return Err(Error::Syntax);
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn parse_time_ms(option: &str, number: &[u8], least_ms: u64) -> Result<u64, Error> {
+    let time_ms = parse_u64(number).filter(|time_ms| (least_ms..=TIME_MAX_MS).contains(time_ms));
+    time_ms.ok_or_else(|| {
+        Error::err(format!("{option} must be between {least_ms} and {TIME_MAX_MS} milliseconds"))
+    })
+}
+
+/// Returns the position of the time after WAIT.
+fn wait_position(args: Args<'_>) -> Option<usize> {
+    (3..args.len()).step_by(2).rfind(|&at| args[at - 1].eq_ignore_ascii_case(b"wait"))
+}
+
+/// Returns the lease of a key if it is open and has this token.
+pub(super) fn lease_of_token(db: &Db, key: &Key<'_>, token: &[u8], now_ms: u64) -> Option<FillLease> {
+    let digits = str::from_utf8(token).ok().filter(|digits| digits.len() == TOKEN_DIGITS)?;
+    let grant = Grant::Token(u64::from_str_radix(digits, 16).ok()?);
+    db.fill_lease(key.bytes).filter(|lease| lease.grant == grant && lease.is_open(now_ms))
+}
+
+fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let options = LeaseOptions::parse(args.from_index(2))?;
+    if args[1].len() > LEASED_KEY_BYTES_MAX {
+        return Err(Error::err(format!("a key with a lease can have at most {LEASED_KEY_BYTES_MAX} bytes")));
+    }
+    let key = cx.data.key(&args[1]);
+    let now_ms = cx.now_ms;
+    let open = cx.data.db(&key).fill_lease(key.bytes).filter(|lease| lease.is_open(now_ms));
+    // A reader under GUARD has not promised a fill, so its lease does not keep this caller from loading a missing value.
+    let promised = open.filter(|lease| matches!(lease.grant, Grant::Token(_)));
+    if let Some(lease) = promised
+        && waits_for_holder(cx, &key, &lease, options.wait_ms)?
+    {
+        return Ok(());
+    }
+    let fresh = get_string(cx, &key)?;
+    let rule = cx.data.rule(key.bytes);
+    let db = cx.data.db(&key);
+    let found = fresh.or_else(|| db.peek_stale(&key, now_ms));
+    let gets_lease = match fresh {
+        Some(fresh) => open.is_none() && is_refresh_time(db, fresh, now_ms),
+        None => promised.is_none(),
+    };
+    cx.reply.array(3);
+    cx.reply.bulk_str(match (fresh, found) {
+        (Some(_), _) => "hit",
+        (None, Some(_)) => "stale",
+        (None, None) => "miss",
+    });
+    write_value(cx.reply, db, found);
+    if !gets_lease {
+        cx.reply.null();
+        return Ok(());
+    }
+    let token = cx.worker.rng.next_u64();
+    let period = Period { start_ms: now_ms, length_ms: options.lease_ms };
+    db.open_fill_lease(key.bytes, Grant::Token(token), cx.session.connection_id(), period);
+    cx.reply.bulk_display(format_args!("{token:0TOKEN_DIGITS$x}"));
+    if let (Some(rule), Some(_)) = (rule, fresh) {
+        rule.stats.early_refreshes.increment();
+    }
+    Ok(())
+}
+
+/// Makes a caller wait that would get neither a value nor a token. Returns whether that has ended the request.
+fn waits_for_holder(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, wait_ms: u64) -> Result<bool, Error> {
+    let db = cx.data.db(key);
+    if wait_ms == 0 || db.peek_live(key, cx.now_ms).is_some() || db.peek_stale(key, cx.now_ms).is_some() {
+        return Ok(false);
+    }
+    // If the holder has died, a waiter takes over at the end of the lease.
+    let fill = FillWait { recheck_ms: lease.period.end_ms(), ends_at_input: false };
+    let outcome = wait::wait_for_fill(cx, &[key.bytes], wait_ms, fill)?;
+    if outcome == FillOutcome::Provisional {
+        cx.reply.array(3);
+        cx.reply.bulk_str("miss");
+        cx.reply.null();
+        cx.reply.null();
+    }
+    Ok(outcome != FillOutcome::Unawaited)
+}
+
+fn unlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let key = cx.data.key(&args[1]);
+    let db = cx.data.db(&key);
+    let is_held = lease_of_token(db, &key, &args[2], cx.now_ms).is_some();
+    if is_held {
+        db.close_fill_lease(key.bytes);
+    }
+    cx.reply.integer(i64::from(is_held));
+    Ok(())
+}
