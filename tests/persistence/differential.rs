@@ -296,9 +296,10 @@ fn follow_from(start: impl Fn(&[&str]) -> Option<Server>, field_ttls: FieldTtls)
     workload.run();
     wait_for_replicas(&source, &[&control, &replica]);
     assert_eq!(info(&mut admin, "sync_full"), "4", "{}", replica.output());
-    for import in imports {
-        import.finish();
-    }
+    let [into_server, into_cluster] = imports;
+    into_server.finish();
+    // A cluster has no database 1, so the import skips its keys.
+    into_cluster.finish_with(2);
 
     let mut expected = lasting_keys(&mut admin, DATABASES);
     assert_same("REPLICAOF", &lasting_keys(&mut replica.connect(), DATABASES), &expected);

@@ -70,8 +70,15 @@ impl RunningImport {
     /// Cuts over. The import must succeed, and its comparison must cover all keys.
     #[track_caller]
     pub fn finish(self) {
+        self.finish_with(0);
+    }
+
+    /// Cuts over. The import must end with this exit code, and its comparison must cover all keys that it has copied.
+    #[track_caller]
+    pub fn finish_with(self, exit_code: i32) {
         let output = self.cut_over();
-        assert!(output.status.success() && output.stdout.contains("commands; all "), "{}", output.all());
+        assert_eq!(output.status.code(), Some(exit_code), "{}", output.all());
+        assert!(output.stdout.contains("commands; all "), "{}", output.all());
     }
 }
 

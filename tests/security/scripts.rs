@@ -165,7 +165,7 @@ fn one_string_as_many_arguments_is_not_copied_without_bound() {
 
 #[test]
 fn replies_of_each_type_respect_the_limit_of_clients() {
-    let server = Server::start(&["--maxmemory", "64mb"]);
+    let server = Server::start(&["--maxmemory-clients", "16mb"]);
     let before_bytes = peak_bytes(&server);
     for element in ["{err=s}", "{ok=s}", "{big_number=s}", "{verbatim_string={format='txt', string=s}}"] {
         let script =
