@@ -119,6 +119,11 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Whether this process serves, and has received its first share of the slots.
+    pub fn has_first_share(&self) -> bool {
+        self.state == NodeState::Serving && self.awaited.is_none()
+    }
+
     /// The state and its reason, corrected by whether the node holds a lease now: the lease may have changed since
     /// this status was published.
     pub fn state(&self, is_leased: bool) -> (NodeState, &str) {

@@ -139,8 +139,9 @@ impl SlotOwnership {
     /// Whether this node takes copies of slots that need `growth_bytes`. If they do not fit, it purges the outdated
     /// copies that it will not need, and the primary tries again.
     ///
-    /// Only slots that this node should own, or has had before, may displace keys. The latter have fitted then, so a
-    /// full node that restarts gets all its copies back.
+    /// Slots that this node has had before may displace keys. They have fitted then, so a full node that restarts gets
+    /// all its copies back. So may the slots that it should own, if they belong to its first share or their owner is about
+    /// to stop. Other slots move only to even out the shares after a node has left, and that node may return.
     pub fn admits_copies(&self, slots: &SlotSet, growth_bytes: u64) -> bool {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
@@ -154,8 +155,12 @@ impl SlotOwnership {
         }
         let needless = copies.outdated.without(slots).without(&copies.planned);
         self.purge_outdated(&mut state, &needless);
-        let due = stored.union(&state.view.table.slots_due_to(self.process.id));
-        state.dirty.is_empty() && slots.is_subset(&due)
+        let table = &state.view.table;
+        let mut due = table.slots_due_to(self.process.id);
+        if self.hub.cluster.status().has_first_share() {
+            due = due.intersection(&slots_of_stopping_owners(table));
+        }
+        state.dirty.is_empty() && slots.is_subset(&stored.union(&due))
     }
 
     /// Makes the primaries compare all copies again.
@@ -282,11 +287,13 @@ impl SlotOwnership {
 
 /// Slots that may be handed over to a node: its copies of slots that it should own, or whose owner is about to stop.
 fn expected_slots(table: &SlotTable, id: NodeId) -> SlotSet {
-    let slots_of = |is_active: bool| {
-        table.slots_where(|range| {
-            table.owner(range.start).is_some_and(|owner| owner.is_present() && owner.is_active() == is_active)
-        })
-    };
-    let due = slots_of(true).intersection(&table.slots_due_to(id));
-    due.union(&slots_of(false)).intersection(&table.in_sync_slots(id))
+    let due = table.slots_due_to(id).without(&table.unserved_slots());
+    due.union(&slots_of_stopping_owners(table)).intersection(&table.in_sync_slots(id))
+}
+
+/// Slots whose owner drains or restarts, and is still present.
+fn slots_of_stopping_owners(table: &SlotTable) -> SlotSet {
+    table.slots_where(|range| {
+        table.owner(range.start).is_some_and(|owner| owner.is_present() && !owner.is_active())
+    })
 }
