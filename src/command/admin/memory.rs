@@ -6,9 +6,9 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
-use crate::base::num::parse_i64;
 use crate::command::admin::introspect::help_row;
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::READONLY;
 use crate::command::core::spec::key_spec::{KeySpec, RO};
@@ -88,13 +88,10 @@ const fn row(
 }
 
 fn usage(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let mut options = args.from_index(3).iter();
-    while let Some(option) = options.next() {
-        let Some(count) = options.next().filter(|_| option.eq_ignore_ascii_case(b"samples")) else {
-            return Err(Error::Syntax);
-        };
+    let mut options = Options::new(args.from_index(3));
+    while let Some(name) = options.next_name() {
         // The size is exact, so the number of samples is only checked.
-        if parse_i64(count).ok_or(Error::NotAnInteger)? < 0 {
+        if name.as_bytes() != b"samples" || options.integer()? < 0 {
             return Err(Error::Syntax);
         }
     }

@@ -10,6 +10,7 @@ use super::{require_cluster, require_lease};
 use crate::base::num::parse_i64;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::store::index::ScanPosition;
@@ -156,16 +157,13 @@ fn parse_slot_stats(args: Args<'_>) -> Result<SlotStatsQuery, Error> {
     }
     let mut limit = None;
     let mut order = None;
-    let mut rest = args.from_index(4).iter();
-    while let Some(option) = rest.next() {
-        let is_repeated = if option.eq_ignore_ascii_case(b"limit") {
-            limit.replace(parse_limit(rest.next().ok_or(Error::Syntax)?)?).is_some()
-        } else if option.eq_ignore_ascii_case(b"asc") {
-            order.replace(SlotStatsOrder::FewestFirst).is_some()
-        } else if option.eq_ignore_ascii_case(b"desc") {
-            order.replace(SlotStatsOrder::MostFirst).is_some()
-        } else {
-            return Err(Error::Syntax);
+    let mut options = Options::new(args.from_index(4));
+    while let Some(name) = options.next_name() {
+        let is_repeated = match name.as_bytes() {
+            b"limit" => limit.replace(parse_limit(options.value()?)?).is_some(),
+            b"asc" => order.replace(SlotStatsOrder::FewestFirst).is_some(),
+            b"desc" => order.replace(SlotStatsOrder::MostFirst).is_some(),
+            _ => return Err(Error::Syntax),
         };
         if is_repeated {
             return Err(Error::Fixed("ERR Multiple filters of the same type are disallowed."));

@@ -3,6 +3,7 @@
 use crate::base::glob;
 use crate::base::limits::{PATTERN_MAX_BYTES, REPEATS_MAX};
 use crate::base::num::parse_i64;
+use crate::command::core::options::Options;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::output::OutputMark;
@@ -63,23 +64,20 @@ impl<'a> ScanOptions<'a> {
     /// An unknown option, or a count below 1.
     pub fn parse(words: Args<'a>, of_hash: bool) -> Result<Self, Error> {
         let mut options = Self { count: COUNT_DEFAULT, no_values: false, pattern: None };
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            if word.eq_ignore_ascii_case(b"count") {
-                let count = words.next().ok_or(Error::Syntax)?;
-                let count = parse_i64(count).ok_or(Error::NotAnInteger)?;
-                options.count =
-                    usize::try_from(count).ok().filter(|&count| count > 0).ok_or(Error::Syntax)?;
-            } else if word.eq_ignore_ascii_case(b"match") {
-                let pattern = words.next().ok_or(Error::Syntax)?;
-                options.pattern = Some(checked_pattern(pattern)?).filter(|&pattern| pattern != b"*");
-            } else if word.eq_ignore_ascii_case(b"novalues") {
-                if !of_hash {
-                    return Err(Error::Fixed("ERR NOVALUES option can only be used in HSCAN"));
+        let mut words = Options::new(words);
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"count" => {
+                    let count = usize::try_from(words.integer()?).ok();
+                    options.count = count.filter(|&count| count > 0).ok_or(Error::Syntax)?;
                 }
-                options.no_values = true;
-            } else {
-                return Err(Error::Syntax);
+                b"match" => {
+                    options.pattern =
+                        Some(checked_pattern(words.value()?)?).filter(|&pattern| pattern != b"*")
+                }
+                b"novalues" if of_hash => options.no_values = true,
+                b"novalues" => return Err(Error::Fixed("ERR NOVALUES option can only be used in HSCAN")),
+                _ => return Err(Error::Syntax),
             }
         }
         Ok(options)

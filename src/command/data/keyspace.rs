@@ -6,6 +6,7 @@
 use crate::base::num::parse_i64;
 use crate::command::cache::{guard, rule_effects};
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
@@ -232,19 +233,15 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut to_db = cx.session.db;
     let mut replace = false;
     let mut to_other_in_cluster = false;
-    let mut rest = args.from_index(3).iter();
-    while let Some(option) = rest.next() {
-        if option.eq_ignore_ascii_case(b"replace") {
-            replace = true;
-        } else if option.eq_ignore_ascii_case(b"db") {
-            let number = parse_database_number(rest.next().ok_or(Error::Syntax)?)?;
-            if cx.hub.cluster.is_enabled() {
-                to_other_in_cluster = number != 0;
-            } else {
-                to_db = existing_database(cx, number)?;
+    let mut options = Options::new(args.from_index(3));
+    while let Some(name) = options.next_name() {
+        match name.as_bytes() {
+            b"replace" => replace = true,
+            b"db" if cx.hub.cluster.is_enabled() => {
+                to_other_in_cluster = parse_database_number(options.value()?)? != 0
             }
-        } else {
-            return Err(Error::Syntax);
+            b"db" => to_db = existing_database(cx, parse_database_number(options.value()?)?)?,
+            _ => return Err(Error::Syntax),
         }
     }
     if to_other_in_cluster {

@@ -21,11 +21,11 @@
 
 use crate::base::glob;
 use crate::base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
-use crate::base::num::parse_i64;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 use crate::cluster::routing::RoutingView;
 use crate::command::core::context::Cx;
 use crate::command::core::cover::Cover;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY};
 use crate::command::core::spec::rules::{CoverMerge, GatewayRule, NodeMerge};
@@ -239,20 +239,22 @@ enum TypeFilter {
 impl<'a> KeyOptions<'a> {
     fn parse(words: Args<'a>) -> Result<Self, Error> {
         let mut options = Self { count: COUNT_DEFAULT, pattern: None, type_filter: TypeFilter::Any };
-        let mut words = words.iter();
-        while let Some(option) = words.next() {
-            let value = words.next().ok_or(Error::Syntax)?;
-            if option.eq_ignore_ascii_case(b"match") {
-                options.pattern = Some(checked_pattern(value)?).filter(|&value| value != b"*");
-            } else if option.eq_ignore_ascii_case(b"count") {
-                let count = parse_i64(value).ok_or(Error::NotAnInteger)?;
-                options.count =
-                    usize::try_from(count).ok().filter(|&count| count > 0).ok_or(Error::Syntax)?;
-            } else if option.eq_ignore_ascii_case(b"type") {
-                options.type_filter =
-                    ValueType::from_name(value).map_or(TypeFilter::Unknown, TypeFilter::One);
-            } else {
-                return Err(Error::Syntax);
+        let mut words = Options::new(words);
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"match" => {
+                    options.pattern =
+                        Some(checked_pattern(words.value()?)?).filter(|&pattern| pattern != b"*")
+                }
+                b"count" => {
+                    let count = usize::try_from(words.integer()?).ok();
+                    options.count = count.filter(|&count| count > 0).ok_or(Error::Syntax)?;
+                }
+                b"type" => {
+                    let wanted = ValueType::from_name(words.value()?);
+                    options.type_filter = wanted.map_or(TypeFilter::Unknown, TypeFilter::One);
+                }
+                _ => return Err(Error::Syntax),
             }
         }
         Ok(options)

@@ -7,6 +7,7 @@
 use crate::base::num::parse_i64;
 use crate::base::slot::{Slot, slot_of};
 use crate::command::cluster::gateway::merge::read_bulk;
+use crate::command::core::options::Options;
 use crate::command::core::spec::rules::TransferRule;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
@@ -52,19 +53,18 @@ impl KeyTransfer {
     /// COPY has an invalid option.
     pub fn new(rule: TransferRule, args: Args<'_>) -> Result<Self, Error> {
         let mut replaces = rule == TransferRule::Rename;
-        let mut options = args.from_index(3).iter();
-        while let Some(option) = options.next() {
-            if option.eq_ignore_ascii_case(b"replace") {
-                replaces = true;
-            } else if option.eq_ignore_ascii_case(b"db") {
-                let number = parse_i64(options.next().ok_or(Error::Syntax)?).ok_or(Error::NotAnInteger)?;
-                if number != 0 {
-                    return Err(Error::Fixed(
-                        "ERR Copying to another database is not allowed in cluster mode",
-                    ));
+        let mut options = Options::new(args.from_index(3));
+        while let Some(name) = options.next_name() {
+            match name.as_bytes() {
+                b"replace" => replaces = true,
+                b"db" => {
+                    if options.integer()? != 0 {
+                        return Err(Error::Fixed(
+                            "ERR Copying to another database is not allowed in cluster mode",
+                        ));
+                    }
                 }
-            } else {
-                return Err(Error::Syntax);
+                _ => return Err(Error::Syntax),
             }
         }
         Ok(Self { rule, source: args[1].into(), destination: args[2].into(), replaces })

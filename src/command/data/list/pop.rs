@@ -2,6 +2,7 @@
 
 use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, KeySpec, RW};
@@ -100,12 +101,12 @@ impl<'a> LmpopRequest<'a> {
         let keys = args.from_index(at + 1);
         let end = parse_end(keys.get(numkeys).ok_or(Error::Syntax)?)?;
         let mut count = None;
-        let mut rest = keys.from_index(numkeys + 1).iter();
-        while let Some(option) = rest.next() {
-            if count.is_some() || !option.eq_ignore_ascii_case(b"count") {
+        let mut options = Options::new(keys.from_index(numkeys + 1));
+        while let Some(name) = options.next_name() {
+            if count.is_some() || name.as_bytes() != b"count" {
                 return Err(Error::Syntax);
             }
-            let number = parse_i64(rest.next().ok_or(Error::Syntax)?).filter(|number| *number > 0);
+            let number = parse_i64(options.value()?).filter(|number| *number > 0);
             let number = number.ok_or(Error::Fixed("ERR count should be greater than 0"))?;
             count = Some(usize::try_from(number).unwrap_or(usize::MAX));
         }

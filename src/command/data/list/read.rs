@@ -2,6 +2,7 @@
 
 use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY};
 use crate::command::core::spec::key_spec::{ACCESS, RO};
@@ -127,19 +128,18 @@ impl<'a> LposSearch<'a> {
         let element = args.get(2).unwrap_or_default();
         let mut search =
             Self { target: Needle::of(element), skip: 0, from_tail: false, count: None, maxlen: 0 };
-        let mut rest = args.from_index(3).iter();
-        while let Some(option) = rest.next() {
-            let value = rest.next().ok_or(Error::Syntax)?;
-            if option.eq_ignore_ascii_case(b"rank") {
-                let rank = parse_rank(value)?;
-                search.from_tail = rank < 0;
-                search.skip = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
-            } else if option.eq_ignore_ascii_case(b"count") {
-                search.count = Some(parse_non_negative(value, "ERR COUNT can't be negative")?);
-            } else if option.eq_ignore_ascii_case(b"maxlen") {
-                search.maxlen = parse_non_negative(value, "ERR MAXLEN can't be negative")?;
-            } else {
-                return Err(Error::Syntax);
+        let mut options = Options::new(args.from_index(3));
+        while let Some(name) = options.next_name() {
+            let value = options.value()?;
+            match name.as_bytes() {
+                b"rank" => {
+                    let rank = parse_rank(value)?;
+                    search.from_tail = rank < 0;
+                    search.skip = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
+                }
+                b"count" => search.count = Some(parse_non_negative(value, "ERR COUNT can't be negative")?),
+                b"maxlen" => search.maxlen = parse_non_negative(value, "ERR MAXLEN can't be negative")?,
+                _ => return Err(Error::Syntax),
             }
         }
         Ok(search)

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use crate::base::num::parse_i64;
 use crate::command::core::context::{Cx, Data};
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};
@@ -266,10 +267,12 @@ fn sintercard(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Fixed("ERR Number of keys can't be greater than number of args"));
     }
     let mut limit = 0;
-    let mut words = args.from_index(2 + numkeys).iter();
-    while let Some(word) = words.next() {
-        let number = words.next().filter(|_| word.eq_ignore_ascii_case(b"limit")).ok_or(Error::Syntax)?;
-        let number = parse_i64(number).and_then(|number| usize::try_from(number).ok());
+    let mut options = Options::new(args.from_index(2 + numkeys));
+    while let Some(name) = options.next_name() {
+        if name.as_bytes() != b"limit" {
+            return Err(Error::Syntax);
+        }
+        let number = parse_i64(options.value()?).and_then(|number| usize::try_from(number).ok());
         limit = number.ok_or(Error::Fixed("ERR LIMIT can't be negative"))?;
     }
     let keys = look_up(cx, args.from_index(2).iter().take(numkeys))?;

@@ -5,6 +5,7 @@
 
 use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, WRITE};
 use crate::command::core::spec::key_spec::{DELETE, RW, UPDATE};
@@ -292,16 +293,15 @@ fn parse_xautoclaim(args: Args<'_>, now_ms: u64) -> Result<(ClaimOptions, Stream
     let start = parse_start(&args[5])?;
     let mut claim = ClaimOptions::new(min_idle_ms, now_ms);
     let mut count = COUNT_DEFAULT;
-    let mut options = args.from_index(6).iter();
-    while let Some(word) = options.next() {
-        if word.eq_ignore_ascii_case(b"count") && options.len() > 0 {
-            let number = parse_i64(options.next().unwrap_or_default());
-            let number = number.filter(|number| (1..=COUNT_MAX).contains(number));
-            count = number.ok_or(Error::Fixed("ERR COUNT must be > 0"))? as usize;
-        } else if word.eq_ignore_ascii_case(b"justid") {
-            claim.just_id = true;
-        } else {
-            return Err(Error::Syntax);
+    let mut options = Options::new(args.from_index(6));
+    while let Some(name) = options.next_name() {
+        match name.as_bytes() {
+            b"count" => {
+                let number = parse_i64(options.value()?).filter(|number| (1..=COUNT_MAX).contains(number));
+                count = number.ok_or(Error::Fixed("ERR COUNT must be > 0"))? as usize;
+            }
+            b"justid" => claim.just_id = true,
+            _ => return Err(Error::Syntax),
         }
     }
     Ok((claim, start, count))

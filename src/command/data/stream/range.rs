@@ -1,6 +1,7 @@
 //! XLEN, XRANGE and XREVRANGE: the length of a stream, and ranges of entries.
 
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY};
 use crate::command::core::spec::key_spec::{ACCESS, RO};
@@ -76,13 +77,12 @@ fn range(cx: &mut Cx<'_>, args: Args<'_>, direction: Direction) -> Result<(), Er
     let start = parse_start(&args[start_at])?;
     let end = parse_end(&args[end_at])?;
     let mut count = None;
-    let mut options = args.from_index(4).iter();
-    while let Some(word) = options.next() {
-        let value = options.next().ok_or(Error::Syntax)?;
-        if !word.eq_ignore_ascii_case(b"count") {
+    let mut options = Options::new(args.from_index(4));
+    while let Some(name) = options.next_name() {
+        if name.as_bytes() != b"count" {
             return Err(Error::Syntax);
         }
-        count = Some(parse_count(value)?);
+        count = Some(parse_count(options.value()?)?);
     }
     let key = cx.data.key(&args[1]);
     match cx.data.get_value::<BoxedStream>(&key)? {

@@ -1,6 +1,7 @@
 //! XDEL and XSETID: remove entries, and change the metadata of a stream.
 
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
 use crate::command::core::spec::key_spec::{DELETE, RW, UPDATE};
@@ -76,23 +77,24 @@ struct XsetidRequest {
 fn parse_xsetid(args: Args<'_>) -> Result<XsetidRequest, Error> {
     let mut request =
         XsetidRequest { last_id: parse_id(&args[2])?, entries_added: None, max_deleted_id: None };
-    let mut options = args.from_index(3).iter();
-    while let Some(word) = options.next() {
-        let value = options.next().ok_or(Error::Syntax)?;
-        if word.eq_ignore_ascii_case(b"entriesadded") {
-            let number = u64::try_from(parse_integer(value)?);
-            request.entries_added =
-                Some(number.map_err(|_| Error::Fixed("ERR entries_added must be positive"))?);
-        } else if word.eq_ignore_ascii_case(b"maxdeletedid") {
-            let id = parse_id(value)?;
-            if request.last_id < id {
-                return Err(Error::Fixed(
-                    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
-                ));
+    let mut options = Options::new(args.from_index(3));
+    while let Some(name) = options.next_name() {
+        match name.as_bytes() {
+            b"entriesadded" => {
+                let number = u64::try_from(parse_integer(options.value()?)?);
+                request.entries_added =
+                    Some(number.map_err(|_| Error::Fixed("ERR entries_added must be positive"))?);
             }
-            request.max_deleted_id = Some(id).filter(|id| *id != StreamId::MIN);
-        } else {
-            return Err(Error::Syntax);
+            b"maxdeletedid" => {
+                let id = parse_id(options.value()?)?;
+                if request.last_id < id {
+                    return Err(Error::Fixed(
+                        "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                    ));
+                }
+                request.max_deleted_id = Some(id).filter(|id| *id != StreamId::MIN);
+            }
+            _ => return Err(Error::Syntax),
         }
     }
     Ok(request)

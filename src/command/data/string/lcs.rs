@@ -8,8 +8,8 @@
 
 use bytes::Bytes;
 
-use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::READONLY;
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO};
@@ -61,20 +61,14 @@ struct LcsRequest {
 impl LcsRequest {
     fn parse(words: Args<'_>) -> Result<Self, Error> {
         let mut options = Self::default();
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-            if is(b"idx") {
-                options.ranges = true;
-            } else if is(b"len") {
-                options.length = true;
-            } else if is(b"withmatchlen") {
-                options.with_lengths = true;
-            } else if is(b"minmatchlen") {
-                let number = words.next().ok_or(Error::Syntax)?;
-                options.length_min = parse_i64(number).ok_or(Error::NotAnInteger)?;
-            } else {
-                return Err(Error::Syntax);
+        let mut words = Options::new(words);
+        while let Some(name) = words.next_name() {
+            match name.as_bytes() {
+                b"idx" => options.ranges = true,
+                b"len" => options.length = true,
+                b"withmatchlen" => options.with_lengths = true,
+                b"minmatchlen" => options.length_min = words.integer()?,
+                _ => return Err(Error::Syntax),
             }
         }
         if options.ranges && options.length {

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::command::core::context::Cx;
+use crate::command::core::options::Options;
 use crate::command::core::pending_wait::TimeoutReply;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{BLOCKING, FAST, WRITE};
@@ -187,15 +188,13 @@ impl<'a> ZmpopRequest<'a> {
             _ => return Err(Error::Syntax),
         };
         let mut count = None;
-        let mut rest = args.from_index(at + 1).iter();
-        while let Some(word) = rest.next() {
-            match rest.next() {
-                Some(number) if count.is_none() && word.eq_ignore_ascii_case(b"count") => {
-                    let error = Error::Fixed("ERR count should be greater than 0");
-                    count = Some(parse_at_least(number, 1, error)?);
-                }
-                _ => return Err(Error::Syntax),
+        let mut options = Options::new(args.from_index(at + 1));
+        while let Some(name) = options.next_name() {
+            if count.is_some() || name.as_bytes() != b"count" {
+                return Err(Error::Syntax);
             }
+            let error = Error::Fixed("ERR count should be greater than 0");
+            count = Some(parse_at_least(options.value()?, 1, error)?);
         }
         Ok(Self { keys: args.from_index(1), key_count, end, count: count.unwrap_or(1) })
     }
