@@ -14,7 +14,8 @@ use crate::store::key::ShardMap;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 
-/// Memory of a link, including its share of the B-tree's free space and inner nodes.
+/// Memory of a link, including its share of the B-tree's free space and inner nodes. Measurements gave 23 to 29
+/// bytes, depending on the order of the writes.
 const LINK_BYTES: usize = 26;
 
 /// An entry has a tag with this hash. Links of one tag are sorted by slot, so a purge can skip a slot.

@@ -3,8 +3,7 @@
 //! A digest covers the key, the value, the attributes, and whether the key has a TTL. The TTL itself differs between
 //! nodes by the transmission time.
 //!
-//! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under
-//! the lock.
+//! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under the lock.
 
 use crate::store::attributes::stale::Freshness;
 use crate::store::db::{Db, Found};
