@@ -64,7 +64,7 @@
 //! - prefix rules: `base/rules` has their types, `hub/rules.rs` those in effect; `command/cache/rule_effects.rs` and
 //!   `store/eviction/pinned.rs` apply them
 //! - expired keys and hash fields: `store/expiry`; its `active.rs` removes those that no command reads
-//! - stale windows, cache tags and their index: `store/attributes`
+//! - stale windows and cache tags: `store/attributes`, `store/expiry/stale.rs`, `store/index/cache_tags.rs`
 //! - the bytes of an entry: `store/entry.rs`; the encoding of a data type: `store/value`
 //! - the copy of a slot, and the changes that replicas receive: `store/transfer`
 //!

@@ -6,16 +6,17 @@
 //!
 //! Invariants (`Db::validate` recounts them): every used cell of the arena is in the index once, under its key's
 //! hash. An entry is in the expiry index if and only if it has an expiration, there under its
-//! [deadline](super::attributes::stale). It is in an eviction queue if and only if the policy may evict it;
+//! deadline (`expiry/stale.rs`). It is in an eviction queue if and only if the policy may evict it;
 //! during a queue rebuild, evictable entries may be missing.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::attributes::tags::TagIndex;
+use super::attributes::Attributes;
 use super::entry::{self, EntryKind, Metadata, Queue};
 use super::expiry::ExpiryIndex;
+use super::index::cache_tags::TagIndex;
 use super::index::{EntryLocation, Index, KeyHash};
 use super::key::{Key, ShardMap};
 use super::local_slot::LocalSlot;
@@ -252,6 +253,17 @@ impl Db {
         entry::is_raw(self.arena.cell(self.handle(found)))
     }
 
+    /// The attributes of an entry.
+    #[inline]
+    pub fn attributes(&self, found: Found) -> Attributes<'_> {
+        self.attributes_at(self.handle(found))
+    }
+
+    #[inline]
+    pub(super) fn attributes_at(&self, handle: Handle) -> Attributes<'_> {
+        entry::attributes(self.arena.cell(handle))
+    }
+
     /// The expiration, encoding and attributes of an entry.
     pub fn metadata(&self, found: Found) -> Metadata<'_> {
         entry::metadata(self.arena.cell(self.handle(found)), self.expiry_origin_ms)
@@ -285,7 +297,7 @@ impl Db {
     /// Memory of an entry in bytes: cell, object, and its share of the indexes.
     pub fn entry_bytes(&self, found: Found) -> usize {
         let expiry = if self.expires_at_ms(found).is_some() { size_of::<Handle>() } else { 0 };
-        self.footprint(self.handle(found)) + 6 + expiry + TagIndex::bytes_of(self.attributes(found))
+        self.footprint(self.handle(found)) + 6 + expiry + self.attributes(found).index_bytes()
     }
 
     /// Removes an entry, and its expiration from the expiry index.

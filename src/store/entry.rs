@@ -207,7 +207,7 @@ pub fn clear_cost(cell: &mut [u8]) {
     }
 }
 
-/// Whether the entry has a [stale mark](crate::store::attributes::stale).
+/// Whether the entry has a stale mark (`expiry/stale.rs`).
 #[inline]
 pub fn is_marked_stale(cell: &[u8]) -> bool {
     has_attributes(cell) && attributes_head(cell) & STALE_MARK != 0

@@ -20,7 +20,7 @@
 //!
 //! index/       key → entry, SCAN and batched prefetching
 //! value/       the data types: lists, sets, sorted sets, hashes and streams
-//! attributes/  stale windows, cache tags and the cost of a load
+//! attributes/  the format of stale window, cache tags and cost of the load
 //! memory/      allocation, defragmentation and maxmemory
 //! expiry/      expirations of keys and hash fields
 //! eviction/    policies and S3-FIFO

@@ -5,10 +5,11 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::attributes::{AttributesBuf, stale};
+use super::attributes::AttributesBuf;
 use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
 use super::db::{Db, ExpiryUpdate, Found, NewString, access_clock, key_in};
 use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
+use super::expiry::stale;
 use super::key::Key;
 use super::value::Value;
 use crate::store::memory::arena::{ArenaFull, CELL_BYTES_MAX, Handle, is_good_fit};

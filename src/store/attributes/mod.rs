@@ -11,22 +11,12 @@
 //! Numbers are little-endian. A new value has only the attributes that its write names. An edit of the value, such
 //! as APPEND or INCR, keeps them and sets the cost to 0: the value is no longer the result of a load.
 //!
-//! ```text
-//! stale  fresh, stale and expired entries, and the end of a TTL
-//! tags   the index from a tag to its entries
-//! ```
+//! `expiry/stale.rs` keeps an entry for its window, and `index/cache_tags.rs` finds the entries of a tag.
 
-pub mod stale;
-pub(super) mod tags;
 #[cfg(test)]
 mod tests;
 
 use smallvec::SmallVec;
-
-use crate::store::attributes::tags::TagIndex;
-use crate::store::db::{Db, Found};
-use crate::store::entry;
-use crate::store::memory::arena::Handle;
 
 /// Most tags of one key.
 pub const TAGS_MAX: usize = 16;
@@ -34,6 +24,10 @@ pub const TAGS_MAX: usize = 16;
 pub const TAG_BYTES_MAX: usize = 128;
 /// Longest encoding of attributes.
 pub const ATTRIBUTES_BYTES_MAX: usize = 1 + COST_BYTES + WINDOW_BYTES + TAGS_MAX * (1 + TAG_BYTES_MAX);
+
+/// Memory of a link in the tag index, including its share of the B-tree's free space and inner nodes. Measurements gave 23 to 29
+/// bytes, depending on the order of the writes.
+pub(super) const TAG_LINK_BYTES: usize = 26;
 
 const HAS_COST: u8 = 1;
 const HAS_WINDOW: u8 = 1 << 1;
@@ -116,7 +110,12 @@ impl<'a> Attributes<'a> {
     /// Memory of the attributes in an entry and in the tag index.
     #[inline]
     pub fn memory_bytes(self) -> usize {
-        if self.is_empty() { 0 } else { self.0.len() + TagIndex::bytes_of(self) }
+        if self.is_empty() { 0 } else { self.0.len() + self.index_bytes() }
+    }
+
+    /// Memory of the tags in the tag index.
+    pub(super) fn index_bytes(self) -> usize {
+        self.tags().count() * TAG_LINK_BYTES
     }
 
     /// A copy for a key with this expiration. A key without one has no stale window.
@@ -176,17 +175,37 @@ impl From<Attributes<'_>> for AttributesBuf {
     }
 }
 
-impl Db {
-    /// The attributes of an entry.
-    #[inline]
-    pub fn attributes(&self, found: Found) -> Attributes<'_> {
-        self.attributes_at(self.handle(found))
-    }
+/// The state of an entry at some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// The key exists.
+    Fresh,
+    /// The TTL has ended, but the stale window has not.
+    Stale,
+    /// The entry only waits for its removal.
+    Expired,
+}
 
+impl Freshness {
+    /// The state of an entry with this expiration. `stale_seconds` is called only if the TTL has ended.
     #[inline]
-    pub(super) fn attributes_at(&self, handle: Handle) -> Attributes<'_> {
-        entry::attributes(self.arena.cell(handle))
+    pub fn of(expires_at_ms: Option<u64>, stale_seconds: impl FnOnce() -> u32, now_ms: u64) -> Self {
+        match expires_at_ms {
+            Some(expires_at_ms) if expires_at_ms <= now_ms => {
+                if window_end_ms(expires_at_ms, stale_seconds()) > now_ms {
+                    Self::Stale
+                } else {
+                    Self::Expired
+                }
+            }
+            _ => Self::Fresh,
+        }
     }
+}
+
+/// The end of a stale window, in Unix ms.
+pub(super) fn window_end_ms(expires_at_ms: u64, stale_seconds: u32) -> u64 {
+    expires_at_ms.saturating_add(u64::from(stale_seconds) * 1000)
 }
 
 /// Sets the cost in encoded attributes to 0. Their length stays, so a primary that edits a string in place and a

@@ -1,7 +1,6 @@
 //! Attributes through all operations of the store, and the index of tags.
 
-use super::stale::Freshness;
-use super::{ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf, CacheTag, TAG_BYTES_MAX, TAGS_MAX};
+use super::{ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf, CacheTag, Freshness, TAG_BYTES_MAX, TAGS_MAX};
 use crate::base::slot::slot_of;
 use crate::store::db::{Db, ExpiryUpdate};
 use crate::store::entry::Metadata;

@@ -6,8 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::store::attributes::Attributes;
-use crate::store::attributes::stale::Freshness;
+use crate::store::attributes::{Attributes, Freshness};
 use crate::store::capture::field_ttls::FieldTtlKeys;
 use crate::store::entry::{FREQUENCY_MAX, Queue};
 use crate::store::value::rdb::{self, kind, opcode};

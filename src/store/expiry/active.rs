@@ -6,8 +6,8 @@
 
 use smallvec::SmallVec;
 
-use crate::store::attributes::stale;
 use crate::store::db::{Db, Found};
+use crate::store::expiry::stale;
 use crate::store::index::bucket::ShrinkMode;
 use crate::store::index::{EntryLocation, KeyHash};
 use crate::store::memory::arena::Handle;

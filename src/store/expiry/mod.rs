@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! active       removes expired keys in the background
+//! stale        entries that stay for a stale window after their TTL
 //! hash_fields  expirations of hash fields
 //! handle_set   a small set of entry handles
 //! ```
@@ -14,6 +15,7 @@
 pub(super) mod active;
 pub(super) mod handle_set;
 pub(super) mod hash_fields;
+pub(super) mod stale;
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};

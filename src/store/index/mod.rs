@@ -19,10 +19,12 @@
 //! position   the order of the entries in a slot, and iteration in steps
 //! scan       iteration over the visible keys of a database, and random keys
 //! purge      removes the keys that match, in steps
+//! cache_tags the index from a cache tag to its entries
 //! prefetch   loads the cache lines of a batch of commands
 //! ```
 
 pub(super) mod bucket;
+pub(super) mod cache_tags;
 pub mod position;
 pub mod prefetch;
 pub mod purge;

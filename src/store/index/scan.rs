@@ -7,7 +7,7 @@
 use std::iter::successors;
 
 use crate::base::rng::Rng;
-use crate::store::attributes::stale::Freshness;
+use crate::store::attributes::Freshness;
 use crate::store::db::{Db, Found};
 use crate::store::index::ScanPosition;
 use crate::store::local_slot::LocalSlot;

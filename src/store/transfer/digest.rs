@@ -5,7 +5,7 @@
 //!
 //! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under the lock.
 
-use crate::store::attributes::stale::Freshness;
+use crate::store::attributes::Freshness;
 use crate::store::db::{Db, Found};
 use crate::store::entry::{INLINE_KEY_MAX, Metadata};
 use crate::store::index::ScanPosition;

@@ -1,8 +1,7 @@
 //! Encoding of entries as records: whole, in parts, or by their changed elements.
 
 use crate::base::slot::Slot;
-use crate::store::attributes::Attributes;
-use crate::store::attributes::stale::Freshness;
+use crate::store::attributes::{Attributes, Freshness};
 use crate::store::cpu;
 use crate::store::db::Db;
 use crate::store::entry::{self, EntryKind};

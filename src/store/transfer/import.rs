@@ -9,8 +9,7 @@
 use std::fmt;
 
 use crate::base::slot::{Slot, slot_of};
-use crate::store::attributes::stale::Freshness;
-use crate::store::attributes::{Attributes, AttributesBuf};
+use crate::store::attributes::{Attributes, AttributesBuf, Freshness};
 use crate::store::db::{Db, Found};
 use crate::store::entry::{self, Metadata, Queue};
 use crate::store::key::Key;

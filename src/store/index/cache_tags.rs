@@ -7,16 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::store::attributes::{Attributes, CacheTag};
+use crate::store::attributes::{CacheTag, TAG_LINK_BYTES};
 use crate::store::db::Db;
 use crate::store::entry;
 use crate::store::key::ShardMap;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
-
-/// Memory of a link, including its share of the B-tree's free space and inner nodes. Measurements gave 23 to 29
-/// bytes, depending on the order of the writes.
-const LINK_BYTES: usize = 26;
 
 /// An entry has a tag with this hash. Links of one tag are sorted by slot, so a purge can skip a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,12 +40,7 @@ pub(in crate::store) struct TagIndex {
 impl TagIndex {
     /// Heap memory in bytes.
     pub(in crate::store) fn bytes(&self) -> usize {
-        self.links.len() * LINK_BYTES
-    }
-
-    /// The share of an entry with these attributes.
-    pub(in crate::store) fn bytes_of(attributes: Attributes<'_>) -> usize {
-        attributes.tags().count() * LINK_BYTES
+        self.links.len() * TAG_LINK_BYTES
     }
 }
 

@@ -7,6 +7,7 @@
 //!
 //! The mark is the state of one node. An entry that arrives from another node or a snapshot has none.
 
+use crate::store::attributes::{Freshness, window_end_ms};
 use crate::store::db::{Db, Found};
 use crate::store::entry;
 use crate::store::index::KeyHash;
@@ -15,38 +16,6 @@ use crate::store::key::Key;
 use crate::store::memory::arena::Handle;
 use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::events::KeyEvent;
-
-/// The state of an entry at some time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
-    /// The key exists.
-    Fresh,
-    /// The TTL has ended, but the stale window has not.
-    Stale,
-    /// The entry only waits for its removal.
-    Expired,
-}
-
-impl Freshness {
-    /// The state of an entry with this expiration. `stale_seconds` is called only if the TTL has ended.
-    #[inline]
-    pub fn of(expires_at_ms: Option<u64>, stale_seconds: impl FnOnce() -> u32, now_ms: u64) -> Self {
-        match expires_at_ms {
-            Some(expires_at_ms) if expires_at_ms <= now_ms => {
-                if window_end_ms(expires_at_ms, stale_seconds()) > now_ms {
-                    Self::Stale
-                } else {
-                    Self::Expired
-                }
-            }
-            _ => Self::Fresh,
-        }
-    }
-}
-
-fn window_end_ms(expires_at_ms: u64, stale_seconds: u32) -> u64 {
-    expires_at_ms.saturating_add(u64::from(stale_seconds) * 1000)
-}
 
 /// The deadline of the entry in a cell, in Unix ms; `None` if it has no expiration.
 #[inline]
