@@ -1,12 +1,15 @@
 //! The HTTP port of a running server. Each request for `/metrics` collects the counters of all parts into one
 //! sample.
 //!
-//! Collecting reads the workers' counters without a lock. It locks one shard at a time, only to add a few numbers.
+//! Collecting reads the workers' counters without a lock. It locks one shard at a time, to add a few numbers. With prefix rules,
+//! it also examines a sample of the entries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::lock::Mutex;
+use crate::base::rng::Rng;
+use crate::base::rules::lookup::Rule;
 use crate::cluster::health::Verdict;
 use crate::command::cluster::{owned_slot_count, reachable_member_count};
 use crate::command::core::registry;
@@ -19,6 +22,7 @@ use crate::metrics::exporter::{
     ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, SnapshotSample,
     WorkerSample,
 };
+use crate::metrics::prefixes::PrefixSample;
 use crate::metrics::process;
 use crate::metrics::workers::Totals;
 use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer, NotReady};
@@ -100,6 +104,8 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         databases: databases(&hub.keyspace, config.databases as usize),
         evicted: evicted.into_iter().map(|(policy, count)| (policy.name(), count)).collect(),
         expired: removals.expired,
+        purged: hub.purges.removed.load(Ordering::Relaxed),
+        prefixes: prefixes(hub),
         memory_used_bytes: hub.keyspace.used_bytes(),
         memory_pinned_bytes: hub.keyspace.pinned_bytes(),
         memory_limit_bytes: hub.keyspace.limit_bytes(),
@@ -117,6 +123,30 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         tracking: hub.tracking.totals(),
         cluster: hub.cluster.is_enabled().then(|| cluster(hub)),
     }
+}
+
+fn prefixes(hub: &Hub) -> Vec<PrefixSample> {
+    let rules = hub.rules.load();
+    let of_rule = |rule: &Arc<Rule>| PrefixSample {
+        scope: rule.scope.clone(),
+        counts: rule.stats.counts(),
+        keys: 0,
+        bytes: 0,
+    };
+    let mut samples: Vec<PrefixSample> = rules.all().iter().map(of_rule).collect();
+    if samples.is_empty() {
+        return samples;
+    }
+    // The seed is fixed, so the estimates change only with the keys.
+    hub.keyspace.sample_entries(&mut Rng::seeded(1), |entry| {
+        if let Some(rule) = rules.find(entry.db, entry.key)
+            && let Ok(at) = samples.binary_search_by(|sample| sample.scope.cmp(&rule.scope))
+        {
+            samples[at].keys += entry.weight;
+            samples[at].bytes += entry.weight * entry.bytes;
+        }
+    });
+    samples
 }
 
 /// Scripts and functions. The numbers of executions are the call counts of their commands.

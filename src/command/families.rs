@@ -75,6 +75,7 @@ static FAMILIES: &[&[Spec]] = &[
     flush::COMMANDS,
     cache::prefix::COMMANDS,
     cache::purge::COMMANDS,
+    cache::hotkeys::COMMANDS,
     monitor::COMMANDS,
     pubsub::subscribe::COMMANDS,
     pubsub::publish::COMMANDS,

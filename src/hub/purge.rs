@@ -149,6 +149,7 @@ impl Purge {
         }
         if step.removed > 0 {
             self.removed.fetch_add(step.removed, Ordering::Relaxed);
+            hub.purges.removed.fetch_add(step.removed, Ordering::Relaxed);
             hub.send_background_invalidations(now_ms);
         }
         if cursor.is_none() {
@@ -197,6 +198,8 @@ impl PurgeVisitor for Step<'_> {
 pub struct PurgeQueue {
     purges: Mutex<VecDeque<Arc<Purge>>>,
     additions: watch::Sender<()>,
+    /// Keys that all purges have removed, also those that were never in the queue.
+    pub removed: AtomicU64,
 }
 
 impl PurgeQueue {

@@ -58,6 +58,26 @@ catalog! {
     EVICTED = Counter "larder_evicted_keys_total" ["policy"]
         "Keys evicted because maxmemory was reached, by eviction policy.";
     EXPIRED = Counter "larder_expired_keys_total" [] "Keys expired.";
+    PURGED = Counter "larder_purged_keys_total" [] "Keys that PURGE has removed from this node's slots.";
+    PREFIX_HITS = Counter "larder_prefix_hits_total" ["prefix", "db"]
+        "Lookups of keys that exist, by prefix rule. A rule without a database has the db all.";
+    PREFIX_MISSES = Counter "larder_prefix_misses_total" ["prefix", "db"]
+        "Lookups of keys that do not exist, by prefix rule.";
+    PREFIX_FILLS = Counter "larder_prefix_fills_total" ["prefix", "db"]
+        "Writes that have ended a fill lease, by prefix rule.";
+    PREFIX_WAITS = Counter "larder_prefix_waits_total" ["prefix", "db"]
+        "Reads that have waited for a fill, by prefix rule.";
+    PREFIX_EARLY_REFRESHES = Counter "larder_prefix_early_refreshes_total" ["prefix", "db"]
+        "Reads that were chosen to reload a key before its TTL has ended, by prefix rule.";
+    PREFIX_REFUSED_FILLS = Counter "larder_prefix_refused_fills_total" ["prefix", "db"]
+        "Writes with a fill lease that was no longer valid, by prefix rule.";
+    PREFIX_UNREAD_EVICTIONS = Counter "larder_prefix_unread_evictions_total" ["prefix", "db"]
+        "Keys that were evicted before any command had accessed them, by prefix rule.";
+    PREFIX_KEYS = Gauge "larder_prefix_keys" ["prefix", "db"] "Keys by prefix rule, estimated from a sample.";
+    PREFIX_BYTES = Gauge "larder_prefix_bytes" ["prefix", "db"]
+        "Memory of the keys by prefix rule, estimated from a sample.";
+    PREFIX_LOAD_DURATION = Histogram "larder_prefix_load_duration_seconds" ["prefix", "db"]
+        "Time between a miss and its fill, by prefix rule.";
     KEYS = Gauge "larder_database_keys" ["db"] "Keys per logical database.";
     EXPIRING_KEYS = Gauge "larder_database_expiring_keys" ["db"] "Keys with a TTL per logical database.";
     MEMORY_USED = Gauge "larder_memory_used_bytes" [] "Memory used that counts towards maxmemory.";

@@ -7,6 +7,7 @@
 use crate::metrics::catalog::{self, Kind, METRICS, Metric};
 use crate::metrics::counters::CounterSample;
 use crate::metrics::histogram::Distribution;
+use crate::metrics::prefixes::{self, PrefixSample};
 use crate::metrics::process::CpuSeconds;
 use crate::metrics::text::{TextPage, sorted};
 use crate::metrics::workers::{Totals, WorkerStats};
@@ -99,6 +100,8 @@ pub struct MetricsSample {
     /// Evicted keys by policy name.
     pub evicted: Vec<(&'static str, u64)>,
     pub expired: u64,
+    pub purged: u64,
+    pub prefixes: Vec<PrefixSample>,
     /// Counted towards maxmemory.
     pub memory_used_bytes: u64,
     /// The part of it for keys with the rule `EVICT no`.
@@ -249,6 +252,7 @@ impl Exporter {
         let mut page = TextPage::after(self.handle.render());
         append_seconds(&mut page, sample);
         append_durations(&mut page, sample);
+        prefixes::append(&mut page, &sample.prefixes);
         sorted(&page.finish())
     }
 
@@ -272,6 +276,7 @@ impl Exporter {
             self.counter(&catalog::EVICTED, &[policy], *count);
         }
         self.counter(&catalog::EXPIRED, &[], sample.expired);
+        self.counter(&catalog::PURGED, &[], sample.purged);
         self.gauge(&catalog::MEMORY_USED, &[], sample.memory_used_bytes as f64);
         self.gauge(&catalog::MEMORY_PINNED, &[], sample.memory_pinned_bytes as f64);
         self.gauge(&catalog::MEMORY_MAX, &[], sample.memory_limit_bytes as f64);

@@ -5,6 +5,7 @@
 //! - [`catalog`]: name, kind, labels and help of every metric; add a metric there
 //! - [`counters`]: groups of counters that know their metrics
 //! - [`exporter`], [`text`]: render the page from a sample
+//! - [`prefixes`]: the series of the prefix rules
 //! - [`process`], [`allocator`]: numbers from `/proc` and jemalloc
 //!
 //! Sums are computed on request. No recorder is installed globally.
@@ -14,6 +15,7 @@ pub mod catalog;
 pub mod counters;
 pub mod exporter;
 pub mod histogram;
+pub mod prefixes;
 pub mod process;
 pub mod text;
 pub mod workers;

@@ -8,6 +8,15 @@ use std::fmt::Write;
 /// Bucket bounds of duration histograms, as powers of two of a microsecond: each one up to 1 s, then 4 s and 17 s.
 const POWERS: [u32; 23] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 22, 24];
 
+/// The numbers of one series of a histogram.
+#[derive(Clone, Copy, Debug)]
+pub struct HistogramSeries<'a> {
+    /// Ascending bounds, each with the number of values up to it.
+    pub buckets: &'a [(f64, u64)],
+    pub count: u64,
+    pub sum: f64,
+}
+
 /// A page under construction.
 #[derive(Debug, Default)]
 pub struct TextPage {
@@ -38,16 +47,26 @@ impl TextPage {
 
     /// Writes a series of a duration histogram.
     pub fn durations(&mut self, metric: &Metric, values: &[&str], durations: &Distribution) {
-        for power in POWERS {
-            let bound = (1u64 << power) as f64 / 1e6;
+        let buckets = POWERS.map(|power| ((1u64 << power) as f64 / 1e6, durations.count_below_power(power)));
+        let series = HistogramSeries {
+            buckets: &buckets,
+            count: durations.count(),
+            sum: durations.sum_ns as f64 / 1e9,
+        };
+        self.histogram(metric, values, series);
+    }
+
+    /// Writes a series of any histogram.
+    pub fn histogram(&mut self, metric: &Metric, values: &[&str], series: HistogramSeries<'_>) {
+        let HistogramSeries { buckets, count, sum } = series;
+        for (bound, below) in buckets {
             let labels = labels(metric, values, Some(&bound.to_string()));
-            self.line(format_args!("{}_bucket{labels} {}", metric.name, durations.count_below_power(power)));
+            self.line(format_args!("{}_bucket{labels} {below}", metric.name));
         }
-        let count = durations.count();
         let all = labels(metric, values, Some("+Inf"));
         self.line(format_args!("{}_bucket{all} {count}", metric.name));
         let labels = labels(metric, values, None);
-        self.line(format_args!("{}_sum{labels} {}", metric.name, durations.sum_ns as f64 / 1e9));
+        self.line(format_args!("{}_sum{labels} {sum}", metric.name));
         self.line(format_args!("{}_count{labels} {count}", metric.name));
     }
 

@@ -15,6 +15,7 @@ mod guard;
 mod hashes;
 mod hyperloglog;
 mod introspect;
+mod key_usage;
 mod keys;
 mod keyspace;
 mod keyspace_events;

@@ -2,6 +2,8 @@
 
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::{http, tool};
+use larder::base::rules::counts::{COST_BUCKETS, RuleCounts};
+use larder::base::rules::definition::RuleScope;
 use larder::hub::cluster::counters::{ClusterCounters, GatewayCounters};
 use larder::hub::pubsub::forward::ForwardCounts;
 use larder::metrics::catalog::METRICS;
@@ -10,6 +12,7 @@ use larder::metrics::exporter::{
     ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, TrackingSample,
     WorkerSample,
 };
+use larder::metrics::prefixes::PrefixSample;
 use larder::metrics::process::CpuSeconds;
 use larder::metrics::workers::{Totals, WorkerStats};
 use std::collections::HashMap;
@@ -44,6 +47,13 @@ fn sample() -> MetricsSample {
         databases: vec![DatabaseSample { number: 0, keys: 7, expiring: 3 }],
         evicted: vec![("allkeys-lru", 9), ("volatile-ttl", 0)],
         expired: 6,
+        purged: 8,
+        prefixes: vec![PrefixSample {
+            scope: RuleScope { prefix: b"a\"\xff:"[..].into(), db: None },
+            counts: RuleCounts { costs: [1; COST_BUCKETS], cost_sum_ms: 200_000, ..RuleCounts::default() },
+            keys: 4,
+            bytes: 400,
+        }],
         memory_used_bytes: 123_456_789,
         memory_pinned_bytes: 3_000,
         memory_limit_bytes: 1 << 30,

@@ -5,8 +5,10 @@
 //! definition  the keys and the options of a rule, and its text
 //! lookup      the rule of a key
 //! stats       the counters of a rule
+//! counts      their values at one moment
 //! ```
 
+pub mod counts;
 pub mod definition;
 pub mod lookup;
 pub mod stats;

@@ -4,8 +4,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Buckets of the costs of loads. Bucket `n` counts costs below 2^n ms, and the last one all others.
-pub const COST_BUCKETS: usize = 18;
+use crate::base::lock::Mutex;
+use crate::base::rules::counts::{COST_BUCKETS, RuleCounts};
 
 /// A counter that any thread may increase.
 #[derive(Debug, Default)]
@@ -44,6 +44,9 @@ pub struct RuleStats {
     /// Evicted keys that no command has accessed since they were created.
     pub unread_evictions: SharedCount,
     costs: [SharedCount; COST_BUCKETS],
+    cost_sum_ms: AtomicU64,
+    /// The counts at the last PREFIX RESETSTAT.
+    baseline: Mutex<RuleCounts>,
 }
 
 impl RuleStats {
@@ -75,6 +78,7 @@ impl RuleStats {
     pub fn record_cost(&self, cost_ms: u64) {
         let bucket = (u64::BITS - cost_ms.leading_zeros()) as usize;
         self.costs[bucket.min(COST_BUCKETS - 1)].increment();
+        self.cost_sum_ms.fetch_add(cost_ms, Ordering::Relaxed);
     }
 
     /// A lower bound of the cost that this share of the loads does not exceed, in ms: the start of its bucket. It is 0
@@ -93,5 +97,30 @@ impl RuleStats {
     /// The number of loads in each of the [`COST_BUCKETS`].
     pub fn costs(&self) -> [u64; COST_BUCKETS] {
         self.costs.each_ref().map(SharedCount::get)
+    }
+
+    /// All counts since the rule was created.
+    pub fn counts(&self) -> RuleCounts {
+        RuleCounts {
+            hits: self.hits(),
+            misses: self.misses(),
+            fills: self.fills.get(),
+            waits: self.waits.get(),
+            early_refreshes: self.early_refreshes.get(),
+            refused_fills: self.refused_fills.get(),
+            unread_evictions: self.unread_evictions.get(),
+            costs: self.costs(),
+            cost_sum_ms: self.cost_sum_ms.load(Ordering::Relaxed),
+        }
+    }
+
+    /// All counts since the last [`Self::reset`].
+    pub fn counts_since_reset(&self) -> RuleCounts {
+        self.counts().since(&self.baseline.lock())
+    }
+
+    /// Sets [`Self::counts_since_reset`] to zero.
+    pub fn reset(&self) {
+        *self.baseline.lock() = self.counts();
     }
 }

@@ -200,6 +200,15 @@ pub fn is_allowed(hub: &Hub, session: &Session, command: &Command, args: Args<'_
     session.login.user.iter().chain(&named).all(|user| denial(user, command, args).is_none())
 }
 
+/// Returns a function that tells whether the session's client may read a key, and so may learn its name.
+pub fn key_reader(hub: &Hub, session: &Session) -> impl Fn(&[u8]) -> bool + use<> {
+    let user = match script_user(session) {
+        Some(name) => Some(hub.security.users.get(name).unwrap_or_default()),
+        None => session.login.user.clone(),
+    };
+    move |key| user.as_ref().is_none_or(|user| user.reads_key(key))
+}
+
 /// Disconnects monitors and replicas whose user may no longer run the command that has started their feed.
 pub(super) fn end_denied_feeds(hub: &Hub) {
     let may_run = |client: &Client, name: &str| {

@@ -4,6 +4,9 @@
 //! - `guard`: the reads under GUARD, which do that for unchanged clients.
 //! - `fill`: the writes and deletions that meet a fill lease.
 //! - `prefix`: PREFIX, which sets and lists the rules for the keys with a prefix.
+//! - `prefix_stats`: PREFIX STATS and RESETSTAT.
+//! - `hotkeys`: HOTKEYS.
+//! - `sample`: samples the keys of requests for both.
 //! - `purge`: PURGE, which removes keys by prefix, pattern or tag.
 //! - `rule_effects`: applies the rules to writes.
 //! - `rule_sources`: keeps the rules of PREFIX SET in `dir` and in the slot table.
@@ -11,7 +14,10 @@
 pub mod fill;
 pub mod guard;
 pub mod lease;
+pub mod hotkeys;
 pub mod prefix;
+mod prefix_stats;
 pub mod purge;
 pub mod rule_effects;
 pub mod rule_sources;
+pub mod sample;

@@ -3,7 +3,7 @@
 use crate::base::rules::definition::{self, RuleOptions, RuleScope};
 use crate::base::rules::lookup::Rule;
 use crate::command::admin::introspect::help_row;
-use crate::command::cache::rule_sources;
+use crate::command::cache::{prefix_stats, rule_sources};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
@@ -16,7 +16,7 @@ use crate::resp::shape::Shape;
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)
     .group(CommandGroup::Server)
-    .since("7.4.0")
+    .since("0.1.0")
     .complexity("Depends on the subcommand.")
     .summary("Manages the rules for the keys with a prefix.")
     .finish()];
@@ -29,7 +29,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
         .group(CommandGroup::Server)
-        .since("7.4.0")
+        .since("0.1.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Creates or replaces the rule for the keys with a prefix.")
         .args(&[
@@ -47,7 +47,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
         .group(CommandGroup::Server)
-        .since("7.4.0")
+        .since("0.1.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Removes a rule that PREFIX SET has created.")
         .args(&[Arg::string("prefix"), DB])
@@ -57,12 +57,33 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(2)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .group(CommandGroup::Server)
-        .since("7.4.0")
+        .since("0.1.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Returns the rules in effect.")
         .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::OneOf(&[Shape::BulkOrNull, Shape::Integer]))))
         .finish(),
-    help_row("7.4.0", CommandGroup::Server, 0),
+    Spec::new("stats", prefix_stats::stats)
+        .arity(-2)
+        .flags(ADMIN | NOSCRIPT | NO_MULTI | STALE)
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+        .group(CommandGroup::Server)
+        .since("0.1.0")
+        .complexity("O(N) where N is the number of rules.")
+        .summary("Returns the use of this node's keys, for each rule and for the most used prefixes.")
+        .args(&[Arg::string("prefix").optional()])
+        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+        .finish(),
+    Spec::new("resetstat", prefix_stats::reset)
+        .arity(2)
+        .flags(ADMIN | NOSCRIPT | LOADING | STALE)
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
+        .group(CommandGroup::Server)
+        .since("0.1.0")
+        .complexity("O(N) where N is the number of rules.")
+        .summary("Sets the counts of `PREFIX STATS` to zero.")
+        .reply(Shape::Ok)
+        .finish(),
+    help_row("0.1.0", CommandGroup::Server, 0),
 ];
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -24,6 +24,7 @@ use crate::hub::Hub;
 use crate::hub::clients::blocked::BlockedKey;
 use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::hub::rules::RuleReader;
+use crate::hub::stats::usage::Sampler;
 use crate::hub::tracking::PendingInvalidations;
 use crate::metrics::workers::WorkerStats;
 use crate::resp::reply::Reply;
@@ -57,6 +58,7 @@ pub struct WorkerState {
     pub clock: Clock,
     pub config: ConfigReader,
     pub rng: Rng,
+    pub sampler: Sampler,
     /// Cache for the lookup of the next request's command.
     pub last_command: LastCommand,
     /// Keys of the pipelined requests after the current one.
@@ -125,6 +127,7 @@ impl WorkerLocal {
             stats,
             config: hub.config.reader(),
             rng: Rng::from_entropy(),
+            sampler: Sampler::default(),
             last_command: LastCommand::default(),
             lookahead: Lookahead::default(),
             now_ms: clock.wall_ms(),

@@ -151,7 +151,7 @@ pub struct LinkSession {
     is_busy: bool,
     /// See [`LinkMessage::Share`].
     pub is_shared: bool,
-    /// The user whose permissions restrict the next scripts; `None` for all permissions.
+    /// The user whose permissions restrict the next scripts and HOTKEYS; `None` for all permissions.
     pub script_user: Option<Box<str>>,
     /// See [`LinkMessage::Cover`].
     pub slots_to_cover: Option<Box<SlotSet>>,

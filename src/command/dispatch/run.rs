@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::base::slot::Slot;
 use crate::command::admin::{latency, monitor, slowlog};
-use crate::command::cache::rule_effects;
+use crate::command::cache::{rule_effects, sample};
 use crate::command::core::context::{Cx, Data, WorkerLocal};
 use crate::command::core::registry::Command;
 use crate::command::core::session::{RunMode, Session};
@@ -174,6 +174,7 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 
 #[inline]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) -> Result<(), Error> {
+    sample::count(cx, command.spec, args);
     let result = match cx.data.rules {
         None => (command.handler)(cx, args),
         Some(_) => rule_effects::call_handler(cx, command, args),

@@ -1,16 +1,19 @@
-//! Statistics of INFO, SLOWLOG and LATENCY.
+//! Statistics of INFO, SLOWLOG, LATENCY and HOTKEYS.
 //!
 //! - [`baseline`]: counters at the last CONFIG RESETSTAT
 //! - [`errors`]: error replies by code
 //! - [`latency`]: the latency monitor
 //! - [`rates`]: commands and bytes per second
 //! - [`slowlog`]: the slow log
+//! - [`usage`]: the most used keys and prefixes, which [`top`] counts
 
 pub mod baseline;
 pub mod errors;
 pub mod latency;
 pub mod rates;
 pub mod slowlog;
+pub mod top;
+pub mod usage;
 
 use std::iter::repeat_with;
 use std::sync::atomic::{Ordering, fence};
@@ -41,6 +44,7 @@ pub struct Stats {
     pub rates: rates::Rates,
     pub latency: latency::LatencyMonitor,
     pub slowlog: slowlog::Slowlog,
+    pub usage: usage::Usage,
 }
 
 impl Stats {
@@ -59,6 +63,7 @@ impl Stats {
             rates: Default::default(),
             latency: Default::default(),
             slowlog: Default::default(),
+            usage: Default::default(),
         }
     }
 

@@ -23,6 +23,9 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
     session.no_touch = context.session.no_touch;
     if let Some(link) = session.link_mut() {
         link.client = part.client;
+        // The reply of a command for the whole node may depend on its user.
+        let user = context.session.login.user.as_ref().filter(|_| part.caller.is_some());
+        link.script_user = user.map(|user| user.name.as_str().into());
     }
     let mut reply = Reply::new(proto);
     let mut scanner = Scanner::new();

@@ -18,6 +18,7 @@
 //! bucket     a packed array of tags and handles
 //! position   the order of the entries in a slot, and iteration in steps
 //! scan       iteration over the visible keys of a database, and random keys
+//! census     a sample of the entries, for statistics by prefix
 //! purge      removes the keys that match, in steps
 //! cache_tags the index from a cache tag to its entries
 //! prefetch   loads the cache lines of a batch of commands
@@ -25,6 +26,7 @@
 
 pub(super) mod bucket;
 pub(super) mod cache_tags;
+pub mod census;
 pub mod position;
 pub mod prefetch;
 pub mod purge;

@@ -1,10 +1,12 @@
 //! Merges the replies of several nodes into one. Elements are copied as raw bytes, not decoded. With most
 //! rules the first error becomes the reply.
 
-use std::collections::HashSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
 
 use crate::base::num::parse_i64;
 use crate::base::rng::Rng;
+use crate::hub::stats::usage::HOT_KEYS_MAX;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 use crate::resp::reply_framing::{ReplyFramer, parse_array_header};
@@ -31,6 +33,8 @@ pub enum MergeRule {
     Union,
     /// Adds the numbers of `name, number` arrays, which must have equal names.
     SumByName,
+    /// Keeps the keys with the most requests, of replies to HOTKEYS GET.
+    HotKeys,
     /// Picks one of the keys, weighted by the key count before it.
     RandomKey,
     /// Forwards the only reply, one of SCAN.
@@ -100,6 +104,7 @@ impl MergeRule {
                 }
             }
             Self::SumByName => sum_by_name(parts, reply)?,
+            Self::HotKeys => hot_keys(parts, reply)?,
             Self::RandomKey => {
                 let counts: Option<Vec<i64>> =
                     parts.iter().step_by(2).map(|part| read_integer(part)).collect();
@@ -134,6 +139,28 @@ fn sum_by_name(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
         reply.integer(numbers?.iter().sum());
     }
     rests.iter().all(|rest| rest.is_empty()).then_some(())
+}
+
+/// Each element ends with the rate of its key. Several nodes may have served the key, so equal beginnings are added.
+fn hot_keys(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
+    let mut rates: BTreeMap<&[u8], i64> = BTreeMap::new();
+    for part in parts {
+        let mut rest = array_elements(part)?;
+        while !rest.is_empty() {
+            let element = take_element(&mut rest)?;
+            let (head, rate) = element.split_at(memchr::memrchr(b':', element)?);
+            *rates.entry(head).or_default() += read_integer(rate)?;
+        }
+    }
+    let mut rates = Vec::from_iter(rates);
+    rates.sort_by_key(|(_, rate)| Reverse(*rate));
+    rates.truncate(HOT_KEYS_MAX);
+    reply.array(rates.len());
+    for (head, rate) in rates {
+        reply.raw(head);
+        reply.integer(rate);
+    }
+    Some(())
 }
 
 fn read_integers(parts: &[&[u8]]) -> Option<Vec<i64>> {

@@ -201,6 +201,7 @@ fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: 
         NodeMerge::FewestReplicas => MergeRule::FewestReplicas,
         NodeMerge::Union => MergeRule::Union,
         NodeMerge::SumByName => MergeRule::SumByName,
+        NodeMerge::HotKeys => MergeRule::HotKeys,
         NodeMerge::RandomKey => MergeRule::RandomKey,
     };
     parts_for_nodes(&nodes, merge_rule, args, writes)

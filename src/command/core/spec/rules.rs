@@ -80,6 +80,8 @@ pub enum NodeMerge {
     SumByName,
     /// One node's key, weighted by the nodes' numbers of keys.
     RandomKey,
+    /// The keys with the most requests among the replies to HOTKEYS GET.
+    HotKeys,
     /// One node per call: the owner of the slot in the cursor.
     Scan,
     /// The smallest number of replicas among the nodes with slots.

@@ -1,4 +1,4 @@
-//! FLUSHALL, PURGE, KEYS and DBSIZE cover each slot once, also while slots move.
+//! FLUSHALL, PURGE, KEYS and DBSIZE cover each slot once, also while slots move. HOTKEYS covers all nodes.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -92,6 +92,33 @@ fn no_key_survives_a_purge_at_either_port_while_slots_move() {
         client.line("PURGE MATCH key:*").integer();
         client.check("KEYS *", r#"["other"]"#);
     });
+}
+
+#[test]
+fn hot_keys_cover_all_nodes_within_the_permissions_of_the_user() {
+    let cluster = start(&[]);
+    let mut client = connect(&cluster, 0);
+    client.check("ACL SETUSER app on nopass +@all ~app:*", "OK");
+    let tags = [0, 1, 2].map(|node| super::key_of(&cluster, node));
+    let names = ["app", "secret"].map(|prefix| tags.each_ref().map(|tag| format!("{prefix}:{{{tag}}}")));
+    let mut reader = connect(&cluster, 1);
+    let mut await_hot_keys = |client: &mut Client, expected: &[String]| {
+        cluster.wait("the sample has all keys", || {
+            for name in names.as_flattened() {
+                reader.cmd(&["GET", name]);
+            }
+            let reply = client.line("HOTKEYS GET");
+            let mut hot: Vec<String> = reply.items().iter().map(|row| row.pairs()[0].1.text()).collect();
+            hot.retain(|name| !name.starts_with("key:"));
+            hot.len() == expected.len() && expected.iter().all(|name| hot.contains(name))
+        });
+    };
+    await_hot_keys(&mut client, names.as_flattened());
+    let mut restricted = connect(&cluster, 0).hello3();
+    restricted.check("AUTH app any", "OK");
+    await_hot_keys(&mut restricted, &names[0]);
+    client.check("HOTKEYS RESET", "OK");
+    client.check("HOTKEYS GET", "[]");
 }
 
 #[test]

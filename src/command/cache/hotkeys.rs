@@ -1,0 +1,72 @@
+//! HOTKEYS: the keys with the most requests, from the samples of [`crate::hub::stats::usage`].
+//!
+//! The reply has the form of Valkey 9.2. Redis 8 has another one, and samples only after HOTKEYS START.
+
+use crate::command::acl::check::key_reader;
+use crate::command::admin::introspect::help_row;
+use crate::command::core::context::Cx;
+use crate::command::core::spec::flags::{ADMIN, NOSCRIPT};
+use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::command::core::spec::{CommandGroup, Spec};
+use crate::hub::stats::usage::HOT_KEYS_MAX;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::shape::Shape;
+
+/// Rows of the command table.
+pub const COMMANDS: &[Spec] = &[Spec::container("hotkeys", SUBCOMMANDS)
+    .group(CommandGroup::Server)
+    .since("8.6.0")
+    .complexity("Depends on the subcommand.")
+    .summary("Shows the keys with the most requests.")
+    .finish()];
+
+const SUBCOMMANDS: &[Spec] = &[
+    Spec::new("get", get)
+        .arity(2)
+        .flags(ADMIN | NOSCRIPT)
+        .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
+        .group(CommandGroup::Server)
+        .since("8.6.0")
+        .gateway(GatewayRule::AllNodes(NodeMerge::HotKeys))
+        .complexity("O(1).")
+        .summary("Returns the keys with the most requests in the last seconds.")
+        .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::OneOf(&[Shape::Bulk, Shape::Integer]))))
+        .finish(),
+    Spec::new("reset", reset)
+        .arity(2)
+        .flags(ADMIN | NOSCRIPT)
+        .tips(&["request_policy:special"])
+        .group(CommandGroup::Server)
+        .since("8.6.0")
+        .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))
+        .complexity("O(1).")
+        .summary("Forgets the requests so far.")
+        .reply(Shape::Ok)
+        .finish(),
+    help_row("8.6.0", CommandGroup::Server, 0),
+];
+
+fn get(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    let may_read = key_reader(cx.hub, cx.session);
+    let all = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    let shown: Vec<_> = all.iter().filter(|key| may_read(&key.name)).take(HOT_KEYS_MAX).collect();
+    cx.reply.array(shown.len());
+    for key in shown {
+        cx.reply.map(3);
+        cx.reply.bulk_str("key");
+        cx.reply.bulk(&key.name);
+        cx.reply.bulk_str("db");
+        cx.reply.integer(key.db as i64);
+        // The gateway expects this number at the end.
+        cx.reply.bulk_str("qps");
+        cx.reply.integer(key.per_second as i64);
+    }
+    Ok(())
+}
+
+fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    cx.hub.stats.usage.reset_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    cx.reply.ok();
+    Ok(())
+}

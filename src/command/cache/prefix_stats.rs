@@ -1,0 +1,182 @@
+//! PREFIX STATS and PREFIX RESETSTAT: the use of this node's keys, by rule and by sampled prefix.
+//!
+//! A rule has counters. The reads of other prefixes come from the sample of the requests. Keys and bytes of both come from
+//! a sample of the entries, which is taken for each reply.
+
+use std::collections::BTreeMap;
+
+use crate::base::rules::counts::{RuleCounts, cost_percentile_ms};
+use crate::base::rules::definition::RuleScope;
+use crate::base::rules::lookup::RuleSet;
+use crate::command::acl::check::key_reader;
+use crate::command::core::context::Cx;
+use crate::hub::stats::usage::prefix_of;
+use crate::resp::args::Args;
+use crate::resp::error::Error;
+use crate::resp::reply::Reply;
+
+/// Rows for prefixes without a rule.
+const SAMPLED_ROWS_MAX: usize = 32;
+/// Largest keys in a row.
+const LARGEST_KEYS_MAX: usize = 3;
+
+/// The numbers of a rule or of a sampled prefix.
+#[derive(Debug, Default)]
+struct Row {
+    scope: RuleScope,
+    /// Otherwise `counts` has only estimates of hits and misses.
+    is_rule: bool,
+    counts: RuleCounts,
+    keys: u64,
+    bytes: u64,
+    /// Sizes and names, the largest first.
+    largest: Vec<(u64, Box<[u8]>)>,
+}
+
+impl Row {
+    fn offer_largest(&mut self, key: &[u8], bytes: u64) {
+        let at = self.largest.partition_point(|(larger, _)| *larger >= bytes);
+        if at < LARGEST_KEYS_MAX && self.largest.iter().all(|(_, known)| **known != *key) {
+            self.largest.insert(at, (bytes, key.into()));
+            self.largest.truncate(LARGEST_KEYS_MAX);
+        }
+    }
+}
+
+/// The rows of a reply: those of the rules, and then the others by their use.
+struct Report<'a> {
+    rules: &'a RuleSet,
+    rows: Vec<Row>,
+    rule_rows: BTreeMap<RuleScope, usize>,
+    sampled_rows: BTreeMap<RuleScope, usize>,
+}
+
+impl Report<'_> {
+    fn add(&mut self, scope: RuleScope, is_rule: bool, counts: RuleCounts) {
+        let places = if is_rule { &mut self.rule_rows } else { &mut self.sampled_rows };
+        places.insert(scope.clone(), self.rows.len());
+        self.rows.push(Row { scope, is_rule, counts, ..Row::default() });
+    }
+
+    /// Visits the row of a key's rule, and that of its prefix.
+    fn for_rows_of(&mut self, db: usize, key: &[u8], mut visit: impl FnMut(&mut Row)) {
+        let of_rule = self.rules.find(db, key).and_then(|rule| self.rule_rows.get(&rule.scope));
+        let of_prefix = self.sampled_rows.get(&RuleScope { prefix: prefix_of(key)[..].into(), db: Some(db) });
+        for &at in of_rule.into_iter().chain(of_prefix) {
+            visit(&mut self.rows[at]);
+        }
+    }
+}
+
+pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if args.len() > 3 {
+        return Err(Error::wrong_arity("prefix|stats"));
+    }
+    let wanted = args.get(2).unwrap_or_default();
+    let may_read = key_reader(cx.hub, cx.session);
+    let rules = cx.hub.rules.load();
+    let mut report =
+        Report { rules: &rules, rows: Vec::new(), rule_rows: BTreeMap::new(), sampled_rows: BTreeMap::new() };
+    for rule in rules.all().iter().filter(|rule| rule.scope.prefix.starts_with(wanted)) {
+        report.add(rule.scope.clone(), true, rule.stats.counts_since_reset());
+    }
+    let mut sampled = cx.hub.stats.usage.prefixes();
+    sampled.retain(|used| {
+        let has_rule = rules.find(used.db, &used.name).is_some_and(|rule| *rule.scope.prefix == *used.name);
+        // A prefix is a part of the names of keys.
+        !has_rule && used.name.starts_with(wanted) && may_read(&used.name)
+    });
+    for used in sampled.into_iter().take(SAMPLED_ROWS_MAX) {
+        let counts =
+            RuleCounts { hits: used.details.hits, misses: used.details.misses, ..RuleCounts::default() };
+        report.add(RuleScope { prefix: used.name[..].into(), db: Some(used.db) }, false, counts);
+    }
+    let has_all_keys = add_sizes(cx, &mut report, may_read);
+    cx.reply.array(report.rows.len());
+    for row in &report.rows {
+        write_row(cx.reply, row, has_all_keys);
+    }
+    Ok(())
+}
+
+/// Adds keys, bytes and the largest keys to the rows. Returns whether the sample had all keys.
+fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) -> bool) -> bool {
+    let keyspace = &cx.hub.keyspace;
+    let has_all_keys = keyspace.sample_entries(&mut cx.worker.rng, |entry| {
+        report.for_rows_of(entry.db, entry.key, |row| {
+            row.keys += entry.weight;
+            row.bytes += entry.weight * entry.bytes;
+            if may_read(entry.key) {
+                row.offer_largest(entry.key, entry.bytes);
+            }
+        });
+    });
+    // A sample misses most of the few very large keys, but those that are in use matter most.
+    let hot_keys = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
+    for hot in hot_keys.iter().filter(|hot| may_read(&hot.name)) {
+        let key = keyspace.shard_map().key(&hot.name);
+        let shard = keyspace.lock(key.shard);
+        let size =
+            shard.existing_db(hot.db).and_then(|db| Some(db.entry_bytes(db.peek_live(&key, cx.now_ms)?)));
+        if let Some(bytes) = size.filter(|_| cx.hub.cluster.router.serves(key.slot)) {
+            report.for_rows_of(hot.db, &hot.name, |row| row.offer_largest(&hot.name, bytes as u64));
+        }
+    }
+    has_all_keys
+}
+
+fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
+    let counts = &row.counts;
+    let of_rule = |count: u64| row.is_rule.then_some(count);
+    let numbers = [
+        ("hits", Some(counts.hits)),
+        ("misses", Some(counts.misses)),
+        ("keys", Some(row.keys)),
+        ("bytes", Some(row.bytes)),
+        ("unread-evictions", of_rule(counts.unread_evictions)),
+        ("fills", of_rule(counts.fills)),
+        ("waits", of_rule(counts.waits)),
+        ("early-refreshes", of_rule(counts.early_refreshes)),
+        ("refused-fills", of_rule(counts.refused_fills)),
+        ("load-p50-ms", cost_percentile_ms(&counts.costs, 50)),
+        ("load-p99-ms", cost_percentile_ms(&counts.costs, 99)),
+    ];
+    let write_number = |reply: &mut Reply, name: &str, number: Option<u64>| {
+        reply.bulk_str(name);
+        match number {
+            Some(number) => reply.integer(number as i64),
+            None => reply.null(),
+        }
+    };
+    reply.map(numbers.len() + 5);
+    reply.bulk_str("prefix");
+    reply.bulk(&row.scope.prefix);
+    write_number(reply, "db", row.scope.db.map(|db| db as u64));
+    reply.bulk_str("source");
+    reply.bulk_str(if row.is_rule { "rule" } else { "sample" });
+    for (name, number) in numbers {
+        write_number(reply, name, number);
+    }
+    reply.bulk_str("largest-keys");
+    reply.map(row.largest.len());
+    for (bytes, key) in &row.largest {
+        reply.bulk(key);
+        reply.integer(*bytes as i64);
+    }
+    let reads: &[&str] = if row.is_rule { &[] } else { &["hits", "misses"] };
+    let sizes: &[&str] = if has_all_keys { &[] } else { &["keys", "bytes", "largest-keys"] };
+    reply.bulk_str("estimated");
+    reply.array(reads.len() + sizes.len());
+    for name in reads.iter().chain(sizes) {
+        reply.bulk_str(name);
+    }
+}
+
+pub(super) fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    for rule in cx.hub.rules.load().all() {
+        rule.stats.reset();
+    }
+    cx.hub.stats.usage.reset_prefixes();
+    cx.reply.ok();
+    Ok(())
+}

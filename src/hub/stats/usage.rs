@@ -1,0 +1,210 @@
+//! The most used keys and prefixes, from a sample of the requests.
+//!
+//! A request that is not sampled costs a decrement and a branch. A thread samples about a hundred requests a second, so
+//! all of them on a quiet server. Under load it samples one of `INTERVAL_MAX`. Each sample stands for all requests of
+//! its interval.
+//!
+//! Bound: the tables take 140 KB, and up to `KEY_MAX_BYTES` more for each of their long keys.
+
+use crate::base::lock::Mutex;
+use crate::base::rng::Rng;
+use crate::hub::stats::top::{Counted, Name, TopNames};
+use crate::store::key::{Key, ShardMap};
+
+/// Largest mean number of requests for each sample.
+const INTERVAL_MAX: u64 = 256;
+/// Time between two samples of a thread, unless its requests are too rare or too frequent for that.
+const SAMPLE_PERIOD_NS: u64 = 10_000_000;
+
+/// Keys in a reply to HOTKEYS GET, as in Valkey.
+pub const HOT_KEYS_MAX: usize = 16;
+/// Keys in the table. A key with a thousandth of the requests stays there.
+const KEYS: usize = 1024;
+const PREFIXES: usize = 256;
+/// Longer keys are not counted.
+const KEY_MAX_BYTES: usize = 1024;
+/// The counts of keys are halved after this time, so that they show the present.
+const HALF_LIFE_MS: u64 = 5_000;
+/// Rates are averages over at least this time.
+const OBSERVED_MIN_MS: u64 = 1_000;
+
+/// Bytes of a key in which its prefix must end.
+const PREFIX_MAX_BYTES: usize = 256;
+/// Largest number of colons in a prefix.
+const PREFIX_PARTS_MAX: usize = 4;
+/// A part with a digit is an identifier from the first length on if its letters are hexadecimal, and from the second
+/// with any letters.
+const HEX_ID_MIN_BYTES: usize = 8;
+const ID_MIN_BYTES: usize = 20;
+
+/// Chooses the requests of one thread that are sampled.
+#[derive(Debug)]
+pub struct Sampler {
+    /// Requests up to and including the next sample.
+    countdown: u64,
+    /// The mean of `countdown` when it was drawn.
+    interval: u64,
+    sampled_ns: u64,
+}
+
+impl Default for Sampler {
+    fn default() -> Self {
+        Self { countdown: 1, interval: 1, sampled_ns: 0 }
+    }
+}
+
+impl Sampler {
+    /// Counts a request. If this returns true, the request is a sample, and [`Self::restart`] must follow.
+    #[inline]
+    pub fn count_request(&mut self) -> bool {
+        self.countdown = self.countdown.wrapping_sub(1);
+        self.countdown == 0
+    }
+
+    /// Chooses the next sample. Returns the number of requests for which the present one stands.
+    pub fn restart(&mut self, rng: &mut Rng, now_ns: u64) -> u64 {
+        let weight = self.interval;
+        let elapsed_ns = now_ns.saturating_sub(std::mem::replace(&mut self.sampled_ns, now_ns));
+        self.interval = if elapsed_ns < SAMPLE_PERIOD_NS {
+            (weight + 1).min(INTERVAL_MAX)
+        } else {
+            (weight * SAMPLE_PERIOD_NS / elapsed_ns).max(1)
+        };
+        // A fixed distance would always miss the same keys of a periodic workload.
+        self.countdown = 1 + rng.below(2 * self.interval - 1);
+        weight
+    }
+}
+
+/// A sampled use of a key.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyUse<'a> {
+    pub db: usize,
+    pub key: Key<'a>,
+    /// The number of uses for which it stands.
+    pub weight: u64,
+    /// For a read, whether the key exists.
+    pub is_hit: Option<bool>,
+}
+
+/// Estimated reads of the keys with a prefix.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PrefixReads {
+    pub hits: u64,
+    pub misses: u64,
+}
+
+/// A key with its estimated requests per second.
+#[derive(Debug)]
+pub struct HotKey {
+    pub db: usize,
+    pub name: Name,
+    pub per_second: u64,
+}
+
+/// The samples of all threads. Times are those of the monotonic clock.
+#[derive(Debug)]
+pub struct Usage {
+    keys: Mutex<RecentKeys>,
+    prefixes: Mutex<TopNames<PrefixReads>>,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Self { keys: Mutex::new(RecentKeys::new(0)), prefixes: Mutex::new(TopNames::new(PREFIXES)) }
+    }
+}
+
+impl Usage {
+    /// Adds a sample.
+    pub fn record(&self, used: KeyUse<'_>, shard_map: &ShardMap, now_ms: u64) {
+        let KeyUse { db, key, weight, is_hit } = used;
+        if key.bytes.len() <= KEY_MAX_BYTES {
+            let mut keys = self.keys.lock();
+            keys.age(now_ms);
+            keys.top.add(db, key.bytes, key.hashed.hash, weight);
+        }
+        let prefix = prefix_of(key.bytes);
+        let mut prefixes = self.prefixes.lock();
+        let reads = prefixes.add(db, &prefix, shard_map.hash(&prefix), weight);
+        match is_hit {
+            Some(true) => reads.hits += weight,
+            Some(false) => reads.misses += weight,
+            None => {}
+        }
+    }
+
+    /// The keys that were used lately, the most used first.
+    pub fn hot_keys(&self, now_ms: u64) -> Vec<HotKey> {
+        let mut keys = self.keys.lock();
+        keys.age(now_ms);
+        let observed_ms = (keys.earlier_ms + now_ms.saturating_sub(keys.halved_ms)).max(OBSERVED_MIN_MS);
+        let hot_key = |counted: Counted<()>| HotKey {
+            db: counted.db,
+            name: counted.name,
+            per_second: (counted.count * 1000).div_ceil(observed_ms),
+        };
+        keys.top.sorted().into_iter().map(hot_key).collect()
+    }
+
+    /// The results of [`prefix_of`] since the last reset, the most used first.
+    pub fn prefixes(&self) -> Vec<Counted<PrefixReads>> {
+        self.prefixes.lock().sorted()
+    }
+
+    pub fn reset_keys(&self, now_ms: u64) {
+        *self.keys.lock() = RecentKeys::new(now_ms);
+    }
+
+    pub fn reset_prefixes(&self) {
+        *self.prefixes.lock() = TopNames::new(PREFIXES);
+    }
+}
+
+/// Counts of keys that decay, and the time in which they were counted, which decays in the same way.
+#[derive(Debug)]
+struct RecentKeys {
+    top: TopNames<()>,
+    halved_ms: u64,
+    /// The decayed time before `halved_ms`.
+    earlier_ms: u64,
+}
+
+impl RecentKeys {
+    fn new(now_ms: u64) -> Self {
+        Self { top: TopNames::new(KEYS), halved_ms: now_ms, earlier_ms: 0 }
+    }
+
+    fn age(&mut self, now_ms: u64) {
+        let periods = now_ms.saturating_sub(self.halved_ms) / HALF_LIFE_MS;
+        if periods > 0 {
+            let times = u32::try_from(periods).unwrap_or(u32::MAX);
+            self.top.halve(times);
+            // Each period is added and then halved, so the sum approaches one period.
+            self.earlier_ms = HALF_LIFE_MS - (HALF_LIFE_MS - self.earlier_ms).unbounded_shr(times);
+            self.halved_ms += periods * HALF_LIFE_MS;
+        }
+    }
+}
+
+/// The key up to its last colon, with `*` for each number or hash between colons. So `user:17:cart` has the prefix
+/// `user:*:`. A key without a colon has the empty prefix.
+pub fn prefix_of(key: &[u8]) -> Name {
+    let mut prefix = Name::new();
+    let parts = key[..key.len().min(PREFIX_MAX_BYTES)].split_inclusive(|&byte| byte == b':');
+    for part in parts.take(PREFIX_PARTS_MAX).filter_map(|part| part.strip_suffix(b":")) {
+        prefix.extend_from_slice(if is_identifier(part) { b"*" } else { part });
+        prefix.push(b':');
+    }
+    prefix
+}
+
+fn is_identifier(part: &[u8]) -> bool {
+    let mut letters = part.iter().filter(|byte| byte.is_ascii_alphabetic());
+    let has_only_id_letters = match part.len() {
+        ..HEX_ID_MIN_BYTES => letters.next().is_none(),
+        HEX_ID_MIN_BYTES..ID_MIN_BYTES => letters.all(u8::is_ascii_hexdigit),
+        _ => true,
+    };
+    has_only_id_letters && part.iter().any(u8::is_ascii_digit)
+}

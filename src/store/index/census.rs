@@ -1,0 +1,63 @@
+//! A sample of the entries, from which the number and the size of the keys with a prefix are estimated.
+
+use crate::base::rng::Rng;
+use crate::store::db::Db;
+use crate::store::index::ScanPosition;
+use crate::store::keyspace::Keyspace;
+use crate::store::local_slot::LocalSlot;
+
+/// Size of a sample, which takes about 2 ms.
+const SAMPLED_ENTRIES: usize = 4096;
+
+/// An entry of the sample.
+#[derive(Clone, Copy, Debug)]
+pub struct SampledEntry<'a> {
+    pub db: usize,
+    pub key: &'a [u8],
+    /// As for MEMORY USAGE.
+    pub bytes: u64,
+    /// The number of entries for which it stands; 1 if the sample has all entries.
+    pub weight: u64,
+}
+
+impl Keyspace {
+    /// Visits a sample of the entries that DBSIZE counts, in all databases, each under its shard's lock. Returns whether
+    /// these were all entries.
+    pub fn sample_entries(&self, rng: &mut Rng, mut visit: impl FnMut(SampledEntry<'_>)) -> bool {
+        let entries_of = |shard| self.lock(shard).dbs().map(|(_, db)| db.entries()).sum::<usize>();
+        let entries: usize = (0..self.shards()).map(entries_of).sum();
+        let stride = entries.div_ceil(SAMPLED_ENTRIES).max(1);
+        for shard in 0..self.shards() {
+            for (number, db) in self.lock(shard).dbs() {
+                db.sample_entries(stride, rng, |key, bytes| {
+                    visit(SampledEntry { db: number, key, bytes: bytes as u64, weight: stride as u64 });
+                });
+            }
+        }
+        stride == 1
+    }
+}
+
+impl Db {
+    /// Visits key and size of one in `stride` entries. Each slot contributes in proportion to its entries, because the
+    /// keys of one hash tag may be most of the database.
+    fn sample_entries(&self, stride: usize, rng: &mut Rng, mut visit: impl FnMut(&[u8], usize)) {
+        let mut passed = rng.below(stride as u64) as usize;
+        let mut handles = Vec::new();
+        let mut from = LocalSlot::FIRST;
+        while let Some(slot) = self.next_visible_slot(from) {
+            from = slot.next();
+            passed += self.index.slot_len(slot);
+            if stride == 1 {
+                self.index.scan(slot, ScanPosition::default(), SAMPLED_ENTRIES, &mut handles);
+            } else {
+                handles.extend((0..passed / stride).filter_map(|_| self.index.sample(slot, rng.next_u64())));
+            }
+            passed %= stride;
+        }
+        self.prefetch_keys(&handles);
+        for (_, found) in handles.into_iter().filter_map(|handle| self.find_by_handle(handle)) {
+            visit(self.key(found), self.entry_bytes(found));
+        }
+    }
+}
