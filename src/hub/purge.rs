@@ -136,60 +136,52 @@ impl Purge {
             return false;
         }
         let has_listeners = hub.keyspace_events.enabled_classes() & EventClass::Generic as u32 != 0;
-        let mut step =
-            Step { purge: self, hub, shard: number, removed: 0, events: has_listeners.then(Vec::new) };
+        let mut events = Vec::new();
+        let mut removed = 0;
+        let visitor = PurgeVisitor {
+            enter_slot: |slot| self.enter_slot(hub, number, slot),
+            on_removed: |key: &[u8]| {
+                removed += 1;
+                if has_listeners {
+                    events.push(KeyspaceEvent {
+                        class: EventClass::Generic,
+                        name: "del",
+                        db: self.db,
+                        key: key.into(),
+                    });
+                }
+            },
+        };
         let mut db = shard.existing_db_mut(self.db);
         if let Some(db) = db.as_mut().filter(|_| from == PurgeCursor::default()) {
             db.revoke_purged_fills(&self.target, self.connection);
         }
-        *cursor = db.and_then(|db| db.purge_step(&self.target, from, now_ms, &mut step));
-        match step.events {
-            Some(events) => hub.keyspace_events.unlock_and_publish(shard, events),
-            None => drop(shard),
+        *cursor = db.and_then(|db| db.purge_step(&self.target, from, now_ms, visitor));
+        if events.is_empty() {
+            drop(shard);
+        } else {
+            hub.keyspace_events.unlock_and_publish(shard, events);
         }
-        if step.removed > 0 {
-            self.removed.fetch_add(step.removed, Ordering::Relaxed);
-            hub.purges.removed.fetch_add(step.removed, Ordering::Relaxed);
-            hub.send_background_invalidations(now_ms);
+        if removed > 0 {
+            self.removed.fetch_add(removed, Ordering::Relaxed);
+            hub.purges.removed.fetch_add(removed, Ordering::Relaxed);
         }
+        hub.send_background_invalidations(now_ms);
         if cursor.is_none() {
             self.shards_left.fetch_sub(1, Ordering::Release);
         }
         true
     }
-}
 
-/// A step in one shard.
-struct Step<'a> {
-    purge: &'a Purge,
-    hub: &'a Hub,
-    shard: usize,
-    removed: u64,
-    /// `None` if no client receives `del` events.
-    events: Option<Vec<KeyspaceEvent>>,
-}
-
-impl PurgeVisitor for Step<'_> {
-    fn enter_slot(&mut self, slot: LocalSlot) -> bool {
-        let slot = self.hub.keyspace.shard_map().slot_at(self.shard, slot);
-        let Some(slot) = slot.filter(|&slot| self.purge.slots.contains(slot)) else { return false };
-        let is_served = self.hub.cluster.router.serves(slot);
+    /// Returns whether the keys of a slot may be removed. Its shard must be locked.
+    fn enter_slot(&self, hub: &Hub, shard: usize, slot: LocalSlot) -> bool {
+        let slot = hub.keyspace.shard_map().slot_at(shard, slot);
+        let Some(slot) = slot.filter(|&slot| self.slots.contains(slot)) else { return false };
+        let is_served = hub.cluster.router.serves(slot);
         if !is_served {
-            self.purge.skipped.lock().insert(slot);
+            self.skipped.lock().insert(slot);
         }
         is_served
-    }
-
-    fn removed(&mut self, key: &[u8]) {
-        self.removed += 1;
-        if let Some(events) = &mut self.events {
-            events.push(KeyspaceEvent {
-                class: EventClass::Generic,
-                name: "del",
-                db: self.purge.db,
-                key: key.into(),
-            });
-        }
     }
 }
 

@@ -5,6 +5,8 @@ use crate::support::server::{Server, both_protocols, wait_until};
 use crate::tracking::tracking;
 use larder::config::Config;
 use larder::hub::purge::{PURGES_MAX, PurgeProgress};
+use larder::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
+use std::cell::Cell;
 use std::sync::Arc;
 
 #[test]
@@ -38,6 +40,94 @@ fn keys_of_all_types_are_removed_from_one_database() {
         assert!(refusal.contains("not allowed from script"), "{refusal}");
         assert!(client.line("PURGE HELP").to_string().contains("PREFIX"));
     });
+}
+
+#[test]
+fn keys_with_any_of_the_tags_are_removed() {
+    both_protocols(&[], |_, client| {
+        client.check_all(
+            r#"
+            SET both v TAGS 2 red blue  => OK
+            SET blue v TAGS 1 blue      => OK
+            SET green v TAGS 1 green    => OK
+            SET cleared v TAGS 1 red    => OK
+            SET cleared v               => OK
+            PURGE TAG none              => 0
+            PURGE TAG red blue red      => 2
+            EXISTS both blue green cleared => 2
+            PURGE TAG green ""          => -ERR a tag must have between 1 and 128 bytes
+            PURGE TAG                   => -ERR wrong number of arguments for 'purge|tag' command
+            "#,
+        );
+        let too_many = format!("PURGE TAG{}", " green".repeat(1001));
+        client.check(&too_many, "-ERR a purge takes at most 1000 tags; send several");
+        for number in 0..300 {
+            client.check(&format!("SET {{one-slot}}{number} v TAGS 1 green"), "OK");
+        }
+        client.check("PURGE TAG red green", "301");
+    });
+}
+
+#[test]
+fn stale_entries_are_removed_but_not_counted() {
+    let mut server = EmbeddedServer::with_manual_clock(Config::default());
+    for purge in ["PURGE PREFIX k", "PURGE MATCH k*", "PURGE TAG t"] {
+        server.line("SET key v EX 1 STALE 100 TAGS 1 t");
+        server.hub.clock.advance_ms(2_000);
+        assert_eq!(server.line("DBSIZE").integer(), 1);
+        assert_eq!(server.line(purge).integer(), 0);
+        assert_eq!(server.line("DBSIZE").integer(), 0, "{purge}");
+    }
+}
+
+#[test]
+fn a_fill_that_began_before_the_purge_of_its_tag_is_refused() {
+    let mut server = EmbeddedServer::with_manual_clock(Config::default());
+    let [early, other] =
+        ["early", "other"].map(|key| server.line(&format!("GETLEASE {key}")).items()[2].text());
+    assert_eq!(server.line("PURGE TAG none red").integer(), 0);
+    let late = server.line("GETLEASE late").items()[2].text();
+    for (line, expected) in [
+        (format!("SET early v LEASE {early} TAGS 2 blue red"), "nil"),
+        (format!("SET other v LEASE {other} TAGS 1 blue"), "OK"),
+        (format!("SET late v LEASE {late} TAGS 1 red"), "OK"),
+    ] {
+        assert_eq!(server.line(&line).to_string(), expected, "{line}");
+    }
+}
+
+/// Purges a tag of 100 keys. Returns the number of steps, and of the entries that they have examined.
+fn work_of_a_tag_purge(other_keys: usize) -> (usize, usize) {
+    let mut server = EmbeddedServer::with_manual_clock(Config::default());
+    for number in 0..100 + other_keys {
+        let tag = if number < 100 { "purged".to_owned() } else { format!("other:{}", number % 7) };
+        server.line(&format!("SET key:{number} v TAGS 1 {tag}"));
+    }
+    let target = PurgeTarget::Tags([b"purged"[..].into()].into());
+    let examined = Cell::new(0);
+    let mut steps = 0;
+    for shard in 0..server.hub.keyspace.shards() {
+        let mut next = Some(PurgeCursor::default());
+        while let Some(from) = next {
+            // The store asks about the slot of each entry that it finds in the tag index.
+            let enter_slot = |_| {
+                examined.set(examined.get() + 1);
+                true
+            };
+            let visitor = PurgeVisitor { enter_slot, on_removed: |_: &[u8]| {} };
+            next = server.hub.keyspace.lock(shard).db(0).purge_step(&target, from, 0, visitor);
+            steps += 1;
+        }
+    }
+    assert_eq!(server.line("DBSIZE").integer(), other_keys as i64);
+    (steps, examined.get())
+}
+
+#[test]
+fn the_work_of_a_tag_purge_does_not_grow_with_the_other_keys() {
+    let alone = work_of_a_tag_purge(0);
+    assert_eq!(alone.1, 100);
+    assert_eq!(work_of_a_tag_purge(10_000), alone);
 }
 
 #[test]
@@ -95,6 +185,7 @@ fn a_user_purges_only_keys_that_it_may_write() {
         PURGE PREFIX one            => -NOPERM No permissions to access a key
         PURGE PREFIX star*          => -NOPERM No permissions to access a key
         PURGE MATCH app:*           => -NOPERM No permissions to access a key
+        PURGE TAG app:1             => -NOPERM No permissions to access a key
         AUTH writer any             => OK
         PURGE MATCH app:*           => 0
         "#,

@@ -27,7 +27,7 @@ const WRITES_WITHOUT_DENYOOM: &str = "
     flushall swapdb migrate xdel xtrim xreadgroup xgroup|setid xgroup|destroy xgroup|delconsumer xack
     xclaim xautoclaim zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop
     bzpopmin bzpopmax bzmpop srem smove spop lrem ltrim lpop rpop lmpop blpop brpop blmpop hdel hgetdel
-    hgetex hpersist function|delete function|flush purge|prefix purge|match
+    hgetex hpersist function|delete function|flush purge|prefix purge|match purge|tag
     getlease unlease
 ";
 

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::lock::Mutex;
-use crate::base::rules::counts::{COST_BUCKETS, RuleCounts};
+use crate::base::rules::counts::{COST_BUCKETS, RuleCounts, cost_percentile_ms};
 
 /// A counter that any thread may increase.
 #[derive(Debug, Default)]
@@ -83,15 +83,8 @@ impl RuleStats {
 
     /// A lower bound of the cost that this share of the loads does not exceed, in ms: the start of its bucket. It is 0
     /// without loads.
-    pub fn cost_percentile_ms(&self, percent: u64) -> u64 {
-        let costs = self.costs();
-        let rank = (costs.iter().sum::<u64>() * percent).div_ceil(100);
-        let mut loads = 0;
-        let bucket = costs.iter().position(|count| {
-            loads += count;
-            loads >= rank
-        });
-        (1 << bucket.unwrap_or(0)) / 2
+    pub fn cost_lower_bound_ms(&self, percent: u64) -> u64 {
+        cost_percentile_ms(&self.costs(), percent).unwrap_or(0) / 2
     }
 
     /// The number of loads in each of the [`COST_BUCKETS`].

@@ -169,7 +169,7 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>) {
     // Some frameworks read twice. After an early null they have found the value again, and have loaded nothing.
     let lease = cx.data.db(key).fill_lease(key.bytes).filter(|lease| lease.grant != Grant::EarlyRefresh);
     if !lease.is_some_and(|lease| lease.is_open(cx.now_ms)) {
-        open_lease(cx, key, Grant::Miss, rule.stats.cost_percentile_ms(COVERED_LOADS_PERCENT));
+        open_lease(cx, key, Grant::Miss, rule.stats.cost_lower_bound_ms(COVERED_LOADS_PERCENT));
     }
 }
 

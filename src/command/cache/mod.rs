@@ -13,8 +13,8 @@
 
 pub mod fill;
 pub mod guard;
-pub mod lease;
 pub mod hotkeys;
+pub mod lease;
 pub mod prefix;
 mod prefix_stats;
 pub mod purge;

@@ -1,4 +1,4 @@
-//! PURGE: removes keys by prefix or pattern, and replies when they are gone.
+//! PURGE: removes keys by prefix, pattern or cache tag, and replies when they are gone.
 //!
 //! The handler runs the first slice itself, which is enough for a small purge. Otherwise all workers continue
 //! ([`crate::hub::purge`]), and the connection repeats the request until they are done.
@@ -17,12 +17,16 @@ use crate::command::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
 use crate::command::core::spec::rules::GatewayRule;
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::command::data::elements::checked_pattern;
+use crate::command::data::string::set_options::check_tags;
 use crate::command::dispatch::acks;
 use crate::hub::purge::{PURGES_MAX, Purge, PurgeProgress};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 use crate::store::index::purge::PurgeTarget;
+
+/// Tags in one request.
+const TAGS_PER_PURGE_MAX: usize = 1000;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("purge", SUBCOMMANDS)
@@ -47,6 +51,13 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Removes all keys that match a pattern.")
         .args(&[Arg::pattern("pattern")])
         .finish(),
+    row("tag", tags)
+        .arity(-3)
+        .written_prefix(|_| b"")
+        .complexity("O(N) where N is the number of keys with the tags.")
+        .summary("Removes all keys that have one of the tags.")
+        .args(&[Arg::string("tag").multiple()])
+        .finish(),
     help_row("0.1.0", CommandGroup::Generic, category::KEYSPACE),
 ];
 
@@ -66,6 +77,19 @@ fn prefix(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn pattern(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     purge(cx, || Ok(PurgeTarget::Pattern(checked_pattern(&args[2])?.into())))
+}
+
+fn tags(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    purge(cx, || {
+        let names = args.from_index(2);
+        if names.len() > TAGS_PER_PURGE_MAX {
+            return Err(Error::err(format_args!(
+                "a purge takes at most {TAGS_PER_PURGE_MAX} tags; send several"
+            )));
+        }
+        check_tags(names)?;
+        Ok(PurgeTarget::Tags(names.iter().map(Box::from).collect()))
+    })
 }
 
 /// Starts a purge, or continues the one that this request has started before.

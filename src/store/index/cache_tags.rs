@@ -87,7 +87,7 @@ impl Db {
         while examined < max || (!has_removed && next.slot == from) {
             examined += 1;
             let link = *self.tags.links.range(next..).next().filter(|link| link.hash == next.hash)?;
-            if self.is_hidden(link.slot) || !is_selected(link.slot) {
+            if !is_selected(link.slot) || self.is_hidden(link.slot) {
                 next = TagLink { slot: link.slot.next(), handle: LOWEST_HANDLE, ..link };
                 continue;
             }

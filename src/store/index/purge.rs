@@ -4,6 +4,7 @@
 //! exists throughout the walk, whatever happens between two steps.
 
 use crate::base::glob;
+use crate::store::attributes::CacheTag;
 use crate::store::db::{Db, Found};
 use crate::store::index::KeyHash;
 use crate::store::local_slot::LocalSlot;
@@ -13,6 +14,8 @@ use crate::store::observe::fill_leases::ConnectionId;
 /// A step ends with the bucket in which it has examined this many entries. If it removes them all, that takes about
 /// 20 µs.
 const ENTRIES_PER_STEP: usize = 128;
+/// Keys with a tag that a step removes. They lie far apart, so each takes longer.
+const TAGGED_PER_STEP: usize = 32;
 /// Prefetched bytes of an entry: header, expiration and most keys.
 const KEY_PREFETCH_BYTES: usize = 64;
 
@@ -22,23 +25,28 @@ pub enum PurgeTarget {
     Prefix(Box<[u8]>),
     /// A [glob pattern](glob).
     Pattern(Box<[u8]>),
+    /// The keys with any of these cache tags. The tag index finds them without a walk.
+    Tags(Box<[Box<[u8]>]>),
 }
 
 /// The position at which a purge continues in one database. The default is the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PurgeCursor {
+    /// A step may end at the position of the start.
+    has_begun: bool,
+    /// Number of the tags that are done.
+    tag: usize,
     slot: LocalSlot,
     /// The lowest hash of the slot that was not examined.
     hash: u64,
 }
 
 /// The caller's part in a step.
-pub trait PurgeVisitor {
+pub struct PurgeVisitor<S, R> {
     /// Returns whether the entries of a slot may be removed. Otherwise the purge skips them.
-    fn enter_slot(&mut self, slot: LocalSlot) -> bool;
-
-    /// Gets each removed key that commands could have read.
-    fn removed(&mut self, key: &[u8]);
+    pub enter_slot: S,
+    /// Gets each removed key that had not expired.
+    pub on_removed: R,
 }
 
 impl Db {
@@ -50,6 +58,11 @@ impl Db {
             PurgeTarget::Pattern(pattern) => {
                 self.revoke_fill_leases(by, |key| glob::matches(pattern, key, false))
             }
+            PurgeTarget::Tags(tags) => {
+                for tag in tags {
+                    self.revoke_tagged_fills(tag);
+                }
+            }
         }
     }
 
@@ -59,14 +72,26 @@ impl Db {
         target: &PurgeTarget,
         from: PurgeCursor,
         now_ms: u64,
-        visitor: &mut impl PurgeVisitor,
+        visitor: PurgeVisitor<impl Fn(LocalSlot) -> bool, impl FnMut(&[u8])>,
     ) -> Option<PurgeCursor> {
+        let from = PurgeCursor { has_begun: true, ..from };
         match target {
             PurgeTarget::Prefix(prefix) => {
                 self.purge_matching(|key| key.starts_with(prefix), from, now_ms, visitor)
             }
             PurgeTarget::Pattern(pattern) => {
                 self.purge_matching(|key| glob::matches(pattern, key, false), from, now_ms, visitor)
+            }
+            PurgeTarget::Tags(tags) => {
+                let PurgeVisitor { enter_slot, on_removed } = visitor;
+                let slot = CacheTag::new(tags.get(from.tag)?).and_then(|tag| {
+                    self.purge_tag(tag, from.slot, TAGGED_PER_STEP, enter_slot, now_ms, on_removed)
+                });
+                let next = match slot {
+                    Some(slot) => PurgeCursor { slot, ..from },
+                    None => PurgeCursor { tag: from.tag + 1, slot: LocalSlot::FIRST, ..from },
+                };
+                (next.tag < tags.len()).then_some(next)
             }
         }
     }
@@ -76,28 +101,28 @@ impl Db {
         matches: impl Fn(&[u8]) -> bool,
         mut next: PurgeCursor,
         now_ms: u64,
-        visitor: &mut impl PurgeVisitor,
+        mut visitor: PurgeVisitor<impl Fn(LocalSlot) -> bool, impl FnMut(&[u8])>,
     ) -> Option<PurgeCursor> {
         let mut examined = 0;
         while examined < ENTRIES_PER_STEP {
             let slot = self.index.next_occupied(next.slot)?;
             let hash = if slot == next.slot { next.hash } else { 0 };
-            next = PurgeCursor { slot: slot.next(), hash: 0 };
-            if !visitor.enter_slot(slot) {
+            next = PurgeCursor { slot: slot.next(), hash: 0, ..next };
+            if !(visitor.enter_slot)(slot) {
                 examined += 1;
                 continue;
             }
             let mut handles = std::mem::take(&mut self.handle_buffer);
             handles.clear();
             if let Some(hash) = self.index.scan_whole_bucket(slot, hash, &mut handles) {
-                next = PurgeCursor { slot, hash };
+                next = PurgeCursor { slot, hash, ..next };
             }
             // A bucket may be empty.
             examined += handles.len().max(1);
             self.prefetch_keys(&handles);
             for &handle in &handles {
                 if matches(self.key_of(handle)) {
-                    self.purge_entry(slot, handle, now_ms, visitor);
+                    self.purge_entry(slot, handle, now_ms, &mut visitor.on_removed);
                 }
             }
             self.handle_buffer = handles;
@@ -112,14 +137,21 @@ impl Db {
         }
     }
 
-    /// Removes an entry as DEL does. An expired one is removed too, because a replica's clock may be late.
-    fn purge_entry(&mut self, slot: LocalSlot, handle: Handle, now_ms: u64, visitor: &mut impl PurgeVisitor) {
+    /// Removes an entry as DEL does. A stale one is removed too, and so is an expired one, because a replica's clock
+    /// may be late.
+    fn purge_entry(
+        &mut self,
+        slot: LocalSlot,
+        handle: Handle,
+        now_ms: u64,
+        on_removed: &mut impl FnMut(&[u8]),
+    ) {
         let key = self.key_of(handle);
         let hashed = KeyHash { slot, hash: self.shard_map.hash(key) };
         let Some((place, _)) = self.index.find(hashed, |other| other == handle) else { return };
         let found = Found { handle, place };
         if self.is_fresh(found, now_ms) {
-            visitor.removed(key);
+            on_removed(key);
         }
         self.remove(hashed, found);
     }

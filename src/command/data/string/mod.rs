@@ -25,7 +25,7 @@ pub mod lcs;
 pub mod multi;
 pub mod read;
 pub mod set;
-mod set_options;
+pub mod set_options;
 
 /// Rejects an entry that is not a string.
 ///

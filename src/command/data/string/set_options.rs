@@ -204,10 +204,19 @@ fn parse_tags<'a>(words: &mut Options<'a>) -> Result<Args<'a>, Error> {
     let count =
         count.ok_or_else(|| Error::err(format!("the number of tags must be between 0 and {TAGS_MAX}")))?;
     let names = words.values(count)?;
+    check_tags(names)?;
+    Ok(names)
+}
+
+/// Checks the names of cache tags.
+///
+/// # Errors
+/// One of them is empty or too long.
+pub fn check_tags(names: Args<'_>) -> Result<(), Error> {
     if names.iter().any(|name| CacheTag::new(name).is_none()) {
         return Err(Error::err(format!("a tag must have between 1 and {TAG_BYTES_MAX} bytes")));
     }
-    Ok(names)
+    Ok(())
 }
 
 /// Parses the options of GETEX: at most one kind, of which the last one counts.

@@ -89,6 +89,10 @@ fn no_key_survives_a_purge_at_either_port_while_slots_move() {
         assert!(direct.reply().integer() <= 111);
         direct.expect("PONG");
         client.check("DBSIZE", &(KEYS + 1 - 111).to_string());
+        for number in 0..20 {
+            client.check(&format!("SET tagged:{number} v TAGS 1 t"), "OK");
+        }
+        client.line("PURGE TAG t").integer();
         client.line("PURGE MATCH key:*").integer();
         client.check("KEYS *", r#"["other"]"#);
     });
