@@ -106,16 +106,16 @@ fn a_rule_has_exact_counts_which_a_reset_keeps_for_prometheus() {
     let expected = format!(
         r#"[["prefix", "page:", "db", nil, "source", "rule", "hits", 2, "misses", 1, "keys", 2, "bytes", {}, "#,
         small + large
-    ) + r#""unread-evictions", 0, "fills", 0, "waits", 0, "early-refreshes", 0, "refused-fills", 0, "#
-        + r#""load-p50-ms", 4, "load-p99-ms", 256, "#
-        + &format!(r#""largest-keys", ["page:2", {large}, "page:1", {small}], "estimated", []]]"#);
+    ) + r#""unread_evictions", 0, "fills", 0, "waits", 0, "early_refreshes", 0, "refused_fills", 0, "#
+        + r#""load_p50_ms", 4, "load_p99_ms", 256, "#
+        + &format!(r#""largest_keys", ["page:2", {large}, "page:1", {small}], "estimated", []]]"#);
     assert_eq!(server.line("PREFIX STATS pa").to_string(), expected);
 
     server.line("PREFIX RESETSTAT");
     server.line("GET page:1");
     let stats = server.line("PREFIX STATS");
     assert_eq!(column(&stats, "prefix"), ["page:"]);
-    let counts = ["hits", "misses", "load-p50-ms"].map(|name| field(&stats.items()[0], name).to_string());
+    let counts = ["hits", "misses", "load_p50_ms"].map(|name| field(&stats.items()[0], name).to_string());
     assert_eq!(counts, ["1", "0", "nil"]);
     let text = page();
     for line in [
@@ -144,13 +144,13 @@ fn prefixes_without_a_rule_have_estimates() {
     let users = &stats.items()[0];
     assert_near(field(users, "hits"), 30_000, 15);
     assert_near(field(users, "misses"), 60_000, 15);
-    assert_eq!(field(users, "largest-keys").items()[0].text(), "user:0:cart");
+    assert_eq!(field(users, "largest_keys").items()[0].text(), "user:0:cart");
     assert_eq!(field(users, "fills"), Frame::Null);
     for row in stats.items() {
         assert_near(field(row, "keys"), 10_000, 5);
         assert_eq!(
             field(row, "estimated").to_string(),
-            r#"["hits", "misses", "keys", "bytes", "largest-keys"]"#
+            r#"["hits", "misses", "keys", "bytes", "largest_keys"]"#
         );
     }
 }

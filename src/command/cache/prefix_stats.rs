@@ -133,13 +133,13 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         ("misses", Some(counts.misses)),
         ("keys", Some(row.keys)),
         ("bytes", Some(row.bytes)),
-        ("unread-evictions", of_rule(counts.unread_evictions)),
+        ("unread_evictions", of_rule(counts.unread_evictions)),
         ("fills", of_rule(counts.fills)),
         ("waits", of_rule(counts.waits)),
-        ("early-refreshes", of_rule(counts.early_refreshes)),
-        ("refused-fills", of_rule(counts.refused_fills)),
-        ("load-p50-ms", cost_percentile_ms(&counts.costs, 50)),
-        ("load-p99-ms", cost_percentile_ms(&counts.costs, 99)),
+        ("early_refreshes", of_rule(counts.early_refreshes)),
+        ("refused_fills", of_rule(counts.refused_fills)),
+        ("load_p50_ms", cost_percentile_ms(&counts.costs, 50)),
+        ("load_p99_ms", cost_percentile_ms(&counts.costs, 99)),
     ];
     let write_number = |reply: &mut Reply, name: &str, number: Option<u64>| {
         reply.bulk_str(name);
@@ -157,14 +157,14 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
     for (name, number) in numbers {
         write_number(reply, name, number);
     }
-    reply.bulk_str("largest-keys");
+    reply.bulk_str("largest_keys");
     reply.map(row.largest.len());
     for (bytes, key) in &row.largest {
         reply.bulk(key);
         reply.integer(*bytes as i64);
     }
     let reads: &[&str] = if row.is_rule { &[] } else { &["hits", "misses"] };
-    let sizes: &[&str] = if has_all_keys { &[] } else { &["keys", "bytes", "largest-keys"] };
+    let sizes: &[&str] = if has_all_keys { &[] } else { &["keys", "bytes", "largest_keys"] };
     reply.bulk_str("estimated");
     reply.array(reads.len() + sizes.len());
     for name in reads.iter().chain(sizes) {
