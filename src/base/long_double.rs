@@ -5,6 +5,8 @@
 //! the format in integers and rounds each step to nearest even. Infinity and NaN are never results: an infinite
 //! operand or sum is an error. The cost is bounded by the length of the text ([`DOUBLE_TEXT_MAX`]).
 
+use std::cmp::Ordering;
+
 use crate::base::num::DOUBLE_TEXT_MAX;
 
 /// Decimals that Redis prints.
@@ -68,7 +70,7 @@ pub fn add_decimals(left: &[u8], right: &[u8]) -> Result<String, DecimalAddError
     let (ParsedDecimal::Finite(left), ParsedDecimal::Finite(right)) = (left, right) else {
         return Err(DecimalAddError::Infinite);
     };
-    let sum = left.add(right).ok_or(DecimalAddError::Infinite)?;
+    let sum = left.checked_add(right).ok_or(DecimalAddError::Infinite)?;
     Ok(sum.text())
 }
 
@@ -251,7 +253,31 @@ fn round(top: u128, exponent: i32, sticky: bool) -> Option<(u64, i32)> {
     (exponent <= EXPONENT_MAX).then_some((mantissa as u64, exponent))
 }
 
+/// The order of numbers, in which -0 is below 0.
+impl Ord for LongDouble {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let magnitude = |number: &Self| (number.mantissa != 0, number.exponent, number.mantissa);
+        let order = magnitude(self).cmp(&magnitude(other));
+        other.negative.cmp(&self.negative).then(if self.negative { order.reverse() } else { order })
+    }
+}
+
+impl PartialOrd for LongDouble {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl LongDouble {
+    pub const ZERO: Self = Self { negative: false, mantissa: 0, exponent: 0 };
+    /// The largest finite number.
+    pub const MAX: Self = Self { negative: false, mantissa: u64::MAX, exponent: EXPONENT_MAX };
+
+    /// The number with the other sign.
+    pub const fn negated(self) -> Self {
+        Self { negative: !self.negative, ..self }
+    }
+
     /// The nearest double, or infinity.
     pub fn to_f64(self) -> f64 {
         // Two steps: a single power would overflow or underflow near the ends of the range.
@@ -261,7 +287,7 @@ impl LongDouble {
     }
 
     /// The sum, rounded to nearest even; `None` if it is out of range.
-    fn add(self, other: Self) -> Option<Self> {
+    pub fn checked_add(self, other: Self) -> Option<Self> {
         if self.mantissa == 0 || other.mantissa == 0 {
             return Some(if self.mantissa == 0 { other } else { self });
         }
@@ -278,7 +304,7 @@ impl LongDouble {
         let low = low | u128::from(low.checked_shl(distance).unwrap_or(0) != full);
         let sum = if large.negative == small.negative { high + low } else { high - low };
         if sum == 0 {
-            return Some(Self { negative: false, mantissa: 0, exponent: 0 });
+            return Some(Self::ZERO);
         }
         let zeros = sum.leading_zeros();
         let exponent = large.exponent - GUARD_BITS as i32 - zeros as i32;

@@ -17,7 +17,9 @@ use crate::command::{cache, cluster, pubsub, transaction};
 static FAMILIES: &[&[Spec]] = &[
     string::read::COMMANDS,
     string::set::COMMANDS,
+    string::compare::COMMANDS,
     string::incr::COMMANDS,
+    string::increx::COMMANDS,
     string::edit::COMMANDS,
     string::multi::COMMANDS,
     string::lcs::COMMANDS,

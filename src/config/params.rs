@@ -322,7 +322,7 @@ parameters! {
         /// determine it. 0 for none.
         cluster_replicas: u64 = Param::integer("cluster-replicas", 0, 3, "1");
         /// Writes that are acknowledged only when all in-sync replicas have them: `all`, `none`, or with `auto`
-        /// all except SET without a condition or GET, SETEX, PSETEX and MSET. These wait only while a replica lags
+        /// all except SET and MSETEX without a condition or GET, SETEX, PSETEX and MSET. These wait only while a replica lags
         /// by 100 ms.
         cluster_write_acks: WriteAcks = Param::plain("cluster-write-acks", "auto").mutable();
         /// For tests of upgrades: the server acts as a release with this format level. 0 for that of this release.

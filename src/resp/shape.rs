@@ -4,7 +4,7 @@
 //! One shape covers both protocol versions. In RESP2, a map is a flat array, a set an array, a double its text, a
 //! boolean 0 or 1, and verbatim text a bulk string. Errors are always allowed and not part of a shape.
 
-use crate::base::num;
+use crate::base::{long_double, num};
 use crate::resp::reply::Proto;
 use crate::resp::reply_framing::split_elements;
 
@@ -118,7 +118,8 @@ fn bulk_text(body: &[u8]) -> &[u8] {
 }
 
 fn is_double(text: &[u8]) -> bool {
-    text == b"nan" || num::parse_f64(text).is_some()
+    // The numbers of INCREX may exceed the range of a double.
+    text == b"nan" || num::parse_f64(text).is_some() || long_double::parse(text).is_some()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use larder::resp::args::OwnedArgs;
 const REPLICA: NodeId = NodeId([1; NODE_ID_BYTES]);
 
 /// Writes that only store a value, at least without options, or change only a fill lease.
-const STORING: [&str; 6] = ["getlease", "mset", "psetex", "set", "setex", "unlease"];
+const STORING: [&str; 7] = ["getlease", "mset", "msetex", "psetex", "set", "setex", "unlease"];
 
 #[test]
 fn only_writes_that_store_a_value_do_not_wait() {
@@ -33,7 +33,10 @@ fn some_replies_wait_only_with_certain_options() {
         ("set k v XX", true),
         ("set k v ifeq w", true),
         ("set k v get", true),
+        ("set k v ifne w", true),
         ("mset k nx", false),
+        ("msetex 1 k nx ex 10", false),
+        ("msetex 1 k v nx", true),
     ] {
         let args = OwnedArgs::from_slices(&request.split(' ').collect::<Vec<_>>());
         let entry = families::table().resolve(args.as_args()).expect("a valid request");

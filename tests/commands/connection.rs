@@ -304,3 +304,11 @@ fn next_about(monitor: &mut Client, name: &str) -> String {
         }
     }
 }
+
+#[test]
+fn hello_and_info_name_the_availability_zone() {
+    let server = Server::start(&["--availability-zone", "west-1"]);
+    let mut client = server.connect();
+    assert!(client.line("HELLO 3").to_string().ends_with(r#""availability_zone": "west-1"}"#));
+    assert!(client.line("INFO server").text().contains("\r\navailability_zone:west-1\r\n"));
+}

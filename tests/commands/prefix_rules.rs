@@ -133,6 +133,7 @@ fn every_way_to_write_a_string_gets_the_ttl_and_its_limit() {
         ("EVAL \"return redis.call('set', 'r:k', 'v')\" 0", 100),
         // A rate limiter starts its window with the first request, and does not move it.
         ("INCR r:k; EXPIRE r:k 60 NX; INCR r:k; EXPIRE r:k 70 NX", 60),
+        ("INCR r:k; INCREX r:k EX 60 ENX; INCREX r:k EX 70 ENX", 60),
         ("SADD r:k tagged", -1),
         ("SADD r:k tagged; EXPIRE r:k 999; EXPIRE r:k 5 NX", 999),
     ] {
@@ -190,7 +191,16 @@ fn jitter_shortens_only_the_ttl_of_plain_writes() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
     client.check("PREFIX SET k JITTER 10 TTL 100 MAXTTL 200", "OK");
-    for (request, ttl_ms) in [("MSET k v", 100_000)] {
+    for (request, ttl_ms) in [
+        ("SET k v", 100_000),
+        ("SET k v EX 10", 10_000),
+        ("SET k v EX 999", 200_000),
+        ("SETEX k 10 v", 10_000),
+        ("PSETEX k 10000 v", 10_000),
+        ("MSET k v", 100_000),
+        ("MSETEX 2 other v k v EX 10", 10_000),
+        ("MULTI; SET k v EX 10; EXEC", 10_000),
+    ] {
         let (shortest, longest) = ttl_range(&mut client, request);
         assert!(ttl_ms * 9 / 10 <= shortest && longest <= ttl_ms, "{request}: {shortest} to {longest}");
         assert!(longest - shortest > ttl_ms / 30, "{request}: {shortest} to {longest}");
@@ -200,6 +210,7 @@ fn jitter_shortens_only_the_ttl_of_plain_writes() {
         "SET k v; SET k v XX EX 100",
         "SET k v; SET k v IFEQ v EX 100",
         "SETNX k v",
+        "MSETEX 1 k v NX EX 100",
         "SET k v EXAT 9000000000; EXPIRE k 100",
         "SET k v; GETEX k EX 100",
         "EVAL \"return redis.call('set', 'k', 'v', 'ex', 100)\" 0",

@@ -636,3 +636,61 @@ fn mset_is_atomic() {
         }
     });
 }
+
+#[test]
+fn a_key_is_set_and_deleted_by_its_value_or_digest() {
+    check(
+        r#"
+        SET k v IFNE w                     => OK
+        SET k w IFNE v GET                 => "v"
+        DIGEST k                           => "f7042be43fb80714"
+        DIGEST none                        => nil
+        SET k w IFDNE f7042be43fb80714     => nil
+        SET k w IFDEQ f7 GET               => -ERR must be exactly 16 hexadecimal characters
+        DELEX k IFEQ w                     => 0
+        DELEX k IFDEQ F7042BE43FB80714     => 1
+        DELEX k IFNE w                     => 0
+        SET k v                            => OK
+        DELIFEQ k w                        => 0
+        DELIFEQ k v                        => 1
+        DELIFEQ k v                        => 0
+        RPUSH list v                       => 1
+        DELIFEQ list v                     => -WRONGTYPE Operation against a key holding the wrong kind of value
+        DELEX list IFEQ v                  => -ERR Key should be of string type if conditions are specified
+        DELEX list                         => 1
+        "#,
+    );
+}
+
+#[test]
+fn msetex_sets_all_keys_or_none() {
+    check(
+        r#"
+        MSETEX 2 a 1 b 2 EXAT 9000000000 NX => 1
+        MSETEX 2 b 3 c 4 NX                 => 0
+        MSETEX 2 b 3 c 4 XX                 => 0
+        MSETEX 2 b 5 c 6 KEEPTTL            => 1
+        MGET a b c                          => ["1", "5", "6"]
+        EXPIRETIME b                        => 9000000000
+        EXPIRETIME c                        => -1
+        MSETEX 1 a 1 IFEQ 1                 => -ERR syntax error
+        MSETEX 1 a 1 EX 10 STALE 10         => -ERR syntax error
+        MSETEX 2147483648 a 1               => -ERR invalid numkeys value
+        "#,
+    );
+}
+
+#[test]
+fn increx_keeps_a_counter_within_bounds() {
+    check(
+        r#"
+        INCREX n UBOUND 2 EXAT 9000000000 ENX => [1, 1]
+        INCREX n UBOUND 2 EXAT 8000000000 ENX => [2, 1]
+        INCREX n UBOUND 2 PERSIST             => [2, 0]
+        EXPIRETIME n                          => 9000000000
+        INCREX n BYINT -9 LBOUND 0 SATURATE   => [0, -2]
+        INCREX n EXAT 1                       => [1, 1]
+        EXISTS n                              => 0
+        "#,
+    );
+}

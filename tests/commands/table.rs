@@ -28,7 +28,7 @@ const WRITES_WITHOUT_DENYOOM: &str = "
     xclaim xautoclaim zrem zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax zmpop
     bzpopmin bzpopmax bzmpop srem smove spop lrem ltrim lpop rpop lmpop blpop brpop blmpop hdel hgetdel
     hgetex hpersist function|delete function|flush purge|prefix purge|match purge|tag
-    getlease unlease
+    getlease unlease delex delifeq
 ";
 
 /// Commands with the flag `readonly` that change a key, and how.

@@ -114,10 +114,10 @@ fn a_missing_permission_is_named() {
     let mut import = RunningImport::start(server.address(), &[&url, "--pause", "0"]);
     import.wait_for("following its changes");
     // Larder lacks this command.
-    source.connect().check("MSETEX 1 k v EX 90000", "1");
+    source.connect().check_all("XADD k 1-1 f v => \"1-1\"\nXDELEX k IDS 1 1-1 => [1]");
     assert_fails(&import.cut_over(), "+dump");
     wait_for_replicas(&source, &[&replica]);
-    replica.connect().check("GET k", "\"v\"");
+    replica.connect().check_all("TYPE k => stream\nXLEN k => 0");
     assert!(replica.output().contains("+dump"), "{}", replica.output());
 }
 
@@ -286,10 +286,18 @@ fn a_replica_follows_messages_restored_functions_and_swaps() {
     wait_for_replicas(&source, &[&replica]);
     assert!(replica.connect().line("FUNCTION LIST").to_string().contains("answers"));
 
-    // Larder lacks MSETEX, and copies its key by value.
+    // Larder lacks XDELEX, and copies its key by value.
     pipeline(
         &mut admin,
-        ["MSETEX 1 k v EX 90000", "DEL mark", "SWAPDB 0 1", "SET mark 100"].map(String::from),
+        [
+            "XADD s 1-1 f v",
+            "XDELEX s IDS 1 1-1",
+            "MSETEX 1 k v EX 90000",
+            "DEL mark",
+            "SWAPDB 0 1",
+            "SET mark 100",
+        ]
+        .map(String::from),
     );
     wait_for_replicas(&source, &[&replica]);
     wait_for_info(&mut replica.connect(), "master_link_status", "up");

@@ -231,8 +231,9 @@ fn switch_protocol(cx: &mut Cx<'_>, protocol: Proto) {
 fn describe_server(cx: &mut Cx<'_>) {
     let clustered = cx.shows_cluster();
     let is_replica = cx.hub.persistence.status().primary.is_some();
+    let zone = &cx.worker.config().cluster_zone;
     let reply = &mut *cx.reply;
-    reply.map(7);
+    reply.map(7 + usize::from(!zone.is_empty()));
     reply.bulk_str("server");
     reply.bulk_str("redis");
     reply.bulk_str("version");
@@ -247,6 +248,10 @@ fn describe_server(cx: &mut Cx<'_>) {
     reply.bulk_str(if is_replica { "replica" } else { "master" });
     reply.bulk_str("modules");
     reply.array(0);
+    if !zone.is_empty() {
+        reply.bulk_str("availability_zone");
+        reply.bulk_str(zone);
+    }
 }
 
 /// Whether CLIENT LIST can show a text that a client has sent: it has no spaces and no unprintable characters.

@@ -93,15 +93,10 @@ pub fn may_have_ttl_of_rule(cx: &Cx<'_>, key: &[u8]) -> bool {
     ttl_options(cx, key).is_some() && !is_import(cx.session)
 }
 
-/// The expiration of a plain write, with the jitter of the key's rule. A write is plain if it has no condition, and
-/// either a relative TTL or none.
-#[inline]
-pub fn with_jitter(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {
-    if cx.data.rules.is_some() { jittered(cx, key, expiry) } else { expiry }
-}
-
+/// The expiration of a plain write, with the jitter of the key's rule. A write is plain if it has neither a
+/// condition nor GET, and no absolute time.
 #[inline(never)]
-fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {
+pub fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpdate {
     // A script may write a lock, or a set of tags that must outlive its members.
     let is_exempt = cx.session.in_script || is_import(cx.session);
     let Some(options) = cx.data.rule(key).filter(|_| !is_exempt).map(|rule| rule.options) else {

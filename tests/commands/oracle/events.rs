@@ -58,7 +58,9 @@ fn event_of(message: &[Frame]) -> Option<String> {
 
 /// Whether the command cannot block and causes the same events on any server.
 fn fits(command: &[Vec<u8>]) -> bool {
-    !command[0].to_ascii_uppercase().starts_with(b"B") || command[0].to_ascii_uppercase().starts_with(b"BIT")
+    let name = command[0].to_ascii_uppercase();
+    // The MSETEX of Redis sends `expire` before `set`, unlike its SET.
+    name != b"MSETEX" && (!name.starts_with(b"B") || name.starts_with(b"BIT"))
 }
 
 fn compare(family: &'static Family) {

@@ -51,7 +51,9 @@ impl CommandGenerator {
         }
         // Sets with these keys have equal scores only, or lexicographical ranges would be undefined.
         let is_even = arguments.iter().any(|argument| argument.starts_with(b"even"));
-        if !is_even && self.one_in(DAMAGE_ONE_IN) {
+        // Redis accepts XX or NX after a comparison. Larder refuses that, as Valkey does.
+        let compares = template.starts_with("SET") && template.contains("{comparison}");
+        if !is_even && !compares && self.one_in(DAMAGE_ONE_IN) {
             self.damage(&mut arguments);
         }
         // If keys outside the elements determine the order, equal ones leave it undefined.

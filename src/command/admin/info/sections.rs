@@ -41,6 +41,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("hz", context.cx.worker.config().hz);
     text.field("configured_hz", context.cx.worker.config().hz);
     text.field("io_threads_active", 0);
+    text.field("availability_zone", &context.cx.worker.config().cluster_zone);
     text.field("worker_threads", hub.stats.workers.len());
     text.field("shards", hub.keyspace.shards());
     text.field("executable", std::env::current_exe().unwrap_or_default().display());

@@ -17,6 +17,7 @@ use crate::command::core::session::Session;
 use crate::command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
 use crate::command::data::elements::parse_scan_cursor;
 use crate::command::data::scan::{OWNED, slot_of_cursor};
+use crate::command::data::string::multi::MsetexRequest;
 use crate::command::dispatch::wait;
 use crate::hub::clients::blocked::WaitKind;
 use crate::resp::args::{Args, OwnedArgs};
@@ -150,29 +151,51 @@ fn plan_blocking(slot: Slot, command: &'static Command, args: Args<'_>) -> Gatew
 /// Splits a request by slot. Each part keeps the order of its keys.
 fn split(command: &'static Command, merge: SlotMerge, args: Args<'_>, writes: bool) -> GatewayPlan {
     // The distance between two keys includes the value of MSET.
-    let step = command.spec.key_step();
-    if !(args.len() - 1).is_multiple_of(step) {
+    let mut step = command.spec.key_step();
+    let mut keys = args.from_index(1);
+    let mut options = None;
+    if merge == SlotMerge::AllSet {
+        match MsetexRequest::parse(args) {
+            Ok(request) if request.has_condition() => return GatewayPlan::Refused(Error::GatewayCrossSlot),
+            Ok(request) => {
+                step = 2;
+                keys = request.pairs;
+                options = Some(request.option_words);
+            }
+            Err(error) => return GatewayPlan::Refused(error),
+        }
+    }
+    if !keys.len().is_multiple_of(step) {
         return GatewayPlan::Refused(Error::wrong_arity(command.full_name.as_str()));
     }
     let mut places: HashMap<Slot, usize> = HashMap::new();
     let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
-    let mut order = Vec::with_capacity((args.len() - 1) / step);
-    for at in (1..args.len()).step_by(step) {
-        let slot = slot_of(&args[at]);
+    let mut order = Vec::with_capacity(keys.len() / step);
+    for at in (0..keys.len()).step_by(step) {
+        let slot = slot_of(&keys[at]);
         let place = *places.entry(slot).or_insert_with(|| {
             parts.push((slot, args.get(0).into_iter().collect()));
             parts.len() - 1
         });
         order.push(place as u16);
-        parts[place].1.extend((at..at + step).filter_map(|at| args.get(at)));
+        parts[place].1.extend((at..at + step).filter_map(|at| keys.get(at)));
     }
     let merge_rule = match merge {
         SlotMerge::Elements => MergeRule::Reorder(order),
-        SlotMerge::AllOk => MergeRule::AllOk,
+        SlotMerge::AllOk | SlotMerge::AllSet => MergeRule::AllOk,
         SlotMerge::Sum => MergeRule::Sum,
     };
-    let parts = parts.into_iter().map(|(slot, words)| part(PartTarget::Slot(slot), None, &words)).collect();
-    GatewayPlan::Split { parts, merge_rule, writes }
+    let encode = |(slot, words): (Slot, Vec<&[u8]>)| {
+        let Some(options) = options else { return part(PartTarget::Slot(slot), None, &words) };
+        let count = ((words.len() - 1) / step).to_string();
+        let mut counted = vec![words[0], count.as_bytes()];
+        counted.extend(&words[1..]);
+        for word in options.iter() {
+            counted.push(word);
+        }
+        part(PartTarget::Slot(slot), None, &counted)
+    };
+    GatewayPlan::Split { parts: parts.into_iter().map(encode).collect(), merge_rule, writes }
 }
 
 /// Encodes a request to one node, behind the message that belongs to it.
@@ -280,7 +303,7 @@ mod tests {
                 | GatewayRule::AllNodes(NodeMerge::Sum) => "agg_sum",
                 GatewayRule::AllNodes(NodeMerge::FewestReplicas) => "agg_min",
                 GatewayRule::AllNodes(NodeMerge::AnyOk) => "one_succeeded",
-                GatewayRule::EachSlot(SlotMerge::AllOk)
+                GatewayRule::EachSlot(SlotMerge::AllOk | SlotMerge::AllSet)
                 | GatewayRule::AllSlots(CoverMerge::AllOk)
                 | GatewayRule::AllNodes(NodeMerge::AllOk) => "all_succeeded",
                 _ => "special",

@@ -54,6 +54,8 @@ pub enum TransferRule {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlotMerge {
     AllOk,
+    /// MSETEX: each part has its own number of keys and all options, and replies 1. A condition prevents the split.
+    AllSet,
     Sum,
     /// One array element per key, in the order of the request.
     Elements,

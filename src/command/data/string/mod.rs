@@ -3,9 +3,11 @@
 //! - [`read`]: GET, STRLEN, GETRANGE, SUBSTR
 //! - [`set`]: SET and its older variants, GETEX, GETDEL
 //! - `set_options`: the options of SET and GETEX
-//! - [`multi`]: MGET, MSET, MSETNX
+//! - [`multi`]: MGET, MSET, MSETNX, MSETEX
+//! - [`compare`]: DELEX, DELIFEQ, DIGEST
 //! - [`edit`]: APPEND, SETRANGE
 //! - [`incr`]: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT
+//! - [`increx`]: INCREX
 //! - [`lcs`] (LCS)
 //!
 //! A command must check the type of an entry with [`require_string`] before it reads the value. A value is copied
@@ -19,8 +21,10 @@ use crate::store::db::{Db, ExpiryUpdate, Found, NewString};
 use crate::store::key::Key;
 use crate::store::value::ValueType;
 
+pub mod compare;
 pub mod edit;
 pub mod incr;
+pub mod increx;
 pub mod lcs;
 pub mod multi;
 pub mod read;

@@ -1,17 +1,19 @@
-//! MGET, MSET and MSETNX: atomic commands on several keys, under the locks of all their shards.
+//! MGET, MSET, MSETNX and MSETEX: atomic commands on several keys, under the locks of all their shards.
 
-use crate::command::cache::{guard, rule_effects};
+use crate::base::num::parse_i64;
+use crate::command::cache::guard;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, INSERT, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::rules::{AckRule, GatewayRule, SlotMerge};
 use crate::command::core::spec::{CommandGroup, Spec};
-use crate::command::data::string::{get_string, store, write_value};
+use crate::command::data::string::set::{SET_EXPIRATION, set_key};
+use crate::command::data::string::set_options::{SetCondition, SetOptions};
+use crate::command::data::string::{get_string, write_value};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
-use crate::store::db::ExpiryUpdate;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -39,7 +41,7 @@ pub const COMMANDS: &[Spec] = &[
         .gateway(GatewayRule::EachSlot(SlotMerge::AllOk))
         .complexity("O(N) where N is the number of keys.")
         .summary("Sets the values of several keys atomically.")
-        .args(PAIRS)
+        .args(&[PAIRS])
         .reply(Shape::Ok)
         .finish(),
     Spec::new("msetnx", msetnx)
@@ -50,12 +52,31 @@ pub const COMMANDS: &[Spec] = &[
         .since("1.0.1")
         .complexity("O(N) where N is the number of keys.")
         .summary("Sets the values of several keys atomically, only if none of the keys exists.")
-        .args(PAIRS)
+        .args(&[PAIRS])
+        .reply(Shape::Integer)
+        .finish(),
+    Spec::new("msetex", msetex)
+        .arity(-4)
+        .flags(WRITE | DENYOOM)
+        .keys(&[KeySpec::key_num(1, 0, 1, 2).flags(OW | UPDATE)])
+        .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
+        .acks(AckRule::HeldIf(|args| MsetexRequest::parse(args).is_ok_and(|request| request.has_condition())))
+        .group(CommandGroup::String)
+        .since("8.4.0")
+        .gateway(GatewayRule::EachSlot(SlotMerge::AllSet))
+        .complexity("O(N) where N is the number of keys.")
+        .summary("Sets the values of several keys atomically, optionally with a condition and an expiration.")
+        .args(&[
+            Arg::integer("numkeys"),
+            PAIRS,
+            Arg::one_of("condition", &[Arg::flag("nx", "NX"), Arg::flag("xx", "XX")]).optional(),
+            Arg::one_of("expiration", SET_EXPIRATION).optional(),
+        ])
         .reply(Shape::Integer)
         .finish(),
 ];
 
-const PAIRS: &[Arg] = &[Arg::block("data", &[Arg::key("key", 0), Arg::string("value")]).multiple()];
+const PAIRS: Arg = Arg::block("data", &[Arg::key("key", 0), Arg::string("value")]).multiple();
 
 fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.data.rules.is_some() {
@@ -73,22 +94,53 @@ fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn mset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_pairs(args, "mset")?;
-    set_all(cx, args.from_index(1), ExpiryUpdate::Clear, true)?;
+    set_all(cx, args.from_index(1), &SetOptions::default())?;
     cx.reply.ok();
     Ok(())
 }
 
 fn msetnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     check_pairs(args, "msetnx")?;
-    for bytes in args.from_index(1).iter().step_by(2) {
-        let key = cx.data.key(bytes);
-        if cx.data.find_for_update(&key).is_some() {
-            cx.reply.integer(0);
-            return Ok(());
+    let options = SetOptions { condition: SetCondition::IfAbsent, ..SetOptions::default() };
+    let is_set = set_all(cx, args.from_index(1), &options)?;
+    cx.reply.integer(is_set.into());
+    Ok(())
+}
+
+/// The arguments of MSETEX.
+pub(in crate::command) struct MsetexRequest<'a> {
+    pub pairs: Args<'a>,
+    /// The words after the pairs.
+    pub option_words: Args<'a>,
+    options: SetOptions<'a>,
+}
+
+impl<'a> MsetexRequest<'a> {
+    /// Parses a whole request.
+    ///
+    /// # Errors
+    /// The number of keys or an option is invalid.
+    pub fn parse(args: Args<'a>) -> Result<Self, Error> {
+        let count = parse_i64(&args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
+        let words = 2 * count.ok_or(Error::Fixed("ERR invalid numkeys value"))? as usize;
+        let rest = args.from_index(2);
+        if words > rest.len() {
+            return Err(Error::Fixed("ERR wrong number of key-value pairs"));
         }
+        let option_words = rest.from_index(words);
+        Ok(Self { pairs: rest.up_to(words), option_words, options: SetOptions::parse_msetex(option_words)? })
     }
-    set_all(cx, args.from_index(1), ExpiryUpdate::Clear, false)?;
-    cx.reply.integer(1);
+
+    /// Whether it has NX or XX, which concern all keys together.
+    pub fn has_condition(&self) -> bool {
+        self.options.condition != SetCondition::Always
+    }
+}
+
+fn msetex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    let request = MsetexRequest::parse(args)?;
+    let is_set = set_all(cx, request.pairs, &request.options)?;
+    cx.reply.integer(is_set.into());
     Ok(())
 }
 
@@ -96,14 +148,22 @@ fn check_pairs(args: Args<'_>, command: &'static str) -> Result<(), Error> {
     if args.len().is_multiple_of(2) { Err(Error::wrong_arity(command)) } else { Ok(()) }
 }
 
-/// Sets every pair. The last value of a repeated key counts. Each key of a plain write gets its own
-/// [jitter](rule_effects::with_jitter).
-fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, expiry: ExpiryUpdate, is_plain: bool) -> Result<(), Error> {
+/// Sets every pair if the condition holds for all keys, and returns whether it does. The last value of a repeated key
+/// counts.
+fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, options: &SetOptions<'_>) -> Result<bool, Error> {
+    let expiry = options.expiry(cx.now_ms, "msetex")?;
+    if options.condition != SetCondition::Always {
+        for bytes in pairs.iter().step_by(2) {
+            let key = cx.data.key(bytes);
+            let found = cx.data.find_for_update(&key);
+            if !options.condition.holds(cx.data.db(&key), found)? {
+                return Ok(false);
+            }
+        }
+    }
     for at in (0..pairs.len()).step_by(2) {
         let key = cx.data.key(&pairs[at]);
-        let found = cx.data.find_for_update(&key);
-        let expiry = if is_plain { rule_effects::with_jitter(cx, key.bytes, expiry) } else { expiry };
-        store(cx, &key, found, &pairs[at + 1], "set", expiry)?;
+        set_key(cx, &key, &pairs[at + 1], expiry, options)?;
     }
-    Ok(())
+    Ok(true)
 }

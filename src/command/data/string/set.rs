@@ -5,6 +5,7 @@
 
 use crate::command::cache::fill::Fill;
 use crate::command::cache::guard::{self, GuardedRead};
+use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
@@ -33,7 +34,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags(WRITE | DENYOOM)
         .keys(&[KEY
             .flags(RW | ACCESS | UPDATE | VARIABLE_FLAGS)
-            .notes("With GET or IFEQ, the command reads the current value before it overwrites it.")])
+            .notes("With GET or a comparison, the command reads the current value before it overwrites it.")])
         .key_finder(set_keys)
         .acks(AckRule::HeldIf(has_condition_or_get))
         .group(CommandGroup::String)
@@ -45,7 +46,7 @@ pub const COMMANDS: &[Spec] = &[
             ("6.0.0", "Added the `KEEPTTL` option."),
             ("6.2.0", "Added the `GET`, `EXAT` and `PXAT` options."),
             ("7.0.0", "`NX` and `GET` can be combined."),
-            ("8.4.0", "Added the `IFEQ` option."),
+            ("8.4.0", "Added the `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE` options."),
         ])
         .args(&[
             Arg::key("key", 0),
@@ -55,7 +56,10 @@ pub const COMMANDS: &[Spec] = &[
                 &[
                     Arg::flag("nx", "NX"),
                     Arg::flag("xx", "XX"),
-                    Arg::string("comparison-value").token("IFEQ").since("8.4.0"),
+                    Arg::string("ifeq-value").token("IFEQ").since("8.4.0"),
+                    Arg::string("ifne-value").token("IFNE").since("8.4.0"),
+                    Arg::string("ifdeq-digest").token("IFDEQ").since("8.4.0"),
+                    Arg::string("ifdne-digest").token("IFDNE").since("8.4.0"),
                 ],
             )
             .optional()
@@ -144,7 +148,7 @@ pub const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
-const SET_EXPIRATION: &[Arg] = &[
+pub(super) const SET_EXPIRATION: &[Arg] = &[
     Arg::integer("seconds").token("EX").since("2.6.12"),
     Arg::integer("milliseconds").token("PX").since("2.6.12"),
     Arg::unix_time("unix-time-seconds").token("EXAT").since("6.2.0"),
@@ -165,14 +169,9 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = SetOptions::parse(args.from_index(3))?;
-    let expiry = match options.expiration {
-        Expiration::Keep => ExpiryUpdate::Keep,
-        Expiration::Time(unit, number) => {
-            ExpiryUpdate::At(parse_expires_at_ms(unit, number, cx.now_ms, "set")?)
-        }
-        Expiration::Unspecified | Expiration::Persist => ExpiryUpdate::Clear,
-    };
+    let expiry = options.expiry(cx.now_ms, "set")?;
     let key = cx.data.key(&args[1]);
+    let expiry = with_jitter(cx, &key, expiry, &options);
     let fill = match options.token {
         None => Fill::under_guard(cx, &key, options.is_plain()),
         // The reply would not say whether the fill was refused.
@@ -260,15 +259,44 @@ fn set_with_ttl(
 ) -> Result<(), Error> {
     let expires_at_ms = parse_expires_at_ms(unit, &args[2], cx.now_ms, command)?;
     let key = cx.data.key(&args[1]);
-    let expiry = ExpiryUpdate::At(expires_at_ms);
-    let fill = Fill::under_guard(cx, &key, true);
-    let found = cx.data.find_for_update(&key);
-    match fill {
-        None => store(cx, &key, found, &args[3], "set", expiry)?,
-        Some(fill) => store_with_attributes(cx, &key, found, &args[3], expiry, &SetOptions::default(), fill)?,
-    }
+    set_key(cx, &key, &args[3], ExpiryUpdate::At(expires_at_ms), &SetOptions::default())?;
     cx.reply.ok();
     Ok(())
+}
+
+/// Stores a string as SET does, after its condition has held.
+#[inline(always)]
+pub(super) fn set_key(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    value: &[u8],
+    expiry: ExpiryUpdate,
+    options: &SetOptions<'_>,
+) -> Result<(), Error> {
+    let expiry = with_jitter(cx, key, expiry, options);
+    let fill = Fill::under_guard(cx, key, options.is_plain());
+    let found = cx.data.find_for_update(key);
+    if options.has_attributes() || fill.is_some() {
+        return store_with_attributes(cx, key, found, value, expiry, options, fill.unwrap_or_default());
+    }
+    store(cx, key, found, value, "set", expiry)
+}
+
+/// The expiration with the jitter of the key's rule. An absolute time is meant exactly, so it gets none.
+#[inline(always)]
+fn with_jitter(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    expiry: ExpiryUpdate,
+    options: &SetOptions<'_>,
+) -> ExpiryUpdate {
+    let is_absolute = || {
+        matches!(options.expiration, Expiration::Time(ExpiryUnit::AtSeconds | ExpiryUnit::AtMilliseconds, _))
+    };
+    if cx.data.rules.is_some() && options.is_plain() && !is_absolute() {
+        return rule_effects::jittered(cx, key.bytes, expiry);
+    }
+    expiry
 }
 
 fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

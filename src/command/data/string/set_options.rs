@@ -1,4 +1,4 @@
-//! The options of SET and GETEX.
+//! The options of SET, MSETEX and GETEX.
 //!
 //! The key's flags for ACL rules and the wait for replicas follow from the parsed options, so a value or a tag that
 //! reads like an option changes neither.
@@ -7,10 +7,11 @@ use crate::base::num::parse_i64;
 use crate::command::core::options::Options;
 use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, OW, RW, UPDATE};
 use crate::command::data::expire::ExpiryUnit;
+use crate::command::data::string::compare::Comparison;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::store::attributes::{AttributesBuf, CacheTag, TAG_BYTES_MAX, TAGS_MAX};
-use crate::store::db::{Db, Found};
+use crate::store::db::{Db, ExpiryUpdate, Found};
 use crate::store::value::ValueType;
 
 const INVALID_STALE_TIME: Error = Error::Fixed("ERR invalid stale time in 'set' command");
@@ -18,7 +19,7 @@ const INVALID_STALE_TIME: Error = Error::Fixed("ERR invalid stale time in 'set' 
 /// Visits SET's key, whose flags depend on the options.
 pub(super) fn set_keys(args: Args<'_>, visit: &mut dyn FnMut(usize, KeyFlags)) -> bool {
     let reads = SetOptions::parse(args.from_index(3))
-        .is_ok_and(|options| options.get || matches!(options.condition, SetCondition::IfEqual(_)));
+        .is_ok_and(|options| options.get || matches!(options.condition, SetCondition::Compares(..)));
     visit(1, if reads { RW | ACCESS | UPDATE } else { OW | UPDATE });
     true
 }
@@ -59,7 +60,7 @@ pub(super) enum Expiration<'a> {
 impl<'a> Expiration<'a> {
     /// Parses EX, PX, EXAT or PXAT with its number.
     #[inline]
-    fn parse_time(name: &[u8], words: &mut Options<'a>) -> Result<Self, Error> {
+    pub(super) fn parse_time(name: &[u8], words: &mut Options<'a>) -> Result<Self, Error> {
         let Some(unit) = ExpiryUnit::of_option(name) else { return Err(Error::Syntax) };
         Ok(Self::Time(unit, words.value()?))
     }
@@ -90,24 +91,26 @@ pub(super) enum SetCondition<'a> {
     IfAbsent,
     /// XX: the key exists.
     IfPresent,
-    /// IFEQ: the key has this value.
-    IfEqual(&'a [u8]),
+    /// IFEQ, IFNE, IFDEQ or IFDNE, with its operand.
+    Compares(Comparison, &'a [u8]),
 }
 
 impl SetCondition<'_> {
     /// Whether the condition holds.
     ///
     /// # Errors
-    /// `WRONGTYPE` if IFEQ compares with a value that is not a string.
+    /// `WRONGTYPE` if it compares with a value that is not a string, or the error of the comparison.
     pub(super) fn holds(self, db: &Db, found: Option<Found>) -> Result<bool, Error> {
         Ok(match self {
             Self::Always => true,
             Self::IfAbsent => found.is_none(),
             Self::IfPresent => found.is_some(),
-            Self::IfEqual(_) if found.is_some_and(|found| db.value_type(found) != ValueType::String) => {
+            Self::Compares(..) if found.is_some_and(|found| db.value_type(found) != ValueType::String) => {
                 return Err(Error::WrongType);
             }
-            Self::IfEqual(value) => found.is_some_and(|found| db.string(found) == value),
+            Self::Compares(comparison, operand) => {
+                comparison.holds(found.map(|found| db.string(found)), operand)?
+            }
         })
     }
 }
@@ -138,8 +141,11 @@ impl<'a> SetOptions<'a> {
             match name.as_bytes() {
                 b"nx" => options.require(SetCondition::IfAbsent)?,
                 b"xx" => options.require(SetCondition::IfPresent)?,
-                b"ifeq" if options.condition == SetCondition::Always => {
-                    options.condition = SetCondition::IfEqual(words.value()?);
+                name @ (b"ifeq" | b"ifne" | b"ifdeq" | b"ifdne")
+                    if options.condition == SetCondition::Always =>
+                {
+                    let comparison = Comparison::of_option(name).ok_or(Error::Syntax)?;
+                    options.condition = SetCondition::Compares(comparison, words.value()?);
                 }
                 b"get" => options.get = true,
                 b"lease" if options.token.is_none() => options.token = Some(words.value()?),
@@ -159,6 +165,33 @@ impl<'a> SetOptions<'a> {
     #[inline]
     pub(super) fn is_plain(&self) -> bool {
         !self.get && self.condition == SetCondition::Always
+    }
+
+    /// Parses the options of MSETEX: those of SET that concern neither a value nor its attributes.
+    ///
+    /// # Errors
+    /// As for [`Self::parse`].
+    pub(super) fn parse_msetex(words: Args<'a>) -> Result<Self, Error> {
+        let options = Self::parse(words).map_err(|_| Error::Syntax)?;
+        let allowed =
+            Self { condition: options.condition, expiration: options.expiration, ..Self::default() };
+        let compares = matches!(options.condition, SetCondition::Compares(..));
+        if options == allowed && !compares { Ok(options) } else { Err(Error::Syntax) }
+    }
+
+    /// The expiration to store.
+    ///
+    /// # Errors
+    /// As for [`parse_expires_at_ms`].
+    #[inline]
+    pub(super) fn expiry(&self, now_ms: u64, command: &'static str) -> Result<ExpiryUpdate, Error> {
+        Ok(match self.expiration {
+            Expiration::Keep => ExpiryUpdate::Keep,
+            Expiration::Time(unit, number) => {
+                ExpiryUpdate::At(parse_expires_at_ms(unit, number, now_ms, command)?)
+            }
+            Expiration::Unspecified | Expiration::Persist => ExpiryUpdate::Clear,
+        })
     }
 
     /// Whether the new value may have attributes. Most have none.
@@ -235,8 +268,8 @@ pub(super) fn parse_getex(words: Args<'_>) -> Result<Expiration<'_>, Error> {
 #[cfg(test)]
 mod tests {
     use super::{
-        Expiration, ExpiryUnit, SetCondition, SetOptions, has_condition_or_get, parse_expires_at_ms,
-        parse_getex, set_keys,
+        Comparison, Expiration, ExpiryUnit, SetCondition, SetOptions, has_condition_or_get,
+        parse_expires_at_ms, parse_getex, set_keys,
     };
     use crate::command::core::spec::key_spec::{ACCESS, OW, RW, UPDATE};
     use crate::resp::args::OwnedArgs;
@@ -257,7 +290,10 @@ mod tests {
             ("NX NX", SetOptions { condition: SetCondition::IfAbsent, ..any }),
             ("get XX", SetOptions { condition: SetCondition::IfPresent, get: true, ..any }),
             ("NX GET", SetOptions { condition: SetCondition::IfAbsent, get: true, ..any }),
-            ("IFEQ nx GET", SetOptions { condition: SetCondition::IfEqual(b"nx"), get: true, ..any }),
+            (
+                "IFEQ nx GET",
+                SetOptions { condition: SetCondition::Compares(Comparison::Equal, b"nx"), get: true, ..any },
+            ),
             ("EX ex", SetOptions { expiration: seconds(b"ex"), ..any }),
             ("EX 1 EX 2", SetOptions { expiration: seconds(b"2"), ..any }),
             ("KEEPTTL KEEPTTL", SetOptions { expiration: Expiration::Keep, ..any }),

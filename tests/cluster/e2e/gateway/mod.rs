@@ -199,6 +199,17 @@ fn multi_key_commands_are_split_by_node_and_their_replies_merged() {
         client.check("MGET {m}1 {m}2", "[nil, nil]");
         client.check("MSET a 1 b", "-ERR wrong number of arguments for 'mset' command");
         client.check("MSETNX x 1 y 2", CROSSSLOT);
+        client.check("MSETEX 2 x 1 y 2 NX", CROSSSLOT);
+        client.check_all(
+            r#"
+            MSETEX 3 x 1 y 2 {x}z 3 EX 0            => -ERR invalid expire time in 'msetex' command
+            MSETEX 3 x 1 y 2                        => -ERR wrong number of key-value pairs
+            MSETEX 3 x 1 y 2 {x}z 3 EXAT 9000000000 => 1
+            MGET x y {x}z                           => ["1", "2", "3"]
+            EXPIRETIME y                            => 9000000000
+            DEL x y {x}z                            => 3
+            "#,
+        );
         client.check("MSETNX {t}x 1 {t}y 2", "1");
         client.check("RENAME {t}x {t}z", "OK");
         client.check("SINTER {t}z other", CROSSSLOT);
