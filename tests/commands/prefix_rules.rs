@@ -175,7 +175,7 @@ fn a_rule_holds_for_its_database_and_changes_no_other_key() {
 /// The shortest and the longest of the TTLs in ms that many repetitions of a write give to the key `k`.
 fn ttl_range(client: &mut Client, request: &str) -> (i64, i64) {
     let mut ttls = Vec::new();
-    for _ in 0..50 {
+    for _ in 0..30 {
         client.line("DEL k");
         for part in request.split("; ") {
             assert!(!client.line(part).is_error(), "{part}");

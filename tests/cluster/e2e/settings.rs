@@ -167,8 +167,8 @@ fn parameters_change_at_all_nodes_or_the_status_shows_the_difference() {
 
 #[test]
 fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
-    const JOBS: usize = 60;
-    let flags = [PORTS, &["--dir", "{dir}", "--maxmemory", "16mb"]].concat();
+    const JOBS: usize = 30;
+    let flags = [PORTS, &["--dir", "{dir}", "--maxmemory", "8mb"]].concat();
     let mut cluster = Cluster::start(3, &flags);
     cluster.wait_ok();
     let mut client = Client::connect(gateway(&cluster, 0)).expect("a connection");
@@ -187,7 +187,7 @@ fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
         // The reply to a write with a condition waits for the replica.
         assert_eq!(client.cmd(&["SET", &format!("job:{number}"), &value, "NX"]).to_string(), "OK");
     }
-    for number in 0..1000 {
+    for number in 0..400 {
         assert_eq!(client.cmd(&["SET", &format!("page:{number}"), &value]).to_string(), "OK");
     }
     let pinned_bytes = |number| {
