@@ -7,7 +7,7 @@
 //! - [`compare`]: DELEX, DELIFEQ, DIGEST
 //! - [`edit`]: APPEND, SETRANGE
 //! - [`incr`]: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT
-//! - [`increx`]: INCREX
+//! - [`increx`] (INCREX)
 //! - [`lcs`] (LCS)
 //!
 //! A command must check the type of an entry with [`require_string`] before it reads the value. A value is copied
