@@ -43,6 +43,7 @@ fn other_value(param: &Param) -> String {
         // The start reads these files.
         name if name.ends_with("-file") => "LICENSE",
         "user" => "ann on nopass",
+        "prefix-rule" => "queue: DB 0 EVICT no",
         "tls-auth-clients-user" => "CN",
         "acl-pubsub-default" => "allchannels",
         "save" => "60 1 10 100",
