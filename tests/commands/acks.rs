@@ -46,7 +46,7 @@ fn some_replies_wait_only_with_certain_options() {
 
 /// A server whose slots all have a replica, which has applied nothing since.
 fn replicated_server(mode: WriteAcks) -> EmbeddedServer {
-    let server = EmbeddedServer::new(Config { cluster_write_acks: mode, ..Config::default() });
+    let server = EmbeddedServer::with_manual_clock(Config { cluster_write_acks: mode, ..Config::default() });
     let keyspace = &server.hub.keyspace;
     let replication = &server.hub.replication;
     replication.set_active(true);
@@ -89,6 +89,7 @@ fn replies_wait_by_command_and_mode() {
         ("EVAL return(redis.call('SET',KEYS[1],'v')) 1 h", true, true),
         ("SET i v; EVAL return(redis.call('GET',KEYS[1])) 1 i", false, true),
         ("FLUSHALL", true, true),
+        ("SET q v; PURGE PREFIX q", true, true),
         ("SET j v; DEL j", true, true),
         // The key may have expired here, and not yet on the replica.
         ("DEL missing", true, true),

@@ -3,6 +3,8 @@
 use crate::support::embedded::EmbeddedServer;
 use crate::support::server::{Server, both_protocols, wait_until};
 use crate::tracking::tracking;
+use larder::base::slot::slot_of;
+use larder::cluster::slot_set::SlotSet;
 use larder::config::Config;
 use larder::hub::purge::{PURGES_MAX, PurgeProgress};
 use larder::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
@@ -209,4 +211,21 @@ fn purges_wait_in_a_bounded_queue_and_end_without_their_clients() {
     while hub.purges.run_slice(&hub) == PurgeProgress::Advanced {}
     assert_eq!(server.line("KEYS *").to_string(), r#"["b"]"#);
     assert_eq!(server.line("PURGE PREFIX b").integer(), 1);
+}
+
+#[test]
+fn a_purge_fails_if_a_slot_was_paused_at_its_turn() {
+    let mut server = EmbeddedServer::with_manual_clock(Config::default());
+    let hub = Arc::clone(&server.hub);
+    server.line("MSET a v b v");
+    hub.replication.set_lagging(true);
+    assert_eq!(server.try_line("PURGE MATCH *"), None);
+    let mut paused = SlotSet::default();
+    paused.insert(slot_of(b"a"));
+    hub.cluster.router.stop_serving(&paused);
+    hub.replication.set_lagging(false);
+    while hub.purges.run_slice(&hub) == PurgeProgress::Advanced {}
+    hub.cluster.router.serve(&paused);
+    assert!(server.line("PURGE MATCH *").to_string().starts_with("-CLUSTERDOWN"));
+    assert_eq!(server.line("KEYS *").to_string(), r#"["a"]"#);
 }
