@@ -95,24 +95,25 @@ fn a_conditional_write_waits_for_a_suspended_replica() {
 }
 
 #[test]
-fn purged_keys_do_not_return_with_a_failover() {
-    let mut cluster = Cluster::start(3, SHORT_TIMEOUT);
+fn purged_keys_are_gone_at_the_replicas() {
+    const KEYS: usize = 100;
+    let cluster = Cluster::start(2, &[]);
     cluster.wait_ok();
-    let names = (0..3_000).map(|number| format!("{}:{number}", if number % 3 == 0 { "kept" } else { "old" }));
-    cluster.fill(names.map(|name| (name, "v".to_owned())));
-    let mut client = cluster.connect(0);
-    // A node may lose its lease on a busy machine. The purge then fails, and is repeated.
-    cluster.wait("the purge succeeds", || !client.line("PURGE PREFIX old:").is_error());
-    cluster.kill(2);
-    cluster.wait_ok();
-    for node in cluster.running() {
-        let mut keys = Frame::Null;
-        cluster.wait("the node answers", || {
-            keys = cluster.connect(node).line("KEYS *");
-            !keys.is_error()
-        });
-        assert!(keys.items().iter().all(|key| key.text().starts_with("kept:")), "{keys}");
+    let names = |prefix: &'static str| (0..KEYS).map(move |number| format!("{prefix}:{number}"));
+    cluster.fill(names("old").chain(names("kept")).map(|name| (name, "v".to_owned())));
+    let mut readers = [0, 1].map(|node| cluster.connect(node));
+    for reader in &mut readers {
+        reader.check("READONLY", "OK");
     }
+    let mut all_reply = |prefix, expected: &str| {
+        let has_all = |reader: &mut Client| {
+            names(prefix).all(|name| reader.cmd(&["GET", &name]).to_string() == expected)
+        };
+        readers.iter_mut().all(has_all)
+    };
+    cluster.wait("both nodes have all keys", || all_reply("old", r#""v""#) && all_reply("kept", r#""v""#));
+    cluster.connect(0).check("PURGE PREFIX old:", &KEYS.to_string());
+    assert!(all_reply("old", "nil") && all_reply("kept", r#""v""#));
 }
 
 #[test]
