@@ -1,6 +1,9 @@
 //! Attributes through all operations of the store, and the index of tags.
 
-use super::{ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf, CacheTag, Freshness, TAG_BYTES_MAX, TAGS_MAX};
+use super::{
+    ATTRIBUTES_BYTES_MAX, Attributes, AttributesBuf, CacheTag, Freshness, TAG_BYTES_MAX, TAG_LINK_BYTES,
+    TAGS_MAX,
+};
 use crate::base::slot::slot_of;
 use crate::store::db::{Db, ExpiryUpdate};
 use crate::store::entry::Metadata;
@@ -254,4 +257,14 @@ fn a_purge_spares_another_tag_with_the_same_hash() {
         put(&mut db, format!("{{a}}{number}").as_bytes(), b"v", &encode(0, 0, &[name]));
     }
     assert_eq!(purge(&mut db, &purged, 3, |_| true), [b"{a}40"]);
+}
+
+#[test]
+fn the_tag_index_counts_as_used_memory() {
+    let overhead_bytes = |tags: &[&str]| {
+        let mut db = new_db();
+        put(&mut db, b"k", b"v", &encode(0, 0, tags));
+        db.overhead_bytes()
+    };
+    assert_eq!(overhead_bytes(&["a", "b"]), overhead_bytes(&[]) + 2 * TAG_LINK_BYTES);
 }
