@@ -99,6 +99,43 @@ fn any_other_write_or_deletion_revokes_the_lease() {
 }
 
 #[test]
+fn a_purge_of_a_tag_refuses_the_earlier_fills_with_that_tag() {
+    let server = Server::start_with_stopped_clock(&[]);
+    let mut client = server.connect();
+    let [tagged, other, old, untagged] = ["a", "b", "c", "d"].map(|key| lease(&mut client, key));
+    client.check("PURGE TAG unused product:7", "0");
+    client.check(&format!("SET a old LEASE {tagged} TAGS 2 shop product:7"), "nil");
+    client.check(&format!("SET b v LEASE {other} TAGS 1 product:8"), "OK");
+    let later = lease(&mut client, "a");
+    client.check(&format!("SET a new LEASE {later} TAGS 2 shop product:7"), "OK");
+
+    // The server no longer knows whether the tag was among so many.
+    for round in 0..260 {
+        let tags: Vec<String> = (0..16).map(|number| format!("{round}:{number}")).collect();
+        client.check(&format!("PURGE TAG {}", tags.join(" ")), "0");
+    }
+    client.check(&format!("SET c old LEASE {old} TAGS 1 product:7"), "nil");
+    client.check(&format!("SET d v LEASE {untagged}"), "OK");
+}
+
+#[test]
+fn a_rule_counts_fills_waits_and_refusals() {
+    let server = Server::start_with_stopped_clock(&["--guard", "yes"]);
+    let mut client = server.connect();
+    let token = lease(&mut client, "k LEASE 600000");
+    let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 600000", "GET k"]);
+    client.check_all(&format!("SET k v LEASE junk => nil\nSET k v PX 800 LEASE {token} => OK"));
+    waiters[0].expect(r#"["hit", "v", nil]"#);
+    waiters[1].expect(r#""v""#);
+    client.advance_clock(799);
+    client.check("GET k", "nil");
+    let stats = client.line("PREFIX STATS").to_string();
+    for count in [r#""fills", 1,"#, r#""waits", 2,"#, r#""early_refreshes", 1,"#, r#""refused_fills", 1,"#] {
+        assert!(stats.contains(count), "no {count} in {stats}");
+    }
+}
+
+#[test]
 fn other_keys_expiry_and_reads_leave_the_lease() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();

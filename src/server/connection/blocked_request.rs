@@ -31,6 +31,11 @@ impl BlockedRequest {
         Self { waiter, deadline_ms: None, timer: None, fill: None, retry: None, is_offloaded: true }
     }
 
+    /// Unix time at which the timer ends.
+    pub fn timer_end_ms(&self) -> Option<u64> {
+        self.fill.map(|fill| fill.recheck_ms).or(self.deadline_ms)
+    }
+
     /// Returns the reason for which the connection itself ends the wait, if there is one. `has_input` is true if the
     /// client has sent more, or will send no more.
     pub fn poll_end(&mut self, cx: &mut Context<'_>, has_input: bool) -> Option<UnblockReason> {

@@ -51,21 +51,21 @@ impl Connection {
             slot,
             on_timeout: wait.on_timeout,
         });
-        let timer =
-            wait_timer(wait.fill.map(|fill| fill.recheck_ms).or(wait.deadline_ms), worker.state.now_ms);
         worker.hub.clients.set_blocked(&self.guard.client, true);
         let retry = waiter.park(parked).err().and_then(|parked| parked.downcast().ok());
         if retry.is_some() {
             blocking::leave_queues(&worker.hub, &waiter);
         }
-        self.movable.blocked = Some(BlockedRequest {
+        let mut blocked = BlockedRequest {
             waiter,
             deadline_ms: wait.deadline_ms,
-            timer,
+            timer: None,
             fill: wait.fill,
             retry,
             is_offloaded: false,
-        });
+        };
+        blocked.timer = wait_timer(blocked.timer_end_ms(), worker.state.now_ms);
+        self.movable.blocked = Some(blocked);
     }
 
     /// Checks whether the wait has ended, and otherwise keeps reading.

@@ -172,7 +172,7 @@ impl Connection {
         // A pause that still lasts starts again before the next request.
         connection.pause = moved.is_paused.then(|| Box::pin(sleep(Duration::ZERO)));
         if let Some(blocked) = &mut connection.movable.blocked {
-            blocked.timer = wait_timer(blocked.deadline_ms, now_ms);
+            blocked.timer = wait_timer(blocked.timer_end_ms(), now_ms);
         }
         connection
     }

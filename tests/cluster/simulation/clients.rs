@@ -185,7 +185,7 @@ impl Clients {
 }
 
 /// The machine that serves a key.
-fn primary<'a>(hosts: &'a [Host], first: usize, key: &str) -> Option<&'a Host> {
+pub fn primary<'a>(hosts: &'a [Host], first: usize, key: &str) -> Option<&'a Host> {
     let (_, name) = ask(hosts, first, &["EXISTS", key])?;
     hosts.iter().find(|host| host.name == name)
 }

@@ -280,20 +280,35 @@ impl Host {
     pub fn ask(&self, words: &[&str]) -> Option<String> {
         let mut process = self.process.borrow_mut();
         let process = process.as_mut().filter(|_| self.frozen_until_ms.is_none())?;
-        process.worker.refresh_now();
-        let mut reply = Reply::new(Proto::Resp2);
-        let request = OwnedArgs::from_slices(words);
-        let progress = execute(&mut process.worker, &mut process.session, &mut reply, request.as_args());
-        let mut slices = [std::io::IoSlice::new(&[]); 8];
-        let filled = reply.slices(&mut slices);
-        let text: String = slices[..filled].iter().map(|slice| String::from_utf8_lossy(slice)).collect();
-        match progress {
-            CommandOutcome::Done => Some(text),
-            CommandOutcome::Retry
-            | CommandOutcome::Remote(_)
-            | CommandOutcome::Blocked
-            | CommandOutcome::Offload => None,
-        }
+        run(&mut process.worker, &mut process.session, &OwnedArgs::from_slices(words))
+    }
+
+    /// As [`Host::ask`], on another connection.
+    pub fn ask_in(&self, session: &mut Session, request: &OwnedArgs) -> Option<String> {
+        let mut process = self.process.borrow_mut();
+        let process = process.as_mut().filter(|_| self.frozen_until_ms.is_none())?;
+        run(&mut process.worker, session, request)
+    }
+
+    /// The session of a new link from a gateway, if a process runs.
+    pub fn link_session(&self) -> Option<Session> {
+        self.process.borrow().as_ref().map(|process| Session::for_link(Arc::clone(&process.session.client)))
+    }
+}
+
+fn run(worker: &mut WorkerLocal, session: &mut Session, request: &OwnedArgs) -> Option<String> {
+    worker.refresh_now();
+    let mut reply = Reply::new(Proto::Resp2);
+    let progress = execute(worker, session, &mut reply, request.as_args());
+    let mut slices = [std::io::IoSlice::new(&[]); 8];
+    let filled = reply.slices(&mut slices);
+    let text: String = slices[..filled].iter().map(|slice| String::from_utf8_lossy(slice)).collect();
+    match progress {
+        CommandOutcome::Done => Some(text),
+        CommandOutcome::Retry
+        | CommandOutcome::Remote(_)
+        | CommandOutcome::Blocked
+        | CommandOutcome::Offload => None,
     }
 }
 

@@ -17,6 +17,8 @@
 //! - S9: After all faults have ended, each slot is served by the node that the placement chose, and has all its
 //!   replicas. There is one leader, and published messages reach all nodes.
 //! - S10: Published messages arrive at most once, in the order of their publisher.
+//! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has invalidated. A
+//!   [script](caching) checks this.
 //!
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised times.
 //!
@@ -27,6 +29,7 @@
 //! everything: the same build prints the same lines.
 
 mod bootstrap;
+mod caching;
 mod checks;
 mod clients;
 mod drain;
@@ -42,6 +45,7 @@ mod process;
 mod publishers;
 mod recovery;
 mod replicas;
+mod requests;
 mod restarts;
 mod scale;
 mod slow_network;
@@ -62,6 +66,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use turmoil::{Builder, Sim};
 
+use crate::caching::Applications;
 use crate::checks::Seen;
 use crate::clients::Clients;
 use crate::faults::Faults;
@@ -109,6 +114,7 @@ pub struct World {
     checked_version: Option<TableVersion>,
     clients: Clients,
     publishers: Publishers,
+    applications: Option<Applications>,
     steps: u64,
     is_verbose: bool,
     /// Whether clients and publishers are off.
@@ -193,6 +199,7 @@ impl World {
             checked_version: None,
             clients,
             publishers: Publishers::new(seed),
+            applications: None,
             steps: 0,
             is_verbose,
             is_quiet: false,
@@ -288,6 +295,9 @@ impl World {
             panic!("a node failed: {error}");
         }
         self.seen.look(&self.hosts);
+        if let Some(applications) = &mut self.applications {
+            applications.act(&self.hosts, self.steps * STEP_MS);
+        }
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
             self.clients.act(&self.hosts, &self.seen);
             self.publishers.act(&self.hosts);
@@ -492,6 +502,8 @@ const SCRIPTS: &[Script] = &[
     script!(bootstrap::bootstrap_succeeds_although_voters_crash, 150),
     script!(bootstrap::three_nodes_form_a_cluster_in_time, 15),
     script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
+    script!(caching::leases_keep_stale_values_out_under_random_faults, 6),
+    script!(caching::plain_cache_aside_serves_stale_values, 1),
     script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
     script!(drain::undrained_nodes_are_active_members_again, 4),
     script!(drain::a_node_that_stops_while_it_joins_leaves, 4),
