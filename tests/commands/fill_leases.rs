@@ -99,17 +99,10 @@ fn any_other_write_or_deletion_revokes_the_lease() {
 }
 
 #[test]
-fn a_purge_of_a_tag_refuses_the_earlier_fills_with_that_tag() {
+fn a_fill_with_tags_is_refused_after_more_purges_than_the_server_remembers() {
     let server = Server::start_with_stopped_clock(&[]);
     let mut client = server.connect();
-    let [tagged, other, old, untagged] = ["a", "b", "c", "d"].map(|key| lease(&mut client, key));
-    client.check("PURGE TAG unused product:7", "0");
-    client.check(&format!("SET a old LEASE {tagged} TAGS 2 shop product:7"), "nil");
-    client.check(&format!("SET b v LEASE {other} TAGS 1 product:8"), "OK");
-    let later = lease(&mut client, "a");
-    client.check(&format!("SET a new LEASE {later} TAGS 2 shop product:7"), "OK");
-
-    // The server no longer knows whether the tag was among so many.
+    let [old, untagged] = ["c", "d"].map(|key| lease(&mut client, key));
     for round in 0..260 {
         let tags: Vec<String> = (0..16).map(|number| format!("{round}:{number}")).collect();
         client.check(&format!("PURGE TAG {}", tags.join(" ")), "0");

@@ -143,6 +143,20 @@ fn only_a_plain_fill_is_refreshed_early() {
 }
 
 #[test]
+fn readers_that_have_stopped_waiting_fill_too() {
+    let (_server, mut first, mut second) = start();
+    first.check("GET k", "nil");
+    second.advance_clock(500);
+    second.check("GET k", "nil");
+    first.advance_clock(300);
+    first.check("SET k v EX 60", "OK");
+    second.advance_clock(500);
+    second.check("SET k v EX 60", "OK");
+    first.advance_clock(59_000);
+    first.check("GET k", "nil");
+}
+
+#[test]
 fn leases_grow_with_the_cost_of_the_loads() {
     let (_server, mut loader, mut other) = start();
     load(&mut loader, 3_000, "SET k v EX 60");

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::lock::Mutex;
-use crate::base::rules::counts::{COST_BUCKETS, RuleCounts, cost_percentile_ms};
+use crate::base::rules::counts::{COST_BUCKETS, RuleCounts};
 
 /// A counter that any thread may increase.
 #[derive(Debug, Default)]
@@ -79,12 +79,6 @@ impl RuleStats {
         let bucket = (u64::BITS - cost_ms.leading_zeros()) as usize;
         self.costs[bucket.min(COST_BUCKETS - 1)].increment();
         self.cost_sum_ms.fetch_add(cost_ms, Ordering::Relaxed);
-    }
-
-    /// A lower bound of the cost that this share of the loads does not exceed, in ms: the start of its bucket. It is 0
-    /// without loads.
-    pub fn cost_lower_bound_ms(&self, percent: u64) -> u64 {
-        cost_percentile_ms(&self.costs(), percent).unwrap_or(0) / 2
     }
 
     /// The number of loads in each of the [`COST_BUCKETS`].

@@ -7,6 +7,7 @@
 //! A miss opens a lease, and later readers wait for its fill. Shortly before a filled value expires, one reader gets
 //! null and a lease, while the others get the value. Scripts, transactions and replicas see none of this.
 
+use crate::base::rules::counts::cost_percentile_ms;
 use crate::base::rules::lookup::Rule;
 use crate::command::cache::fill::{COST_MAX_MS, is_refresh_time};
 use crate::command::core::context::Cx;
@@ -162,15 +163,18 @@ fn wait_period(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<Period> {
     is_awaited.then_some(wait)
 }
 
-/// Gives the lease of a missing key to this client, unless another one is loading the key.
+/// Records that this client loads a missing key. It gets the lease, unless another one has it.
 #[inline(never)]
 fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>) {
     let Some(rule) = guarding_rule(cx, key) else { return };
     // Some frameworks read twice. After an early null they have found the value again, and have loaded nothing.
-    let lease = cx.data.db(key).fill_lease(key.bytes).filter(|lease| lease.grant != Grant::EarlyRefresh);
-    if !lease.is_some_and(|lease| lease.is_open(cx.now_ms)) {
-        open_lease(cx, key, Grant::Miss, rule.stats.cost_lower_bound_ms(COVERED_LOADS_PERCENT));
+    let db = cx.data.db(key);
+    let lease = db.fill_lease(key.bytes).filter(|lease| lease.grant != Grant::EarlyRefresh);
+    if lease.is_some_and(|lease| lease.is_open(cx.now_ms)) {
+        return db.record_further_load(key.bytes, cx.now_ms);
     }
+    let cost_ms = cost_percentile_ms(&rule.stats.costs(), COVERED_LOADS_PERCENT);
+    open_lease(cx, key, Grant::Miss, cost_ms.unwrap_or(0));
 }
 
 /// Returns whether this reader is chosen to reload an entry, and so gets null.

@@ -78,7 +78,7 @@ enum LeaseState {
 #[derive(Clone, Copy, Debug)]
 struct Deletion {
     by: ConnectionId,
-    /// The period of that client's lease.
+    /// The time in which that client's fill is expected.
     during: Period,
 }
 
@@ -88,6 +88,8 @@ pub struct FillLease {
     pub grant: Grant,
     pub holder: ConnectionId,
     pub period: Period,
+    /// As `period`, for the last client that has missed the key. After a wait for a slow load, several clients load it.
+    last_load: Period,
     /// Unix ms since which the key has been loaded. A slow load outlasts several leases.
     pub loading_since_ms: u64,
     /// An earlier lease has run out without a fill, and the key has not been written since.
@@ -112,7 +114,9 @@ impl FillLease {
 
     /// Whether a write without a token is a fill under GUARD.
     pub fn accepts_plain_fill(&self, now_ms: u64) -> bool {
-        !matches!(self.grant, Grant::Token(_)) && self.state != LeaseState::Ended && self.period.lasts(now_ms)
+        !matches!(self.grant, Grant::Token(_))
+            && self.state != LeaseState::Ended
+            && self.last_load.lasts(now_ms)
     }
 
     /// Whether this connection may write a value that it has loaded before another one deleted the key.
@@ -122,7 +126,7 @@ impl FillLease {
 
     fn is_remembered(&self, now_ms: u64) -> bool {
         let memory_ms = if self.has_run_out(now_ms) { UNFILLED_MEMORY_MS } else { 0 };
-        let remembered = Period { length_ms: self.period.length_ms + memory_ms, ..self.period };
+        let remembered = Period { length_ms: self.last_load.length_ms + memory_ms, ..self.last_load };
         remembered.lasts(now_ms) || self.deletion.is_some_and(|deletion| deletion.during.lasts(now_ms))
     }
 }
@@ -175,6 +179,7 @@ impl FillLeases {
             grant,
             holder,
             period,
+            last_load: period,
             loading_since_ms: run_out
                 .filter(|_| grant == Grant::Miss)
                 .map_or(now_ms, |last| last.loading_since_ms),
@@ -199,6 +204,12 @@ impl FillLeases {
         (0..FORGOTTEN_PER_SLICE).all(|_| self.remove_oldest(|lease| !lease.is_remembered(now_ms)))
     }
 
+    pub(super) fn record_further_load(&mut self, key: &[u8], now_ms: u64) {
+        if let Some(lease) = self.by_key.get_mut(key) {
+            lease.last_load.start_ms = now_ms;
+        }
+    }
+
     pub(super) fn record_plain_fill(&mut self, key: &[u8]) {
         if let Some(lease) = self.by_key.get_mut(key) {
             lease.state = LeaseState::Filled;
@@ -217,7 +228,7 @@ impl FillLeases {
     pub(super) fn record_deletion(&mut self, key: &[u8], by: ConnectionId) -> bool {
         let Some(lease) = self.by_key.get_mut(key) else { return false };
         let earlier = lease.deletion.map(|deletion| deletion.during);
-        let own = (lease.state == LeaseState::Unfilled).then_some(lease.period);
+        let own = (lease.state == LeaseState::Unfilled).then_some(lease.last_load);
         let during = earlier.into_iter().chain(own).max_by_key(|period| period.end_ms());
         lease.deletion = during.map(|during| Deletion { by, during });
         lease.state = LeaseState::Ended;

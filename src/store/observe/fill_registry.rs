@@ -38,6 +38,13 @@ impl Db {
         }
     }
 
+    /// Records that a client without the open lease of a key has missed it, and loads it too.
+    pub fn record_further_load(&mut self, key: &[u8], now_ms: u64) {
+        if let Some(table) = self.fill_leases_mut() {
+            table.record_further_load(key, now_ms);
+        }
+    }
+
     /// Records that the write which has just ended the lease of a key was a plain fill. Further ones may follow.
     pub fn record_plain_fill(&mut self, key: &[u8]) {
         if let Some(table) = self.fill_leases_mut() {
