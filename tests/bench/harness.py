@@ -1,4 +1,5 @@
-"""A server process and a minimal client, for the benchmarks in Python."""
+"""Server processes and a minimal client, for the benchmarks in Python."""
+import contextlib
 import os
 import pathlib
 import socket
@@ -85,3 +86,20 @@ class Server:
         """Seconds in user space and in the kernel."""
         fields = pathlib.Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return [int(ticks) / os.sysconf("SC_CLK_TCK") for ticks in fields[11:13]]
+
+
+@contextlib.contextmanager
+def larder_cluster(program, *flags):
+    """Three nodes that serve all slots when the `with` block begins. Each has a `gateway_port`."""
+    cluster_ports = [reserve_port() for _ in range(3)]
+    formation = ["--cluster-seeds", f"127.0.0.1:{cluster_ports[0]}", "--cluster-bootstrap-expect", 3]
+    with contextlib.ExitStack() as stack:
+        nodes = []
+        for cluster_port in cluster_ports:
+            gateway_port = reserve_port()
+            node = Server(program, "--cluster-port", cluster_port, "--gateway-port", gateway_port, *formation, *flags)
+            node.gateway_port = gateway_port
+            nodes.append(stack.enter_context(node))
+        for node in nodes:
+            subprocess.run([program, "cluster", "wait", "-p", str(node.port), "--size", "3"], stdout=subprocess.DEVNULL, check=True)
+        yield nodes

@@ -1,5 +1,6 @@
 //! The commands in the READMEs work.
 
+mod guide;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -49,7 +50,8 @@ fn every_page_has_its_commands_run() {
     let mut found: Vec<String> = all_pages();
     found.retain(|page| page.ends_with("README.md"));
     found.sort();
-    let mut run = [&ON_A_SERVER[..], &ON_A_CLUSTER[..], &WITH_REDIS[..], &ELSEWHERE[..]].concat();
+    let mut run =
+        [&ON_A_SERVER[..], &ON_A_CLUSTER[..], &WITH_REDIS[..], &[guide::PAGE], &ELSEWHERE[..]].concat();
     run.sort_unstable();
     assert_eq!(found, run, "add a new page to one of the lists");
     let only_builds = read(ELSEWHERE[1]);
@@ -133,12 +135,21 @@ fn commands_on_a_server_work() {
 }
 
 #[test]
+fn commands_of_the_caching_guide_work() {
+    if !tool::is_installed("redis-cli", &["--version"]) {
+        return;
+    }
+    assert_printed(&run_pages(&[guide::PAGE], ""), &["queue:\n", "lock:\n"]);
+}
+
+#[test]
 fn commands_on_a_cluster_work() {
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;
     }
     assert!(read(FRONT_PAGE).contains(&format!("`{STOP}`")) && AFTER_THE_CLUSTER.contains(STOP));
     let printed = run_pages(&ON_A_CLUSTER, AFTER_THE_CLUSTER);
+    assert_printed(&printed, &["loading /home\n", "loading /news\n"]);
     let parts = ["3 nodes serve all slots\n", "hello\n", "[OK] All 16384 slots covered.", "1\n2\n3\n"];
     assert_printed(&printed, &parts);
 }

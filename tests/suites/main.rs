@@ -1,6 +1,7 @@
 //! Parts of the test suites of two applications, with one server. `tests/suites/run` runs them whole.
+//! Also cache frameworks with GUARD, which `tests/bench/frameworks/run` measures.
 //!
-//! `.ci/run` installs the suites.
+//! `.ci/run` installs the suites and the frameworks.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -21,12 +22,16 @@ fn run_part(suite: &str, expression: &str) {
     if !tool::is_installed(runner, &[suite, "--is-installed"]) || !tool::is_installed("unshare", &namespace) {
         return;
     }
-    // `timeout` terminates the runner, which then stops its server. A killed runner would leave it behind.
+    succeed(runner, &[suite, "--on", "node", "-k", expression, "--larder", env!("CARGO_BIN_EXE_larder")]);
+}
+
+#[track_caller]
+fn succeed(runner: &str, arguments: &[&str]) {
+    // `timeout` terminates the runner and its servers. A killed runner would leave them behind.
     let mut command = Command::new("timeout");
-    command.args([&LIMIT.as_secs().to_string(), runner, suite, "--on", "node", "-k", expression]);
-    command.args(["--larder", env!("CARGO_BIN_EXE_larder")]);
+    command.args([&LIMIT.as_secs().to_string(), runner]).args(arguments);
     let finished = tool::run_for(&mut command, b"", LIMIT + STOP_LIMIT);
-    let finished = finished.unwrap_or_else(|partial| panic!("{suite} still runs:\n{partial}"));
+    let finished = finished.unwrap_or_else(|partial| panic!("{runner} still runs:\n{partial}"));
     assert!(finished.status.success(), "{}", finished.all());
 }
 
@@ -38,4 +43,13 @@ fn kombu_sends_and_receives_messages() {
 #[test]
 fn rq_queues_jobs() {
     run_part("rq", "test_queue.py and enqueue");
+}
+
+#[test]
+fn unchanged_frameworks_load_a_cold_key_once() {
+    let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/bench/frameworks/run");
+    if tool::is_installed(runner, &["--is-installed"]) {
+        let server = env!("CARGO_BIN_EXE_larder");
+        succeed(runner, &["--server", server, "--check", "Django", "cache-manager", "go-redis/cache"]);
+    }
 }

@@ -14,7 +14,12 @@ pub fn read(page: &str) -> String {
 
 /// The `sh` blocks of a page, each as one script.
 pub fn shell_blocks(text: &str) -> Vec<&str> {
-    text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()).collect()
+    blocks(text, "sh")
+}
+
+/// The blocks of a page with code in `language`.
+pub fn blocks<'a>(text: &'a str, language: &str) -> Vec<&'a str> {
+    text.split(&format!("```{language}\n")).skip(1).filter_map(|rest| rest.split("```").next()).collect()
 }
 
 /// The paths of all files in a folder of the repository whose names end with `ending`.

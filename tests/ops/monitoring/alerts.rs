@@ -156,9 +156,10 @@ impl Load {
 /// matter.
 fn mixed(client: &mut ClusterClient, turn: usize) {
     let key = format!("key:{}", turn % KEYS);
-    let short = format!("short:{turn}");
+    // A miss and then a write of this key are a fill under GUARD.
+    let short = format!("short:{}", turn / 16);
     let words: &[&str] = match turn % 16 {
-        0 => &["GET", "no such key"],
+        0 => &["GET", &short],
         1 | 2 => &["SET", &key, "another value"],
         3 => &["SET", &short, "1", "PX", "50"],
         4 => &["INCR", &key],

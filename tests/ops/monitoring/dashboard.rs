@@ -42,6 +42,9 @@ const MOVING: &[&str] = &[
     "Scripts and functions",
     "Memory of scripts",
     "Messages between nodes",
+    "Hit ratio by rule",
+    "Stampede protection",
+    "Memory by rule",
 ];
 
 /// Panels that show data only during a migration.
@@ -164,7 +167,8 @@ fn every_panel_has_data() {
     if !prometheus::is_installed() {
         return;
     }
-    let mut cluster = Cluster::start(3, &flags());
+    // The metrics of prefixes exist only with a rule.
+    let mut cluster = Cluster::start(3, &[flags(), vec!["--guard", "yes"]].concat());
     let prometheus = Prometheus::start(cluster.address(0).ip());
     prometheus.watch(&ips(&cluster));
     cluster.wait_ok();
