@@ -103,6 +103,10 @@ impl TransferRun<'_> {
             other => other,
         })?;
         let Some(value) = SourceValue::parse(&payload, &expires_at) else {
+            if self.transfer.removes_source() {
+                // A missing key may have a fill lease or a stale value, which would bring it back.
+                confirm(source, &self.notifier, &self.transfer).await?;
+            }
             // If an earlier attempt has written a copy, another client has taken the value since. Only one may
             // succeed, because clients claim keys with RENAME.
             return Ok(self.transfer.missing_source());
