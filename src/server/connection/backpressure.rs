@@ -129,7 +129,7 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        if self.is_draining() || self.movable.input_ended {
+        if self.is_leaving() {
             NextStep::Close
         } else if self.is_unauthenticated() {
             NextStep::Wait

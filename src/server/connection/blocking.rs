@@ -75,7 +75,7 @@ impl Connection {
         scratch: &mut Scratch,
         budget: &mut TurnBudget,
     ) -> NextStep {
-        let is_leaving = self.is_draining() || self.movable.input_ended;
+        let is_leaving = self.is_leaving();
         let has_input = is_leaving || self.movable.consumed < self.movable.input.len();
         let Some(blocked) = &mut self.movable.blocked else { return NextStep::Continue };
         if let Some(parked) = blocked.retry.take() {

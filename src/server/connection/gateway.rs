@@ -22,7 +22,9 @@ pub(super) fn new_pipeline(waker: Option<&Waker>) -> Box<Pipeline> {
 impl Connection {
     /// Writes the replies that have arrived from other nodes.
     pub(super) fn collect_remote_replies(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
+        let is_leaving = self.is_leaving();
         let Some(pipeline) = &mut self.pipeline else { return };
+        pipeline.set_leaving(is_leaving);
         let Scratch { worker, output, .. } = scratch;
         let reply = reply_buffer(&mut self.movable.unsent, output, self.movable.protocol);
         let start = reply.mark();
@@ -77,7 +79,7 @@ impl Connection {
         if !is_blocked && !pipeline.is_stalled() {
             return None;
         }
-        if is_blocked && (self.movable.input_ended || self.is_draining()) {
+        if is_blocked && self.is_leaving() {
             // The client needs no reply any more.
             return Some(NextStep::Close);
         }

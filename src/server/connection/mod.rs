@@ -312,6 +312,11 @@ impl Connection {
         if self.is_draining() && !has_work { self.close_gracefully() } else { NextStep::Wait }
     }
 
+    /// Whether the client has closed its sending side, or the server is shutting down.
+    fn is_leaving(&self) -> bool {
+        self.movable.input_ended || self.is_draining()
+    }
+
     /// Whether the server is shutting down. The shutdown may have been aborted after it signalled this
     /// connection.
     fn is_draining(&self) -> bool {

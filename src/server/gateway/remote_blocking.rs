@@ -76,10 +76,41 @@ impl DedicatedUpstream {
     }
 }
 
-/// Client that is blocked on another node.
-pub struct RemoteBlock {
+/// Marks a client as blocked while it waits for a key of another node, so that CLIENT UNBLOCK finds it.
+pub struct RemoteWaiter {
     hub: Arc<Hub>,
     waiter: Arc<Waiter>,
+}
+
+impl Drop for RemoteWaiter {
+    fn drop(&mut self) {
+        self.hub.clients.blocked.remove(&self.waiter);
+        self.hub.clients.set_blocked(&self.waiter.client, false);
+    }
+}
+
+impl RemoteWaiter {
+    /// Marks the client as blocked, until the result is dropped.
+    pub fn register(hub: &Arc<Hub>, client: &Arc<Client>) -> Self {
+        hub.clients.set_blocked(client, true);
+        Self { hub: Arc::clone(hub), waiter: hub.clients.blocked.register_remote(client) }
+    }
+
+    /// Returns the reason of a CLIENT UNBLOCK for this client, once. It is never `Retry`.
+    pub fn take_unblock(&self) -> Option<UnblockReason> {
+        let Some(WaitState::Unblocked(occupant, reason)) = self.waiter.take_result() else { return None };
+        if reason == UnblockReason::Retry {
+            // The other node reports whether the slot has moved.
+            drop(self.waiter.park(occupant));
+            return None;
+        }
+        Some(reason)
+    }
+}
+
+/// Client that is blocked on another node.
+pub struct RemoteBlock {
+    waiter: RemoteWaiter,
     command: RemoteBlockingCommand,
     /// Requests for the last ids that `$` stands for in XREAD, by argument index.
     last_id_requests: Vec<(usize, Rc<UpstreamCall>)>,
@@ -95,21 +126,12 @@ pub struct RemoteBlock {
     denial: Option<Error>,
 }
 
-impl Drop for RemoteBlock {
-    fn drop(&mut self) {
-        self.hub.clients.blocked.remove(&self.waiter);
-        self.hub.clients.set_blocked(&self.waiter.client, false);
-    }
-}
-
 impl RemoteBlock {
     /// Marks the client as blocked.
     pub fn begin(hub: &Arc<Hub>, client: &Arc<Client>, command: RemoteBlockingCommand) -> Self {
-        hub.clients.set_blocked(client, true);
         client.last_command.store(command.command().id as u32, Ordering::Relaxed);
         Self {
-            hub: Arc::clone(hub),
-            waiter: hub.clients.blocked.register_remote(client),
+            waiter: RemoteWaiter::register(hub, client),
             command,
             last_id_requests: Vec::new(),
             sent_ms: 0,
@@ -193,12 +215,8 @@ impl RemoteBlock {
         notifier: &Rc<ReplyNotifier>,
         fired: bool,
     ) -> bool {
-        match self.waiter.take_result() {
-            // The other node reports whether the slot has moved.
-            Some(WaitState::Unblocked(occupant, UnblockReason::Retry)) => drop(self.waiter.park(occupant)),
-            Some(WaitState::Unblocked(_, UnblockReason::Timeout)) => self.unblock_reason = Some("TIMEOUT"),
-            Some(WaitState::Unblocked(_, UnblockReason::Error)) => self.unblock_reason = Some("ERROR"),
-            _ => {}
+        if let Some(reason) = self.waiter.take_unblock() {
+            self.unblock_reason = Some(if reason == UnblockReason::Error { "ERROR" } else { "TIMEOUT" });
         }
         let Some(reason) = self.unblock_reason else { return false };
         if let Some(call) = &self.unblock_request {

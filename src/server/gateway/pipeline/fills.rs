@@ -4,6 +4,9 @@
 //! [provisional](PROVISIONAL). The gateway keeps that reply and repeats the read, until it gets another reply or the
 //! wait ends. Only the client's last request is repeated, so it overtakes none.
 //!
+//! The wait also ends at CLIENT UNBLOCK, and when the client leaves. A repetition could otherwise take a lease that
+//! no client fills.
+//!
 //! A dedicated upstream would wake the client sooner, but a stampede would open a link for each of its clients.
 
 use std::pin::Pin;
@@ -15,9 +18,12 @@ use tokio::time::{Sleep, sleep};
 use super::Pipeline;
 use crate::command::cache::guard::GUARD_WAIT_MS;
 use crate::command::core::link::PROVISIONAL;
+use crate::hub::clients::blocked::UnblockReason;
+use crate::resp::error::Error;
 use crate::resp::reply::Proto;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::{PartState, RequestPart};
+use crate::server::gateway::remote_blocking::RemoteWaiter;
 
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
 const PAUSE_MIN_MS: u64 = 2;
@@ -29,9 +35,15 @@ pub(super) struct FillPoll {
     deadline_ms: u64,
     pause_ms: u64,
     timer: Pin<Box<Sleep>>,
+    waiter: RemoteWaiter,
 }
 
 impl Pipeline {
+    /// Sets whether the client has closed its side or the server shuts down. No read waits for a fill then.
+    pub fn set_leaving(&mut self, is_leaving: bool) {
+        self.is_leaving = is_leaving;
+    }
+
     /// Returns whether the first pending request, whose parts are done, goes on waiting for a fill.
     pub(super) fn awaits_fill(
         &mut self,
@@ -40,20 +52,30 @@ impl Pipeline {
         proto: Proto,
     ) -> bool {
         let is_last = self.pending.len() == 1 && !self.has_later_request;
-        let front = self.pending.front().filter(|front| front.parts.iter().any(is_provisional));
-        let wait_ms = match front.map(|front| front.fill_wait_ms) {
+        let Some(front) = self.pending.front_mut() else { return false };
+        if self.is_leaving || !front.parts.iter().any(is_provisional) {
+            return false;
+        }
+        let wait_ms = match front.fill_wait_ms {
             // A barrier delays the later requests.
-            Some(Some(wait_ms)) => wait_ms,
-            Some(None) if is_last => GUARD_WAIT_MS,
-            _ => return false,
+            Some(wait_ms) => wait_ms,
+            None if is_last => GUARD_WAIT_MS,
+            None => return false,
         };
         let now_ms = context.worker.state.clock.wall_ms();
         let poll = self.fill_poll.get_or_insert_with(|| FillPoll {
             deadline_ms: now_ms + wait_ms,
             pause_ms: PAUSE_MIN_MS,
             timer: Box::pin(sleep(Duration::from_millis(PAUSE_MIN_MS))),
+            waiter: RemoteWaiter::register(&context.worker.hub, &context.session.client),
         });
-        if now_ms >= poll.deadline_ms {
+        let unblock = poll.waiter.take_unblock();
+        if unblock == Some(UnblockReason::Error) {
+            for part in &mut front.parts {
+                part.state = PartState::Done(format!("-{}\r\n", Error::Unblocked).into_bytes());
+            }
+        }
+        if unblock.is_some() || now_ms >= poll.deadline_ms {
             return false;
         }
         if poll.timer.as_mut().poll(cx).is_ready() {

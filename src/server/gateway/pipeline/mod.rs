@@ -107,6 +107,8 @@ pub struct Pipeline {
     fill_poll: Option<FillPoll>,
     /// The client has sent a request after the last pending one.
     has_later_request: bool,
+    /// The client has closed its side, or the server shuts down.
+    is_leaving: bool,
     watch: Option<WatchUpstream>,
     /// Upstream of a transaction after WATCH, until nothing is pending.
     exec_upstream: Option<Watcher>,
@@ -142,6 +144,7 @@ impl Pipeline {
             timer: None,
             fill_poll: None,
             has_later_request: false,
+            is_leaving: false,
             watch: None,
             exec_upstream: None,
             caller: None,

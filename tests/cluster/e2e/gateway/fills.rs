@@ -1,6 +1,6 @@
 //! GUARD and GETLEASE for keys of other nodes. The clocks stand still, so a wait lasts until the test ends it.
 
-use super::{connect, key_of, start};
+use super::{Cluster, connect, key_of, start};
 use crate::support::client::Client;
 use crate::support::server::wait_until;
 
@@ -17,6 +17,74 @@ fn begin_wait(reader: &mut Client, owner: &mut Client, line: &str) {
     });
 }
 
+/// Advances the clocks of all nodes, which stand still from then on.
+fn advance_clocks(cluster: &Cluster, ms: u64) {
+    for number in 0..3 {
+        cluster.connect(number).advance_clock(ms);
+    }
+}
+
+/// Takes the lease of a key, and returns its token.
+#[track_caller]
+fn take_lease(loader: &mut Client, key: &str) -> String {
+    let reply = loader.line(&format!("GETLEASE {key} LEASE 600000 WAIT 60000"));
+    reply.to_string().rsplit('"').nth(1).expect("a token").to_owned()
+}
+
+#[test]
+fn a_wait_ends_at_client_unblock_and_when_the_client_leaves() {
+    let cluster = start(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);
+    advance_clocks(&cluster, 0);
+    let key = key_of(&cluster, 1);
+    let mut owner = cluster.connect(1);
+    let mut loader = connect(&cluster, 0);
+    take_lease(&mut loader, &key);
+    for (read, miss) in
+        [(format!("GETLEASE {key} WAIT 60000"), r#"["miss", nil, nil]"#), (format!("GET {key}"), "nil")]
+    {
+        let mut reader = connect(&cluster, 0);
+        let id = reader.line("CLIENT ID").integer();
+        for (reason, reply) in
+            [("TIMEOUT", miss), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK")]
+        {
+            reader.send_line(&read);
+            let unblock = format!("CLIENT UNBLOCK {id} {reason}");
+            wait_until("the reader is unblocked", || loader.line(&unblock).integer() == 1);
+            reader.expect(reply);
+            loader.check(&unblock, "0");
+        }
+        begin_wait(&mut reader, &mut owner, &read);
+        reader.shutdown_write();
+        reader.expect(miss);
+        assert!(reader.is_closed_by_server());
+    }
+}
+
+#[test]
+fn a_rename_between_nodes_revokes_leases_and_removes_a_stale_source() {
+    let cluster = start(&["--cluster-replicas", "0", "--enable-debug-command", "yes"]);
+    let source = key_of(&cluster, 1);
+    let target = key_of(&cluster, 2);
+    let mut client = connect(&cluster, 0);
+    for command in ["RENAME", "RENAMENX"] {
+        client.check(&format!("SET {source} old EX 1 STALE 1000"), "OK");
+        advance_clocks(&cluster, 2_000);
+        let token = take_lease(&mut client, &source);
+        client.check(&format!("COPY {source} {target}"), "0");
+        client.check(&format!("GETLEASE {source}"), r#"["stale", "old", nil]"#);
+        client.check(&format!("{command} {source} {target}"), "-ERR no such key");
+        client.check(&format!("SET {source} old LEASE {token}"), "nil");
+        let reply = client.line(&format!("GETLEASE {source}")).to_string();
+        assert!(reply.starts_with(r#"["miss", nil, ""#), "{reply}");
+    }
+    for (command, reply) in [("COPY", "1"), ("RENAME", "OK")] {
+        client.check(&format!("SET {source} new"), "OK");
+        let token = take_lease(&mut client, &target);
+        client.check(&format!("{command} {source} {target}"), reply);
+        client.check_all(&format!("SET {target} old LEASE {token} => nil\nDEL {target} => 1"));
+    }
+}
+
 #[test]
 fn readers_wait_for_a_fill_without_holding_up_the_link() {
     let cluster = start(&[
@@ -29,12 +97,7 @@ fn readers_wait_for_a_fill_without_holding_up_the_link() {
         "--enable-debug-command",
         "yes",
     ]);
-    let advance_clocks = |ms| {
-        for number in 0..3 {
-            cluster.connect(number).advance_clock(ms);
-        }
-    };
-    advance_clocks(0);
+    advance_clocks(&cluster, 0);
     let local = key_of(&cluster, 0);
     let key = key_of(&cluster, 1);
     let mut owner = cluster.connect(1);
@@ -58,17 +121,16 @@ fn readers_wait_for_a_fill_without_holding_up_the_link() {
     reader.check_all(&format!("DEL {key} => 0\nSET {key} new EX 60 => OK\nTTL {key} => 60"));
     loader.check_all(&format!("SET {key} old EX 60 => OK\nTTL {key} => 1"));
 
-    advance_clocks(1_000);
+    advance_clocks(&cluster, 1_000);
     loader.check(&format!("GET {key}"), "nil");
     begin_wait(&mut reader, &mut owner, &format!("GET {key}"));
-    advance_clocks(500);
+    advance_clocks(&cluster, 500);
     reader.expect("nil");
 
     // A later request does not end the wait for which a client has asked.
-    let reply = loader.line(&format!("GETLEASE {key} WAIT 60000"));
-    let token = reply.to_string().split('"').nth(3).expect("a token").to_owned();
+    let token = take_lease(&mut loader, &key);
     begin_wait(&mut reader, &mut owner, &format!("GETLEASE {key} WAIT 100"));
-    advance_clocks(100);
+    advance_clocks(&cluster, 100);
     reader.expect(r#"["miss", nil, nil]"#);
     begin_wait(&mut reader, &mut owner, &format!("GETLEASE {key} WAIT 60000"));
     reader.send_line(&format!("DEL {key}"));
