@@ -129,7 +129,7 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         addresses = %addresses.join(","),
         %metrics,
         threads = hub.stats.workers.len(),
-        shards = hub.keyspace.shards(),
+        shards = hub.keyspace.shard_map().hash_shards(),
         %maxmemory,
         "ready to serve; {keys}"
     );
@@ -179,6 +179,7 @@ pub fn build(store: Arc<ConfigStore>) -> Arc<Hub> {
 pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hub> {
     let config = store.load();
     let layout = ShardMap::new(config.shard_count().ilog2());
+    let layout = if config.is_clustered() { layout.with_databases() } else { layout };
     let policy = policy_of(config.maxmemory_policy);
     let limit_bytes = config.maxmemory.bytes();
     let seed = rng.next_u64();

@@ -15,6 +15,8 @@ pub const ARGS_MAX_UNAUTHENTICATED: usize = 10;
 pub const BULK_MAX_UNAUTHENTICATED: usize = 16_384;
 /// Most shards: a lock set is a 64-bit mask.
 pub const SHARDS_MAX: usize = 64;
+/// Most shards for the hash slots of a cluster node, which has another shard for each of the databases 1 to 15.
+pub const CLUSTER_HASH_SHARDS_MAX: usize = SHARDS_MAX / 2;
 /// Logical databases: Redis's default.
 pub const DATABASES_MAX: usize = 16;
 /// Longest request: offsets within one are 32 bits wide.

@@ -1,32 +1,46 @@
 //! Hash slots of Redis Cluster: CRC16 (XMODEM) of a key's hash tag, modulo 16384. Shards, slot ownership and
 //! multi-key commands depend on this rule, so it must equal Redis's exactly.
+//!
+//! In a cluster, only database 0 is spread over the hash slots. Each other database is one *database slot*.
 
 use crate::base::limits::DATABASES_MAX;
 
 /// Number of hash slots; fixed by the cluster protocol.
 pub const SLOT_COUNT: usize = 16_384;
 
-/// Most units of placement. The slots come first, and the numbers behind them are reserved for the databases 1 to 15.
-///
-/// The slot table, sets of slots and the replication stream have room for all units. No node serves a database as a
-/// unit yet, so nodes reject these numbers.
+/// Number of all slots: the hash slots, and behind them those of the databases 1 to 15.
 pub const UNITS_MAX: usize = SLOT_COUNT + DATABASES_MAX - 1;
 
 const _: () = assert!(UNITS_MAX < u16::MAX as usize, "all formats have 16 bits for a unit");
 
-/// A hash slot, always below [`SLOT_COUNT`].
+/// A hash slot or a database slot, always below [`UNITS_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot with this number; `None` from [`SLOT_COUNT`] on.
+    /// The slot with this number; `None` from [`UNITS_MAX`] on.
     pub const fn new(number: u16) -> Option<Self> {
-        if (number as usize) < SLOT_COUNT { Some(Self(number)) } else { None }
+        if (number as usize) < UNITS_MAX { Some(Self(number)) } else { None }
     }
 
-    /// The slot's number, `0..16384`.
+    /// The slot of a database from 1 to 15; `None` for any other number.
+    pub const fn of_database(db: usize) -> Option<Self> {
+        if db > 0 && db < DATABASES_MAX { Some(Self((SLOT_COUNT - 1 + db) as u16)) } else { None }
+    }
+
+    /// The slot's number: `0..16384` for a hash slot, and 16383 + n for database n.
     pub const fn number(self) -> u16 {
         self.0
+    }
+
+    /// Whether the slot is a part of database 0.
+    pub const fn is_hash_slot(self) -> bool {
+        (self.0 as usize) < SLOT_COUNT
+    }
+
+    /// The database that has the slot's keys in a cluster: 0 for a hash slot.
+    pub const fn database(self) -> usize {
+        (self.0 as usize).saturating_sub(SLOT_COUNT - 1)
     }
 }
 
@@ -58,7 +72,13 @@ fn has_brace(key: &[u8]) -> bool {
     words.iter().any(in_word) || rest.contains(&b'{')
 }
 
-/// The hash slot of `key`.
+/// The slot of a key of database `db` in a cluster.
+pub fn slot_in(db: usize, key: &[u8]) -> Slot {
+    Slot::of_database(db).unwrap_or_else(|| slot_of(key))
+}
+
+/// The hash slot of `key`. In a cluster, this is its slot only if it is in database 0.
+#[inline]
 pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key)) & (SLOT_COUNT as u16 - 1))
 }

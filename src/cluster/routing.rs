@@ -43,7 +43,7 @@ impl RoutingView {
 
     /// Owner of a slot, or `None` if it has none.
     pub fn owner(&self, slot: Slot) -> Option<&Member> {
-        match self.owners[slot.number() as usize] {
+        match *self.owners.get(slot.number() as usize)? {
             NO_OWNER => None,
             at => self.table.members.get(at as usize),
         }

@@ -113,11 +113,7 @@ pub fn discard(hub: &Hub, session: &mut Session) {
 
 fn unwatch_all(hub: &Hub, session: &mut Session) {
     for watched in session.watched.drain(..) {
-        let key = hub.keyspace.shard_map().key(&watched.key);
-        let mut shard = hub.keyspace.lock(key.shard);
-        if let Some(db) = shard.existing_db_mut(watched.db) {
-            db.unwatch(&watched.key, &session.watch_flag);
-        }
+        hub.keyspace.with_key(watched.db, &watched.key, |db, key| db.unwatch(key.bytes, &session.watch_flag));
     }
     if let Some(gateway) = session.gateway_mut() {
         gateway.remote_watched_slot = None;
@@ -157,7 +153,10 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
         return Err(Error::ExecAbort);
     }
     let grows = transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM));
-    if grows && cx.hub.keyspace.is_over_limit() && cx.hub.keyspace.evict_for(0, 0).is_err() {
+    if grows
+        && cx.hub.keyspace.is_over_limit()
+        && cx.hub.keyspace.evict_for(cx.data.shard_map().any_shard(0), 0).is_err()
+    {
         return Err(Error::Custom(format!(
             "EXECABORT Transaction discarded because of: {}",
             Error::OutOfMemory
@@ -168,12 +167,13 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
         mask |= locks::lock_mask(&cx.data, command, args.as_args(), true);
     }
     for watched in &cx.session.watched {
-        mask |= 1 << cx.data.key(&watched.key).shard;
+        mask |= 1 << cx.hub.keyspace.map_of(watched.db).key(&watched.key).shard;
     }
     if mask != 0 {
         cx.data.lock_shards(mask);
     }
-    let changes_all_keys = transaction.queue.iter().any(|(command, _)| route::changes_all_keys(command));
+    let changes_all_keys =
+        transaction.queue.iter().any(|(command, _)| route::changes_all_slots(command, cx.session.db));
     let result = locks::recheck_ownership(cx, changes_all_keys).and_then(|()| run_commands(cx, &transaction));
     if cx.must_retry {
         cx.session.client.set(flag::MULTI, true);
@@ -230,9 +230,9 @@ fn keep_pushes(cx: &mut Cx<'_>, mark: OutputMark) {
 
 /// Returns whether a watched key has expired since WATCH, even if it still exists.
 fn has_expired_watched_key(cx: &mut Cx<'_>) -> bool {
-    let Cx { data, session, now_ms, .. } = cx;
+    let Cx { hub, data, session, now_ms, .. } = cx;
     session.watched.iter().any(|watched| {
-        let key = data.key(&watched.key);
+        let key = hub.keyspace.map_of(watched.db).key(&watched.key);
         let db = data.db_by_number(&key, watched.db);
         let has_expired = db.peek(&key).is_some_and(|found| !db.is_fresh(found, *now_ms));
         has_expired && watched.existed

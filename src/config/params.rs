@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::base::format::FormatLevels;
-use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
+use crate::base::limits::{CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
 use crate::base::rules::definition::{JITTER_PERCENT_MAX, RuleDefinitions};
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
@@ -468,20 +468,21 @@ impl Config {
         self.cluster_enabled || !self.cluster_seeds.is_empty()
     }
 
-    /// Number of shards of the store: a power of two, at most [`SHARDS_MAX`].
+    /// Number of shards for the hash slots: a power of two, at most [`SHARDS_MAX`] or [`CLUSTER_HASH_SHARDS_MAX`].
     ///
     /// By default each shard gets at least `SHARD_BYTES_MIN` of memory. Below some 4,000 entries, a shard's
     /// eviction policy has up to 3 % more misses.
     pub fn shard_count(&self) -> usize {
+        let limit = if self.is_clustered() { CLUSTER_HASH_SHARDS_MAX } else { SHARDS_MAX };
         let by_workers = match self.shards {
             0 => self.worker_count() * SHARDS_PER_WORKER,
-            shards => return (shards as usize).next_power_of_two().min(SHARDS_MAX),
+            shards => return (shards as usize).next_power_of_two().min(limit),
         };
         let by_memory = match self.maxmemory.bytes() {
             0 => SHARDS_MAX,
             bytes => usize::try_from(bytes / SHARD_BYTES_MIN).unwrap_or(SHARDS_MAX).max(1),
         };
-        let max = by_memory.min(SHARDS_MAX);
+        let max = by_memory.min(limit);
         by_workers.next_power_of_two().min(1 << max.ilog2())
     }
 

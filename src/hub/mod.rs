@@ -121,7 +121,7 @@ impl Hub {
             && self.clients.paused(self.clock.wall_ms()).is_none()
         {
             // The reserve never causes an error.
-            let _ = keyspace.evict_for(client.id as usize % keyspace.shards(), 0);
+            let _ = keyspace.evict_for(keyspace.shard_map().any_shard(client.id), 0);
         }
         has_share
     }

@@ -40,7 +40,7 @@ pub struct Purge {
     /// Woken at the end.
     client: Arc<Client>,
     connection: ConnectionId,
-    /// For each shard; `None` at its end. The thread that works on a shard holds its cursor.
+    /// For each shard of the database; `None` at its end. The thread that works on a shard holds its cursor.
     cursors: Box<[Mutex<Option<PurgeCursor>>]>,
     /// Number of attempted steps, which selects the next shard.
     turn: AtomicUsize,
@@ -70,7 +70,7 @@ impl Purge {
         slots: SlotSet,
         target: PurgeTarget,
     ) -> Self {
-        let shards = hub.keyspace.shards();
+        let shards = hub.keyspace.map_of(db).database_shards().len();
         Self {
             target,
             db,
@@ -127,9 +127,10 @@ impl Purge {
         PurgeProgress::Finished
     }
 
-    /// Takes one step in a shard. Returns false if the shard is finished or busy.
-    fn step(&self, hub: &Hub, number: usize, now_ms: u64) -> bool {
-        let Some(mut cursor) = self.cursors[number].try_lock() else { return false };
+    /// Takes one step in the shard of a cursor. Returns false if the shard is finished or busy.
+    fn step(&self, hub: &Hub, index: usize, now_ms: u64) -> bool {
+        let number = hub.keyspace.map_of(self.db).database_shards().start + index;
+        let Some(mut cursor) = self.cursors[index].try_lock() else { return false };
         let Some(from) = *cursor else { return false };
         let Some(mut shard) = hub.keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { return false };
         if hub.keyspace.reserved_shards() >> number & 1 != 0 {

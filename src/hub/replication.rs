@@ -74,10 +74,10 @@ struct ShardProgress {
 impl Replication {
     /// The state of a node without replicas.
     pub fn new(shard_map: &ShardMap) -> Self {
-        let progress = || ShardProgress {
+        let progress = |shard| ShardProgress {
             applied: HashMap::default(),
             set_of_slot: Vec::new(),
-            shard_map: shard_map.clone(),
+            shard_map: shard_map.of_shard(shard),
             sets: Vec::new(),
             departed: HashMap::default(),
             waiting: HashMap::default(),
@@ -87,7 +87,7 @@ impl Replication {
             is_lagging: AtomicBool::new(false),
             failovers: AtomicU32::new(0),
             shard_map: shard_map.clone(),
-            shards: (0..shard_map.shards()).map(|_| Mutex::new(progress())).collect(),
+            shards: (0..shard_map.shards()).map(|shard| Mutex::new(progress(shard))).collect(),
             flush_requests: Notify::new(),
         }
     }

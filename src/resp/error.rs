@@ -123,6 +123,9 @@ errors! {
     GatewaySelect => "ERR DB index is out of range: the gateway has only database 0. Use a prefix for each \
         application",
     SwapdbInCluster => "ERR SWAPDB is not allowed in cluster mode",
+    GatewaySwapdb => "ERR SWAPDB is not supported: the databases of a cluster are on different nodes. Use RENAME or MOVE",
+    SelectOtherNode => "ERR SELECT of another database is not allowed in a transaction or script: it may be on another \
+        node. Select the database first",
     CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
     GatewayCrossSlot => "CROSSSLOT Keys in request don't hash to the same slot. Give them a common \
         hash tag, such as {x}",

@@ -22,7 +22,6 @@ use super::key::{Key, ShardMap};
 use super::local_slot::LocalSlot;
 use super::value::Value;
 use crate::base::rules::lookup::RuleTable;
-use crate::base::slot::slot_of;
 use crate::store::cpu;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::S3Fifo;
@@ -350,7 +349,7 @@ impl Db {
 
     pub(super) fn key_hash(&self, handle: Handle) -> KeyHash {
         let key = self.key_of(handle);
-        KeyHash { slot: self.shard_map.slot_in_shard(slot_of(key)), hash: self.shard_map.hash(key) }
+        self.shard_map.key(key).hashed
     }
 
     /// The key of an entry.

@@ -1,58 +1,147 @@
 //! A key with its derived slot, shard and hash, computed once for each command.
+//!
+//! On a single server, each shard has the same hash slots of every database. On a cluster node, these *hash shards*
+//! have database 0 only. Behind them, each of the databases 1 to 15 has a shard of its own, with one slot. So one lock
+//! and one replication log cover all that a transaction can do there.
+
+use std::ops::Range;
 
 use ahash::RandomState;
 
 use super::index::KeyHash;
 use super::local_slot::LocalSlot;
+use crate::base::limits::DATABASES_MAX;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 
-/// The distribution of keys over shards; equal for all shards of a keyspace.
+/// The distribution of one database's keys over slots and shards. Every map of a keyspace converts all slots and
+/// shards, also those of other databases.
 #[derive(Clone, Debug)]
 pub struct ShardMap {
     hasher: RandomState,
     shard_bits: u32,
+    has_database_shards: bool,
+    /// The slot of all keys; `None` if they are spread over the hash slots.
+    database_slot: Option<Slot>,
 }
 
 impl ShardMap {
     /// Distributes keys over `2^shard_bits` shards. Hashes are seeded from the operating system's entropy, so
     /// clients cannot construct collisions.
     pub fn new(shard_bits: u32) -> Self {
-        Self { hasher: RandomState::new(), shard_bits }
+        Self { hasher: RandomState::new(), shard_bits, has_database_shards: false, database_slot: None }
     }
 
     /// Like [`ShardMap::new`], with fixed hash seeds for tests and reproducible measurements.
     pub fn seeded(shard_bits: u32, seed: u64) -> Self {
-        Self { hasher: RandomState::with_seeds(seed, !seed, seed.rotate_left(17), 0x6c61_7264), shard_bits }
+        let hasher = RandomState::with_seeds(seed, !seed, seed.rotate_left(17), 0x6c61_7264);
+        Self { hasher, ..Self::new(shard_bits) }
     }
 
-    /// A power of two.
+    /// Adds a shard for each of the databases 1 to 15, as a cluster node has.
+    #[must_use]
+    pub fn with_databases(self) -> Self {
+        Self { has_database_shards: true, ..self }
+    }
+
+    /// The map of a database. On a single server, all databases have the same one.
+    #[must_use]
+    pub fn of_database(&self, db: usize) -> Self {
+        Self { database_slot: Slot::of_database(db).filter(|_| self.has_database_shards), ..self.clone() }
+    }
+
+    /// The map of the keys in a slot.
+    #[must_use]
+    pub fn of_slot(&self, slot: Slot) -> Self {
+        self.of_database(slot.database())
+    }
+
+    /// The map of the keys in a shard.
+    #[must_use]
+    pub fn of_shard(&self, shard: usize) -> Self {
+        self.of_database(self.database_of_shard(shard))
+    }
+
+    /// The database that has a shard for itself; 0 for a hash shard.
+    fn database_of_shard(&self, shard: usize) -> usize {
+        (shard + 1).saturating_sub(self.hash_shards())
+    }
+
+    /// The slot of all keys of this database; `None` if they are spread over the hash slots.
+    #[inline]
+    pub fn database_slot(&self) -> Option<Slot> {
+        self.database_slot
+    }
+
+    /// Number of all shards, of all databases.
     pub fn shards(&self) -> usize {
+        self.hash_shards() + if self.has_database_shards { DATABASES_MAX - 1 } else { 0 }
+    }
+
+    /// Number of the shards with hash slots, which come first; a power of two.
+    #[inline]
+    pub fn hash_shards(&self) -> usize {
         1 << self.shard_bits
     }
 
-    /// Number of hash slots in each shard.
-    pub fn slots_per_shard(&self) -> usize {
-        SLOT_COUNT >> self.shard_bits
+    /// The shards that have the keys of this database.
+    pub fn database_shards(&self) -> Range<usize> {
+        match self.database_slot {
+            Some(slot) => self.shard_of(slot)..self.shard_of(slot) + 1,
+            None => 0..self.hash_shards(),
+        }
     }
 
-    /// All slots of a shard, ascending.
+    /// One of the shards of this database. Successive numbers select them in turn.
+    pub fn any_shard(&self, number: u64) -> usize {
+        let shards = self.database_shards();
+        shards.start + (number % shards.len() as u64) as usize
+    }
+
+    /// The [shards of this database](Self::database_shards), as bits.
+    pub fn database_mask(&self) -> u64 {
+        let shards = self.database_shards();
+        u64::MAX >> (u64::BITS as usize - shards.len()) << shards.start
+    }
+
+    /// Number of slots in each shard of this database.
+    pub fn slots_per_shard(&self) -> usize {
+        if self.database_slot.is_some() { 1 } else { SLOT_COUNT >> self.shard_bits }
+    }
+
+    /// All slots in a shard of this database, ascending.
     pub fn local_slots(&self) -> impl Iterator<Item = LocalSlot> + Clone + use<> {
         (0..self.slots_per_shard()).map(LocalSlot::from_index)
     }
 
-    /// Computes slot, shard and hash of a key.
+    /// The slot of a key of this database.
     #[inline]
-    pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
-        let slot = slot_of(bytes);
-        let hashed = KeyHash { slot: self.slot_in_shard(slot), hash: self.hash(bytes) };
-        Key { bytes, slot, shard: self.shard_of(slot), hashed }
+    pub fn slot_of(&self, bytes: &[u8]) -> Slot {
+        self.database_slot.unwrap_or_else(|| slot_of(bytes))
     }
 
-    /// The shard of a slot. Neighbouring slots lie in different shards, so a node with a contiguous range uses all
-    /// shards.
+    /// Computes slot, shard and hash of a key of this database.
+    #[inline]
+    pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
+        let hash = self.hash(bytes);
+        if let Some(slot) = self.database_slot {
+            let hashed = KeyHash { slot: LocalSlot::FIRST, hash };
+            return Key { bytes, slot, shard: self.shard_of(slot), hashed };
+        }
+        let slot = slot_of(bytes);
+        Key {
+            bytes,
+            slot,
+            shard: self.shard_of(slot),
+            hashed: KeyHash { slot: self.slot_in_shard(slot), hash },
+        }
+    }
+
+    /// The shard of a slot. Neighbouring hash slots lie in different shards, so a node with a contiguous range uses
+    /// all shards.
     #[inline]
     pub fn shard_of(&self, slot: Slot) -> usize {
-        slot.number() as usize & (self.shards() - 1)
+        let last = self.hash_shards() - 1;
+        if slot.is_hash_slot() { slot.number() as usize & last } else { last + slot.database() }
     }
 
     /// The shards of some slots, as bits.
@@ -63,14 +152,21 @@ impl ShardMap {
     /// The slot's number within its shard.
     #[inline]
     pub fn slot_in_shard(&self, slot: Slot) -> LocalSlot {
-        LocalSlot::from_index(usize::from(slot.number()) >> self.shard_bits)
+        if slot.is_hash_slot() {
+            LocalSlot::from_index(usize::from(slot.number()) >> self.shard_bits)
+        } else {
+            LocalSlot::FIRST
+        }
     }
 
     /// The slot with a number within a shard: the reverse of [`ShardMap::slot_in_shard`] and
-    /// [`ShardMap::shard_of`]. `None` behind the last slot.
+    /// [`ShardMap::shard_of`]. `None` behind the shard's last slot.
     pub fn slot_at(&self, shard: usize, slot: LocalSlot) -> Option<Slot> {
+        if shard >= self.hash_shards() {
+            return Slot::of_database(self.database_of_shard(shard)).filter(|_| slot == LocalSlot::FIRST);
+        }
         let number = slot.index().checked_shl(self.shard_bits)? | shard;
-        Slot::new(u16::try_from(number).ok()?)
+        Slot::new(u16::try_from(number).ok()?).filter(|slot| slot.is_hash_slot())
     }
 
     /// The key's 64-bit hash.

@@ -19,9 +19,9 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::db::Db;
-use super::key::ShardMap;
+use super::key::{Key, ShardMap};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
-use crate::base::limits::SHARDS_MAX;
+use crate::base::limits::{DATABASES_MAX, SHARDS_MAX};
 use crate::base::lock::{Mutex, MutexGuard};
 use crate::base::slot::Slot;
 use crate::store::eviction::pinned::PinnedTotal;
@@ -83,7 +83,8 @@ pub enum Backlog {
 /// All shards, and the memory limit over them; see the module.
 #[derive(Debug)]
 pub struct Keyspace {
-    shard_map: ShardMap,
+    /// The map of each database.
+    shard_maps: [ShardMap; DATABASES_MAX],
     pub(super) shards: Box<[SharedShard]>,
     used: AtomicI64,
     reusable: AtomicI64,
@@ -128,12 +129,12 @@ impl Keyspace {
     pub fn new(shard_map: ShardMap, policy: Policy, limit_bytes: u64, seed: u64, now_ms: u64) -> Self {
         assert!(shard_map.shards() <= SHARDS_MAX);
         let copy_losses = Arc::default();
-        let shards = (0..shard_map.shards() as u64)
+        let shards = (0..shard_map.shards())
             .map(|number| SharedShard {
                 shard: Mutex::new(Shard::new(
-                    shard_map.clone(),
+                    shard_map.of_shard(number),
                     policy,
-                    seed ^ number,
+                    seed ^ number as u64,
                     now_ms,
                     Arc::clone(&copy_losses),
                 )),
@@ -146,7 +147,7 @@ impl Keyspace {
         let drops_pending = Arc::new(AtomicUsize::new(0));
         let keyspace = Self {
             rounds: Rounds::new(shard_map.shards()),
-            shard_map,
+            shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
             shards,
             used: AtomicI64::new(0),
             reusable: AtomicI64::new(0),
@@ -168,19 +169,36 @@ impl Keyspace {
             open_slot: AtomicU16::new(u16::MAX),
             pending_modified_keys: PendingModifiedKeys::default(),
         };
-        for number in 0..keyspace.shards() {
+        for number in 0..shard_map.hash_shards() {
             keyspace.lock(number).allocate_tables(0);
         }
         keyspace
     }
 
-    /// The distribution of keys over shards.
+    /// The map of database 0, and on a single server of all databases.
     #[inline]
     pub fn shard_map(&self) -> &ShardMap {
-        &self.shard_map
+        self.map_of(0)
     }
 
-    /// Number of shards.
+    /// The distribution of a database's keys over slots and shards.
+    #[inline]
+    pub fn map_of(&self, db: usize) -> &ShardMap {
+        &self.shard_maps[db]
+    }
+
+    /// Runs `with` under the lock of a key's shard; `None` if the database does not exist there.
+    pub fn with_key<R>(
+        &self,
+        db: usize,
+        name: &[u8],
+        with: impl FnOnce(&mut Db, &Key<'_>) -> R,
+    ) -> Option<R> {
+        let key = self.map_of(db).key(name);
+        Some(with(self.lock(key.shard).existing_db_mut(db)?, &key))
+    }
+
+    /// Number of shards, of all databases.
     pub fn shards(&self) -> usize {
         self.shards.len()
     }
@@ -337,7 +355,7 @@ impl Keyspace {
     /// Bytes of free cells that count as available under a limit of `base` bytes.
     #[inline]
     fn room_in_blocks(&self, base: i64) -> i64 {
-        let most = (base / REUSABLE_SHARE).max((REUSABLE_MIN_BYTES * self.shards.len()) as i64);
+        let most = (base / REUSABLE_SHARE).max((REUSABLE_MIN_BYTES * self.shard_map().hash_shards()) as i64);
         self.reusable.load(Ordering::Relaxed).min(most)
     }
 
@@ -473,7 +491,8 @@ impl Keyspace {
     /// Number of entries of a database, including expired ones that were not removed yet, without those of hidden
     /// slots.
     pub fn entries(&self, db: usize) -> usize {
-        (0..self.shards.len())
+        self.map_of(db)
+            .database_shards()
             .map(|shard| self.lock(shard).existing_db_mut(db).map_or(0, |db| db.entries()))
             .sum()
     }

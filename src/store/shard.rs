@@ -8,6 +8,7 @@ use super::key::ShardMap;
 use crate::base::limits::DATABASES_MAX;
 use crate::base::rng::Rng;
 use crate::base::rules::lookup::RuleSet;
+use crate::base::slot::Slot;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::rounds::Quota;
 use crate::store::eviction::s3fifo::EvictionSlice;
@@ -23,10 +24,16 @@ const SPARSE_SHARE: usize = 72;
 /// Free cells of a shard that always count as available: fewer are not worth defragmenting.
 pub(super) const REUSABLE_MIN_BYTES: usize = 64 * 1024;
 
-/// One shard: the same hash slots of every logical database.
+/// One shard: the same hash slots of every logical database, or on a cluster node all of one database.
+///
+/// The shard of a database has no other one, so every number names that database there.
 #[derive(Debug)]
 pub struct Shard {
     pub(super) dbs: [Option<Box<Db>>; DATABASES_MAX],
+    /// The database at index 0 of `dbs`.
+    pub(super) first_db: usize,
+    /// Turns the number of a database into its index: no bits in the shard of a database, else all.
+    index_mask: usize,
     shard_map: ShardMap,
     expiry_origin_ms: u64,
     pub(super) policy: Policy,
@@ -48,7 +55,7 @@ pub struct Shard {
     pub(super) next_block: u64,
     /// See `Keyspace::copy_losses`.
     copy_losses: Arc<AtomicU64>,
-    /// One bit for each database that was accessed mutably since the lock was taken.
+    /// One bit for each index of `dbs` that was accessed mutably since the lock was taken.
     pub(super) touched_dbs: u16,
     /// Change of memory usage that was not published yet.
     pub(super) unpublished_usage: MemoryUsage,
@@ -65,8 +72,11 @@ impl Shard {
         expiry_origin_ms: u64,
         copy_losses: Arc<AtomicU64>,
     ) -> Self {
+        let first_db = shard_map.database_slot().map_or(0, Slot::database);
         Self {
             dbs: Default::default(),
+            first_db,
+            index_mask: if first_db == 0 { usize::MAX } else { 0 },
             shard_map,
             expiry_origin_ms,
             policy,
@@ -89,15 +99,16 @@ impl Shard {
     /// A database of this shard, created on first use.
     #[inline]
     pub fn db(&mut self, number: usize) -> &mut Db {
-        self.touched_dbs |= 1 << number;
-        if self.dbs[number].is_none() {
-            self.make_db(number);
+        let index = number & self.index_mask;
+        self.touched_dbs |= 1 << index;
+        if self.dbs[index].is_none() {
+            self.make_db(index);
         }
-        self.dbs[number].as_mut().expect("the database was just created")
+        self.dbs[index].as_mut().expect("the database was just created")
     }
 
     #[cold]
-    fn make_db(&mut self, number: usize) {
+    fn make_db(&mut self, index: usize) {
         let mut db = Box::new(Db::new(self.shard_map.clone(), self.policy, self.expiry_origin_ms));
         if self.events_enabled {
             db.set_events_enabled(true);
@@ -105,26 +116,27 @@ impl Shard {
         if self.modified_keys_enabled {
             db.set_modified_keys_enabled(true);
         }
-        self.dbs[number] = Some(db);
-        self.pass_rules(number);
+        self.dbs[index] = Some(db);
+        self.pass_rules(index);
     }
 
     /// A database of this shard, if it exists, for changes.
     #[inline]
     pub fn existing_db_mut(&mut self, number: usize) -> Option<&mut Db> {
-        self.touched_dbs |= 1 << number;
-        self.dbs[number].as_deref_mut()
+        let index = number & self.index_mask;
+        self.touched_dbs |= 1 << index;
+        self.dbs[index].as_deref_mut()
     }
 
     /// A database of this shard, if it exists, for reading.
     #[inline]
     pub fn existing_db(&self, number: usize) -> Option<&Db> {
-        self.dbs[number].as_deref()
+        self.dbs[number & self.index_mask].as_deref()
     }
 
     /// Appends the modified keys that clients block on ([`Db::add_blocked_client`]), with their database numbers.
     pub fn take_ready_keys(&mut self, into: &mut impl Extend<(usize, Box<[u8]>)>) {
-        for (number, db) in self.dbs.iter_mut().enumerate() {
+        for (db, number) in self.dbs.iter_mut().zip(self.first_db..) {
             if let Some(db) = db {
                 into.extend(db.take_ready_keys().into_iter().map(|key| (number, key)));
             }
@@ -139,13 +151,13 @@ impl Shard {
 
     /// All existing databases with their numbers.
     pub fn dbs(&self) -> impl Iterator<Item = (usize, &Db)> {
-        self.dbs.iter().enumerate().filter_map(|(number, db)| Some((number, db.as_deref()?)))
+        self.dbs.iter().zip(self.first_db..).filter_map(|(db, number)| Some((number, db.as_deref()?)))
     }
 
     /// Removes all entries of a database at once and returns them. O(1) except for watched keys. Migrations and
     /// hidden slots stay.
     pub fn take_db(&mut self, number: usize) -> Option<Box<Db>> {
-        let mut taken = self.dbs[number].take()?;
+        let mut taken = self.dbs[number & self.index_mask].take()?;
         self.note_dropped(&taken);
         self.unpublished_usage = self.unpublished_usage - taken.published_usage;
         taken.published_usage = MemoryUsage::default();

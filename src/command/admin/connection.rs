@@ -322,10 +322,14 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let number = keyspace::parse_database_number(&args[1])?;
-    if number != 0 && cx.hub.cluster.is_enabled() {
-        return Err(if cx.session.via_gateway() { Error::GatewaySelect } else { Error::SelectInCluster });
+    let is_cluster_client = cx.shows_cluster() && cx.session.link().is_none() && !cx.session.is_internal();
+    if number != 0 && is_cluster_client {
+        return Err(Error::SelectInCluster);
     }
     let index = keyspace::existing_database(cx, number)?;
+    if index != cx.session.db && cx.data.keeps_locks && cx.worker.is_cluster_member {
+        return Err(Error::SelectOtherNode);
+    }
     select_database(cx, index);
     cx.reply.ok();
     Ok(())
@@ -333,6 +337,7 @@ fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn select_database(cx: &mut Cx<'_>, index: usize) {
     cx.session.db = index;
+    cx.worker.lookahead.clear();
     cx.session.client.database.store(index as u32, Ordering::Relaxed);
 }
 

@@ -1,6 +1,6 @@
 //! FLUSHDB, FLUSHALL and SWAPDB: commands on whole databases.
 //!
-//! All shards are locked, and each detaches its part of the database in O(1). The memory is freed after the locks
+//! All shards of the databases are locked, and each detaches its part of the database in O(1). The memory is freed after the locks
 //! are released: by the command (SYNC) or by the background thread (ASYNC).
 
 use crate::base::limits::FLUSHED_IN_PLACE_MAX;
@@ -11,7 +11,7 @@ use crate::command::core::cover::Cover;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, WRITE};
 use crate::command::core::spec::rules::{CoverMerge, GatewayRule};
-use crate::command::core::spec::{CommandGroup, Handler, Spec, category};
+use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::command::dispatch::locks;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -20,8 +20,8 @@ use crate::store::db::Db;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
-    flusher("flushdb", flushdb, "Removes all keys from the current database."),
-    flusher("flushall", flushall, "Removes all keys from all databases."),
+    flusher("flushdb", flushdb, "Removes all keys from the current database.").whole_database().finish(),
+    flusher("flushall", flushall, "Removes all keys from all databases.").finish(),
     Spec::new("swapdb", swapdb)
         .arity(3)
         .flags(WRITE | FAST)
@@ -45,7 +45,7 @@ const FLUSH_TYPE: &[Arg] = &[Arg::one_of(
 )
 .optional()];
 
-const fn flusher(name: &'static str, handler: Handler, summary: &'static str) -> Spec {
+const fn flusher(name: &'static str, handler: Handler, summary: &'static str) -> SpecBuilder {
     Spec::new(name, handler)
         .arity(-1)
         .flags(WRITE)
@@ -59,7 +59,6 @@ const fn flusher(name: &'static str, handler: Handler, summary: &'static str) ->
         .history(HISTORY)
         .args(FLUSH_TYPE)
         .reply(Shape::Ok)
-        .finish()
 }
 
 fn flushdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -83,9 +82,20 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
         Some(how) if how.eq_ignore_ascii_case(b"sync") => false,
         Some(_) => return Err(Error::Syntax),
     };
-    revoke_fill_leases(cx, numbers.clone());
-    let is_done = cover.as_ref().is_some_and(|cover| flush_some_slots(cx, cover));
-    let detached = if is_done { Vec::new() } else { flush_all_slots(cx, numbers) };
+    let mut detached = Vec::new();
+    let mut removed_in_place = 0;
+    for number in numbers {
+        let database_slot = cx.hub.keyspace.map_of(number).database_slot();
+        if database_slot.is_some_and(|slot| !is_flushed_here(cx, cover.as_ref(), slot)) {
+            continue;
+        }
+        revoke_fill_leases(cx, number);
+        let is_done = number == 0 && cover.as_ref().is_some_and(|cover| flush_some_slots(cx, cover));
+        if !is_done {
+            detached.append(&mut flush_all_slots(cx, number, &mut removed_in_place));
+        }
+    }
+    cx.data.dirty += removed_in_place as u64;
     if let Some(cover) = cover {
         cover.finish(cx);
     }
@@ -104,59 +114,64 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
     Ok(())
 }
 
+/// Returns whether a flush includes the slot of a database. A copy must stay until its primary is flushed.
+fn is_flushed_here(cx: &Cx<'_>, cover: Option<&Cover>, slot: Slot) -> bool {
+    match cover {
+        Some(cover) => cover.slots.contains(slot),
+        // A script keeps its slot even if a migration has paused it.
+        None => cx.slot == Some(slot) || cx.hub.cluster.router.serves(slot),
+    }
+}
+
 /// Stops the fills that began before a flush.
-fn revoke_fill_leases(cx: &mut Cx<'_>, numbers: std::ops::Range<usize>) {
+fn revoke_fill_leases(cx: &mut Cx<'_>, number: usize) {
     let by = cx.session.connection_id();
-    cx.data.for_each_shard(|_, shard| {
-        for number in numbers.clone() {
+    for shard in cx.hub.keyspace.map_of(number).database_shards() {
+        cx.data.with_shard(shard, |shard| {
             if let Some(db) = shard.existing_db_mut(number) {
                 db.revoke_fill_leases(by, |_| true);
             }
-        }
-    });
+        });
+    }
 }
 
-/// Empties databases. Returns the parts that were detached, whose memory the caller must free.
+/// Empties a database. Returns the parts that were detached, whose memory the caller must free, and counts the other
+/// keys in `removed`.
 #[expect(clippy::vec_box, reason = "the shards hold boxes, and a database is not copied")]
-fn flush_all_slots(cx: &mut Cx<'_>, numbers: std::ops::Range<usize>) -> Vec<Box<Db>> {
+fn flush_all_slots(cx: &mut Cx<'_>, number: usize, removed: &mut usize) -> Vec<Box<Db>> {
     let mut detached = Vec::new();
-    let mut removed = 0;
-    cx.data.for_each_shard(|_, shard| {
-        for number in numbers.clone() {
-            match shard.existing_db_mut(number) {
-                Some(db) if db.follows_any() && removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
-                    removed += db.flush_visible_slots()
-                }
-                _ => detached.extend(shard.take_db(number)),
+    for shard in cx.hub.keyspace.map_of(number).database_shards() {
+        cx.data.with_shard(shard, |shard| match shard.existing_db_mut(number) {
+            Some(db) if db.follows_any() && *removed + db.entries() <= FLUSHED_IN_PLACE_MAX => {
+                *removed += db.flush_visible_slots();
             }
-        }
-    });
-    cx.data.dirty += removed as u64;
+            _ => detached.extend(shard.take_db(number)),
+        });
+    }
     detached
 }
 
-/// Empties only the slots that a gateway wants, because it may have flushed the others already. Returns false and
+/// Empties only the hash slots that a gateway wants, because it may have flushed the others already. Returns false and
 /// changes nothing if it wants all slots of this node, or if the locks would be held for too long. To flush a slot twice
 /// only causes misses.
 fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
-    if cx.hub.cluster.router.served().is_subset(&cover.slots) {
+    if !cx.hub.cluster.router.served().without(&cover.slots).iter().any(Slot::is_hash_slot) {
         return false;
     }
-    // A cluster has only this database.
-    let number = cx.session.db;
+    let hash_slots = || cover.slots.iter().filter(|slot| slot.is_hash_slot());
     let shard_map = cx.hub.keyspace.shard_map();
     let entries_of = |slot: Slot| {
         cx.data.with_shard(shard_map.shard_of(slot), |shard| {
-            shard.existing_db_mut(number).map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))
+            shard.existing_db_mut(0).map_or(0, |db| db.slot_entries(shard_map.slot_in_shard(slot)))
         })
     };
-    let entries: usize = cover.slots.iter().map(entries_of).sum();
+    let entries: usize = hash_slots().map(entries_of).sum();
     if entries > FLUSHED_IN_PLACE_MAX {
         return false;
     }
-    for slot in cover.slots.iter() {
+    for slot in hash_slots() {
         cx.data.with_shard(shard_map.shard_of(slot), |shard| {
-            if let Some(db) = shard.existing_db_mut(number) {
+            if let Some(db) = shard.existing_db_mut(0) {
                 db.flush_slot(slot);
             }
         });
@@ -167,7 +182,7 @@ fn flush_some_slots(cx: &mut Cx<'_>, cover: &Cover) -> bool {
 
 /// Invalidates all client-side caches, because clients know keys by name only, whatever the database.
 ///
-/// The caller must hold the locks of all shards. If no client tracks keys now, no client has cached one, and the
+/// The caller must hold a shard's lock, which CLIENT TRACKING needs too. If no client tracks keys now, no client has cached one, and the
 /// table can be cleared.
 fn invalidate_client_caches(cx: &mut Cx<'_>) {
     if cx.hub.tracking.any() {
@@ -179,7 +194,7 @@ fn invalidate_client_caches(cx: &mut Cx<'_>) {
 
 fn swapdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.hub.cluster.is_enabled() {
-        return Err(Error::SwapdbInCluster);
+        return Err(if cx.shows_cluster() { Error::SwapdbInCluster } else { Error::GatewaySwapdb });
     }
     let number = |text: &[u8]| parse_i64(text).and_then(|number| i32::try_from(number).ok());
     let first = number(&args[1]).ok_or(Error::InvalidFirstDb)?;

@@ -114,11 +114,11 @@ fn add_sizes(cx: &mut Cx<'_>, report: &mut Report<'_>, may_read: impl Fn(&[u8]) 
     // A sample misses most of the few very large keys, but those that are in use matter most.
     let hot_keys = cx.hub.stats.usage.hot_keys(cx.worker.clock.mono_ns() / 1_000_000);
     for hot in hot_keys.iter().filter(|hot| may_read(&hot.name)) {
-        let key = keyspace.shard_map().key(&hot.name);
-        let shard = keyspace.lock(key.shard);
-        let size =
-            shard.existing_db(hot.db).and_then(|db| Some(db.entry_bytes(db.peek_live(&key, cx.now_ms)?)));
-        if let Some(bytes) = size.filter(|_| cx.hub.cluster.router.serves(key.slot)) {
+        let size = keyspace.with_key(hot.db, &hot.name, |db, key| {
+            let found = db.peek_live(key, cx.now_ms).filter(|_| cx.hub.cluster.router.serves(key.slot))?;
+            Some(db.entry_bytes(found))
+        });
+        if let Some(bytes) = size.flatten() {
             report.for_rows_of(hot.db, &hot.name, |row| row.offer_largest(&hot.name, bytes as u64));
         }
     }

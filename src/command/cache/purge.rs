@@ -68,6 +68,7 @@ const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
         .group(CommandGroup::Generic)
         .since("0.1.0")
         .gateway(GatewayRule::WholeCluster)
+        .whole_database()
         .reply(Shape::Integer)
 }
 
@@ -120,7 +121,11 @@ fn start(
         return Err(Error::Custom(format!("TRYAGAIN {PURGES_MAX} purges are running; try again later")));
     }
     let table_version = cover.as_ref().map(|cover| cover.table_version);
-    let slots = cover.map_or_else(|| cx.hub.cluster.router.served(), |cover| cover.slots);
+    let slots = match (cover, cx.slot) {
+        (Some(cover), _) => cover.slots,
+        (None, Some(database_slot)) => [database_slot].into_iter().collect(),
+        (None, None) => cx.hub.cluster.router.served(),
+    };
     let purge =
         Purge::new(cx.hub, &cx.session.client, cx.session.connection_id(), cx.session.db, slots, target);
     Ok(Box::new(RunningPurge { purge: Arc::new(purge), table_version }))
@@ -137,7 +142,7 @@ fn finish(cx: &mut Cx<'_>, RunningPurge { purge, table_version }: RunningPurge) 
     }
     if let Some(table_version) = table_version {
         Cover { slots: purge.purged_slots(), table_version }.finish(cx);
-    } else if purge.has_skipped_slots() {
+    } else if purge.has_skipped_slots() || cx.slot.is_some_and(|slot| !cx.hub.cluster.router.serves(slot)) {
         return Err(Error::SlotNotServed);
     }
     cx.reply.integer(purge.removed() as i64);

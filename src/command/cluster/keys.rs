@@ -70,7 +70,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn slot_from_number(number: i64) -> Option<Slot> {
-    Slot::new(u16::try_from(number).ok()?)
+    Slot::new(u16::try_from(number).ok()?).filter(|slot| slot.is_hash_slot())
 }
 
 fn is_served_here(cx: &Cx<'_>, slot: Slot) -> bool {

@@ -29,7 +29,7 @@ use crate::hub::tracking::PendingInvalidations;
 use crate::metrics::workers::WorkerStats;
 use crate::resp::reply::Reply;
 use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found};
-use crate::store::key::Key;
+use crate::store::key::{Key, ShardMap};
 use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::memory::stats::RemovalStats;
 use crate::store::observe::invalidation::ModifiedKeys;
@@ -421,8 +421,15 @@ impl<'a> Data<'a> {
         1 << self.keyspace.shard_map().shard_of(slot)
     }
 
+    /// Returns a mask of the shards of all databases.
     pub fn all_shards_mask(&self) -> u64 {
         self.keyspace.all_shards()
+    }
+
+    /// Returns the map of the session's database.
+    #[inline]
+    pub fn shard_map(&self) -> &'a ShardMap {
+        self.keyspace.map_of(self.db)
     }
 
     /// Returns slot, shard and hash of a key.
@@ -433,7 +440,7 @@ impl<'a> Data<'a> {
             Some(known) if std::ptr::eq(known.bytes, bytes) || known.bytes == bytes => {
                 Key { bytes, ..*known }
             }
-            _ => self.keyspace.shard_map().key(bytes),
+            _ => self.shard_map().key(bytes),
         }
     }
 
@@ -531,7 +538,16 @@ impl<'a> Data<'a> {
         sum
     }
 
-    /// Visits all shards in ascending order. Each shard that is not locked yet is locked during its visit.
+    /// Visits the parts of the session's database that exist, with the numbers of their shards. It locks them as
+    /// [`Data::for_each_shard`] does.
+    pub fn for_each_part(&mut self, mut visit: impl FnMut(usize, &mut Db)) {
+        let db = self.db;
+        for number in self.shard_map().database_shards() {
+            self.with_shard(number, |shard| shard.existing_db_mut(db).map(|part| visit(number, part)));
+        }
+    }
+
+    /// Visits the shards of all databases in ascending order. Each shard that is not locked yet is locked during its visit.
     pub fn for_each_shard(&mut self, mut visit: impl FnMut(usize, &mut Shard)) {
         for number in 0..self.keyspace.shards() {
             self.with_shard(number, |shard| visit(number, shard));

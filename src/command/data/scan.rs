@@ -18,10 +18,13 @@
 //!
 //! The gateway uses the same cursors: it sends each call to the owner of the cursor's slot. Hashes differ between
 //! nodes, so a slot whose epoch has changed starts over. Wherever slots move, no key is therefore missed.
+//!
+//! In a cluster, the databases 1 to 15 have one slot each, which is slot 0 in their cursors. Their only shard is locked
+//! for the whole command.
 
 use crate::base::glob;
 use crate::base::limits::{SHARDS_MAX, YIELD_AFTER_NS};
-use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
+use crate::base::slot::{SLOT_COUNT, Slot};
 use crate::cluster::routing::RoutingView;
 use crate::command::core::context::Cx;
 use crate::command::core::cover::Cover;
@@ -50,6 +53,7 @@ pub const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Generic)
         .since("2.8.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::Scan))
+        .whole_database()
         .complexity("O(1) for each call, and O(N) for a complete iteration over N keys.")
         .summary("Iterates over the keys of the database.")
         .history(&[("6.0.0", "Added the `TYPE` option.")])
@@ -69,6 +73,7 @@ pub const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .gateway(GatewayRule::AllSlots(CoverMerge::Concat))
+        .whole_database()
         .complexity("O(N) where N is the number of keys.")
         .summary("Returns all keys that match a pattern.")
         .args(&[Arg::pattern("pattern")])
@@ -81,6 +86,7 @@ pub const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::RandomKey))
+        .whole_database()
         .complexity("O(1).")
         .summary("Returns a random key.")
         .reply(Shape::BulkOrNull)
@@ -93,6 +99,7 @@ pub const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Server)
         .since("1.0.0")
         .gateway(GatewayRule::AllSlots(CoverMerge::Sum))
+        .whole_database()
         .complexity("O(1).")
         .summary("Returns the number of keys in the database.")
         .reply(Shape::Integer)
@@ -156,10 +163,13 @@ fn epoch_of(view: &RoutingView, slot: u32) -> u64 {
 
 /// The first slot from `slot` on that this node does not own, or [`END`].
 fn owned_until(view: &RoutingView, slot: u32) -> u32 {
-    view.table.owned_ranges(view.node_id).fold(slot, |end, range| {
-        let is_next = (u32::from(range.start)..=u32::from(range.end)).contains(&end);
-        if is_next { u32::from(range.end) + 1 } else { end }
-    })
+    view.table
+        .owned_ranges(view.node_id)
+        .fold(slot, |end, range| {
+            let is_next = (u32::from(range.start)..=u32::from(range.end)).contains(&end);
+            if is_next { u32::from(range.end) + 1 } else { end }
+        })
+        .min(END)
 }
 
 /// Collects keys from `next` on, in all visible slots or in owned ones up to `owned_end`. Returns the next position.
@@ -177,21 +187,23 @@ fn walk(
     let mut visited = 0;
     let number = cx.session.db;
     let now_ms = cx.now_ms;
-    let shard_map = cx.hub.keyspace.shard_map();
-    let shards = shard_map.shards();
-    let end = owned_end.unwrap_or(END);
+    let shard_map = cx.data.shard_map();
+    let first_shard = shard_map.database_shards().start;
+    let shards = shard_map.database_shards().len();
+    let slots = (shards * shard_map.slots_per_shard()) as u32;
+    let end = owned_end.unwrap_or(slots);
     // The first slot of each shard that was not visited. Neighbouring slots lie in different shards.
     let mut ahead = [END; SHARDS_MAX];
-    for slot in (next.slot..END).take(shards).filter_map(|slot| Slot::new(slot as u16)) {
-        ahead[shard_map.shard_of(slot)] = slot.number().into();
+    for slot in (next.slot..slots).take(shards) {
+        ahead[slot as usize % shards] = slot;
     }
-    while let Some(slot) = Slot::new(next.slot as u16)
-        && next.slot < end
+    while next.slot < end
         && found.ends.len() < options.count
         && (visited < options.count || end_ns.is_some_and(|end_ns| cx.worker.clock.mono_ns() < end_ns))
     {
-        let shard = shard_map.shard_of(slot);
-        let from = ScanCursor { slot: shard_map.slot_in_shard(slot), position: next.position };
+        let shard = next.slot as usize % shards;
+        let from =
+            ScanCursor { slot: LocalSlot::from_index(next.slot as usize / shards), position: next.position };
         let counted = if has_time_slice { found.ends.len() } else { visited };
         let wanted = (options.count - counted).min(ENTRIES_PER_LOCK_MAX);
         let visit = |key: &[u8]| {
@@ -199,7 +211,7 @@ fn walk(
                 found.push(key);
             }
         };
-        let (step, seen, is_hiding) = cx.data.with_shard(shard, |locked| {
+        let (step, seen, is_hiding) = cx.data.with_shard(first_shard + shard, |locked| {
             let Some(db) = locked.existing_db_mut(number) else { return (None, 0, false) };
             let (step, seen) = db.scan_slot(from, wanted, now_ms, wanted_type, visit);
             let owned = LocalSlot::from_index((end as usize).saturating_sub(shard).div_ceil(shards));
@@ -211,14 +223,13 @@ fn walk(
             return Err(Error::SlotNotServed);
         }
         visited += seen;
-        let following = step.and_then(|step| shard_map.slot_at(shard, step.slot));
-        ahead[shard] = following.map_or(END, |slot| slot.number().into());
+        ahead[shard] = step.map_or(END, |step| (step.slot.index() * shards + shard) as u32);
         next = KeyspaceCursor {
             slot: ahead.iter().copied().fold(end, u32::min),
             position: step.map_or_else(ScanPosition::default, |step| step.position),
         };
     }
-    Ok(next)
+    Ok(KeyspaceCursor { slot: if next.slot < slots { next.slot } else { END }, ..next })
 }
 
 struct KeyOptions<'a> {
@@ -276,7 +287,9 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let view = router.view();
     let is_from_gateway = cx.session.link().is_some() && args.get(2) == Some(OWNED);
     let options = KeyOptions::parse(args.from_index(if is_from_gateway { 3 } else { 2 }))?;
-    let from = KeyspaceCursor::decode(cursor, epoch_of(&view, slot_of_cursor(cursor).number().into()));
+    let database_slot = cx.data.shard_map().database_slot();
+    let epoch = |slot| epoch_of(&view, database_slot.map_or(slot, |slot| slot.number().into()));
+    let from = KeyspaceCursor::decode(cursor, epoch(slot_of_cursor(cursor).number().into()));
     let owned_end = is_from_gateway.then(|| owned_until(&view, from.slot));
     if owned_end == Some(from.slot) {
         return Err(Error::SlotNotServed);
@@ -288,7 +301,7 @@ fn scan(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::SlotNotServed);
     }
     cx.reply.array(2);
-    cx.reply.bulk_display(next.encode(epoch_of(&view, next.slot)));
+    cx.reply.bulk_display(next.encode(epoch(next.slot)));
     found.write(cx.reply);
     Ok(())
 }
@@ -327,7 +340,8 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let number = cx.session.db;
     let now_ms = cx.now_ms;
     let mut found = KeyList::default();
-    for shard in 0..cx.hub.keyspace.shards() {
+    let shard_map = cx.data.shard_map();
+    for shard in shard_map.database_shards() {
         let mut next = Some(ScanCursor::default());
         while let Some(from) = next {
             next = cx.data.with_shard(shard, |shard| {
@@ -344,7 +358,7 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if let Some(cover) = cover {
         let covered = cover.finish(cx);
         let visited = std::mem::take(&mut found);
-        for key in visited.iter().filter(|key| covered.contains(slot_of(key))) {
+        for key in visited.iter().filter(|key| covered.contains(shard_map.slot_of(key))) {
             found.push(key);
         }
     }
@@ -355,20 +369,18 @@ fn keys(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn randomkey(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let number = cx.session.db;
     let now_ms = cx.now_ms;
-    let mut weights = Vec::with_capacity(cx.hub.keyspace.shards());
-    cx.data.for_each_shard(|_, shard| {
-        weights.push(shard.existing_db_mut(number).map_or(0, |db| db.entries() as u64));
-    });
+    let mut weights = Vec::new();
+    cx.data.for_each_part(|shard, db| weights.push((shard, db.entries() as u64)));
     // Picks a shard in proportion to its number of keys. The following shards are tried if all its keys have
     // expired.
-    let mut pick = cx.worker.rng.below(weights.iter().sum());
-    let first = weights.iter().position(|&weight| {
+    let mut pick = cx.worker.rng.below(weights.iter().map(|(_, weight)| weight).sum());
+    let first = weights.iter().position(|&(_, weight)| {
         let here = pick < weight;
         pick = pick.saturating_sub(weight);
         here
     });
     let key = (0..weights.len()).find_map(|offset| {
-        let shard = (first.unwrap_or(0) + offset) % weights.len();
+        let (shard, _) = weights[(first.unwrap_or(0) + offset) % weights.len()];
         let rng = &mut cx.worker.rng;
         cx.data
             .with_shard(shard, |shard| Some(shard.existing_db_mut(number)?.random_key(rng, now_ms)?.to_vec()))
@@ -385,20 +397,17 @@ fn dbsize(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         count_covered(cx, cover);
         return Ok(());
     }
-    let number = cx.session.db;
     let mut entries = 0;
-    cx.data.for_each_shard(|_, shard| entries += shard.existing_db_mut(number).map_or(0, |db| db.entries()));
+    cx.data.for_each_part(|_, db| entries += db.entries());
     cx.reply.integer(entries as i64);
     Ok(())
 }
 
 /// Replies to DBSIZE from a gateway.
 fn count_covered(cx: &mut Cx<'_>, cover: Cover) {
-    let number = cx.session.db;
-    let shard_map = cx.hub.keyspace.shard_map();
+    let shard_map = cx.data.shard_map();
     let mut counts = Vec::new();
-    cx.data.for_each_shard(|shard, locked| {
-        let Some(db) = locked.existing_db_mut(number) else { return };
+    cx.data.for_each_part(|shard, db| {
         for local in shard_map.local_slots() {
             let slot = shard_map.slot_at(shard, local).filter(|slot| cover.slots.contains(*slot));
             counts.extend(slot.map(|slot| (slot, db.slot_entries(local))));

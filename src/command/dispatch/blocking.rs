@@ -33,11 +33,7 @@ pub struct ParkedCommand {
 pub fn leave_queues(hub: &Hub, waiter: &Waiter) {
     hub.clients.blocked.remove(waiter);
     for (db, name) in &waiter.keys {
-        let key = hub.keyspace.shard_map().key(name);
-        let mut shard = hub.keyspace.lock(key.shard);
-        if let Some(db) = shard.existing_db_mut(*db) {
-            db.remove_blocked_client(name);
-        }
+        hub.keyspace.with_key(*db, name, |db, _| db.remove_blocked_client(name));
     }
 }
 

@@ -71,21 +71,22 @@ fn check_memory(
     if wanted_bytes == 0 && !worker.hub.keyspace.is_over_limit() {
         return Ok(());
     }
-    evict(worker, command, args, wanted_bytes)
+    evict(worker, session.db, command, args, wanted_bytes)
 }
 
 /// Evicts keys until a command can add `wanted_bytes`.
 #[inline(never)]
 fn evict(
     worker: &mut WorkerLocal,
+    db: usize,
     command: &Command,
     args: Args<'_>,
     wanted_bytes: usize,
 ) -> Result<(), Error> {
     let keyspace = &worker.hub.keyspace;
     let shard = match command.spec.single_key {
-        0 => (worker.state.now_ms % keyspace.shards() as u64) as usize,
-        at => keyspace.shard_map().key(&args[at]).shard,
+        0 => keyspace.map_of(db).any_shard(worker.state.now_ms),
+        at => keyspace.map_of(db).key(&args[at]).shard,
     };
     let threshold_ms = worker.state.config().latency_monitor_threshold;
     if threshold_ms == 0 {
@@ -100,7 +101,7 @@ fn evict(
 
 /// While a script exceeds its time limit, rejects commands without keys, so that operators notice and can
 /// kill it. Commands in a transaction are rejected too. Other commands run unless the script has locked their
-/// shards.
+/// shards. In a cluster, only scripts in the session's database count.
 #[cold]
 fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command) -> Result<(), Error> {
     // Another node's gateway sends these commands when it connects.
@@ -111,7 +112,8 @@ fn check_busy_script(worker: &WorkerLocal, session: &Session, command: &Command)
     if command.spec.has_keys() && session.transaction.is_none() {
         return Ok(());
     }
-    worker.hub.scripting.running.busy_error(u64::MAX).map_or(Ok(()), Err)
+    let shard_map = worker.hub.keyspace.map_of(session.db);
+    worker.hub.scripting.running.busy_error_in(shard_map).map_or(Ok(()), Err)
 }
 
 /// Rejects commands of RESP2 subscribers, who cannot tell other replies from messages.

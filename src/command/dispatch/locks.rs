@@ -11,6 +11,7 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::RunMode;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
+use crate::command::core::spec::rules::{GatewayRule, MultiRule};
 use crate::command::dispatch::acks;
 use crate::command::dispatch::invalidation;
 use crate::command::dispatch::prefetch::Lookahead;
@@ -24,7 +25,7 @@ use crate::store::keyspace::Keyspace;
 /// Locks the shards of the command's keys, or all shards for a command without keys that writes.
 ///
 /// A migration takes a slot only while it holds the shard's lock, so commands with shard channels lock their
-/// shards too.
+/// shards too. In a database from 1 to 15, so do scripts and commands without keys.
 #[inline]
 pub fn lock<'a>(
     data: &mut Data<'a>,
@@ -50,8 +51,9 @@ pub fn lock<'a>(
             return;
         }
     }
-    let slot_mask =
-        slot.filter(|_| spec.has_routing_args() && !spec.has_keys()).map_or(0, |slot| data.shard_mask(slot));
+    // EXEC and PURGE lock their shards themselves.
+    let locks_itself = spec.multi == MultiRule::Exec || spec.gateway == GatewayRule::WholeCluster;
+    let slot_mask = slot.filter(|_| !locks_itself).map_or(0, |slot| data.shard_mask(slot));
     let mask = lock_mask(data, command, args, false) | slot_mask;
     if mask != 0 {
         data.lock_shards(mask);
@@ -86,19 +88,24 @@ pub fn lock_mask(data: &Data<'_>, command: &Command, args: Args<'_>, keeps_locks
     }
     if spec.has_keys() {
         if spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args)) {
-            return data.all_shards_mask();
+            return data.shard_map().database_mask();
         }
         let mut mask = 0;
         let visited = keys::for_each_key(spec, args, &mut |at, _| mask |= 1 << data.key(&args[at]).shard);
         // With malformed arguments the handler fails, but may access any shard first. A script without keys
         // needs no locks at first.
         let is_whole = visited.is_ok() || spec.has(NO_MANDATORY_KEYS);
-        return if is_whole { mask } else { data.all_shards_mask() };
+        return if is_whole { mask } else { data.shard_map().database_mask() };
     }
     let visits_data = spec.has(WRITE) || (keeps_locks && spec.has(READONLY));
     // Such commands visit all shards, which must be locked in ascending order.
     let visits_all = keeps_locks && spec.all_shards;
-    if visits_all || visits_data && !spec.has(NOSCRIPT) { data.all_shards_mask() } else { 0 }
+    if visits_all || visits_data && !spec.has(NOSCRIPT) { visited_shards(data, command) } else { 0 }
+}
+
+/// Returns a mask of the shards that a command without keys may visit.
+fn visited_shards(data: &Data<'_>, command: &Command) -> u64 {
+    if command.spec.whole_database { data.shard_map().database_mask() } else { data.all_shards_mask() }
 }
 
 /// Unlocks the shards and then delivers keyspace events.
@@ -220,11 +227,13 @@ pub fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
 }
 
 /// Returns an error if a long script has reserved one of the command's shards. For a command that reads all
-/// shards, any reservation counts.
+/// keys, any reservation in its database counts.
 #[cold]
 fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
     let mask = match cx.data.locked_mask() {
-        0 if cx.command.spec.has(READONLY) && !cx.command.spec.has_keys() => cx.data.all_shards_mask(),
+        0 if cx.command.spec.has(READONLY) && !cx.command.spec.has_keys() => {
+            visited_shards(&cx.data, cx.command)
+        }
         mask => mask,
     };
     if cx.hub.keyspace.reserved_shards() & mask == 0 {

@@ -4,7 +4,7 @@
 //! nothing.
 //!
 //! Keys are identified by address, which requires an unchanged input buffer. Call [`Lookahead::clear`] before
-//! using another one.
+//! using another one, or another database.
 
 use crate::base::slot::Slot;
 use crate::resp::peek::{self, ArgumentPositions};
@@ -61,9 +61,10 @@ impl Lookahead {
         self.clear();
         let wanted = self.argument_positions();
         let Self { keys, targets, depth, .. } = self;
+        let shard_map = keyspace.map_of(db);
         let with_member = *depth == PrefetchDepth::Member;
         let end = peek::peek_arguments(input, REQUESTS_MAX, wanted, |argument, member| {
-            let Key { slot, shard, hashed, .. } = keyspace.shard_map().key(argument);
+            let Key { slot, shard, hashed, .. } = shard_map.key(argument);
             keys.push(HashedKey { address: argument.as_ptr().addr(), length: argument.len(), slot });
             targets.push(PrefetchTarget::new(
                 shard,
@@ -87,7 +88,7 @@ impl Lookahead {
     pub fn prefetch_one(&mut self, keyspace: &Keyspace, db: usize, input: &[u8]) {
         let mut target = None;
         peek::peek_arguments(input, 1, self.argument_positions(), |argument, _| {
-            let Key { shard, hashed, .. } = keyspace.shard_map().key(argument);
+            let Key { shard, hashed, .. } = keyspace.map_of(db).key(argument);
             target = Some((db, PrefetchTarget::new(shard, hashed, 0)));
         });
         self.advance(keyspace, target);

@@ -82,7 +82,7 @@ fn check_loaded(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> Result<(),
         |key: &Key<'_>| hub.keyspace.lock(key.shard).existing_db(db).is_some_and(|db| db.peek(key).is_some());
     let is_missing =
         |key: &Key<'_>| !(hub.persistence.is_loaded(key.slot) || spec.has(READONLY) && exists(key));
-    if !spec.has_keys() || has_hidden_keys || any_key(hub, spec, args, is_missing) {
+    if !spec.has_keys() || has_hidden_keys || any_key(hub, db, spec, args, is_missing) {
         return Err(Error::Loading);
     }
     Ok(())
@@ -93,17 +93,17 @@ fn waits_for_snapshot(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>) -> bool
     let Some(open) = hub.keyspace.open_slot().filter(|_| spec.has(WRITE) || spec.script.is_some()) else {
         return false;
     };
-    any_key(hub, spec, args, |key| {
+    any_key(hub, db, spec, args, |key| {
         key.slot == open
             && hub.keyspace.lock(key.shard).existing_db_mut(db).is_some_and(|db| db.delays_write(key))
     })
 }
 
-fn any_key(hub: &Hub, spec: &Spec, args: Args<'_>, is_meant: impl Fn(&Key<'_>) -> bool) -> bool {
+fn any_key(hub: &Hub, db: usize, spec: &Spec, args: Args<'_>, is_meant: impl Fn(&Key<'_>) -> bool) -> bool {
     let mut is_found = false;
     // A command whose keys are unknown will fail.
     let _ = keys::for_each_key(spec, args, |at, _| {
-        is_found = is_found || is_meant(&hub.keyspace.shard_map().key(&args[at]));
+        is_found = is_found || is_meant(&hub.keyspace.map_of(db).key(&args[at]));
     });
     is_found
 }

@@ -1,6 +1,8 @@
 //! Decides whether this node may run a command: its keys or shard channels share a slot, the node serves that
 //! slot, and its lease is valid.
 //!
+//! In a database from 1 to 15, all keys share the database's slot, and so do the commands on all of its keys.
+//!
 //! The check runs twice. The first one rejects most requests before any lock is taken. The second one runs
 //! under the locks, because a slot may have moved in between (see
 //! [`SlotRouter`](crate::cluster::routing::SlotRouter)). Outside a cluster neither runs.
@@ -162,6 +164,12 @@ pub fn changes_all_keys(command: &Command) -> bool {
         && spec.gateway != GatewayRule::WholeCluster
 }
 
+/// Returns whether a command of a transaction or script in database `db` changes all keys of several slots, and so
+/// must wait as for [`changes_all_keys`].
+pub fn changes_all_slots(command: &Command, db: usize) -> bool {
+    changes_all_keys(command) && (db == 0 || !command.spec.whole_database)
+}
+
 /// Retries a command, or rejects it after the longest pause. `execute` resets the start of the pause after
 /// the reply.
 #[cold]
@@ -207,7 +215,7 @@ pub(in crate::command) enum DataScope {
     Nothing,
     /// Data, but no named key.
     Node,
-    /// Keys or shard channels of one slot.
+    /// Keys or shard channels of one slot, or a database from 1 to 15.
     Slot(Slot),
 }
 
@@ -219,6 +227,11 @@ pub(in crate::command) fn data_scope(
     args: Args<'_>,
 ) -> Result<DataScope, Error> {
     let spec = command.spec;
+    if session.db != 0
+        && let Some(slot) = database_slot(session, spec)
+    {
+        return Ok(DataScope::Slot(slot));
+    }
     let only_key = spec.only_key(args);
     if only_key != 0 {
         let bytes = args.get(only_key).unwrap_or_default();
@@ -239,6 +252,17 @@ pub(in crate::command) fn data_scope(
         TouchedSlots { touches_data: true, .. } => Ok(DataScope::Node),
         _ => Ok(DataScope::Nothing),
     }
+}
+
+/// Returns the slot of the session's database, if the command or its transaction uses that database.
+fn database_slot(session: &Session, spec: &Spec) -> Option<Slot> {
+    let is_used = match &session.transaction {
+        Some(transaction) if spec.multi == MultiRule::Exec => {
+            transaction.queue.iter().any(|(command, _)| command.spec.uses_database())
+        }
+        _ => spec.uses_database(),
+    };
+    Slot::of_database(session.db).filter(|_| is_used)
 }
 
 #[derive(Default)]

@@ -310,7 +310,8 @@ pub fn permissions(
     let no_writes = flags.has(ScriptFlags::NO_WRITES);
     let allow_oom = flags.has(ScriptFlags::ALLOW_OOM);
     if !is_compat {
-        if flags.has(ScriptFlags::NO_CLUSTER) && cx.worker.is_cluster_member {
+        // A database from 1 to 15 is whole on one node.
+        if flags.has(ScriptFlags::NO_CLUSTER) && cx.worker.is_cluster_member && cx.session.db == 0 {
             return Err(Error::Fixed("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
         if read_only && !no_writes {
@@ -339,7 +340,7 @@ fn is_out_of_memory(cx: &mut Cx<'_>) -> Result<bool, Error> {
     if cx.data.keeps_locks {
         return Ok(true);
     }
-    let shard = (cx.now_ms % hub.keyspace.shards() as u64) as usize;
+    let shard = cx.data.shard_map().any_shard(cx.now_ms);
     let evicted = locks::without_locks(cx, || hub.keyspace.evict_for(shard, 0))?;
     Ok(evicted.is_err())
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 use tracing::{debug, info, warn};
 
-use crate::base::slot::{Slot, slot_of};
+use crate::base::slot::{Slot, slot_in};
 use crate::cluster::routing::SlotLocation;
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl;
@@ -143,7 +143,8 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             return Ok(());
         }
         let writes = command.spec.has(WRITE) || command.spec.has(MAY_REPLICATE);
-        let changes_all = self.cx.worker.is_cluster_member && route::changes_all_keys(command);
+        let changes_all =
+            self.cx.worker.is_cluster_member && route::changes_all_slots(command, self.cx.session.db);
         self.script_run.before_command(self.cx);
         let mut outcome = self.lock_command_shards(command, args);
         if changes_all && let Ok(None) = outcome {
@@ -219,7 +220,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         let mut first = None;
         let mut differ = false;
         let visited = keys::for_each_key(command.spec, args, |at, _| {
-            let slot = slot_of(&args[at]);
+            let slot = slot_in(self.cx.session.db, &args[at]);
             differ |= *first.get_or_insert(slot) != slot;
         });
         let Ok(()) = visited else { return Ok(()) };
@@ -271,8 +272,10 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     /// Checks under the locks whether this node serves the command's slots, and records them as used.
     fn enter_slots(&mut self, command: &Command, args: Args<'_>) -> bool {
         let mut slots = SmallVec::<[Slot; 4]>::new();
+        let db = self.cx.session.db;
+        slots.extend(Slot::of_database(db).filter(|_| command.spec.whole_database));
         // The handler refuses malformed commands.
-        let _ = keys::for_each_key(command.spec, args, |at, _| slots.push(slot_of(&args[at])));
+        let _ = keys::for_each_key(command.spec, args, |at, _| slots.push(slot_in(db, &args[at])));
         slots.into_iter().all(|slot| {
             let is_here = self.is_slot_accessible(slot);
             if is_here && let Err(at) = self.entered_slots.binary_search(&slot) {

@@ -299,13 +299,13 @@ impl BlockedClients {
         matching.map(|entry| Arc::clone(entry.value())).collect()
     }
 
-    /// All clients that wait for a key of this node for which `is_meant` is true. A client with several such keys
-    /// is repeated.
-    pub fn waiters_on_keys(&self, is_affected: impl Fn(&[u8]) -> bool) -> Vec<Arc<Waiter>> {
+    /// All clients that wait at this node for a key whose database and name pass `is_affected`. A client with several
+    /// such keys is repeated.
+    pub fn waiters_on_keys(&self, is_affected: impl Fn(usize, &[u8]) -> bool) -> Vec<Arc<Waiter>> {
         if !self.any() {
             return Vec::new();
         }
-        let matching = self.by_key.iter().filter(|entry| is_affected(&entry.key().1));
+        let matching = self.by_key.iter().filter(|entry| is_affected(entry.key().0, &entry.key().1));
         matching
             .flat_map(|entry| {
                 entry.value().iter().flat_map(|queue| queue.values().cloned()).collect::<Vec<_>>()

@@ -16,6 +16,7 @@ use crate::base::limits::OFFLOADED_SCRIPTS_MAX;
 use crate::base::lock::Mutex;
 use crate::hub::clients::blocked::Waiter;
 use crate::resp::error::Error;
+use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
 
 /// Kind of a script; it decides between SCRIPT KILL and FUNCTION KILL.
@@ -165,10 +166,22 @@ impl RunningScripts {
     /// The BUSY error for a command that needs these shards, if a script over `busy-reply-threshold` has reserved
     /// one. If all bits are set, any such script counts.
     pub fn busy_error(&self, mask: u64) -> Option<Error> {
+        self.busy_error_where(|reserved| mask == u64::MAX || reserved & mask != 0)
+    }
+
+    /// As [`Self::busy_error`], for any script in the shards of a database. A script without shards counts as one in the
+    /// hash shards, because a script in a database slot has its shard from the start.
+    pub fn busy_error_in(&self, database: &ShardMap) -> Option<Error> {
+        let has_hash_slots = database.database_slot().is_none();
+        self.busy_error_where(|reserved| {
+            reserved & database.database_mask() != 0 || reserved == 0 && has_hash_slots
+        })
+    }
+
+    fn busy_error_where(&self, is_meant: impl Fn(u64) -> bool) -> Option<Error> {
         let runs = self.scripts.lock();
         let mut slow = runs.iter().filter(|run| run.over_threshold.load(Ordering::Relaxed));
-        let run =
-            slow.find(|run| mask == u64::MAX || run.reserved_shards.load(Ordering::Relaxed) & mask != 0)?;
+        let run = slow.find(|run| is_meant(run.reserved_shards.load(Ordering::Relaxed)))?;
         Some(busy_error_for(run.kind))
     }
 

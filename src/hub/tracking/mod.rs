@@ -404,26 +404,34 @@ impl Tracking {
     ) {
         shard.take_modified_keys(modified);
         if !modified.is_empty() {
-            self.process_modified_keys(modified, |_| number, into);
+            self.process_modified_keys(
+                modified,
+                |change, into| self.take_changed(number, change, into),
+                into,
+            );
         }
     }
 
     /// Collects the keys that changed without a command.
     pub fn collect_pending(&self, keyspace: &Keyspace, into: &mut PendingInvalidations) {
         let mut modified = keyspace.take_modified_keys();
-        self.process_modified_keys(&mut modified, |key| keyspace.shard_map().key(key).shard, into);
+        self.process_modified_keys(
+            &mut modified,
+            |change, into| self.take_named(keyspace, change, into),
+            into,
+        );
     }
 
     fn process_modified_keys(
         &self,
         modified: &mut ModifiedKeys,
-        shard_of: impl Fn(&[u8]) -> usize,
+        take: impl Fn(ModifiedKey<'_>, &mut PendingInvalidations),
         into: &mut PendingInvalidations,
     ) {
         into.all |= modified.is_overflowed();
         if self.keys.load(Ordering::Relaxed) != 0 {
             for change in modified.iter() {
-                self.take_changed(shard_of(change.key), change, into);
+                take(change, into);
             }
         }
         if self.broadcast_clients.load(Ordering::SeqCst) != 0 {
@@ -431,6 +439,17 @@ impl Tracking {
             into.all |= into.changed.is_overflowed();
         }
         modified.clear();
+    }
+
+    /// As [`Self::take_changed`], for a key whose database is unknown. As in Redis, its name counts in all of them.
+    fn take_named(&self, keyspace: &Keyspace, change: ModifiedKey<'_>, into: &mut PendingInvalidations) {
+        let shard_map = keyspace.shard_map();
+        self.take_changed(shard_map.shard_of(shard_map.slot_of(change.key)), change, into);
+        for shard in shard_map.hash_shards()..shard_map.shards() {
+            if self.oldest[shard].load(Ordering::Relaxed) != NO_AGE {
+                self.take_changed(shard, change, into);
+            }
+        }
     }
 
     /// Moves a changed key from the table to the invalidations.

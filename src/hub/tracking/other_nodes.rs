@@ -121,7 +121,7 @@ impl Tracking {
             let mut pending = PendingInvalidations::default();
             for (key, sequence) in keys.iter().zip(0..) {
                 let change = ModifiedKey { key, by_server: false, sequence };
-                self.take_changed(keyspace.shard_map().key(key).shard, change, &mut pending);
+                self.take_named(keyspace, change, &mut pending);
             }
             return self.send_invalidations(&mut pending, None, delivery);
         }

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::base::lock::Mutex;
-use crate::base::slot::slot_of;
+use crate::base::slot::slot_in;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::tracking::SlotLoss;
@@ -67,8 +67,8 @@ pub async fn run(hub: Arc<Hub>, notifier: Arc<SlotLossNotifier>) {
     loop {
         notifier.wake.notified().await;
         let PendingSlots { lost, resumed } = std::mem::take(&mut *notifier.slots.lock());
-        wake_blocked(&hub, |key| {
-            let slot = slot_of(key);
+        wake_blocked(&hub, |db, key| {
+            let slot = slot_in(db, key);
             lost.contains(slot) || resumed.contains(slot)
         })
         .await;
@@ -82,7 +82,7 @@ pub async fn run(hub: Arc<Hub>, notifier: Arc<SlotLossNotifier>) {
     }
 }
 
-async fn wake_blocked(hub: &Hub, is_affected: impl Fn(&[u8]) -> bool) {
+async fn wake_blocked(hub: &Hub, is_affected: impl Fn(usize, &[u8]) -> bool) {
     for batch in hub.clients.blocked.waiters_on_keys(is_affected).chunks(CLIENTS_PER_BATCH) {
         for waiter in batch {
             waiter.request_retry();

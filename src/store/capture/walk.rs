@@ -61,7 +61,9 @@ impl<'a> SnapshotWalk<'a> {
         is_wanted: impl FnOnce(Slot) -> bool,
         out: &mut RecordBuffer,
     ) -> Result<WalkStep, WalkInterrupted> {
-        let Some(slot) = Slot::new(self.next_slot) else { return Ok(WalkStep::Done) };
+        let Some(slot) = Slot::new(self.next_slot).filter(|slot| slot.is_hash_slot()) else {
+            return Ok(WalkStep::Done);
+        };
         let keyspace = self.keyspace;
         let shard_map = self.keyspace.shard_map();
         let mut shard = keyspace.lock(shard_map.shard_of(slot));

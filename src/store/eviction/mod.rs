@@ -19,7 +19,6 @@ pub mod s3fifo;
 use super::db::{Db, footprint};
 use super::entry::{self, Queue};
 use crate::base::rng::Rng;
-use crate::base::slot::slot_of;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::store::local_slot::LocalSlot;
@@ -157,7 +156,8 @@ impl Db {
 
     /// Whether an entry is in a followed slot. The slot is computed only if this node follows any.
     pub(in crate::store) fn is_handle_followed(&self, handle: Handle) -> bool {
-        self.follows_any() && self.is_followed(self.shard_map.slot_in_shard(slot_of(self.key_of(handle))))
+        self.follows_any()
+            && self.is_followed(self.shard_map.slot_in_shard(self.shard_map.slot_of(self.key_of(handle))))
     }
 
     /// Adds or removes an entry from the eviction queues, which have exactly the evictable entries.

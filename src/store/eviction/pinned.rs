@@ -42,8 +42,8 @@ impl Keyspace {
             if has_rule {
                 shard.published_pinned_bytes.get_or_insert(0);
             }
-            for db in 0..shard.dbs.len() {
-                shard.pass_rules(db);
+            for index in 0..shard.dbs.len() {
+                shard.pass_rules(index);
             }
         }
     }
@@ -68,10 +68,10 @@ impl Keyspace {
 }
 
 impl Shard {
-    /// Gives a database the rules for its number.
-    pub(in crate::store) fn pass_rules(&mut self, number: usize) {
-        if let (Some(rules), Some(db)) = (&self.rules, &mut self.dbs[number]) {
-            db.set_rules(rules.of_db(number));
+    /// Gives the database at an index of `dbs` the rules for its number.
+    pub(in crate::store) fn pass_rules(&mut self, index: usize) {
+        if let (Some(rules), Some(db)) = (&self.rules, &mut self.dbs[index]) {
+            db.set_rules(rules.of_db(self.first_db + index));
         }
     }
 

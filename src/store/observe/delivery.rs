@@ -24,7 +24,7 @@ impl Shard {
             let events = db.as_mut().map_or_else(Vec::new, |db| db.take_events());
             events.into_iter().map(move |(kind, key)| ShardEvent { db: number, kind, key })
         };
-        self.dbs.iter_mut().enumerate().flat_map(events_of).collect()
+        (self.first_db..).zip(&mut self.dbs).flat_map(events_of).collect()
     }
 
     /// Limits the events that wait for the next command or background task. Returns whether there are any.

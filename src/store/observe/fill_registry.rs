@@ -1,6 +1,6 @@
 //! Opens, ends and forgets the [fill leases](super::fill_leases) of a database, and wakes the clients that wait for them.
 
-use crate::base::slot::{Slot, slot_of};
+use crate::base::slot::Slot;
 use crate::store::db::Db;
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
@@ -31,7 +31,7 @@ impl Db {
     /// Opens a lease, which replaces the last one of the key. A key above [`LEASED_KEY_BYTES_MAX`] gets none.
     pub fn open_fill_lease(&mut self, key: &[u8], grant: Grant, holder: ConnectionId, period: Period) {
         if key.len() <= LEASED_KEY_BYTES_MAX {
-            let bytes_max = LEASES_BYTES_MAX / self.shard_map.shards();
+            let bytes_max = LEASES_BYTES_MAX / self.shard_map.database_shards().len();
             let table = self.observers_mut().fill_leases.get_or_insert_default();
             table.open(key, grant, holder, period);
             table.shrink_to(bytes_max);
@@ -118,7 +118,8 @@ impl Keyspace {
         for number in 0..self.shards() {
             if let Some(table) = self.lock(number).existing_db_mut(MIGRATION_DB).and_then(Db::fill_leases_mut)
             {
-                for key in table.keys_where(|key| is_lost(slot_of(key))) {
+                let shard_map = self.shard_map().of_shard(number);
+                for key in table.keys_where(|key| is_lost(shard_map.slot_of(key))) {
                     table.remove(&key);
                 }
             }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::slot::{Slot, slot_of};
+use crate::base::slot::Slot;
 use crate::store::db::Db;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
@@ -489,7 +489,8 @@ impl Keyspace {
     pub fn invalidate_watched(&self, is_lost: impl Fn(Slot) -> bool) {
         for number in 0..self.shards() {
             if let Some(db) = self.lock(number).existing_db_mut(MIGRATION_DB) {
-                db.invalidate_watched(|key| is_lost(slot_of(key)));
+                let shard_map = self.shard_map().of_shard(number);
+                db.invalidate_watched(|key| is_lost(shard_map.slot_of(key)));
             }
         }
     }

@@ -8,7 +8,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::base::slot::slot_of;
 use crate::store::db::{Db, Found};
 use crate::store::entry::{self, EntryKind, INLINE_KEY_MAX};
 use crate::store::key::Key;
@@ -116,7 +115,7 @@ impl Db {
     pub(in crate::store) fn log_first_access(&mut self, handle: Handle) {
         let Some(log) = self.log().filter(|log| !log.is_full()) else { return };
         let key = self.key_of(handle);
-        let slot = self.shard_map.slot_in_shard(slot_of(key));
+        let slot = self.shard_map.slot_in_shard(self.shard_map.slot_of(key));
         // A key that is encoded at the end of the block needs no record: it includes its access statistics.
         if key.len() <= INLINE_KEY_MAX && log.has_slot(slot) && !log.lists(key) {
             self.has_changed = true;

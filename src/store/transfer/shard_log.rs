@@ -38,7 +38,7 @@ impl ShardGuard<'_> {
     pub fn log_slots(&mut self, slots: &[LocalSlot]) -> u64 {
         let number = self.number();
         let first_block = self.next_block;
-        let slot_count = self.keyspace.shard_map().slots_per_shard();
+        let slot_count = self.keyspace.shard_map().of_shard(number).slots_per_shard();
         self.has_log = true;
         self.db(MIGRATION_DB).log_slots(slots, || ReplicationLog::new(number, slot_count, first_block))
     }

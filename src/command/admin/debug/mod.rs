@@ -283,7 +283,7 @@ fn digest(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 /// once, for all its databases. `visit` may replace the value.
 fn for_each_entry(cx: &mut Cx<'_>, mut visit: impl FnMut(&mut Db, usize, &Key<'_>)) {
     let now_ms = cx.now_ms;
-    let shard_map = cx.hub.keyspace.shard_map().clone();
+    let keyspace = &cx.hub.keyspace;
     cx.data.for_each_shard(|_, shard| {
         let numbers: Vec<usize> = shard.dbs().map(|(number, _)| number).collect();
         for number in numbers {
@@ -293,7 +293,7 @@ fn for_each_entry(cx: &mut Cx<'_>, mut visit: impl FnMut(&mut Db, usize, &Key<'_
                 let mut names: Vec<Vec<u8>> = Vec::new();
                 next = db.scan(step, SCAN_BATCH, now_ms, None, |name| names.push(name.to_vec())).0;
                 for name in &names {
-                    visit(db, number, &shard_map.key(name));
+                    visit(db, number, &keyspace.map_of(number).key(name));
                 }
             }
         }

@@ -22,6 +22,10 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         );
     }
     context.cx.data.for_each_shard(|number, shard| {
+        // The shard of an unused database has nothing to show.
+        if shard.dbs().next().is_none() {
+            return;
+        }
         let mut keys = 0;
         let mut bytes = 0;
         let mut free = 0;

@@ -43,7 +43,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("io_threads_active", 0);
     text.field("availability_zone", &context.cx.worker.config().cluster_zone);
     text.field("worker_threads", hub.stats.workers.len());
-    text.field("shards", hub.keyspace.shards());
+    text.field("shards", hub.keyspace.shard_map().hash_shards());
     text.field("executable", std::env::current_exe().unwrap_or_default().display());
     text.field("config_file", hub.config.file().unwrap_or(std::path::Path::new("")).display());
 }

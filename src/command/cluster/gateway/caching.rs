@@ -25,7 +25,8 @@ pub fn record_reads(hub: &Hub, session: &Session, args: Args<'_>) -> bool {
         }
         // A request with malformed keys reads none.
         let _ = keys::for_each_key(command.spec, args, |at, _| {
-            hub.tracking.record_read(session.caching.tracking_id, &hub.keyspace.shard_map().key(&args[at]));
+            hub.tracking
+                .record_read(session.caching.tracking_id, &hub.keyspace.map_of(session.db).key(&args[at]));
             has_reads = true;
         });
     };

@@ -66,6 +66,7 @@ impl SpecBuilder {
                 for_subscribers: false,
                 runs_while_joining: false,
                 all_shards: false,
+                whole_database: false,
                 keeps_caching: false,
             },
             group: None,
@@ -252,6 +253,13 @@ impl SpecBuilder {
     /// or cluster always do.
     pub const fn all_shards(mut self) -> Self {
         self.spec.all_shards = true;
+        self
+    }
+
+    /// Says that the command works on all keys of the session's database. In a cluster, it then runs at the owner of a
+    /// database from 1 to 15.
+    pub const fn whole_database(mut self) -> Self {
+        self.spec.whole_database = true;
         self
     }
 

@@ -229,6 +229,8 @@ pub struct Spec {
     pub runs_while_joining: bool,
     /// Accesses all shards although it has no keys. A transaction must then lock them all.
     pub all_shards: bool,
+    /// Works on all keys of the session's database, and on no other database.
+    pub whole_database: bool,
     /// The effect of CLIENT CACHING lasts beyond this container's subcommands.
     pub keeps_caching: bool,
 }
@@ -279,6 +281,11 @@ impl Spec {
     /// Returns whether arguments can choose the slot: keys or shard channels.
     pub const fn has_routing_args(&self) -> bool {
         !self.key_specs.is_empty() || self.key_finder.is_some()
+    }
+
+    /// Returns whether the command works on keys of the session's database, named or not. Every script does.
+    pub const fn uses_database(&self) -> bool {
+        self.whole_database || self.has_keys()
     }
 
     /// Returns whether a request can have keys. Arguments that only choose the slot ([`NOT_KEY`]) do not

@@ -136,7 +136,7 @@ struct SortOptions<'a> {
 }
 
 impl<'a> SortOptions<'a> {
-    /// Parses the arguments after the key. `slot` is that of the key in a cluster. `may_store` allows STORE.
+    /// Parses the arguments after the key. `slot` is that of the key in database 0 of a cluster. `may_store` allows STORE.
     fn parse(words: Args<'a>, slot: Option<Slot>, may_store: bool) -> Result<Self, Error> {
         let mut options = Self {
             descending: false,
@@ -203,7 +203,7 @@ impl<'a> SortOptions<'a> {
     }
 }
 
-/// Whether a pattern matches only keys of one slot. Always true outside a cluster.
+/// Whether a pattern matches only keys of one slot. Always true without a slot.
 fn is_of_slot(pattern: &[u8], slot: Option<Slot>) -> bool {
     slot.is_none_or(|slot| pattern_slot(pattern) == Some(slot))
 }
@@ -232,7 +232,7 @@ fn sort_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn parse_and_run(cx: &mut Cx<'_>, args: Args<'_>, may_store: bool) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let slot = cx.hub.cluster.is_enabled().then_some(key.slot);
+    let slot = (cx.hub.cluster.is_enabled() && key.slot.is_hash_slot()).then_some(key.slot);
     let options = SortOptions::parse(args.from_index(2), slot, may_store)?;
     run::run(cx, &key, options)
 }
