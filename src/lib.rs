@@ -58,6 +58,7 @@
 //! - PUBLISH: `hub/pubsub` delivers to clients of this node, `peer/pubsub.rs` sends to other nodes
 //! - invalidations for client-side caching: `hub/tracking`
 //! - clients without cluster support: `server/gateway`; its `feeds.rs` gets the invalidations of other nodes
+//! - a transaction over several slots: `command/cluster/gateway/transaction.rs`, `server/gateway/pipeline/waves.rs`
 //! - the gateway's links: `peer/transport/gateway.rs` opens them, `command/core/link.rs` has their protocol
 //!
 //! Data:
@@ -153,6 +154,7 @@
 //! - **upstream**: a link of the gateway to another node, over which it forwards requests.
 //! - **version**: the number of changes to the slot table.
 //! - **voter**: a member that takes part in Raft.
+//! - **wave**: the parts of a transaction over several slots that the gateway sends at the same time.
 //! - **worker**: a thread that serves its share of the client connections.
 #![deny(unsafe_code, unsafe_op_in_unsafe_fn)]
 

@@ -150,17 +150,14 @@ fn exec(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Error> {
     if transaction.aborted {
-        return Err(Error::ExecAbort);
+        return Err(transaction.rejection.map_or(Error::ExecAbort, |error| Error::exec_aborted_by(&error)));
     }
     let grows = transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM));
     if grows
         && cx.hub.keyspace.is_over_limit()
         && cx.hub.keyspace.evict_for(cx.data.shard_map().any_shard(0), 0).is_err()
     {
-        return Err(Error::Custom(format!(
-            "EXECABORT Transaction discarded because of: {}",
-            Error::OutOfMemory
-        )));
+        return Err(Error::exec_aborted_by(&Error::OutOfMemory));
     }
     let mut mask = cx.slot.map_or(0, |slot| cx.data.shard_mask(slot));
     for (command, args) in &transaction.queue {

@@ -331,6 +331,9 @@ parameters! {
         cluster_announce_replicas: bool = Param::plain("cluster-announce-replicas", "no").mutable();
         /// TCP port for clients without cluster support: any node serves every key there. 0 for none.
         gateway_port: u16 = Param::integer("gateway-port", 0, 65535, "0");
+        /// Whether the gateway runs a transaction over several slots as one transaction for each slot. If not, `EXEC`
+        /// fails with `CROSSSLOT`.
+        gateway_split_transactions: bool = Param::plain("gateway-split-transactions", "yes").mutable();
     }
     "Logging and metrics" {
         /// Log level: lines of this severity and above are written. `trace`, `info`, `warn` and `off` are

@@ -227,6 +227,8 @@ catalog! {
     GATEWAY_RETRIES = Counter "larder_gateway_retries_total" []
         "Gateway requests, or parts of one, that were retried because their slot had moved or a node was \
          unreachable.";
+    GATEWAY_SPLIT_TRANSACTIONS = Counter "larder_gateway_split_transactions_total" []
+        "Transactions with keys of several slots that the gateway ran as one transaction for each slot.";
     GATEWAY_ERRORS = Counter "larder_gateway_errors_total" []
         "Gateway requests, or parts of one, that failed because no node was reachable or a connection was \
          lost.";

@@ -128,7 +128,7 @@ errors! {
         node. Select the database first",
     CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
     GatewayCrossSlot => "CROSSSLOT Keys in request don't hash to the same slot. Give them a common \
-        hash tag, such as {x}",
+        hash tag, such as {x}, or use a database from 1 to 15",
     TryAgain => "TRYAGAIN Multiple keys request during rehashing of slot",
     ClusterDown => "CLUSTERDOWN The cluster is down",
     SlotNotServed => "CLUSTERDOWN Hash slot not served",
@@ -150,6 +150,31 @@ errors! {
 }
 
 impl Error {
+    /// The reply to an EXEC that runs nothing because of `cause`.
+    pub fn exec_aborted_by(cause: &Self) -> Self {
+        let cause = cause.to_string();
+        let cause = cause.strip_prefix("ERR ").unwrap_or(&cause);
+        Self::Custom(format!("EXECABORT Transaction discarded because of: {cause}"))
+    }
+
+    /// The gateway's error for a command on all keys of database 0 within a `script` or `transaction`.
+    pub fn needs_one_node(command: &str, within: &str) -> Self {
+        Self::err(format_args!(
+            "{command} is not allowed in a {within} through the gateway: database 0 is spread over all nodes. \
+             Send it outside the {within}, or use a database from 1 to 15"
+        ))
+    }
+
+    /// Adds the way out for a gateway's client to an error about keys of different slots.
+    #[must_use]
+    pub fn with_hash_tag_hint(&self) -> Self {
+        let text = self.to_string();
+        Self::Custom(format!(
+            "{}. Give the keys a common hash tag, such as {{x}}, or use a database from 1 to 15",
+            text.trim_end_matches('.')
+        ))
+    }
+
     /// Wrong number of arguments for a command or `container|subcommand`.
     pub fn wrong_arity(command: impl Into<Cow<'static, str>>) -> Self {
         Self::WrongArity(command.into())

@@ -16,6 +16,7 @@ use crate::hub::purge::Purge;
 use crate::hub::security::user::User;
 use crate::rdb::version::RdbVersion;
 use crate::resp::args::OwnedArgs;
+use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 use crate::store::observe::fill_leases::ConnectionId;
 
@@ -46,6 +47,8 @@ pub struct Transaction {
     pub queue: Vec<(&'static Command, OwnedArgs)>,
     /// A command was rejected, so EXEC will fail.
     pub aborted: bool,
+    /// On a link, the first rejection. EXEC names it, because the gateway passes on no other reply.
+    pub rejection: Option<Box<Error>>,
 }
 
 /// A key watched by the session.
@@ -287,6 +290,11 @@ impl Session {
     #[inline]
     pub fn via_gateway(&self) -> bool {
         matches!(self.origin, Origin::Gateway(_))
+    }
+
+    /// Returns whether the requests are those of a gateway's client, on this node or another.
+    pub fn serves_gateway(&self) -> bool {
+        matches!(self.origin, Origin::Gateway(_) | Origin::Link(_))
     }
 
     /// Returns whether the server itself sends the requests.

@@ -28,7 +28,7 @@ const EVICTION_CHECK_MIN_BYTES: usize = 4096;
 pub fn check(
     worker: &mut WorkerLocal,
     session: &mut Session,
-    command: &Command,
+    command: &'static Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
     let name = if session.transaction.is_some() { "multi" } else { "toplevel" };

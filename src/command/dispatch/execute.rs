@@ -211,13 +211,14 @@ fn reject(
             if route::is_redirect(&error) {
                 return route::write_error(&worker.hub, session, reply, &error);
             }
-            let reason = error.to_string();
-            let reason = reason.strip_prefix("ERR ").unwrap_or(&reason);
-            return reply
-                .error(&Error::Custom(format!("EXECABORT Transaction discarded because of: {reason}")));
+            return reply.error(&Error::exec_aborted_by(&error));
         }
     }
+    let is_link = session.link().is_some();
     if let Some(transaction) = &mut session.transaction {
+        if is_link && !transaction.aborted {
+            transaction.rejection = Some(Box::new(error.clone()));
+        }
         transaction.aborted = true;
     }
     route::write_error(&worker.hub, session, reply, &error);

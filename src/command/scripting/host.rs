@@ -211,7 +211,16 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             return Err(CLUSTER_DOWN);
         }
         self.cx.worker.touched_data = true;
-        if spec.has_keys() { self.check_slot(command, args) } else { Ok(()) }
+        // The client takes the gateway for one server, and would not notice that most keys were left out.
+        let is_spread = self.cx.session.serves_gateway() && self.cx.session.db == 0;
+        if is_spread && spec.covers_database() {
+            return Err(Error::needs_one_node(&command.full_name.to_ascii_uppercase(), "script"));
+        }
+        if !spec.has_keys() {
+            return Ok(());
+        }
+        self.check_slot(command, args)
+            .map_err(|error| if is_spread { error.with_hash_tag_hint() } else { error })
     }
 
     /// In a cluster, checks that this node serves the command's keys, and that they belong to the script's

@@ -53,6 +53,8 @@ counters! {
         remote = GATEWAY_REQUESTS ["remote"];
         /// Requests, or parts of one, retried because their slot had moved or a node was unreachable.
         retries = GATEWAY_RETRIES [];
+        /// Transactions that ran as one transaction for each slot.
+        split_transactions = GATEWAY_SPLIT_TRANSACTIONS [];
         /// Requests, or parts of one, that failed.
         errors = GATEWAY_ERRORS [];
     }

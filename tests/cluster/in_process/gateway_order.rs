@@ -395,3 +395,50 @@ fn requests_behind_a_refused_one_fail_until_the_gateway_confirms() {
     check(&acknowledgement, b"+OK\r\n");
     check(&append(&key), b":3\r\n");
 }
+
+/// Runs a transaction that pushes to a queue of the second fake node, and writes a job at the first one, which answers
+/// EXEC with `answer`. Returns the reply, and the log of both nodes.
+fn enqueue_job(answer: fn() -> Answer) -> (String, Vec<String>) {
+    let log = Arc::new(Log::default());
+    let job_port = fake_node(&log, move |log, request| {
+        if request != "EXEC" {
+            return reply_text("+OK");
+        }
+        if log.times("job") == 0 {
+            log.has("queue", QUIET);
+        }
+        log.note("job");
+        answer()
+    });
+    let queue_port = fake_node(&log, |log, request| {
+        if request != "EXEC" {
+            return reply_text("+OK");
+        }
+        log.note("queue");
+        reply_text("*1\r\n:7")
+    });
+    let stage = TestGateway::new([job_port, queue_port]);
+    let is_of_second = |key: &String| {
+        stage.table.owner(slot_of(key.as_bytes()).number()).is_some_and(|owner| owner.id == id(2))
+    };
+    let queue = (0..).map(|number| format!("q{number}")).find(is_of_second).expect("every node owns slots");
+    let mut client = stage.connect();
+    client.check_all(&format!("MULTI => OK\nRPUSH {queue} 1 => QUEUED\nHSET {} f v => QUEUED", stage.key));
+    (client.line("EXEC").to_string(), log.lines())
+}
+
+#[test]
+fn pushes_of_a_split_transaction_wait_until_the_other_slots_have_succeeded() {
+    let (reply, log) = enqueue_job(|| reply_text("*1\r\n:1"));
+    assert_eq!(reply, "[7, 1]");
+    assert_eq!(log, ["job", "queue"]);
+
+    let (reply, log) = enqueue_job(|| Answer::Hangup);
+    assert!(reply.starts_with("[-ERR ") && reply.contains("may or may not have been executed"), "{reply}");
+    assert_eq!(log, ["job"]);
+
+    // No part has run, so the client may repeat the transaction.
+    let (reply, log) = enqueue_job(|| Answer::Refuse(Refusal::ClusterDown));
+    assert!(reply.starts_with("-CLUSTERDOWN "), "{reply}");
+    assert!(log.iter().all(|line| line == "job"), "{log:?}");
+}

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 
+use super::transaction::{ReplySource, write_replies};
 use crate::base::num::parse_i64;
 use crate::base::rng::Rng;
 use crate::hub::stats::usage::HOT_KEYS_MAX;
@@ -39,6 +40,8 @@ pub enum MergeRule {
     RandomKey,
     /// Forwards the only reply, one of SCAN.
     Scan,
+    /// Builds the reply to EXEC from the replies to its parts, with one source for each queued command.
+    Transaction(Vec<ReplySource>),
 }
 
 impl MergeRule {
@@ -54,7 +57,9 @@ impl MergeRule {
             }
             return;
         }
-        if let Some(error) = parts.iter().find(is_error) {
+        if !matches!(self, Self::Transaction(_))
+            && let Some(error) = parts.iter().find(is_error)
+        {
             return reply.raw(error);
         }
         let mark = reply.mark();
@@ -104,6 +109,7 @@ impl MergeRule {
                 }
             }
             Self::SumByName => sum_by_name(parts, reply)?,
+            Self::Transaction(sources) => write_replies(sources, parts, rng, reply),
             Self::HotKeys => hot_keys(parts, reply)?,
             Self::RandomKey => {
                 let counts: Option<Vec<i64>> =
@@ -184,7 +190,7 @@ fn array_elements(reply: &[u8]) -> Option<&[u8]> {
 
 /// Splits the first reply off `rest`.
 pub(super) fn take_element<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = ReplyFramer::default().find_end(rest).ok()??;
+    let length = ReplyFramer::with_long_lines().find_end(rest).ok()??;
     let (element, behind) = rest.split_at(length);
     *rest = behind;
     Some(element)

@@ -3,6 +3,7 @@
 //!
 //! - `admit` runs a command here if this node serves all its keys, at no extra cost.
 //! - `plan` splits other commands by slot or node.
+//! - `transaction` splits transactions by slot.
 //! - `coverage` repeats commands on all keys until they have covered each slot.
 //! - `merge` combines the replies.
 //! - `blocking` rewrites blocking commands for another node.
@@ -25,6 +26,7 @@ mod coverage;
 mod merge;
 mod messages;
 mod plan;
+mod transaction;
 mod transfer;
 
 pub use crate::command::cluster::gateway::blocking::{
@@ -34,6 +36,7 @@ pub use crate::command::cluster::gateway::caching::record_reads;
 pub use crate::command::cluster::gateway::coverage::Coverage;
 pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk};
 pub use crate::command::cluster::gateway::messages::handle_message;
+pub use crate::command::cluster::gateway::transaction::{SplitTransaction, has_part_run};
 pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue};
 pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
 
@@ -68,12 +71,13 @@ fn watched_slot(session: &Session) -> Option<Slot> {
 pub(in crate::command) fn admit(
     worker: &mut WorkerLocal,
     session: &mut Session,
-    command: &Command,
+    command: &'static Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
     let rule = command.spec.multi;
     if let Some(transaction) = &session.transaction {
         if rule == MultiRule::Queue {
+            transaction::check_keys(worker, session, command, args)?;
             return admit_queued(command, args);
         }
         if transaction.aborted || rule != MultiRule::Exec {
@@ -108,6 +112,9 @@ pub(in crate::command) fn admit(
         Err(_) if matches!(command.spec.gateway, GatewayRule::EachSlot(_) | GatewayRule::TwoSlots(_)) => {
             return Err(AdmitError::Remote(None));
         }
+        Err(_) if rule == MultiRule::Exec && may_split_transaction(worker, session) => {
+            return Err(AdmitError::Remote(None));
+        }
         Err(_) => {
             increment(&worker.hub.cluster.counters.crossslot_errors);
             return Err(Error::GatewayCrossSlot.into());
@@ -125,6 +132,11 @@ pub(in crate::command) fn admit(
     admit_here(worker, session, slot)
 }
 
+/// Returns whether a transaction over several slots may run in parts. After WATCH, it must be atomic.
+fn may_split_transaction(worker: &mut WorkerLocal, session: &Session) -> bool {
+    worker.state.config().gateway_split_transactions && session.db == 0 && watched_slot(session).is_none()
+}
+
 /// Admits a command that MULTI queues. EXEC may run it on another node, over a shared link, so commands about
 /// the connection or a single node are rejected.
 fn admit_queued(command: &Command, args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
@@ -135,11 +147,14 @@ fn admit_queued(command: &Command, args: Args<'_>) -> Result<Option<Slot>, Admit
     if !spec.changes_subscriptions() && (spec.has_routing_args() || spec.gateway == GatewayRule::AnyNode) {
         return Ok(None);
     }
-    let is_of_all = spec.has(READONLY) || spec.has(WRITE);
-    let why = if is_of_all { "it concerns all nodes" } else { "EXEC may run on another node" };
     let name = command.full_name.to_ascii_uppercase();
-    Err(Error::Custom(format!("ERR {name} is not allowed in a transaction through the gateway: {why}"))
-        .into())
+    if spec.covers_database() {
+        return Err(Error::needs_one_node(&name, "transaction").into());
+    }
+    Err(Error::err(format_args!(
+        "{name} is not allowed in a transaction through the gateway: EXEC may run on another node"
+    ))
+    .into())
 }
 
 /// Rejects SELECT before it runs or is queued, unless it names database 0.

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use super::{Coverage, KeyTransfer, MergeRule, may_have_effects};
+use super::{Coverage, KeyTransfer, MergeRule, SplitTransaction, may_have_effects};
 use crate::base::num::parse_u64;
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
@@ -24,7 +24,7 @@ use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
 
 /// Destination of a part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PartTarget {
     /// The slot's current owner.
     Slot(Slot),
@@ -73,6 +73,8 @@ pub enum GatewayPlan {
         writes: bool,
         is_script: bool,
     },
+    /// Run a transaction as one transaction for each slot.
+    SplitExec(Box<SplitTransaction>),
     /// Copy the value of a key to another slot.
     Transfer(KeyTransfer),
     /// Reply with this error.
@@ -85,7 +87,7 @@ impl GatewayPlan {
     pub fn is_exclusive(&self) -> bool {
         match self {
             Self::Watch { .. } | Self::Exec { .. } | Self::Block { .. } | Self::Transfer(_) => true,
-            Self::Cover { .. } => true,
+            Self::Cover { .. } | Self::SplitExec(_) => true,
             Self::Split { parts, merge_rule, .. } => {
                 let is_of_node = |part: &PlannedPart| matches!(part.target, PartTarget::Node(_));
                 *merge_rule == MergeRule::Scan || parts.iter().any(is_of_node)
@@ -104,7 +106,14 @@ pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<
     };
     let writes = may_have_effects(command);
     if command.spec.multi == MultiRule::Exec {
-        return exec(session);
+        return match &session.transaction {
+            Some(transaction) if slot.is_none() && session.remote_watched_slot().is_none() => {
+                SplitTransaction::new(view, transaction)
+                    .map(Box::new)
+                    .map_or_else(GatewayPlan::Refused, GatewayPlan::SplitExec)
+            }
+            _ => exec(session),
+        };
     }
     if let GatewayRule::AllNodes(merge) = command.spec.gateway {
         return plan_all_nodes(view, merge, args, writes);
@@ -130,7 +139,10 @@ pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<
             is_script: command.spec.script.is_some(),
             fill_wait_ms: None,
         },
-        (None, GatewayRule::EachSlot(merge)) => split(command, merge, args, writes),
+        (None, GatewayRule::EachSlot(merge)) => match split(command, merge, args) {
+            Ok(SplitRequest { parts, merge_rule }) => GatewayPlan::Split { parts, merge_rule, writes },
+            Err(error) => GatewayPlan::Refused(error),
+        },
         (None, GatewayRule::TwoSlots(rule)) => {
             KeyTransfer::new(rule, args).map_or_else(GatewayPlan::Refused, GatewayPlan::Transfer)
         }
@@ -148,25 +160,33 @@ fn plan_blocking(slot: Slot, command: &'static Command, args: Args<'_>) -> Gatew
     GatewayPlan::Forward { slot, writes: may_have_effects(command), is_script: false, fill_wait_ms }
 }
 
+/// A request as one request for each slot.
+pub(super) struct SplitRequest {
+    pub parts: Vec<PlannedPart>,
+    pub merge_rule: MergeRule,
+}
+
 /// Splits a request by slot. Each part keeps the order of its keys.
-fn split(command: &'static Command, merge: SlotMerge, args: Args<'_>, writes: bool) -> GatewayPlan {
+pub(super) fn split(
+    command: &'static Command,
+    merge: SlotMerge,
+    args: Args<'_>,
+) -> Result<SplitRequest, Error> {
     // The distance between two keys includes the value of MSET.
     let mut step = command.spec.key_step();
     let mut keys = args.from_index(1);
     let mut options = None;
     if merge == SlotMerge::AllSet {
-        match MsetexRequest::parse(args) {
-            Ok(request) if request.has_condition() => return GatewayPlan::Refused(Error::GatewayCrossSlot),
-            Ok(request) => {
-                step = 2;
-                keys = request.pairs;
-                options = Some(request.option_words);
-            }
-            Err(error) => return GatewayPlan::Refused(error),
+        let request = MsetexRequest::parse(args)?;
+        if request.has_condition() {
+            return Err(Error::GatewayCrossSlot);
         }
+        step = 2;
+        keys = request.pairs;
+        options = Some(request.option_words);
     }
     if !keys.len().is_multiple_of(step) {
-        return GatewayPlan::Refused(Error::wrong_arity(command.full_name.as_str()));
+        return Err(Error::wrong_arity(command.full_name.as_str()));
     }
     let mut places: HashMap<Slot, usize> = HashMap::new();
     let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
@@ -195,7 +215,7 @@ fn split(command: &'static Command, merge: SlotMerge, args: Args<'_>, writes: bo
         }
         part(PartTarget::Slot(slot), None, &counted)
     };
-    GatewayPlan::Split { parts: parts.into_iter().map(encode).collect(), merge_rule, writes }
+    Ok(SplitRequest { parts: parts.into_iter().map(encode).collect(), merge_rule })
 }
 
 /// Encodes a request to one node, behind the message that belongs to it.

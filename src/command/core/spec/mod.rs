@@ -53,7 +53,7 @@ use crate::command::core::spec::category::Categories;
 use crate::command::core::spec::flags::{Flags, NOSCRIPT, PUBSUB};
 use crate::command::core::spec::key_spec::{KeyFlags, KeySpec, NOT_KEY};
 use crate::command::core::spec::rules::{
-    AckRule, BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder,
+    AckRule, BlockingRule, GatewayRule, MultiRule, NodeMerge, ScriptSource, SecretFinder,
 };
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -276,6 +276,14 @@ impl Spec {
     /// Returns whether the command changes subscriptions.
     pub const fn changes_subscriptions(&self) -> bool {
         self.has(PUBSUB | NOSCRIPT)
+    }
+
+    /// Returns whether the command concerns all keys of a database.
+    pub const fn covers_database(&self) -> bool {
+        matches!(
+            self.gateway,
+            GatewayRule::AllSlots(_) | GatewayRule::AllNodes(NodeMerge::Scan | NodeMerge::RandomKey)
+        )
     }
 
     /// Returns whether arguments can choose the slot: keys or shard channels.

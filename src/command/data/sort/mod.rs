@@ -114,6 +114,15 @@ fn follows_patterns(args: Args<'_>) -> bool {
     })
 }
 
+const BY_DENIED: Error = Error::Fixed(
+    "ERR BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different \
+     slots.",
+);
+const GET_DENIED: Error = Error::Fixed(
+    "ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in \
+     different slots.",
+);
+
 /// The arguments of LIMIT. A negative count means all elements.
 #[derive(Clone, Copy, Debug)]
 struct Limit {
@@ -172,10 +181,7 @@ impl<'a> SortOptions<'a> {
                 }
                 (Some(pattern), _) if is(b"get") => {
                     if pattern != b"#" && !is_of_slot(pattern, slot) {
-                        return Err(Error::Fixed(
-                            "ERR GET option of SORT denied in Cluster mode when keys formed by the pattern may be in \
-                             different slots.",
-                        ));
+                        return Err(GET_DENIED);
                     }
                     if options.gets.len() == REPEATS_MAX {
                         return Err(Error::err(format_args!("SORT has more than {REPEATS_MAX} GET options")));
@@ -193,10 +199,7 @@ impl<'a> SortOptions<'a> {
         if !pattern.contains(&b'*') {
             self.as_stored = true;
         } else if !is_of_slot(pattern, slot) {
-            return Err(Error::Fixed(
-                "ERR BY option of SORT denied in Cluster mode when keys formed by the pattern may be in different \
-                 slots.",
-            ));
+            return Err(BY_DENIED);
         }
         self.by = Some(SortPattern::parse(pattern));
         Ok(())
@@ -233,7 +236,10 @@ fn sort_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn parse_and_run(cx: &mut Cx<'_>, args: Args<'_>, may_store: bool) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let slot = (cx.hub.cluster.is_enabled() && key.slot.is_hash_slot()).then_some(key.slot);
-    let options = SortOptions::parse(args.from_index(2), slot, may_store)?;
+    let options = SortOptions::parse(args.from_index(2), slot, may_store).map_err(|error| {
+        let is_about_slots = error == BY_DENIED || error == GET_DENIED;
+        if is_about_slots && cx.session.serves_gateway() { error.with_hash_tag_hint() } else { error }
+    })?;
     run::run(cx, &key, options)
 }
 

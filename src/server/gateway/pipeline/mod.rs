@@ -13,6 +13,7 @@
 //!   the later ones that it received (see `Upstream`), and they follow.
 //! - Requests to all slots or nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing starts before
 //!   they are done.
+//! - So do transactions over several slots (see `waves`).
 //! - A read whose upstream was lost is not retried if a later write may have been executed.
 //!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
@@ -29,6 +30,7 @@ mod dedicated;
 mod fills;
 mod retries;
 mod wait;
+mod waves;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -49,7 +51,7 @@ use crate::base::slot::Slot;
 use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_table::Member;
 use crate::command::cluster::gateway::{
-    GatewayPlan, MergeRule, PartTarget, RemoteBlockingCommand, plan, record_reads,
+    GatewayPlan, MergeRule, PartTarget, PlannedPart, RemoteBlockingCommand, plan, record_reads,
 };
 use crate::command::core::link::LinkClient;
 use crate::command::core::session::{ReplyMode, Session};
@@ -109,6 +111,8 @@ pub struct Pipeline {
     has_later_request: bool,
     /// The client has closed its side, or the server shuts down.
     is_leaving: bool,
+    /// The parts of the pending transaction that are not sent yet.
+    later_waves: VecDeque<Vec<PlannedPart>>,
     watch: Option<WatchUpstream>,
     /// Upstream of a transaction after WATCH, until nothing is pending.
     exec_upstream: Option<Watcher>,
@@ -145,6 +149,7 @@ impl Pipeline {
             fill_poll: None,
             has_later_request: false,
             is_leaving: false,
+            later_waves: VecDeque::new(),
             watch: None,
             exec_upstream: None,
             caller: None,
@@ -237,6 +242,7 @@ impl Pipeline {
     pub fn discard_batch(&mut self) {
         self.mark = None;
         self.pending.clear();
+        self.later_waves.clear();
     }
 
     /// Forwards a request that this node cannot execute alone. Returns false if it must wait. `raw` is the
@@ -334,6 +340,10 @@ impl Pipeline {
                 );
                 true
             }
+            GatewayPlan::SplitExec(split) => {
+                self.submit_split_transaction(context, reply, *split);
+                true
+            }
             GatewayPlan::Transfer(command) => {
                 let mut part = RequestPart::new(PartTarget::Slot(command.source_slot()), Box::default(), 1);
                 part.state = PartState::Sent(transfer::start(context.upstreams, &self.notifier, command));
@@ -385,6 +395,9 @@ impl Pipeline {
             GatewayPlan::Split { parts, .. } => {
                 parts.iter().all(|part| takes_more(part.target, RequestKind::Plain))
             }
+            GatewayPlan::SplitExec(split) => {
+                split.waves.iter().flatten().all(|part| takes_more(part.target, RequestKind::Plain))
+            }
             _ => true,
         }
     }
@@ -396,20 +409,25 @@ impl Pipeline {
         reply: &mut Reply,
         mut request: PendingRequest,
     ) {
+        self.send_parts(context, reply.proto(), &mut request);
+        self.enqueue(context, reply, request);
+    }
+
+    /// Sends the parts of a request that are not done.
+    fn send_parts(&mut self, context: &mut GatewayContext<'_>, proto: Proto, request: &mut PendingRequest) {
         let view = self.current_view(&context.worker.hub);
         let mut sent = true;
         let rules = context.worker.rules.current(&context.worker.hub.rules);
         let meets_leases = request.fill_wait_ms.is_some() || rules.is_some_and(RuleReader::has_guard);
         let client = meets_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
-        for part in &mut request.parts {
+        for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
             part.client = client;
             part.is_cached = self.caches_keys;
             if request.kind == RequestKind::Script || part.slot().is_none() {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
-            sent &= self.send_part(context, &view, reply.proto(), &mut request.kind, part);
+            sent &= self.send_part(context, &view, proto, &mut request.kind, part);
         }
-        self.enqueue(context, reply, request);
         if !sent {
             self.retry_unsent();
         }
@@ -554,6 +572,9 @@ impl Pipeline {
             if front.begin_next_round(context.worker) {
                 self.schedule_retry();
                 break;
+            }
+            if self.send_next_wave(context, out.proto()) {
+                continue;
             }
             if self.awaits_fill(cx, context, out.proto()) {
                 break;

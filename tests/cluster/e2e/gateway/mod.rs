@@ -9,6 +9,7 @@ mod limits;
 mod order;
 mod scans;
 mod scripts;
+mod transactions;
 mod transfer;
 mod wait;
 
@@ -30,8 +31,8 @@ use std::time::Duration;
 const GATEWAY_PORT: u16 = 6380;
 const METRICS_PORT: u16 = 9121;
 /// Reply if the keys of a request have different slots.
-const CROSSSLOT: &str =
-    "-CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {x}";
+const CROSSSLOT: &str = "-CROSSSLOT Keys in request don't hash to the same slot. Give them a common hash tag, such as {x}, \
+     or use a database from 1 to 15";
 /// Longest outage after a node has failed.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(30);
 
@@ -350,16 +351,6 @@ fn transactions_work_where_keys_share_a_slot() {
         }
         client.check("EXEC", "-ERR EXEC without MULTI");
     }
-    let mut client = connect(&cluster, 0);
-    let keys: Vec<String> = (0..3).map(|number| key_of(&cluster, number)).collect();
-    client.check("MULTI", "OK");
-    client.check(&format!("SET {} 9", keys[1]), "QUEUED");
-    client.check(&format!("SET {} 9", keys[2]), "QUEUED");
-    client.check("EXEC", CROSSSLOT);
-    client.check("MULTI", "OK");
-    assert!(client.line("DBSIZE").is_error());
-    client.check("EXEC", "-EXECABORT Transaction discarded because of previous errors.");
-    client.check("PING", "PONG");
 }
 
 #[test]

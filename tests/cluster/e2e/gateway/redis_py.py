@@ -41,14 +41,8 @@ def spend(pipe):
 client.transaction(spend, "{t}balance")
 assert client.get("{t}balance") == "6"
 
-try:
-    with client.pipeline(transaction=True) as pipe:
-        pipe.set("a", 1)
-        pipe.set("b", 1)
-        pipe.execute()
-    raise AssertionError("keys of two slots in one transaction")
-except redis.ResponseError as error:
-    assert "CROSSSLOT" in str(error) or "hash to the same slot" in str(error), error
+with client.pipeline(transaction=True) as pipe:
+    assert pipe.set("a", 1).set("b", 2).mget("a", "b").execute() == [True, True, ["1", "2"]]
 
 
 

@@ -1,0 +1,54 @@
+//! Transactions over several slots: sends their parts wave by wave. No other request of the client is pending then.
+
+use super::{Pipeline, request_kind};
+use crate::command::cluster::gateway::{SplitTransaction, has_part_run};
+use crate::command::transaction;
+use crate::hub::cluster::counters::increment;
+use crate::resp::reply::{Proto, Reply};
+use crate::server::gateway::context::GatewayContext;
+use crate::server::gateway::pending::{PendingRequest, RequestPart};
+
+impl Pipeline {
+    /// Ends the session's transaction, and sends its first wave.
+    pub(super) fn submit_split_transaction(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        reply: &mut Reply,
+        split: SplitTransaction,
+    ) {
+        let SplitTransaction { mut waves, merge_rule, writes, has_script } = split;
+        increment(&context.worker.hub.cluster.gateway.split_transactions);
+        transaction::discard(&context.worker.hub, context.session);
+        let parts = waves.pop_front().into_iter().flatten().map(RequestPart::from).collect();
+        self.later_waves = waves;
+        self.send_request(
+            context,
+            reply,
+            PendingRequest::new(request_kind(has_script), parts, merge_rule, writes),
+        );
+        self.barrier = true;
+    }
+
+    /// Sends the next wave of the pending transaction, whose parts must be done. Returns false if there is none, or
+    /// if a part has failed.
+    pub(super) fn send_next_wave(&mut self, context: &mut GatewayContext<'_>, proto: Proto) -> bool {
+        let Some(wave) = self.later_waves.pop_front() else { return false };
+        let Some(mut request) = self.pending.pop_front() else { return false };
+        if !request.parts.iter().filter_map(RequestPart::reply).all(has_part_run) {
+            self.later_waves.clear();
+            self.pending.push_front(request);
+            return false;
+        }
+        // The batch that began the transaction has ended, so its time, lease and view are outdated.
+        context.worker.refresh_now();
+        self.view = None;
+        request.parts.extend(wave.into_iter().map(RequestPart::from));
+        self.send_parts(context, proto, &mut request);
+        if request.writes {
+            self.record_write(context.session, &request);
+        }
+        self.pending.push_front(request);
+        self.lease_expired |= !context.worker.may_send_replies();
+        true
+    }
+}

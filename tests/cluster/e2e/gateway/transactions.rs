@@ -1,0 +1,92 @@
+//! Transactions over several slots of database 0, and the errors for all that needs one node there.
+
+use super::{CROSSSLOT, connect, key_of, metric, start, start_measured};
+use crate::support::client::Client;
+
+const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
+
+/// Queues commands in a transaction, and returns the reply to EXEC.
+#[track_caller]
+fn exec(client: &mut Client, lines: &[&str]) -> String {
+    client.check("MULTI", "OK");
+    for line in lines {
+        client.check(line, "QUEUED");
+    }
+    client.line("EXEC").to_string()
+}
+
+#[test]
+fn transactions_are_split_by_slot() {
+    let cluster = start_measured(&[]);
+    let [a, b, c] = [0, 1, 2].map(|number| key_of(&cluster, number));
+    for mut client in [connect(&cluster, 0), connect(&cluster, 0).hello3()] {
+        let lines = [
+            "PUBLISH news first",
+            &format!("RPUSH {{{a}}}:queue 1"),
+            &format!("MSET {a} 1 {b} 2 {c} 3"),
+            "PING",
+            &format!("INCR {b}"),
+            &format!("LPOP {c}"),
+            &format!("MGET {c} none {b} {a}"),
+            &format!("MSETEX 2 {b} 7 {c} 8 EX 100"),
+            &format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 {c}"),
+            &format!("EXISTS {a} {b} {b} none"),
+            &format!("UNLINK {a} {b} {c} {{{a}}}:queue"),
+        ];
+        let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+        let expected = format!(r#"[0, 1, OK, PONG, 3, {wrong_type}, ["3", nil, "3", "1"], 1, 9, 3, 4]"#);
+        assert_eq!(exec(&mut client, &lines), expected);
+        // A later request waits for the last wave.
+        let wire = format!("MULTI\r\nRPUSH {a} x\r\nSET {b} 1\r\nEXEC\r\nLPOP {a}\r\n");
+        client.send_raw(wire.as_bytes());
+        for expected in ["OK", "QUEUED", "QUEUED", "[1, OK]", "\"x\""] {
+            client.expect(expected);
+        }
+    }
+    assert_eq!(metric(&cluster, "larder_gateway_split_transactions_total"), 4);
+
+    let mut client = connect(&cluster, 0);
+    let mut full = cluster.connect(1);
+    full.check_all("CONFIG SET maxmemory-policy noeviction => OK\nCONFIG SET maxmemory 1 => OK");
+    let reply = exec(&mut client, &[&format!("SET {a} 1"), &format!("SET {b} 1"), &format!("RPUSH {c} 1")]);
+    assert!(reply.starts_with("[OK, -ERR ") && reply.contains("OOM") && reply.contains("skipped"), "{reply}");
+    client.check(&format!("EXISTS {c}"), "0");
+}
+
+#[test]
+fn requests_that_need_one_node_are_rejected_with_the_way_out() {
+    let cluster = start(&[]);
+    let [a, b] = [0, 1].map(|number| key_of(&cluster, number));
+    let mut client = connect(&cluster, 0);
+    let writes = [format!("SET {a} 1"), format!("SET {b} 1")];
+    let writes = writes.each_ref().map(String::as_str);
+    let assert_way_out = |client: &mut Client, line: &str| {
+        let reply = client.line(line).to_string();
+        assert!(
+            reply.starts_with('-') && reply.contains("or use a database from 1 to 15"),
+            "{line}: {reply}"
+        );
+    };
+    let on_all_keys = ["KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY", "FLUSHDB"];
+    let on_two_slots = ["SINTER # @", "RENAME # @", "MSETEX 2 # 1 @ 1 NX", "EVAL return 2 # @"];
+    for line in on_all_keys.iter().chain(&on_two_slots) {
+        client.check_all(&format!("MULTI => OK\n{} => QUEUED", writes[0]));
+        assert_way_out(&mut client, &line.replace('#', &a).replace('@', &b));
+        client.check("EXEC", ABORTED);
+    }
+    for line in on_all_keys {
+        for keys in ["0".to_owned(), format!("1 {a}"), format!("1 {b}")] {
+            assert_way_out(&mut client, &format!("EVAL \"return redis.call(unpack(ARGV))\" {keys} {line}"));
+        }
+    }
+    assert_way_out(&mut client, &format!("EVAL \"return redis.call('GET', ARGV[1])\" 1 {b} {a}"));
+    assert_way_out(&mut client, &format!("SORT {b} BY weight:*"));
+    assert_way_out(&mut client, &format!("WATCH {a} {b}"));
+    for key in [&a, &b] {
+        client.check(&format!("WATCH {key}"), "OK");
+        assert_eq!(exec(&mut client, &writes), CROSSSLOT);
+    }
+    client.check("CONFIG SET gateway-split-transactions no", "OK");
+    assert_eq!(exec(&mut client, &writes), CROSSSLOT);
+    client.check("DBSIZE", "0");
+}
