@@ -222,7 +222,7 @@ fn cluster(hub: &Hub) -> ClusterSample {
         slots_owned: owned_slot_count(&view.table, view.node_id).into(),
         lease_seconds: left_ns as f64 / 1e9,
         slots_to_move: view.table.misplaced_slots().len() as u64,
-        slots_copied: view.table.in_sync_slots(view.node_id).len() as u64,
+        slots_copied: view.table.in_sync_slots(view.node_id).hash_part().len() as u64,
         slots_under_replicated: view.table.under_replicated() as u64,
         replicas: hub.replication.nodes() as u64,
         pressure_bytes: hub.keyspace.pressure_bytes(),

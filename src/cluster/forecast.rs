@@ -12,7 +12,7 @@ const TOLERANCE_DIVISOR: u64 = 8;
 /// A node announces its memory again after a change of more than one part in this many.
 const ANNOUNCED_CHANGE_DIVISOR: u64 = 100;
 
-/// Numbers of slots at a node.
+/// Numbers of hash slots at a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotCounts {
     pub owned: u64,
@@ -25,9 +25,13 @@ pub struct SlotCounts {
 impl SlotCounts {
     /// Counts the slots of a member.
     pub fn of(table: &SlotTable, id: NodeId) -> Self {
-        let owned = table.owned_slots(id);
+        let owned = table.owned_slots(id).hash_part();
         let unreplicated = owned.without(&table.slots_with_successor()).len() as u64;
-        Self { owned: owned.len() as u64, unreplicated, copied: table.in_sync_slots(id).len() as u64 }
+        Self {
+            owned: owned.len() as u64,
+            unreplicated,
+            copied: table.in_sync_slots(id).hash_part().len() as u64,
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //! metrics all show this one.
 
 use super::id::NodeId;
-use crate::base::slot::SLOT_COUNT;
+use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{Member, SlotTable};
 
 /// Members that a reason names. It gives the number of the others.
@@ -108,17 +108,17 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
     }
     let is_serving =
         |owner: u16| table.members.get(usize::from(owner)).is_some_and(|owner| is_up(seen, owner));
-    let served = table.slots_where(|range| is_serving(range.owner)).len();
-    let unserved = SLOT_COUNT.saturating_sub(served);
-    if unserved == 0 {
+    let served = table.slots_where(|range| is_serving(range.owner));
+    let unserved = SlotSet::hash_slots().union(&table.used_databases()).without(&served);
+    if unserved.is_empty() {
         return None;
     }
     match names(seen, |member| !is_up(seen, member) && table.owned_ranges(member.id).next().is_some()) {
         Some(names) => down(
-            format!("{unserved} slots are not served, because {names} went down"),
+            format!("{} not served, because {names} went down", with_verb(&unserved, "is", "are")),
             "start the node, or wait: replicas take over in seconds, and other slots start empty after the grace period".to_owned(),
         ),
-        None => down(format!("{unserved} slots have no owner"), "start a node whose cluster-weight is not 0".to_owned()),
+        None => down(format!("{} no owner", with_verb(&unserved, "has", "have")), "start a node whose cluster-weight is not 0".to_owned()),
     }
 }
 
@@ -143,13 +143,23 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     if let Some(names) = names(seen, |member| seen.unable_to_vote.contains(&member.id)) {
         return degraded(format!("{names} cannot write to dir"), "free some space there");
     }
-    match table.under_replicated() {
-        0 => None,
-        slots => degraded(
-            format!("{slots} slots have too few replicas"),
-            "wait for the copies; if the number stays, add a node or raise maxmemory",
-        ),
+    let lacking = table.under_replicated_slots();
+    if lacking.is_empty() {
+        return None;
     }
+    degraded(
+        format!("{} too few replicas", with_verb(&lacking, "has", "have")),
+        "wait for the copies; if the number stays, add a node or raise maxmemory",
+    )
+}
+
+/// The begin of a sentence on these slots, as in `5 slots and database 1 are`.
+fn with_verb(slots: &SlotSet, singular: &str, plural: &str) -> String {
+    let hash_slots = slots.hash_part().len();
+    let mut subjects = Vec::from_iter((hash_slots > 0).then(|| format!("{hash_slots} slots")));
+    subjects.extend(slots.database_part().iter().map(|slot| format!("database {}", slot.database())));
+    let verb = if hash_slots == 0 && subjects.len() == 1 { singular } else { plural };
+    format!("{} {verb}", subjects.join(" and "))
 }
 
 fn is_up(seen: &Observations<'_>, member: &Member) -> bool {
@@ -170,7 +180,8 @@ fn names(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Opti
 mod tests {
     use std::net::SocketAddr;
 
-    use super::{Health, Observations, SLOT_COUNT, Verdict, assess};
+    use super::{Health, Observations, Verdict, assess};
+    use crate::base::slot::SLOT_COUNT;
     use crate::cluster::id::{NodeId, NodeProcess};
     use crate::cluster::slot_table::in_sync::NO_REPLICAS;
     use crate::cluster::slot_table::{Absence, Member, MembershipState, SlotRange, SlotTable};

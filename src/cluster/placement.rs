@@ -34,17 +34,16 @@ pub struct Candidate {
 ///
 /// `owners` has the previous owners as [`SLOT_COUNT`] indices into the same `candidates`. [`NO_OWNER`], an
 /// index out of range and a missing entry mean that the slot has no live owner. Only the first 65,535
-/// candidates can own a slot, because the indices have 16 bits. Further entries of `owners` are placed like slots.
+/// candidates can own a slot, because the indices have 16 bits.
 pub fn place(owners: &[u16], candidates: &[Candidate]) -> Vec<u16> {
     let candidates = &candidates[..candidates.len().min(usize::from(NO_OWNER))];
     // From here on, a node is identified by its rank on the ring, which does not depend on the order of
     // `candidates`.
     let ring = ring_order(candidates);
-    let units = owners.len().max(SLOT_COUNT);
-    let quota = unit_quotas(candidates, units);
+    let quota = quotas(candidates);
     let quota: Vec<u32> = ring.iter().map(|&index| quota[index]).collect();
     if quota.iter().all(|&slots| slots == 0) {
-        return vec![NO_OWNER; units];
+        return vec![NO_OWNER; SLOT_COUNT];
     }
     let mut rank_of = vec![NO_OWNER; candidates.len()];
     for (rank, &index) in ring.iter().enumerate() {
@@ -54,7 +53,7 @@ pub fn place(owners: &[u16], candidates: &[Candidate]) -> Vec<u16> {
         let owner = owners.get(slot).copied().unwrap_or(NO_OWNER);
         rank_of.get(usize::from(owner)).copied().unwrap_or(NO_OWNER)
     };
-    let mut table: Vec<u16> = (0..units).map(rank_at).collect();
+    let mut table: Vec<u16> = (0..SLOT_COUNT).map(rank_at).collect();
     let mut need = release_surplus(&mut table, &quota);
     if table.iter().all(|&rank| rank == NO_OWNER) {
         cut_arcs(&mut table, &quota);
@@ -68,18 +67,13 @@ pub fn place(owners: &[u16], candidates: &[Candidate]) -> Vec<u16> {
 /// Number of slots for each candidate: its share by weight, rounded by largest remainder. Ties go to the first
 /// on the ring. The sum is [`SLOT_COUNT`], or 0 if every weight is 0.
 pub fn quotas(candidates: &[Candidate]) -> Vec<u32> {
-    unit_quotas(candidates, SLOT_COUNT)
-}
-
-/// As [`quotas`], for this number of units.
-pub fn unit_quotas(candidates: &[Candidate], units: usize) -> Vec<u32> {
     let total: u128 = candidates.iter().map(|candidate| u128::from(candidate.weight)).sum();
     if total == 0 {
         return vec![0; candidates.len()];
     }
-    let share = |index: usize| u128::from(candidates[index].weight) * units as u128;
+    let share = |index: usize| u128::from(candidates[index].weight) * SLOT_COUNT as u128;
     let mut quota: Vec<u32> = (0..candidates.len()).map(|index| (share(index) / total) as u32).collect();
-    let left = units - quota.iter().sum::<u32>() as usize;
+    let left = SLOT_COUNT - quota.iter().sum::<u32>() as usize;
     let mut order = ring_order(candidates);
     // The sort is stable, so equal remainders stay in ring order. More remainders are above zero than slots are
     // left.

@@ -8,13 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::id::{NodeId, NodeProcess};
+use crate::base::slot::SLOT_COUNT;
+use crate::cluster::databases;
 use crate::cluster::placement::{self, Candidate, NO_OWNER};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{Assignment, Member, MembershipState, Placement, SlotEntry, SlotTable};
 
 /// Chooses the target of each slot, and new owners for the slots that no node serves and that need not wait.
 pub fn place(table: &SlotTable) -> Placement {
-    let slots = table.slots();
+    let mut slots = table.slots();
+    slots.truncate(SLOT_COUNT);
     // A drain must not wait for a member that restarts.
     let has_drain = table.present().any(|member| member.state == MembershipState::Draining);
     let has_share = |member: &Member| member.is_active() || member.is_restarting() && !has_drain;
@@ -38,7 +41,10 @@ pub fn place(table: &SlotTable) -> Placement {
             targets[number] = owner;
         }
     }
-    Placement { targets: assignments(&targets), owners: assignments(&owners), known: table.version }
+    let mut placement =
+        Placement { targets: assignments(&targets), owners: assignments(&owners), known: table.version };
+    databases::extend_placement(table, &mut placement);
+    placement
 }
 
 /// The member that should own each slot; [`NO_OWNER`] if no candidate has a weight.
@@ -51,7 +57,7 @@ fn shares(table: &SlotTable, slots: &[SlotEntry], candidates: &[Candidate]) -> V
 }
 
 /// The in-sync member that takes over a slot that no node serves; [`NO_OWNER`] if the slot waits for its owner.
-fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
+pub(super) fn heir(table: &SlotTable, slot: &SlotEntry, target: u16) -> u16 {
     let awaited = table.members.get(usize::from(slot.owner)).filter(|owner| owner.is_awaited());
     let is_fit = |replica: &Member| match awaited {
         None => replica.is_present() || replica.is_awaited(),
@@ -126,8 +132,7 @@ struct Needs(Vec<i64>);
 
 impl Needs {
     fn new(owners: &[u16], candidates: &[Candidate]) -> Self {
-        let mut needs =
-            Self(placement::unit_quotas(candidates, owners.len()).into_iter().map(i64::from).collect());
+        let mut needs = Self(placement::quotas(candidates).into_iter().map(i64::from).collect());
         for owner in owners {
             needs.add(*owner, -1);
         }
@@ -160,7 +165,7 @@ impl Needs {
 ///
 /// A slot goes to its target when that is in sync. A primary that is about to stop takes any in-sync replica.
 /// [Newcomers](crate::cluster::owner_ages::OwnerAges::newcomers) get a single slot from one of the other primaries, and their
-/// share when clients know them.
+/// share when clients know them. Databases need not wait for that, because only gateways use them.
 pub fn hand_overs(
     table: &SlotTable,
     primary: &Member,
@@ -176,10 +181,10 @@ pub fn hand_overs(
         let replicas = table.in_sync(range.start).filter(|replica| replica.accepts_slots());
         let fit = replicas.filter(|replica| !primary.is_active() || Some(replica.id) == target);
         let Some(successor) = fit.min_by_key(|replica| Some(replica.id) != target) else { continue };
-        let is_limited = primary.is_active() && newcomers.contains(&successor.id);
+        let is_limited = primary.is_active() && !range.is_database() && newcomers.contains(&successor.id);
         if !is_limited {
             hand_overs.entry(successor.process()).or_default().insert_range(range.start, range.end);
-        } else if table.owned_ranges(successor.id).next().is_none() && gives_first_slot(successor.id) {
+        } else if table.merged_ranges(successor.id).is_empty() && gives_first_slot(successor.id) {
             hand_overs
                 .entry(successor.process())
                 .or_insert_with(|| SlotSet::from_ranges(&[(range.start, range.start)]));

@@ -76,7 +76,7 @@ pub fn place_replicas(
         }
     }
 
-    let mut placed = vec![[NO_OWNER; REPLICAS_MAX]; owners.len().max(SLOT_COUNT)];
+    let mut placed = vec![[NO_OWNER; REPLICAS_MAX]; SLOT_COUNT];
     for part in &mut parts {
         part.replicas.resize(REPLICAS_MAX, NO_OWNER);
         part.replicas.sort_unstable();
@@ -107,7 +107,7 @@ impl Part {
 
 fn parts_of(owners: &[u16], present: &[[u16; REPLICAS_MAX]], stripe_slots: usize) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
-    for start in 0..owners.len().max(SLOT_COUNT) {
+    for start in 0..SLOT_COUNT {
         let owner = owners.get(start).copied().unwrap_or(NO_OWNER);
         let present = present.get(start).copied().unwrap_or([NO_OWNER; REPLICAS_MAX]);
         match parts.last_mut() {

@@ -17,7 +17,6 @@ use bytes::Bytes;
 use super::id::NodeId;
 use crate::base::lock::RwLock;
 use crate::base::slot::Slot;
-use crate::cluster::placement::NO_OWNER;
 use crate::cluster::slot_set::{SlotSet, WORDS};
 use crate::cluster::slot_table::{ClientNetwork, Member, SlotTable};
 
@@ -43,10 +42,8 @@ impl RoutingView {
 
     /// Owner of a slot, or `None` if it has none.
     pub fn owner(&self, slot: Slot) -> Option<&Member> {
-        match *self.owners.get(slot.number() as usize)? {
-            NO_OWNER => None,
-            at => self.table.members.get(at as usize),
-        }
+        let at = self.owners.get(usize::from(slot.number()))?;
+        self.table.members.get(usize::from(*at))
     }
 
     /// Whether this node owns the slot by the table. It may be paused all the same.
@@ -65,6 +62,8 @@ pub enum SlotLocation {
     Remote(String, u16),
     /// The slot has no owner, or its owner has stopped or failed.
     Unassigned,
+    /// The slot is that of an unused database. The command must ask for its placement, and wait.
+    Unplaced,
 }
 
 /// Slots that this node serves, its lease, and its view of the cluster.
@@ -100,7 +99,7 @@ impl SlotRouter {
     fn new(clustered: bool, bits: u64) -> Self {
         Self {
             clustered,
-            served: SlotSet::all().0.map(|word| AtomicU64::new(word & bits)).into(),
+            served: SlotSet::hash_slots().0.map(|word| AtomicU64::new(word & bits)).into(),
             importing: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             copied: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             lease_until_ns: AtomicU64::new(bits),
@@ -210,6 +209,7 @@ impl SlotRouter {
             return SlotLocation::Paused;
         }
         match view.owner(slot).filter(|owner| owner.is_present()) {
+            None if view.table.is_unused_database(slot) => SlotLocation::Unplaced,
             // The leader is about to name the next owner.
             None if view.table.unplaced_since.is_some() => SlotLocation::Paused,
             None => SlotLocation::Unassigned,
@@ -292,7 +292,7 @@ mod tests {
             set.insert(slot(*number));
         }
         assert!(set.iter().map(Slot::number).eq(numbers));
-        assert!(SlotSet::all().iter().map(Slot::number).eq(0..SLOT_COUNT as u16));
+        assert!(SlotSet::hash_slots().iter().map(Slot::number).eq(0..SLOT_COUNT as u16));
         assert_eq!(SlotSet::default().iter().next(), None);
     }
 

@@ -6,7 +6,7 @@ use crate::base::slot::{SLOT_COUNT, Slot, UNITS_MAX};
 
 pub(super) const WORDS: usize = UNITS_MAX.div_ceil(64);
 
-/// Set of slots, with one bit for each. Ranges may also name the other [units](UNITS_MAX).
+/// Set of hash slots and database slots, with one bit for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotSet(pub(super) [u64; WORDS]);
 
@@ -27,12 +27,27 @@ impl FromIterator<Slot> for SlotSet {
 }
 
 impl SlotSet {
-    /// Set of all 16,384 slots.
+    /// Set of all slots, also those of databases.
     pub fn all() -> Self {
+        Self::from_ranges(&[(0, UNITS_MAX as u16 - 1)])
+    }
+
+    /// Set of the 16,384 slots of database 0.
+    pub fn hash_slots() -> Self {
         Self::from_ranges(&[(0, SLOT_COUNT as u16 - 1)])
     }
 
-    /// Set of inclusive ranges. Numbers that are no units are ignored.
+    /// The hash slots of this set.
+    pub fn hash_part(&self) -> Self {
+        self.intersection(&Self::hash_slots())
+    }
+
+    /// The database slots of this set.
+    pub fn database_part(&self) -> Self {
+        self.without(&Self::hash_slots())
+    }
+
+    /// Set of inclusive ranges. Numbers that are no slots are ignored.
     pub fn from_ranges(ranges: &[(u16, u16)]) -> Self {
         let mut set = Self::default();
         for &(start, end) in ranges {

@@ -24,7 +24,7 @@ use crate::hub::shutdown_signal::ShutdownMode;
 use crate::peer::control::bootstrap::{self, BootstrapContext};
 use crate::peer::control::bootstrap_files::{self, BootstrapFileError};
 use crate::peer::control::{
-    admin, advertised_address, cleanup, clock_steps, controller, departure, reconnect, recovery,
+    admin, advertised_address, cleanup, clock_steps, controller, databases, departure, reconnect, recovery,
     registration, status,
 };
 use crate::peer::dispatch::RpcServer;
@@ -282,6 +282,7 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(sender::seal_blocks(Arc::clone(node)));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
+    tokio::spawn(databases::place_requested(Arc::clone(node)));
     tokio::spawn(clock_steps::run(Arc::clone(node)));
     tokio::spawn(anti_entropy::run(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));

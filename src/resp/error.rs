@@ -132,6 +132,7 @@ errors! {
     TryAgain => "TRYAGAIN Multiple keys request during rehashing of slot",
     ClusterDown => "CLUSTERDOWN The cluster is down",
     SlotNotServed => "CLUSTERDOWN Hash slot not served",
+    DatabaseNotPlaced => "CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status",
     SlotBusy => "CLUSTERDOWN Slot is locked by a running script",
     ClusterDisabled => "ERR This instance has cluster support disabled",
 

@@ -103,7 +103,7 @@ fn write_file(
     let never = AtomicBool::new(false);
     let mut seeds = vec![server.clone()];
     for round in 0.. {
-        let missing = SlotSet::all().without(&export.slots);
+        let missing = SlotSet::hash_slots().without(&export.slots);
         let topology = Topology::discover(&seeds)?;
         let owners: HashSet<usize> =
             missing.iter().map(|slot| topology.owners[usize::from(slot.number())]).collect();

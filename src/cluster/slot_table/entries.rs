@@ -17,7 +17,7 @@ pub(in crate::cluster) struct SlotEntry {
     pub decided_at: u64,
 }
 
-const UNOWNED: SlotEntry = SlotEntry {
+pub(super) const UNOWNED: SlotEntry = SlotEntry {
     owner: NO_OWNER,
     target: NO_OWNER,
     epoch: 0,
@@ -80,28 +80,29 @@ impl SlotEntry {
 }
 
 impl SlotTable {
-    /// Number of units of placement: the slots, and [databases](crate::base::slot::UNITS_MAX) if the ranges go on.
+    /// Length of an array with an element for each hash slot, and for each database up to the last used one.
     pub fn unit_count(&self) -> usize {
         self.ranges.last().map_or(0, |last| usize::from(last.end) + 1).max(SLOT_COUNT)
     }
 
     pub(in crate::cluster) fn slots(&self) -> Vec<SlotEntry> {
-        let mut slots = Vec::with_capacity(self.unit_count());
+        let mut slots = vec![UNOWNED; self.unit_count()];
         for range in &self.ranges {
-            slots.extend((range.start..=range.end).map(|_| SlotEntry::from(range)));
+            slots[range.numbers()].fill(SlotEntry::from(range));
         }
-        slots.resize(self.unit_count(), UNOWNED);
         slots
     }
 
+    /// Replaces the entries that [`Self::slots`] has returned. Unused databases stay unused.
     pub(super) fn set_slots(&mut self, slots: &[SlotEntry]) {
         let mut next = 0;
-        let ranges = slots.chunk_by(|left, right| left == right).map(|same| {
+        let hash_ranges = slots[..SLOT_COUNT].chunk_by(|left, right| left == right).map(|same| {
             let start = next;
             next += same.len() as u16;
             same[0].to_range(start, next - 1)
         });
-        self.set_ranges(ranges.collect());
+        let replaced = |range: &SlotRange| slots[usize::from(range.start)].to_range(range.start, range.end);
+        self.set_ranges(hash_ranges.chain(self.database_ranges().iter().map(replaced)).collect());
     }
 
     /// Changes the slots of each range in the same way.
@@ -125,11 +126,11 @@ impl SlotTable {
         });
     }
 
-    /// Replaces the ranges, and merges adjacent ones.
+    /// Replaces the ranges, and merges adjacent ones of hash slots.
     pub(super) fn set_ranges(&mut self, ranges: Vec<SlotRange>) {
         self.ranges = ranges;
         self.ranges.dedup_by(|next, last| {
-            let is_same = SlotEntry::from(&*next) == SlotEntry::from(&*last);
+            let is_same = !next.is_database() && SlotEntry::from(&*next) == SlotEntry::from(&*last);
             if is_same {
                 last.end = next.end;
             }

@@ -59,11 +59,16 @@ impl SlotTable {
         self.slots_where(|range| self.in_sync(range.start).any(Member::accepts_slots))
     }
 
-    /// Number of slots that have fewer in-sync members than they should have and the cluster can provide.
+    /// Number of the [slots with too few replicas](Self::under_replicated_slots). A database counts as one.
     pub fn under_replicated(&self) -> usize {
+        self.under_replicated_slots().len()
+    }
+
+    /// Slots that have fewer in-sync members than they should have and the cluster can provide.
+    pub fn under_replicated_slots(&self) -> SlotSet {
         let candidates = self.replica_candidates();
         let can_follow = candidates.iter().filter(|candidate| candidate.weight > 0).count();
-        let is_lacking = |range: &&SlotRange| {
+        let is_lacking = |range: &SlotRange| {
             let Some(owner) = candidates.get(usize::from(range.owner)) else {
                 return false;
             };
@@ -71,7 +76,7 @@ impl SlotTable {
             let in_sync = range.in_sync.iter().filter(|index| **index != NO_OWNER).count();
             in_sync < others.min(usize::from(self.replicas))
         };
-        self.ranges.iter().filter(is_lacking).map(|range| usize::from(range.end - range.start) + 1).sum()
+        self.slots_where(is_lacking)
     }
 
     pub(super) fn set_replicas(&mut self, replicas: u8) -> Result<(), ChangeError> {

@@ -10,10 +10,11 @@
 //! So a change with an unknown result can be proposed again.
 //!
 //! Invariants ([`SlotTable::validate`]):
-//! - Ranges are ascending, disjoint and cover all slots.
+//! - Ranges are ascending, disjoint and cover all hash slots. Each database that has been used has a range of its own.
 //! - Owners and targets are members, and no member is listed twice.
 //! - The in-sync members of a slot are members other than its owner: see [`in_sync`].
 
+mod databases;
 mod entries;
 pub mod in_sync;
 mod member;
@@ -31,11 +32,13 @@ use serde::{Deserialize, Serialize};
 use super::generation::Generation;
 use super::id::{ClusterId, NodeId, NodeProcess};
 use crate::base::limits::REPLICAS_MAX;
+use crate::base::slot::SLOT_COUNT;
 use crate::cluster::placement::{Candidate, NO_OWNER};
 use crate::cluster::slot_set::SlotSet;
 use in_sync::ReplicaChange;
 use settings::{AgreedSettings, SettingChanges};
 
+pub use databases::NewDatabase;
 pub(super) use entries::SlotEntry;
 pub use member::{Absence, ClientAddress, ClientNetwork, Member, MembershipState};
 pub use membership::NewAbsence;
@@ -67,6 +70,11 @@ impl SlotRange {
     /// The slots, as indices into an array with one element for each.
     pub fn numbers(&self) -> RangeInclusive<usize> {
         usize::from(self.start)..=usize::from(self.end)
+    }
+
+    /// Whether this is the slot of one of the databases 1 to 15.
+    pub fn is_database(&self) -> bool {
+        usize::from(self.start) >= SLOT_COUNT
     }
 }
 
@@ -144,6 +152,10 @@ pub enum TableChange {
     SetSettings(SettingChanges),
     /// Raises the format level to one that all members read.
     RaiseLevel(u16),
+    /// Gives an unused database its first owner and replicas.
+    PlaceDatabase(NewDatabase),
+    /// Sets the target of a database that has been used, by the number of its slot.
+    MoveDatabase { slot: u16, to: NodeId },
 }
 
 /// Reason why a change was refused. The table is unchanged.
@@ -176,6 +188,8 @@ pub enum ChangeError {
         "the cluster has format level {0}, which the node does not read; run the release of the other nodes"
     )]
     FormatLevel(u16),
+    #[error("the node takes no database, because it is down, is about to stop or has no weight")]
+    NoTarget,
 }
 
 /// Version of a slot table across recoveries. Later tables compare greater.
@@ -245,6 +259,8 @@ impl SlotTable {
             }
             TableChange::SetSettings(changes) => self.set_settings(changes)?,
             TableChange::RaiseLevel(level) => self.raise_level(*level)?,
+            TableChange::PlaceDatabase(new) => self.place_database(new)?,
+            TableChange::MoveDatabase { slot, to } => self.move_database(*slot, *to)?,
             TableChange::Recover { generation, table } => return self.recover(*generation, table),
         }
         self.version += 1;
@@ -291,10 +307,10 @@ impl SlotTable {
         self.members.get(self.range_containing(slot)?.owner as usize)
     }
 
-    /// Finds the range of a slot in O(log n).
+    /// Finds the range of a slot in O(log n); `None` for an unused database.
     pub fn range_containing(&self, slot: u16) -> Option<&SlotRange> {
         let at = self.ranges.partition_point(|range| range.end < slot);
-        self.ranges.get(at)
+        self.ranges.get(at).filter(|range| range.start <= slot)
     }
 
     /// Owner of each slot as an index into [`Self::members`], or [`NO_OWNER`].
@@ -315,9 +331,10 @@ impl SlotTable {
         slots
     }
 
-    /// Slots of a member.
+    /// Slots of a member, also those of databases.
     pub fn owned_slots(&self, id: NodeId) -> SlotSet {
-        SlotSet::from_ranges(&self.merged_ranges(id))
+        let index = self.index_of(id);
+        self.slots_where(|range| Some(usize::from(range.owner)) == index)
     }
 
     /// Ranges of a member, ascending. Adjacent ones differ in epoch or replicas.
@@ -326,10 +343,10 @@ impl SlotTable {
         self.ranges.iter().filter(move |range| Some(range.owner as usize) == index)
     }
 
-    /// Slots of a member as inclusive ranges, with adjacent ones merged.
+    /// Hash slots of a member as inclusive ranges, with adjacent ones merged.
     pub fn merged_ranges(&self, id: NodeId) -> Vec<(u16, u16)> {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
-        for range in self.owned_ranges(id) {
+        for range in self.owned_ranges(id).filter(|range| !range.is_database()) {
             match ranges.last_mut() {
                 Some(last) if last.1 + 1 == range.start => last.1 = range.end,
                 _ => ranges.push((range.start, range.end)),
@@ -338,10 +355,10 @@ impl SlotTable {
         ranges
     }
 
-    /// Number of slots of each member, in the order of [`Self::members`].
+    /// Number of hash slots of each member, in the order of [`Self::members`].
     pub fn slot_counts(&self) -> Vec<u32> {
         let mut counts = vec![0; self.members.len()];
-        for range in &self.ranges {
+        for range in self.hash_ranges() {
             if let Some(count) = counts.get_mut(range.owner as usize) {
                 *count += u32::from(range.end - range.start) + 1;
             }

@@ -70,7 +70,7 @@ impl SlotTable {
         self.slots_where(|range| !self.is_served(range.owner))
     }
 
-    /// The misplaced slots that can move now, ascending.
+    /// The misplaced slots that can move now, ascending. Each database is a migration of its own.
     pub fn migrations(&self) -> Vec<SlotMigration> {
         let mut migrations: Vec<SlotMigration> = Vec::new();
         for range in self.ranges.iter().filter(|range| range.owner != range.target) {
@@ -79,7 +79,9 @@ impl SlotTable {
             let (Some(source), Some(target)) = (source, target) else { continue };
             match migrations.last_mut() {
                 Some(last)
-                    if (last.end + 1, last.source, last.target) == (range.start, source.id, target.id) =>
+                    if !range.is_database()
+                        && (last.end + 1, last.source, last.target)
+                            == (range.start, source.id, target.id) =>
                 {
                     last.end = range.end;
                 }

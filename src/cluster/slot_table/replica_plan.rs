@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use super::in_sync::{NO_REPLICAS, ReplicaChange};
 use super::{Member, MembershipState, SlotRange, SlotTable};
 use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::Slot;
+use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::cluster::databases;
 use crate::cluster::id::NodeId;
 use crate::cluster::placement::{Candidate, NO_OWNER};
 use crate::cluster::replica_placement::{Rebalance, place_replicas};
@@ -42,12 +43,23 @@ impl SlotTable {
         let out_of_memory: &Vec<u16> =
             &out_of_memory.iter().filter_map(|id| Some(self.index_of(*id)? as u16)).collect();
         // Replicas are rebalanced after the owners, because each hand-over changes the replica counts of two nodes.
-        let rebalance =
-            if misplaced.is_empty() { Rebalance::Now { out_of_memory } } else { Rebalance::Later };
-        let mut wanted = match usize::from(self.replicas) {
-            0 => vec![NO_REPLICAS; owners.len()],
-            count => place_replicas(&targets, &self.replica_candidates(), count, &present, rebalance),
+        let is_settled = misplaced.first().is_none_or(|slot| *slot >= SLOT_COUNT);
+        let rebalance = if is_settled { Rebalance::Now { out_of_memory } } else { Rebalance::Later };
+        let candidates = self.replica_candidates();
+        let count = usize::from(self.replicas);
+        let (hash_targets, database_targets) = targets.split_at(SLOT_COUNT);
+        let (hash_present, database_present) = present.split_at(SLOT_COUNT);
+        let mut wanted = match count {
+            0 => vec![NO_REPLICAS; SLOT_COUNT],
+            _ => place_replicas(hash_targets, &candidates, count, hash_present, rebalance),
         };
+        wanted.extend(databases::place_replicas(
+            database_targets,
+            &candidates,
+            count,
+            database_present,
+            out_of_memory,
+        ));
         for slot in misplaced {
             wanted[slot] = replaced(wanted[slot], owners[slot], targets[slot]);
         }

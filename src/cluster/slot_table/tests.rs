@@ -11,7 +11,7 @@ use super::{
     VERSIONS_PER_GENERATION,
 };
 use crate::base::format::FormatLevels;
-use crate::base::slot::{SLOT_COUNT, UNITS_MAX};
+use crate::base::slot::SLOT_COUNT;
 use crate::cluster::generation::Generation;
 use crate::cluster::rebalance;
 use crate::cluster::slot_set::SlotSet;
@@ -364,7 +364,7 @@ fn the_replicas_of_the_survivor_take_over_after_a_recovery() {
     commit(&mut table, &lost);
     let kept = before.owned_slots(survivor).union(&before.in_sync_slots(survivor));
     assert_eq!(table.owned_slots(survivor).len(), SLOT_COUNT);
-    assert!(emptied_since(&table, before.version) == SlotSet::all().without(&kept));
+    assert!(emptied_since(&table, before.version) == SlotSet::hash_slots().without(&kept));
 }
 
 #[test]
@@ -522,30 +522,4 @@ property! {
         let decoded: SlotTable = postcard::from_bytes(&encoded).expect("decodes");
         assert_eq!((decoded.digest(), &decoded), (table.digest(), &table));
     }
-}
-
-#[test]
-fn units_behind_the_slots_are_placed_replicated_and_failed_over() {
-    let mut table = table_of(3);
-    let last = UNITS_MAX as u16 - 1;
-    let start = SLOT_COUNT as u16;
-    table.ranges.push(SlotRange { start, end: last, owner: NO_OWNER, target: NO_OWNER, ..range(&table, 0) });
-    commit(&mut table, &TableChange::Join(member(3)));
-    commit(&mut table, &TableChange::SetReplicas(1));
-    assert_eq!(table.slot_counts().iter().sum::<u32>() as usize, UNITS_MAX);
-    assert!(table.validate().is_err(), "no node serves them yet");
-
-    let source = table.owner(last).expect("an owner").id;
-    let target = (0..4).find(|number| member(*number).id != source).expect("another");
-    migrate(&mut table, last, member(target).id);
-    assert_eq!(table.in_sync(last).map(|member| member.id).collect::<Vec<_>>(), [source]);
-    let owner = table.owner(last - 1).expect("an owner").id;
-    let has_unit = |change: &ReplicaChange| {
-        change.slots.iter().any(|(start, end)| (*start..=*end).contains(&(last - 1)))
-    };
-    assert!(table.replica_plan(&[]).changes(owner).iter().any(has_unit));
-
-    fail(&mut table, &[target]);
-    assert_eq!(table.owner(last).map(|member| member.id), Some(source));
-    assert_eq!(table.validate_units(UNITS_MAX), Ok(()));
 }

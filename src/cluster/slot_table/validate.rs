@@ -1,7 +1,7 @@
 //! Checks a slot table from another node or from a file.
 
 use crate::base::limits::CLUSTER_NODES_MAX;
-use crate::base::slot::SLOT_COUNT;
+use crate::base::slot::{SLOT_COUNT, UNITS_MAX};
 use crate::cluster::slot_table::{NO_OWNER, SlotTable};
 
 /// The first invariant that a slot table violates.
@@ -15,16 +15,18 @@ impl SlotTable {
     /// # Errors
     /// Describes the first violation.
     pub fn validate(&self) -> Result<(), InvalidTable> {
-        self.validate_units(SLOT_COUNT)
-    }
-
-    pub(super) fn validate_units(&self, units: usize) -> Result<(), InvalidTable> {
         if !self.members.is_sorted_by(|a, b| a.id < b.id) || self.members.len() > CLUSTER_NODES_MAX {
             return Err(InvalidTable("the members are not sorted by id, or there are too many".to_owned()));
         }
         let mut next = 0usize;
         for range in &self.ranges {
-            if range.start as usize != next || range.end < range.start || range.end as usize >= units {
+            let start = usize::from(range.start);
+            let end = usize::from(range.end);
+            let fits = match next < SLOT_COUNT {
+                true => start == next && (start..SLOT_COUNT).contains(&end),
+                false => start == end && (next..UNITS_MAX).contains(&start),
+            };
+            if !fits {
                 return Err(InvalidTable(format!(
                     "the slot range {}-{} should start at {next}",
                     range.start, range.end
@@ -37,9 +39,9 @@ impl SlotTable {
                     range.start, range.end
                 )));
             }
-            next = range.end as usize + 1;
+            next = end + 1;
         }
-        if next != units && !self.ranges.is_empty() {
+        if next < SLOT_COUNT && !self.ranges.is_empty() {
             return Err(InvalidTable(format!("the slots from {next} on are missing")));
         }
         self.validate_in_sync()

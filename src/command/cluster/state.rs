@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::topology::{digest, epoch_of, is_fully_assigned, replica_lines, unreachable_members};
 use super::{is_leased, my_id as id_of, require_cluster};
+use crate::base::slot::SLOT_COUNT;
 use crate::cluster::forecast::{SlotCounts, free_bytes};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
@@ -95,7 +96,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
     lines.field("cluster_members_alive", reachable_member_count(table, status));
     lines.field("cluster_lease_ms", left_ns / 1_000_000);
     lines.field("cluster_slots_owned", owned_slot_count(table, id_of(cx.hub, view)));
-    lines.field("cluster_slots_served", routes.served().len());
+    lines.field("cluster_slots_served", routes.served().hash_part().len());
     lines.field("cluster_placement_pending", u8::from(table.unplaced_since.is_some()));
     lines.field("cluster_slots_misplaced", table.misplaced_slots().len());
     lines.field("cluster_replicas", table.replicas);
@@ -139,7 +140,7 @@ fn rebalance_eta_ms(cx: &Cx<'_>, view: &RoutingView) -> Option<u64> {
     has_rate.then(|| cx.now_ms.saturating_sub(since_ms).saturating_mul(remaining) / moved)
 }
 
-/// Counts the slots that a member owns.
+/// Counts the hash slots that a member owns.
 pub fn owned_slot_count(table: &SlotTable, id: NodeId) -> u32 {
     table.index_of(id).map_or(0, |place| table.slot_counts()[place])
 }
@@ -211,6 +212,8 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let started_ms = cx.hub.cluster.rebalance_start().map_or(cx.now_ms, |(_, since_ms)| since_ms);
     let mut own = view.table.migrations();
     own.retain(|migration| migration.source == me || migration.target == me);
+    // CLUSTER DATABASES shows the others.
+    own.retain(|migration| usize::from(migration.start) < SLOT_COUNT);
     cx.reply.array(own.len());
     for migration in own {
         let slots = SlotSet::from_ranges(&[(migration.start, migration.end)]);

@@ -8,6 +8,7 @@
 //!   is set.
 //! - An absent member stays listed as failed, as in Redis, also with the slots that wait for it.
 //! - Slots are in ascending order, and adjacent ranges with the same owner are merged.
+//! - The slots of the databases 1 to 15 are left out.
 //! - A host is never empty.
 //! - The map is always complete, because a client would keep a partial one.
 
@@ -120,12 +121,18 @@ pub(super) fn unreachable_members(hub: &Hub, table: &SlotTable) -> Vec<NodeId> {
 
 /// Returns a member's epoch: the table version that last gave it a slot, or 0 without slots.
 pub(super) fn epoch_of(table: &SlotTable, place: usize) -> u64 {
-    table.ranges.iter().filter(|run| run.owner as usize == place).map(|run| run.epoch).max().unwrap_or(0)
+    table
+        .hash_ranges()
+        .iter()
+        .filter(|run| run.owner as usize == place)
+        .map(|run| run.epoch)
+        .max()
+        .unwrap_or(0)
 }
 
-/// Returns whether every slot has an owner.
+/// Returns whether every hash slot has an owner.
 pub(super) fn is_fully_assigned(table: &SlotTable) -> bool {
-    !table.ranges.is_empty() && table.ranges.iter().all(|run| run.owner != NO_OWNER)
+    !table.ranges.is_empty() && table.hash_ranges().iter().all(|run| run.owner != NO_OWNER)
 }
 
 fn require_fully_assigned(table: &SlotTable) -> Result<(), Error> {
@@ -157,7 +164,7 @@ fn encode_reply(proto: Proto, write: impl FnOnce(&mut Reply)) -> Bytes {
 /// ranges of the same nodes are merged.
 fn owned_ranges(table: &SlotTable, has_replicas: bool) -> Vec<(u16, u16, Vec<&Member>)> {
     let mut ranges: Vec<(u16, u16, Vec<&Member>)> = Vec::new();
-    for run in &table.ranges {
+    for run in table.hash_ranges() {
         let Some(owner) = table.members.get(run.owner as usize) else { continue };
         let mut nodes = vec![owner];
         if has_replicas {

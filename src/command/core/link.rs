@@ -99,7 +99,7 @@ impl Refusal {
                 view.table.owner(*slot).map_or(Self::SlotNotServed, |owner| Self::Moved(owner.id))
             }
             Error::ClusterDown => Self::ClusterDown,
-            Error::SlotNotServed => Self::SlotNotServed,
+            Error::SlotNotServed | Error::DatabaseNotPlaced => Self::SlotNotServed,
             Error::SlotBusy => Self::SlotBusy,
             Error::NoScript => Self::NoScript,
             _ => return None,

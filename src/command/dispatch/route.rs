@@ -147,6 +147,13 @@ fn not_served_reason(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64) 
             increment(&counters.clusterdown_errors);
             AdmitError::Rejected(Error::SlotNotServed)
         }
+        SlotLocation::Unplaced => {
+            hub.cluster.request_placement(slot);
+            match retry_or_reject(hub, session, now_ms) {
+                AdmitError::Rejected(_) => AdmitError::Rejected(Error::DatabaseNotPlaced),
+                retry => retry,
+            }
+        }
         // The slot may be served again by now, so the next try decides.
         SlotLocation::Paused | SlotLocation::Local => retry_or_reject(hub, session, now_ms),
     }
@@ -194,6 +201,7 @@ pub fn is_redirect(error: &Error) -> bool {
             | Error::GatewayCrossSlot
             | Error::ClusterDown
             | Error::SlotNotServed
+            | Error::DatabaseNotPlaced
             | Error::SlotBusy
             | Error::Moved { .. }
     )

@@ -11,14 +11,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::base::limits::ADMIN_REQUESTS_MAX;
 use crate::base::lock::{Mutex, RwLock};
+use crate::base::slot::Slot;
 use crate::cluster::forecast::NodeMemory;
 use crate::cluster::health::Health;
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::cluster::routing::{RoutingView, SlotRouter};
+use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::settings::SettingChanges;
 use crate::cluster::slot_table::{ChangeError, MembershipState};
 use crate::hub::clients::{Client, signal};
@@ -150,6 +152,8 @@ pub enum AdminRequest {
     Recover,
     /// Sets the number of replicas of each slot.
     SetReplicas(u8),
+    /// Makes a member the target of the database with this slot.
+    MoveDatabase { slot: Slot, to: NodeId },
     /// Changes agreed settings. The node has the result when the request ends.
     SetSettings(Arc<SettingChanges>),
 }
@@ -163,6 +167,7 @@ impl fmt::Display for AdminRequest {
             Self::SetSettings(_) => "a change of the agreed settings",
             Self::Recover => "CLUSTER RECOVER",
             Self::SetReplicas(_) => "CLUSTER SET-REPLICAS",
+            Self::MoveDatabase { .. } => "CLUSTER MOVE-DATABASE",
         })
     }
 }
@@ -242,6 +247,9 @@ pub struct ClusterHandle {
     rebalance: Mutex<Option<Rebalance>>,
     /// Clients whose command waits for a paused slot, by id.
     clients_awaiting_slots: Mutex<HashMap<u64, Arc<Client>>>,
+    /// Unused databases for which commands wait.
+    requested_placements: Mutex<SlotSet>,
+    placement_requested: Notify,
     request_sender: mpsc::Sender<PendingAdminRequest>,
     request_receiver: Mutex<Option<mpsc::Receiver<PendingAdminRequest>>>,
 }
@@ -261,6 +269,8 @@ impl ClusterHandle {
             status: RwLock::default(),
             rebalance: Mutex::default(),
             clients_awaiting_slots: Mutex::default(),
+            requested_placements: Mutex::default(),
+            placement_requested: Notify::new(),
             request_sender,
             request_receiver: Mutex::new(Some(request_receiver)),
         }
@@ -326,6 +336,22 @@ impl ClusterHandle {
         for (_, client) in std::mem::take(&mut *self.clients_awaiting_slots.lock()) {
             client.signal(signal::RESUME);
         }
+    }
+
+    /// Asks the node's tasks to place the database with this slot, if it is unused. The attempt may fail, so call it before
+    /// each retry of a command.
+    #[cold]
+    pub fn request_placement(&self, slot: Slot) {
+        if self.router.view().table.is_unused_database(slot) {
+            self.requested_placements.lock().insert(slot);
+            self.placement_requested.notify_one();
+        }
+    }
+
+    /// Waits for calls of [`Self::request_placement`], and returns their slots.
+    pub async fn requested_placements(&self) -> SlotSet {
+        self.placement_requested.notified().await;
+        std::mem::take(&mut *self.requested_placements.lock())
     }
 
     /// Sends an operator's request to the node's tasks. The receiver gets its result.

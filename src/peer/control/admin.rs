@@ -1,5 +1,5 @@
-//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN`, `RECOVER`, `SET-REPLICAS`, shutdowns
-//! and changes of settings.
+//! Performs the cluster requests of operators: `CLUSTER DRAIN`, `UNDRAIN`, `RECOVER`, `SET-REPLICAS`, `MOVE-DATABASE`,
+//! shutdowns and changes of settings.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use crate::cluster::slot_table::settings::SettingChanges;
 use crate::cluster::slot_table::{ChangeError, TableChange};
 use crate::hub::cluster::{AdminError, AdminRequest, PendingAdminRequest};
-use crate::peer::control::{departure, recovery};
+use crate::peer::control::{databases, departure, recovery};
 use crate::peer::node::Node;
 use crate::peer::table_client::SubmitError;
 
@@ -26,6 +26,7 @@ pub async fn run_requests(node: Arc<Node>, mut requests: mpsc::Receiver<PendingA
                 }
                 AdminRequest::Recover => recovery::recover(&node).await,
                 AdminRequest::SetReplicas(replicas) => set_replicas(&node, replicas).await,
+                AdminRequest::MoveDatabase { slot, to } => databases::move_to(&node, slot, to).await,
                 AdminRequest::SetSettings(changes) => set_settings(&node, &changes).await,
             };
             // A command does not wait for the outcome. The log and CLUSTER INFO report a failure in its

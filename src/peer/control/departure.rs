@@ -230,7 +230,7 @@ pub async fn leave_when_drained(node: Arc<Node>) {
         deadline_ms = node.hub().shutdown_signal.requested().map(|_| {
             deadline_ms.unwrap_or_else(|| now_ms + node.hub().config.load().cluster_drain_timeout * 1_000)
         });
-        let is_empty = is_draining && table.merged_ranges(node.id()).is_empty();
+        let is_empty = is_draining && table.owned_slots(node.id()).is_empty();
         linger = is_empty.then(|| linger.unwrap_or_else(|| Linger::new(now_ms)));
         if linger.as_mut().is_some_and(|linger| linger.is_over(&node, deadline_ms)) && leave(&node).await {
             node.local().set_departed();

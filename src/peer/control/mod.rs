@@ -12,6 +12,7 @@
 //! - `departure`: hands the slots over for a drain or a restart, and leaves or stops
 //! - `linger`: the time for which a node without slots still redirects clients
 //! - `admin`: performs the requests of operators
+//! - `databases`: proposes the place of a database at its first use, and for an operator
 //! - `cleanup`: purges the keys of lost slots
 //! - `clock_steps`: has all copies compared again after a step of the wall clock
 //! - `status`: publishes the status of this node
@@ -23,6 +24,7 @@ pub(super) mod bootstrap_files;
 pub(super) mod cleanup;
 pub(super) mod clock_steps;
 pub mod controller;
+pub(super) mod databases;
 pub(super) mod departure;
 mod linger;
 pub(super) mod reconnect;

@@ -56,6 +56,8 @@ impl fmt::Display for Proposal {
             TableChange::Place(_) => "place",
             TableChange::SetSettings(_) => "set settings",
             TableChange::RaiseLevel(_) => "raise level",
+            TableChange::PlaceDatabase(_) => "place database",
+            TableChange::MoveDatabase { .. } => "move database",
             TableChange::Resume { .. } => "resume",
         })
     }

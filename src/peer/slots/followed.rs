@@ -66,6 +66,27 @@ impl SlotOwnership {
         self.purge_outdated(state, &owned);
     }
 
+    /// Begins the copies of the databases that were unused `before`, if this process is their owner or in sync. It has
+    /// acknowledged no write there yet, so an empty copy is complete, and the log of the owner continues it.
+    pub(super) fn begin_new_databases(&self, state: &mut OwnershipState, before: &SlotTable) {
+        let table = Arc::clone(&state.view.table);
+        let NodeProcess { id, incarnation } = self.process;
+        if table.current_member(id, incarnation).is_none() {
+            return;
+        }
+        let held = table.owned_slots(id).union(&table.in_sync_slots(id));
+        let new = table.used_databases().without(&before.used_databases()).intersection(&held);
+        let keyspace = &self.hub.keyspace;
+        // A recovery may have made a database unused again. Its old keys are no valid copy.
+        for slot in new.without(&state.copies.in_unit).iter().filter(|slot| keyspace.slot_len(*slot) == 0) {
+            keyspace.follow_slot(slot, true);
+            state.dirty.remove(slot);
+            state.copies.outdated.remove(slot);
+            state.copies.followed.insert(slot);
+            state.copies.complete.insert(slot);
+        }
+    }
+
     /// Ends copies. They become outdated.
     pub(super) fn retire(&self, state: &mut OwnershipState, slots: &SlotSet) {
         for slot in slots.iter() {

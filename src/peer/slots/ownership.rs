@@ -21,7 +21,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
 use crate::base::lock::Mutex;
-use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::base::slot::{Slot, UNITS_MAX};
 use crate::cluster::id::{ClusterId, NodeProcess};
 use crate::cluster::routing::RoutingView;
 use crate::cluster::saved_node::SavedNode;
@@ -85,7 +85,7 @@ impl SlotOwnership {
     pub fn new(hub: Arc<Hub>, process: NodeProcess, known_cluster: ClusterId) -> Self {
         let state = OwnershipState {
             view: Arc::new(RoutingView::new(Arc::default(), process.id)),
-            epochs: vec![0; SLOT_COUNT],
+            epochs: vec![0; UNITS_MAX],
             copies: Copies::default(),
             dirty: SlotSet::default(),
             paused: SlotSet::default(),
@@ -164,6 +164,7 @@ impl SlotOwnership {
         self.hub.cluster.record_table(&view, self.hub.clock.wall_ms());
         let before = std::mem::replace(&mut state.view, view);
         self.carry_copies_over(&mut state, &before.table, &lost);
+        self.begin_new_databases(&mut state, &before.table);
         router.serve(&self.acquire(&mut state));
         self.end_restore(&mut state);
         self.publish_copies(&mut state);
@@ -182,7 +183,7 @@ impl SlotOwnership {
     /// Returns the slots that this node has lost, also if it owns them again in another epoch.
     fn revoke(&self, state: &mut OwnershipState, table: &SlotTable) -> SlotSet {
         let mut lost = SlotSet::default();
-        let mut present = vec![0; SLOT_COUNT];
+        let mut present = vec![0; UNITS_MAX];
         for range in table.owned_ranges(self.process.id) {
             present[range.numbers()].fill(range.epoch);
         }
@@ -356,7 +357,7 @@ fn is_successor(table: &SlotTable, current: &SlotTable, known_cluster: ClusterId
 }
 
 pub(super) fn all_slots() -> impl Iterator<Item = Slot> {
-    (0..SLOT_COUNT as u16).filter_map(Slot::new)
+    (0..UNITS_MAX as u16).filter_map(Slot::new)
 }
 
 #[cfg(test)]

@@ -145,6 +145,7 @@ async fn confirm(
 
 /// Peer address of a slot's owner.
 fn owner(pool: &UpstreamPool, slot: Slot) -> Result<SocketAddr, StepError> {
+    pool.hub.cluster.request_placement(slot);
     pool.hub.cluster.router.view().owner(slot).map(|owner| owner.peer_address).ok_or(StepError::Retry)
 }
 

@@ -92,7 +92,7 @@ struct Absences {
 
 impl Absences {
     fn look(&mut self, world: &World) {
-        let mut unserved = SlotSet::all();
+        let mut unserved = SlotSet::hash_slots();
         for served in world.hosts.iter().filter_map(Host::served) {
             unserved = unserved.without(&served);
         }

@@ -150,7 +150,7 @@ pub fn a_recovery_keeps_the_copies_of_the_survivor(seed: u64) {
     let mut order = world.order_reform(roles.non_voters[0]);
     assert_eq!(world.outcome(&mut order), Ok(()));
     world.settle(SETTLE_MS);
-    assert!(SlotSet::all().iter().all(|slot| world.seen.empty_starts(slot) == 0));
+    assert!(SlotSet::hash_slots().iter().all(|slot| world.seen.empty_starts(slot) == 0));
     world.clients.read_all(&world.hosts, &world.seen);
 }
 

@@ -40,7 +40,7 @@ impl Coverage {
     pub fn new(args: Args<'_>) -> Self {
         Self {
             request: args.to_owned(),
-            missing: SlotSet::all(),
+            missing: SlotSet::hash_slots(),
             asked: BTreeMap::new(),
             results: Vec::new(),
             failure: None,

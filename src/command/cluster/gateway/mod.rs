@@ -195,6 +195,10 @@ fn admit_here(
         match cluster.router.locate(slot, session.network) {
             SlotLocation::Remote(..) => return Err(AdmitError::Remote(Some(slot))),
             SlotLocation::Unassigned => (GATEWAY_RETRY_MAX_MS, Error::SlotNotServed),
+            SlotLocation::Unplaced => {
+                cluster.request_placement(slot);
+                (MIGRATION_PAUSE_MAX_MS, Error::DatabaseNotPlaced)
+            }
             SlotLocation::Paused | SlotLocation::Local => (MIGRATION_PAUSE_MAX_MS, Error::SlotNotServed),
         }
     };

@@ -512,6 +512,9 @@ impl Pipeline {
         }
         let kind = *kind;
         let Some(address) = part.moved_to.take().or_else(|| member.map(|member| member.peer_address)) else {
+            if let Some(slot) = part.slot() {
+                context.worker.hub.cluster.request_placement(slot);
+            }
             return false;
         };
         increment(&context.worker.hub.cluster.gateway.remote);
