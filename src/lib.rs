@@ -88,6 +88,7 @@
 //! - slots get a new owner: `cluster/placement.rs` and `cluster/rebalance.rs` decide, `peer/migration` executes
 //! - the replicas of a slot: `cluster/replica_placement.rs` chooses them, `cluster/slot_table/in_sync.rs` says
 //!   which of them can take over
+//! - the node of one of the databases 1 to 15: `cluster/databases` decides, `peer/control/databases.rs` proposes
 //! - a new node has one slot until clients know the node: `cluster/owner_ages.rs`
 //! - the bound of the replication backlog: `store/transfer/shard_log.rs`
 //! - copies and changes on their way to replicas: `peer/replication`

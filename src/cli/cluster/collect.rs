@@ -1,6 +1,8 @@
-//! Collects the state of a cluster from all nodes: CLUSTER INFO, NODES and GETSLOTMIGRATIONS, INFO and CONFIG GET.
+//! Collects the state of a cluster from all nodes: CLUSTER INFO, NODES, DATABASES and GETSLOTMIGRATIONS, INFO and
+//! CONFIG GET.
 
 use crate::base::slot::SLOT_COUNT;
+use crate::cli::cluster::databases::{self, DatabaseReport};
 use crate::cli::health::{HealthReport, MemberHealth};
 use crate::client::connection::{Fields, ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
@@ -48,6 +50,8 @@ pub struct NodeReport {
     pub parameters: Fields,
     /// Migrations with this node as source.
     pub migrations: Vec<MigrationReport>,
+    /// Empty if the user may not read them.
+    pub databases: Vec<DatabaseReport>,
 }
 
 /// A slot migration, as reported by its source.
@@ -218,6 +222,10 @@ impl ClusterReport {
         if !matches!(lacking, "" | "0") {
             return Some(format!("{lacking} slots have too few replicas in sync"));
         }
+        let is_absent = |id: &str| !self.nodes.iter().any(|(node, _)| node.id == id && !node.is_absent);
+        if let Some(waiting) = databases::with_sizes(self).iter().find(|database| is_absent(&database.node)) {
+            return Some(format!("database {} waits for a node that is down", waiting.database));
+        }
         // A script may ask for the status next. With an absent node, the verdict stays degraded until it is replaced.
         let Health { verdict, reason, .. } = &self.health.health;
         (*verdict != Verdict::Ok && self.present_nodes() == self.nodes.len()).then(|| reason.clone())
@@ -289,7 +297,8 @@ fn query(connection: &mut ServerConnection) -> anyhow::Result<NodeReport> {
         limit_bytes: number("maxmemory").saturating_sub(number("mem_reserved_bytes")),
     };
     let parameters = connection.call(&["CONFIG", "GET", "*"]).map(|reply| map_of(&reply)).unwrap_or_default();
-    Ok(NodeReport { info, keys, memory_bytes, memory, parameters, migrations })
+    let databases = databases::query(connection).unwrap_or_default();
+    Ok(NodeReport { info, keys, memory_bytes, memory, parameters, migrations, databases })
 }
 
 /// Parses CLUSTER NODES; invalid lines are skipped.
@@ -324,7 +333,7 @@ fn parse_migrations(reply: &OwnedFrame) -> Vec<MigrationReport> {
 }
 
 /// The names and values in an array; empty for another reply.
-fn map_of(reply: &OwnedFrame) -> Fields {
+pub fn map_of(reply: &OwnedFrame) -> Fields {
     let OwnedFrame::Array(items) = reply else { return Fields::new() };
     items.chunks_exact(2).filter_map(|pair| text_of(&pair[0]).zip(text_of(&pair[1]))).collect()
 }

@@ -29,7 +29,9 @@ pub struct DatabaseReport {
 
 /// Asks a node for the databases that have been used.
 pub fn query(connection: &mut ServerConnection) -> anyhow::Result<Vec<DatabaseReport>> {
-    let OwnedFrame::Array(databases) = connection.call(&["CLUSTER", "DATABASES"])? else { return Ok(Vec::new()) };
+    let OwnedFrame::Array(databases) = connection.call(&["CLUSTER", "DATABASES"])? else {
+        return Ok(Vec::new());
+    };
     Ok(databases.iter().filter_map(parse).collect())
 }
 
@@ -55,8 +57,13 @@ pub fn with_sizes(report: &ClusterReport) -> Vec<DatabaseReport> {
     let known = answers.clone().filter(|(node, _)| node.myself).flat_map(|(_, answer)| &answer.databases);
     let with_size = |database: &DatabaseReport| {
         let owner = answers.clone().filter(|(node, _)| node.id == database.node);
-        let own = owner.flat_map(|(_, answer)| &answer.databases).find(|own| own.database == database.database);
-        DatabaseReport { keys: own.and_then(|own| own.keys), bytes: own.and_then(|own| own.bytes), ..database.clone() }
+        let own =
+            owner.flat_map(|(_, answer)| &answer.databases).find(|own| own.database == database.database);
+        DatabaseReport {
+            keys: own.and_then(|own| own.keys),
+            bytes: own.and_then(|own| own.bytes),
+            ..database.clone()
+        }
     };
     known.map(with_size).collect()
 }
@@ -70,7 +77,9 @@ pub fn move_to(target: &ServerTarget, database: u64, node: &str) -> anyhow::Resu
     let clock = Clock::system();
     while !query(&mut connection)?.iter().any(|known| known.database == database && known.target == node.id) {
         if clock.mono_ns() >= AGREEMENT_MAX_MS * 1_000_000 {
-            bail!("the cluster has not agreed on the move yet; see `larder cluster status` and the node's log");
+            bail!(
+                "the cluster has not agreed on the move yet; see `larder cluster status` and the node's log"
+            );
         }
         thread::sleep(POLL_INTERVAL);
     }

@@ -1,15 +1,16 @@
-//! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas`, `config` and `wait`: cluster administration
-//! through the nodes' client ports. A gateway port names the client port of its node.
+//! `larder cluster status`, `drain`, `undrain`, `recover`, `replicas`, `move-database`, `config` and `wait`: cluster
+//! administration through the nodes' client ports. A gateway port names the client port of its node.
 //!
 //! Flags name one node, which lists the others. A node that does not answer is shown with its error; the command
 //! continues.
 
 mod collect;
+mod databases;
 mod parameters;
 mod render;
 
 use crate::base::clock::Clock;
-use crate::base::limits::{CLUSTER_NODES_MAX, REPLICAS_MAX};
+use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, REPLICAS_MAX};
 use crate::cli::args::ServerFlags;
 use crate::cli::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
 use crate::cli::health::{HealthReport, Output};
@@ -26,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A subcommand and its arguments. The comments on variants and fields are the help texts.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum ClusterTask {
-    /// Show health, nodes, slots and migrations; exit with 0 if ok, 2 if degraded, 3 if down
+    /// Show health, nodes, slots, databases and migrations; exit with 0 if ok, 2 if degraded, 3 if down
     Status {
         #[command(flatten)]
         server: ServerFlags,
@@ -67,6 +68,16 @@ pub enum ClusterTask {
         #[arg(value_parser = value_parser!(u64).range(0..=REPLICAS_MAX as u64))]
         count: u64,
     },
+    /// Move one of the databases from 1 to 15 to a node, with its keys
+    MoveDatabase {
+        #[command(flatten)]
+        server: ServerFlags,
+        /// Number of the database
+        #[arg(value_parser = value_parser!(u64).range(1..DATABASES_MAX as u64))]
+        database: u64,
+        /// Node name, id, unique prefix of the id, or host:port
+        node: String,
+    },
     /// Change parameters at all nodes
     #[command(subcommand, arg_required_else_help = false)]
     Config(ConfigTask),
@@ -106,6 +117,7 @@ impl ClusterTask {
         | Self::Undrain { server, .. }
         | Self::Recover { server, .. }
         | Self::Replicas { server, .. }
+        | Self::MoveDatabase { server, .. }
         | Self::Config(ConfigTask::Set { server, .. })
         | Self::Wait { server, .. }) = self;
         server
@@ -139,6 +151,9 @@ impl ClusterCommand {
             ClusterTask::Undrain { node, .. } => self.undrain(node.as_deref()),
             ClusterTask::Recover { .. } => self.recover(),
             ClusterTask::Replicas { count, .. } => self.set_replicas(*count),
+            ClusterTask::MoveDatabase { database, node, .. } => {
+                databases::move_to(&self.node()?, *database, node)
+            }
             ClusterTask::Config(ConfigTask::Set { pairs, .. }) => parameters::set(&self.node()?, pairs),
             ClusterTask::Wait { size, timeout, .. } => {
                 self.wait(*size as usize, Duration::from_secs(*timeout))

@@ -3,6 +3,7 @@
 use crate::base::clock::Clock;
 use crate::base::slot::SLOT_COUNT;
 use crate::cli::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport, node_state};
+use crate::cli::cluster::databases::{self, DatabaseReport};
 use crate::cli::cluster::parameters::{self, Difference};
 use crate::cli::health::{self, MemberHealth, short};
 use crate::cli::json::{JsonObject, quoted};
@@ -12,7 +13,7 @@ use std::ops::Range;
 /// Columns of a cluster with replicas: the slots of which a node is a replica, and the lag of its own replicas.
 const REPLICA_COLUMNS: Range<usize> = 5..7;
 
-/// The human-readable report: the verdict, a summary, a table of nodes and one of migrations.
+/// The human-readable report: the verdict, a summary, and tables of the nodes, databases and migrations.
 pub fn text(report: &ClusterReport) -> String {
     let field = |name: &str| report.field(name);
     let now_ms = Clock::system().wall_ms();
@@ -61,6 +62,11 @@ pub fn text(report: &ClusterReport) -> String {
     }
     text.push('\n');
     text.push_str(&table(&node_rows(report, now_ms)));
+    let databases = databases::with_sizes(report);
+    if !databases.is_empty() {
+        text.push('\n');
+        text.push_str(&table(&database_rows(report, &databases)));
+    }
     let migrations: Vec<&MigrationReport> = report.migrations().collect();
     if !migrations.is_empty() {
         text.push('\n');
@@ -136,6 +142,23 @@ fn role(report: &ClusterReport, node: &NodeEntry) -> &'static str {
         (false, true) => "voter",
         (false, false) => "-",
     }
+}
+
+fn database_rows(report: &ClusterReport, databases: &[DatabaseReport]) -> Vec<Vec<String>> {
+    let mut rows = vec![row(["database", "node", "name", "replicas", "keys", "memory", "moves to"])];
+    for database in databases {
+        let cells = [
+            database.database.to_string(),
+            short(&database.node),
+            report.health.member(&database.node).map(|member| member.name.clone()).unwrap_or_default(),
+            database.replicas.iter().map(|id| short(id)).collect::<Vec<_>>().join(","),
+            database.keys.map(|keys| keys.to_string()).unwrap_or_default(),
+            database.bytes.map(bytes).unwrap_or_default(),
+            if database.target == database.node { String::new() } else { short(&database.target) },
+        ];
+        rows.push(cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).to_vec());
+    }
+    rows
 }
 
 fn migration_rows(migrations: &[&MigrationReport]) -> Vec<Vec<String>> {
@@ -222,6 +245,7 @@ pub fn json(report: &ClusterReport) -> String {
         .list("nodes", report.nodes.iter().map(|(node, node_report)| node_json(report, node, node_report)));
     cluster.list("restarting", report.restarting().map(|(member, progress)| restart_json(member, &progress)));
     cluster.list("differing_parameters", parameters::differences(report).iter().map(difference_json));
+    cluster.list("databases", databases::with_sizes(report).iter().map(database_json));
     cluster.list("migrations", report.migrations().map(migration_json));
     cluster.finish() + "\n"
 }
@@ -268,6 +292,17 @@ fn restart_json(node: &MemberHealth, progress: &str) -> String {
     object.text("id", &node.id);
     object.text("address", &node.address);
     object.text("progress", progress);
+    object.finish()
+}
+
+fn database_json(database: &DatabaseReport) -> String {
+    let mut object = JsonObject::default();
+    object.number("database", Some(database.database));
+    object.text("node", &database.node);
+    object.text("target", &database.target);
+    object.list("replicas", database.replicas.iter().map(|id| quoted(id)));
+    object.number("keys", database.keys);
+    object.number("bytes", database.bytes);
     object.finish()
 }
 

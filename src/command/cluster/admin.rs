@@ -72,7 +72,7 @@ pub(super) fn set_replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error>
 
 /// Passes a request to the node's tasks. A command cannot wait, so it reports an error only if one is
 /// available at once.
-fn submit(cx: &mut Cx<'_>, request: AdminRequest) -> Result<(), Error> {
+pub(super) fn submit(cx: &mut Cx<'_>, request: AdminRequest) -> Result<(), Error> {
     let mut outcome = cx.hub.cluster.request(request).map_err(Error::err)?;
     if let Ok(Err(error)) = outcome.try_recv() {
         return Err(Error::err(error));

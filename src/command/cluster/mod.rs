@@ -7,6 +7,7 @@
 //! node. It still reports its identity and state. Outside a cluster, every subcommand returns an error.
 
 mod admin;
+mod databases;
 pub mod gateway;
 mod keys;
 mod specs;

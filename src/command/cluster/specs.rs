@@ -1,7 +1,7 @@
-//! Specs of CLUSTER's subcommands. Names and numbers are Redis's. DRAIN, UNDRAIN, RECOVER, SET-REPLICAS and
-//! GETSLOTMIGRATIONS do not exist in Redis 7.
+//! Specs of CLUSTER's subcommands. Names and numbers are Redis's. DRAIN, UNDRAIN, RECOVER, SET-REPLICAS, DATABASES,
+//! MOVE-DATABASE and GETSLOTMIGRATIONS do not exist in Redis 7.
 
-use super::{keys, state, topology};
+use super::{databases, keys, state, topology};
 use crate::command::cluster::admin;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, Flags, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE};
@@ -200,6 +200,21 @@ pub const SUBCOMMANDS: &[Spec] = &[
         "Sets the number of replicas of each slot, from 0 to 3, for the whole cluster.",
     )
     .args(&[Arg::integer("count")])
+    .reply(Shape::Ok)
+    .finish(),
+    base_spec(
+        "databases",
+        databases::list,
+        2,
+        STALE,
+        "0.1.0",
+        "Lists the databases from 1 to 15 that are in use, with their nodes, and the size of this node's own.",
+    )
+    .tips(NONDETERMINISTIC)
+    .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::Any)))
+    .finish(),
+    own_spec("move-database", databases::move_to, 4, "Starts to move one of the databases from 1 to 15 to a node.")
+    .args(&[Arg::integer("database"), Arg::string("node-id")])
     .reply(Shape::Ok)
     .finish(),
     unsupported_spec("addslots", -3, "3.0.0", BY_WEIGHT, &[Arg::integer("slot").multiple()]),

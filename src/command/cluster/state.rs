@@ -244,12 +244,12 @@ pub(super) fn migrations(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn write_text_field(cx: &mut Cx<'_>, name: &str, value: impl Display) {
+pub(super) fn write_text_field(cx: &mut Cx<'_>, name: &str, value: impl Display) {
     cx.reply.bulk_str(name);
     cx.reply.bulk_display(value);
 }
 
-fn write_integer_field(cx: &mut Cx<'_>, name: &str, value: u64) {
+pub(super) fn write_integer_field(cx: &mut Cx<'_>, name: &str, value: u64) {
     cx.reply.bulk_str(name);
     cx.reply.integer(value as i64);
 }

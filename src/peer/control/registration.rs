@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use crate::cluster::databases::load::DatabaseLoad;
 use crate::cluster::generation::Generation;
 use crate::cluster::slot_table::{ChangeError, Member, TableChange, TableVersion};
 use crate::peer::control::bootstrap::no_leader_reason;
@@ -19,6 +20,7 @@ const CHECK_MS: u64 = 1_000;
 /// Keeps this process and its current properties in the slot table.
 pub async fn register(node: Arc<Node>) {
     let local = node.local();
+    let mut load = DatabaseLoad::default();
     loop {
         drop(timeout(Duration::from_millis(CHECK_MS), local.registration_requested()).await);
         let table = node.ownership().table();
@@ -30,6 +32,7 @@ pub async fn register(node: Arc<Node>) {
         let member = Member {
             state: listed.as_ref().map_or(own.state, |listed| listed.state),
             joined_at: listed.as_ref().map_or(0, |listed| listed.joined_at),
+            weight: weight_for_hash_slots(&node, &mut load, own.weight),
             ..own
         };
         if listed.as_ref() == Some(&member) {
@@ -49,6 +52,13 @@ pub async fn register(node: Arc<Node>) {
             Err(SubmitError::NoLeader) => local.set_status_reason(no_leader_reason(table.cluster)),
         }
     }
+}
+
+/// Lowers a weight that follows `maxmemory` by the load of the databases. An operator's `cluster-weight` stays as it is.
+fn weight_for_hash_slots(node: &Node, load: &mut DatabaseLoad, weight: u64) -> u64 {
+    let hub = node.hub();
+    load.update(hub.keyspace.all_databases_bytes(), hub.keyspace.limit_bytes(), node.now_ms());
+    if hub.config.load().cluster_weight < 0 { load.remaining_weight(weight) } else { weight }
 }
 
 /// Takes over the addresses that gossip finds, and fetches a slot table that another node announces as newer.

@@ -12,6 +12,9 @@ use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::SlotTable;
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
 
+/// A new copy of a database displaces keys at once while the node's databases take at most `maxmemory` divided by this.
+const DISPLACING_DATABASES_SHARE: u64 = 2;
+
 /// The copies that this node has of one primary's slots.
 #[derive(Default)]
 pub struct CopiesOf {
@@ -163,14 +166,19 @@ impl SlotOwnership {
     /// Slots that this node has had before may displace keys. They have fitted then, so a full node that restarts gets
     /// all its copies back. So may the slots that it should own, if they belong to its first share or their owner is about
     /// to stop. Other slots move only to even out the shares after a node has left, and that node may return.
+    ///
+    /// A database may displace keys, too, up to a part of the memory: it may hold a queue, which is no cache.
     pub fn admits_copies(&self, slots: &SlotSet, growth_bytes: u64) -> bool {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
         let copies = &state.copies;
         let stored = copies.followed.union(&copies.outdated);
-        let missing = copies.planned.len().saturating_sub(stored.len()) as u64;
-        let owned = state.view.table.owned_slots(self.process.id);
-        let planned_bytes = keyspace.counted_bytes() / (stored.len() + owned.len()).max(1) as u64 * missing;
+        // The mean size of a hash slot says nothing about a database.
+        let databases_bytes = keyspace.all_databases_bytes();
+        let missing = copies.planned.hash_part().len().saturating_sub(stored.hash_part().len()) as u64;
+        let held = stored.union(&state.view.table.owned_slots(self.process.id)).hash_part();
+        let planned_bytes =
+            keyspace.counted_bytes().saturating_sub(databases_bytes) / held.len().max(1) as u64 * missing;
         if keyspace.admits_copies(growth_bytes, planned_bytes, self.hub.clock.wall_ms()) {
             return true;
         }
@@ -180,6 +188,10 @@ impl SlotOwnership {
         let mut due = table.slots_due_to(self.process.id);
         if self.hub.cluster.status().has_first_share() {
             due = due.intersection(&slots_of_stopping_owners(table));
+        }
+        if databases_bytes.saturating_add(growth_bytes) <= keyspace.limit_bytes() / DISPLACING_DATABASES_SHARE
+        {
+            due = due.union(&table.used_databases());
         }
         state.dirty.is_empty() && slots.is_subset(&stored.union(&due))
     }

@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::base::slot::Slot;
 use crate::store::keyspace::Keyspace;
 
 impl Keyspace {
@@ -19,6 +20,21 @@ impl Keyspace {
         let _policy = self.policy.lock();
         self.limit.store(limit_bytes, Ordering::Relaxed);
         self.effective_limit.store(limit_bytes, Ordering::Relaxed);
+    }
+
+    /// Bytes of the database with this slot on a cluster node, without free cells. It takes no lock.
+    pub fn database_bytes(&self, slot: Slot) -> u64 {
+        self.live_bytes(self.shard_map().shard_of(slot))
+    }
+
+    /// As [`Self::database_bytes`], for the databases 1 to 15 together, whether the node owns or replicates them.
+    pub fn all_databases_bytes(&self) -> u64 {
+        (self.shard_map().hash_shards()..self.shards()).map(|shard| self.live_bytes(shard)).sum()
+    }
+
+    fn live_bytes(&self, shard: usize) -> u64 {
+        let shared = &self.shards[shard];
+        (shared.used.load(Ordering::Relaxed) - shared.reusable.load(Ordering::Relaxed)).max(0).cast_unsigned()
     }
 
     /// Bytes of the limit that entries may not use.

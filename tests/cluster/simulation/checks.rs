@@ -186,7 +186,7 @@ impl Seen {
             }
             served += routes.served().len();
         }
-        (served != SLOT_COUNT).then(|| format!("{served} slots are served"))
+        (served != SLOT_COUNT + table.database_ranges().len()).then(|| format!("{served} slots are served"))
     }
 }
 

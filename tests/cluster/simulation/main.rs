@@ -370,10 +370,10 @@ impl World {
         (0..self.hosts.len()).filter(|number| !numbers.contains(number)).collect()
     }
 
-    /// Whether these machines together serve all slots.
+    /// Whether these machines together serve all hash slots.
     fn serve_all(&self, numbers: &[usize]) -> bool {
         let served = numbers.iter().filter_map(|number| self.hosts[*number].served());
-        served.map(|slots| slots.len()).sum::<usize>() == SLOT_COUNT
+        served.map(|slots| slots.hash_part().len()).sum::<usize>() == SLOT_COUNT
     }
 
     /// Drops all messages from some machines to others.
