@@ -59,6 +59,7 @@
 //! - invalidations for client-side caching: `hub/tracking`
 //! - clients without cluster support: `server/gateway`; its `feeds.rs` gets the invalidations of other nodes
 //! - a transaction over several slots: `command/cluster/gateway/transaction.rs`, `server/gateway/pipeline/waves.rs`
+//! - Sentinel discovery: `command/cluster/sentinel.rs` answers, `hub/cluster/sentinel.rs` chooses the gateway
 //! - the gateway's links: `peer/transport/gateway.rs` opens them, `command/core/link.rs` has their protocol
 //!
 //! Data:

@@ -201,6 +201,7 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfi
             port: announced(config.cluster_announce_port, client_port),
             hostname: config.cluster_announce_hostname.clone(),
             gateway_port: config.gateway_port,
+            sentinel_port: config.sentinel_port,
             external_host: config.cluster_announce_external_host.clone(),
             external_port: outside_port,
         },
@@ -227,7 +228,7 @@ fn machine_name(config: &Config) -> String {
         .collect()
 }
 
-/// Rejects texts that other nodes would ignore, since they would not report the reason.
+/// Rejects texts that other nodes or clients would ignore, since they would not report the reason.
 fn check_texts(config: &Config) -> anyhow::Result<()> {
     for (name, host) in [
         ("cluster-announce-hostname", &config.cluster_announce_hostname),
@@ -236,6 +237,9 @@ fn check_texts(config: &Config) -> anyhow::Result<()> {
         if !is_host(host) {
             bail!("{name}: '{host}' is neither an IP address nor a host name");
         }
+    }
+    if config.sentinel_master_name.is_empty() || !is_safe_text(&config.sentinel_master_name) {
+        bail!("sentinel-master-name: use letters, digits and characters such as - _ . without spaces");
     }
     if !is_safe_text(&config.cluster_zone) {
         bail!(

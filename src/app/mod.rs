@@ -33,6 +33,7 @@ use crate::config::types::human_memory;
 use crate::hub::Hub;
 use crate::hub::clients::Clients;
 use crate::hub::cluster::ClusterHandle;
+use crate::hub::cluster::sentinel::Sentinel;
 use crate::hub::process::ProcessState;
 use crate::hub::pubsub::keyspace_events::EventDispatcher;
 use crate::hub::pubsub::keyspace_notifications;
@@ -210,6 +211,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         } else {
             SlotRouter::standalone()
         }),
+        sentinel: Sentinel::default(),
         replication,
         persistence: Default::default(),
         security: Security { users, ..Security::default() },

@@ -92,6 +92,7 @@ static FAMILIES: &[&[Spec]] = &[
     persistence::replication::COMMANDS,
     unsupported::COMMANDS,
     cluster::COMMANDS,
+    cluster::sentinel::COMMANDS,
     transaction::COMMANDS,
     scripting::eval::COMMANDS,
     scripting::manage::COMMANDS,

@@ -122,8 +122,8 @@ parameters! {
         tls_metrics: bool = Param::plain("tls-metrics", "no");
         /// Whether `REPLICAOF` uses TLS. It presents `tls-cert-file`, and trusts `tls-ca-cert-file` and the system's CAs.
         tls_replication: bool = Param::plain("tls-replication", "no").mutable();
-        /// Whether a node announces `tls-port` to clients. `gateway-port` and `cluster-external-port` then use TLS,
-        /// too. All nodes need the same value.
+        /// Whether a node announces `tls-port` to clients. `gateway-port`, `sentinel-port` and `cluster-external-port`
+        /// then use TLS, too. All nodes need the same value.
         tls_cluster: bool = Param::plain("tls-cluster", "no");
     }
     "Threads" {
@@ -334,6 +334,10 @@ parameters! {
         /// Whether the gateway runs a transaction over several slots as one transaction for each slot. If not, `EXEC`
         /// fails with `CROSSSLOT`.
         gateway_split_transactions: bool = Param::plain("gateway-split-transactions", "yes").mutable();
+        /// TCP port at which clients with Sentinel support find a gateway, usually 26379; 0 for none. Needs `gateway-port`.
+        sentinel_port: u16 = Param::integer("sentinel-port", 0, 65535, "0");
+        /// Name of the master for the clients of `sentinel-port`. All nodes need the same value.
+        sentinel_master_name: String = Param::plain("sentinel-master-name", "mymaster");
     }
     "Logging and metrics" {
         /// Log level: lines of this severity and above are written. `trace`, `info`, `warn` and `off` are

@@ -60,6 +60,7 @@ pub struct Hub {
     pub purges: purge::PurgeQueue,
     /// Empty without cluster support.
     pub cluster: cluster::ClusterHandle,
+    pub sentinel: cluster::sentinel::Sentinel,
     pub replication: replication::Replication,
     pub persistence: persistence::Persistence,
     pub security: security::Security,

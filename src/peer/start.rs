@@ -159,6 +159,7 @@ fn metadata_of(member: &Member) -> NodeMetadata {
         client_port: member.client_address.port,
         client_hostname: member.client_address.hostname.clone(),
         gateway_port: member.client_address.gateway_port,
+        sentinel_port: member.client_address.sentinel_port,
         external_host: member.client_address.external_host.clone(),
         external_port: member.client_address.external_port,
         zone: member.zone.clone(),

@@ -108,8 +108,8 @@ fn larder(arguments: &[&str]) -> Output {
 #[test]
 fn every_parameter_works_in_all_sources() {
     let folder = tempfile::tempdir().expect("a folder");
-    // That one is valid only with `tls-port`; tests/security has it.
-    for param in PARAMS.iter().filter(|param| param.name != "tls-cluster") {
+    // These are valid only with other parameters; tests/security and tests/cluster/clients have them.
+    for param in PARAMS.iter().filter(|param| !["tls-cluster", "sentinel-port"].contains(&param.name)) {
         let other = other_value(param);
         let name = param.name;
 

@@ -31,6 +31,8 @@ pub struct ClientAddress {
     pub hostname: String,
     /// 0 without a gateway.
     pub gateway_port: u16,
+    /// 0 without a Sentinel port.
+    pub sentinel_port: u16,
     /// Address or name for external clients; empty if they use `host` and `port`.
     pub external_host: String,
     /// Valid only with an `external_host`.
@@ -46,6 +48,11 @@ impl ClientAddress {
             }
             ClientNetwork::Internal | ClientNetwork::External => (&self.host, self.port),
         }
+    }
+
+    /// The announced host name, or else the host. Sentinel has only one field for both, and TLS needs the name.
+    pub fn name_or_host(&self) -> &str {
+        if self.hostname.is_empty() { &self.host } else { &self.hostname }
     }
 
     /// Announced host name, if it is valid on that network and differs from the host.

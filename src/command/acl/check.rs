@@ -59,7 +59,7 @@ impl<'a> AclRequest<'a> {
 /// Checks that the session has authenticated, and that its user may run the request.
 ///
 /// # Errors
-/// NOAUTH or NOPERM.
+/// NOAUTH or NOPERM, or the Sentinel port does not serve the command.
 #[inline]
 pub fn check(
     hub: &Hub,
@@ -88,6 +88,10 @@ fn check_restricted(
     if !session.authenticated {
         return Err(Error::NoAuth);
     }
+    // Such a session never counts as unrestricted, so the check costs the clients of other ports nothing.
+    if session.client.has(flag::SENTINEL_PORT) {
+        return check_sentinel_port(command);
+    }
     let is_gateway = session.via_gateway() && worker.is_cluster_member;
     let login = &mut session.login;
     if let Some(user) = login.user.as_mut().filter(|_| login.version != worker.users_version) {
@@ -115,6 +119,17 @@ fn check_restricted(
     let Some(denied) = denial(user, command, args) else { return Ok(()) };
     let name = user.name.clone();
     Err(deny(hub, worker, session, request, &name, denied))
+}
+
+/// Checks that the Sentinel port serves a command.
+fn check_sentinel_port(command: &Command) -> Result<(), Error> {
+    if command.spec.for_sentinel_port {
+        return Ok(());
+    }
+    Err(Error::err(format_args!(
+        "unknown command '{}' on the Sentinel port; SENTINEL MASTERS names the address that serves it",
+        command.full_name
+    )))
 }
 
 /// Checks a command of a script for the user on whose behalf a gateway has sent the script. A user that this node

@@ -75,6 +75,7 @@ pub const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Connection)
         .since("1.0.0")
         .for_subscribers()
+        .for_sentinel_port()
         .gateway(GatewayRule::AnyNode)
         .complexity("O(1).")
         .summary("Returns PONG, or the given message, to show that the server is alive.")
@@ -229,7 +230,13 @@ fn switch_protocol(cx: &mut Cx<'_>, protocol: Proto) {
 }
 
 fn describe_server(cx: &mut Cx<'_>) {
-    let clustered = cx.shows_cluster();
+    let mode = if cx.session.client.has(flag::SENTINEL_PORT) {
+        "sentinel"
+    } else if cx.shows_cluster() {
+        "cluster"
+    } else {
+        "standalone"
+    };
     let is_replica = cx.hub.persistence.status().primary.is_some();
     let zone = &cx.worker.config().cluster_zone;
     let reply = &mut *cx.reply;
@@ -243,7 +250,7 @@ fn describe_server(cx: &mut Cx<'_>) {
     reply.bulk_str("id");
     reply.integer(cx.session.client.id as i64);
     reply.bulk_str("mode");
-    reply.bulk_str(if clustered { "cluster" } else { "standalone" });
+    reply.bulk_str(mode);
     reply.bulk_str("role");
     reply.bulk_str(if is_replica { "replica" } else { "master" });
     reply.bulk_str("modules");

@@ -10,6 +10,7 @@ mod admin;
 mod databases;
 pub mod gateway;
 mod keys;
+pub mod sentinel;
 mod specs;
 mod state;
 mod topology;

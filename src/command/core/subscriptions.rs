@@ -40,14 +40,14 @@ impl Subscriptions {
             if names.len() <= left {
                 left -= names.len();
                 for name in std::mem::take(names) {
-                    hub.pubsub.unsubscribe(kind, &name, client);
+                    hub.subscriptions_of(client).unsubscribe(kind, &name, client);
                 }
                 continue;
             }
             let some: Vec<Box<[u8]>> = names.iter().take(left).cloned().collect();
             for name in some {
                 names.remove(&name);
-                hub.pubsub.unsubscribe(kind, &name, client);
+                hub.subscriptions_of(client).unsubscribe(kind, &name, client);
             }
             return true;
         }

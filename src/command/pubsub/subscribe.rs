@@ -21,6 +21,7 @@ use crate::resp::shape::Shape;
 
 pub const COMMANDS: &[Spec] = &[
     row("subscribe", subscribe, -2, "2.0.0")
+        .for_sentinel_port()
         .channels(ChannelArgs::All)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of channels.")
@@ -29,6 +30,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(SUBSCRIBED)
         .finish(),
     row("unsubscribe", unsubscribe, -1, "2.0.0")
+        .for_sentinel_port()
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of channels.")
         .summary("Unsubscribes from channels, or from all without arguments.")
@@ -36,6 +38,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(UNSUBSCRIBED)
         .finish(),
     row("psubscribe", psubscribe, -2, "2.0.0")
+        .for_sentinel_port()
         .channels(ChannelArgs::Patterns)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of patterns.")
@@ -44,6 +47,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(SUBSCRIBED)
         .finish(),
     row("punsubscribe", punsubscribe, -1, "2.0.0")
+        .for_sentinel_port()
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of patterns.")
         .summary("Unsubscribes from patterns, or from all without arguments.")
@@ -120,7 +124,9 @@ fn subscribe_to(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
         SubscriptionKind::Shard => "ssubscribe",
     };
     for name in args.from_index(1).iter() {
-        change_subscription(cx, kind, name, |hub, client| hub.pubsub.subscribe(kind, name, client));
+        change_subscription(cx, kind, name, |hub, client| {
+            hub.subscriptions_of(client).subscribe(kind, name, client)
+        });
         if cx.session.subscriptions.insert(kind, name) {
             cx.session.client.subscribed_bytes.fetch_add(name.len(), Ordering::Relaxed);
         }
@@ -177,8 +183,9 @@ fn unsubscribe_from(cx: &mut Cx<'_>, args: Args<'_>, kind: SubscriptionKind) {
 
 /// Ends a subscription. Returns false if there was none.
 fn end_subscription(cx: &mut Cx<'_>, kind: SubscriptionKind, name: &[u8]) -> bool {
-    let was_there =
-        change_subscription(cx, kind, name, |hub, client| hub.pubsub.unsubscribe(kind, name, client));
+    let was_there = change_subscription(cx, kind, name, |hub, client| {
+        hub.subscriptions_of(client).unsubscribe(kind, name, client)
+    });
     // Messages precede the confirmation that the subscription has ended. Within EXEC a client would take them
     // for replies.
     if was_there && !cx.data.keeps_locks {

@@ -79,6 +79,8 @@ pub mod flag {
     pub const LINK: u32 = 1 << 18;
     /// Repeats the commands of another server, which decides when keys expire (`CLIENT IMPORT-SOURCE`).
     pub const IMPORT_SOURCE: u32 = 1 << 19;
+    /// Connected to `sentinel-port`.
+    pub const SENTINEL_PORT: u32 = 1 << 20;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.

@@ -5,6 +5,7 @@
 
 pub mod counters;
 pub mod links;
+pub mod sentinel;
 
 use std::collections::HashMap;
 use std::fmt;

@@ -283,6 +283,7 @@ pub fn to_member(peer: &PeerMetadata) -> Member {
             port: peer.metadata.client_port,
             hostname: peer.metadata.client_hostname.clone(),
             gateway_port: peer.metadata.gateway_port,
+            sentinel_port: peer.metadata.sentinel_port,
             external_host: peer.metadata.external_host.clone(),
             external_port: peer.metadata.external_port,
         },

@@ -20,6 +20,8 @@ pub struct NodeMetadata {
     pub client_hostname: String,
     /// 0 without a gateway.
     pub gateway_port: u16,
+    /// 0 without a Sentinel port.
+    pub sentinel_port: u16,
     /// Address or name for clients outside the cluster's network; may be empty.
     pub external_host: String,
     pub external_port: u16,
@@ -57,6 +59,7 @@ impl NodeMetadata {
             text("port", self.client_port.to_string()),
             text("host", self.client_hostname.clone()),
             text("gw", self.gateway_port.to_string()),
+            text("sentinel", self.sentinel_port.to_string()),
             text("ohost", self.external_host.clone()),
             text("oport", self.external_port.to_string()),
             text("zone", self.zone.clone()),
@@ -118,6 +121,7 @@ impl NodeMetadata {
             "port" => self.client_port = value.parse().ok()?,
             "host" => self.client_hostname = value.to_owned(),
             "gw" => self.gateway_port = value.parse().ok()?,
+            "sentinel" => self.sentinel_port = value.parse().ok()?,
             "ohost" => self.external_host = value.to_owned(),
             "oport" => self.external_port = value.parse().ok()?,
             "zone" => self.zone = value.to_owned(),
@@ -189,6 +193,7 @@ mod tests {
             client_port: 6379,
             client_hostname: "a.example".to_owned(),
             gateway_port: 6380,
+            sentinel_port: 26379,
             external_host: "198.51.100.7".to_owned(),
             external_port: 7001,
             zone: "west-1".to_owned(),

@@ -128,6 +128,7 @@ impl SlotOwnership {
             return false;
         }
         crate::command::new_settings::install(&self.hub, &state.view.table, &table);
+        self.hub.choose_sentinel_master(&table);
         let router = &self.hub.cluster.router;
         if table.generation > state.view.table.generation {
             router.end_lease();

@@ -126,6 +126,7 @@ impl Connection {
             session.origin = Origin::Gateway(GatewaySession::default());
         }
         session.client.set(flag::GATEWAY, session.via_gateway());
+        session.client.set(flag::SENTINEL_PORT, listener_kind == ListenerKind::Sentinel);
         session.client.set(flag::NO_EVICT | flag::ADMIN_PORT, listener_kind == ListenerKind::Admin);
         session.network = if listener_kind == ListenerKind::External {
             ClientNetwork::External

@@ -44,6 +44,8 @@ pub enum BoundListener {
     Tls(std::net::TcpListener, SocketAddr),
     /// For clients without cluster support.
     Gateway(std::net::TcpListener, SocketAddr),
+    /// For clients that look for a gateway.
+    Sentinel(std::net::TcpListener),
     /// For clients outside the cluster's network.
     External(std::net::TcpListener, SocketAddr),
     /// For operators.
@@ -71,6 +73,7 @@ impl BoundListener {
             Self::Tcp(listener, _)
             | Self::Tls(listener, _)
             | Self::Gateway(listener, _)
+            | Self::Sentinel(listener)
             | Self::External(listener, _)
             | Self::Admin(listener) => listener.try_clone().ok(),
             Self::Unix(..) => None,
@@ -132,7 +135,7 @@ fn inherit_or_bind(
     }
 }
 
-/// Binds the ports for TLS, for the gateway and for external clients, if configured, at each address.
+/// Binds the ports for TLS, for the gateway, for Sentinel clients and for external clients, if configured, at each address.
 /// The port for operators is on loopback only.
 fn bind_optional_ports(
     config: &Config,
@@ -146,6 +149,9 @@ fn bind_optional_ports(
         if let Some((listener, local)) = bind_optional_port(inherited, address, config.gateway_port, config)?
         {
             bound.push(BoundListener::Gateway(listener, local));
+        }
+        if let Some((listener, _)) = bind_optional_port(inherited, address, config.sentinel_port, config)? {
+            bound.push(BoundListener::Sentinel(listener));
         }
         if let Some((listener, local)) =
             bind_optional_port(inherited, address, config.cluster_external_port, config)?
@@ -282,6 +288,7 @@ pub enum HandoffOrigin {
 pub enum ListenerKind {
     Main,
     Gateway,
+    Sentinel,
     /// For clients outside the cluster's network.
     External,
     /// For operators. The limits for the number and the memory of clients do not apply.
@@ -331,16 +338,20 @@ impl Acceptor {
         self.listener_kind = match bound {
             BoundListener::Tcp(..) | BoundListener::Tls(..) | BoundListener::Unix(..) => ListenerKind::Main,
             BoundListener::Gateway(..) => ListenerKind::Gateway,
+            BoundListener::Sentinel(..) => ListenerKind::Sentinel,
             BoundListener::External(..) => ListenerKind::External,
             BoundListener::Admin(..) => ListenerKind::Admin,
         };
-        let follows_cluster = matches!(self.listener_kind, ListenerKind::Gateway | ListenerKind::External)
-            && self.hub.config.load().tls_cluster;
+        let follows_cluster = matches!(
+            self.listener_kind,
+            ListenerKind::Gateway | ListenerKind::Sentinel | ListenerKind::External
+        ) && self.hub.config.load().tls_cluster;
         self.uses_tls = bound.tls_address().is_some() || follows_cluster;
         match bound {
             BoundListener::Tcp(listener, _)
             | BoundListener::Tls(listener, _)
             | BoundListener::Gateway(listener, _)
+            | BoundListener::Sentinel(listener)
             | BoundListener::External(listener, _)
             | BoundListener::Admin(listener) => {
                 let listener = TcpListener::from_std(listener)?;

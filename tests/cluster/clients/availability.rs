@@ -26,7 +26,7 @@ const GATEWAY_PORT: u16 = 6380;
 const JOIN_DELAY_S: &str = "6";
 
 /// The programs with their names. `None` if one of them cannot run.
-fn programs() -> Option<[(&'static str, Command); 3]> {
+pub fn programs() -> Option<[(&'static str, Command); 3]> {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/clients");
     let built = env::var("LARDER_TEST_CLIENTS")
         .unwrap_or_else(|_| concat!(env!("CARGO_MANIFEST_DIR"), "/target/clients").to_owned());

@@ -1,6 +1,7 @@
 //! redis-py, ioredis and redis-rs as the load of a test. Each reads and overwrites one key in each slot, and does not retry.
 
 use std::env;
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -78,7 +79,7 @@ pub fn load_blocking(address: SocketAddr, filled: Sender<()>, is_over: &AtomicBo
 
 /// Builds the command that runs a client's script against `address`. `nodes` is the size of the cluster. `client` has the
 /// interpreter, the script's file and the library's name.
-pub fn script(address: SocketAddr, nodes: usize, client: [&str; 3], protocol: &str, mode: &str) -> Command {
+pub fn script(address: impl Display, nodes: usize, client: [&str; 3], protocol: &str, mode: &str) -> Command {
     let [program, file, kind] = client;
     let mut command = Command::new(if program == "python" { python() } else { program.to_owned() });
     let path = format!("{}/tests/cluster/clients/{file}", env!("CARGO_MANIFEST_DIR"));

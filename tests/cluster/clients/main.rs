@@ -6,5 +6,6 @@ mod full_caches;
 mod load;
 mod other_languages;
 mod rust;
+mod sentinel;
 #[path = "../../support/mod.rs"]
 mod support;

@@ -2,7 +2,7 @@
 //
 // CLIENT is "redis" or "ioredis". Mode "all" tests the usual operations, on keys in every slot of a cluster with this
 // number of nodes. Mode "load" reads and writes until standard input ends, then checks every key. No error may reach
-// the caller, and the script does not retry.
+// the caller, and the script does not retry. sentinel.rs describes the mode "sentinel".
 "use strict";
 
 const assert = require("node:assert");
@@ -150,8 +150,33 @@ async function load(client) {
     console.log("rounds", rounds);
 }
 
+async function throughSentinel(addresses) {
+    const Redis = require("ioredis");
+    const ports = addresses.split(",").map((address) => address.split(":"));
+    const sentinels = ports.map(([host, port]) => ({ host, port: Number(port) }));
+    const client = new Redis({ sentinels, name: "mymaster", password: "secret", sentinelPassword: "secret" });
+    const keys = Array.from({ length: 20 }, (_, number) => `k${number}`);
+    const exchange = () => fill(client, keys).then(() => check(client, keys));
+    await exchange();
+    console.log("filled");
+    await new Promise((resolve) => process.stdin.on("end", resolve).resume());
+    for (;;) {
+        try {
+            await exchange();
+            client.disconnect();
+            return console.log("ioredis: ok");
+        } catch (error) {
+            console.error(error.message);
+            await new Promise((resolve) => setTimeout(resolve, 100));
+        }
+    }
+}
+
 async function main() {
     const [name, address, protocol, mode, nodes] = process.argv.slice(2);
+    if (mode === "sentinel") {
+        return throughSentinel(address);
+    }
     const [host, port] = address.split(":");
     const connect = name === "ioredis" ? ioredis : nodeRedis;
     const client = await connect(host, Number(port), Number(protocol));

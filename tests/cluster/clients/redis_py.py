@@ -2,13 +2,14 @@
 
 KIND is "sync" or "asyncio". Mode "all" tests the usual operations, on keys in every slot of a cluster with this
 number of nodes. Mode "load" reads and writes until standard input ends, then checks every key. Uses only public
-methods. No error may reach the caller, and the script does not retry.
+methods. No error may reach the caller, and the script does not retry. sentinel.rs describes the mode "sentinel".
 """
 
 import asyncio
 import inspect
 import sys
 import threading
+import time
 
 import redis
 import redis.asyncio
@@ -207,7 +208,30 @@ async def run(kind, host, port, protocol, mode, nodes):
     print("redis-py: ok", redis.__version__, kind, "RESP%d" % protocol)
 
 
+def through_sentinel(addresses):
+    ports = [(host, int(port)) for host, port in (address.split(":") for address in addresses.split(","))]
+    sentinel = redis.Sentinel(ports, sentinel_kwargs={"password": "secret"})
+    r = sentinel.master_for("mymaster", password="secret", decode_responses=True)
+
+    def exchange():
+        for key in (f"k{number}" for number in range(20)):
+            assert r.set(key, "v" + key) and r.get(key) == "v" + key
+
+    exchange()
+    print("filled", flush=True)
+    sys.stdin.read()
+    while True:
+        try:
+            exchange()
+            return print("redis-py: ok")
+        except redis.RedisError as error:
+            print(error, file=sys.stderr)
+            time.sleep(0.1)
+
+
 def main():
+    if sys.argv[4] == "sentinel":
+        return through_sentinel(sys.argv[2])
     host, port = sys.argv[2].rsplit(":", 1)
     asyncio.run(run(sys.argv[1], host, int(port), int(sys.argv[3]), sys.argv[4], int(sys.argv[5])))
 

@@ -64,6 +64,7 @@ impl SpecBuilder {
                 hidden_keys: None,
                 written_prefix: None,
                 for_subscribers: false,
+                for_sentinel_port: false,
                 runs_while_joining: false,
                 all_shards: false,
                 whole_database: false,
@@ -240,6 +241,12 @@ impl SpecBuilder {
     /// Allows RESP2 clients to send the command while they are subscribed.
     pub const fn for_subscribers(mut self) -> Self {
         self.spec.for_subscribers = true;
+        self
+    }
+
+    /// Allows the command on the Sentinel port, for every user.
+    pub const fn for_sentinel_port(mut self) -> Self {
+        self.spec.for_sentinel_port = true;
         self
     }
 

@@ -1,5 +1,5 @@
 // The clients go-redis, rueidis and redigo with redisc, all at once and with their defaults: clients CLUSTER SINGLE...,
-// each as HOST:PORT. availability.rs describes the phases.
+// each as HOST:PORT. availability.rs describes the phases, and sentinel.rs those of: clients sentinel PORTS.
 package main
 
 import (
@@ -9,6 +9,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -111,6 +112,10 @@ func goRedis(address string, cluster bool) client {
 	if cluster {
 		r = goredis.NewClusterClient(&goredis.ClusterOptions{Addrs: []string{address}})
 	}
+	return goRedisClient(r)
+}
+
+func goRedisClient(r goredis.Cmdable) client {
 	ctx := context.Background()
 	return client{
 		"go-redis",
@@ -166,7 +171,28 @@ func connect(address string, cluster bool) []client {
 	return []client{goRedis(address, cluster), rueidisClient(address), redigo(address, cluster)}
 }
 
+func throughSentinel(addresses string) {
+	c := goRedisClient(goredis.NewFailoverClient(&goredis.FailoverOptions{
+		MasterName:       "mymaster",
+		SentinelAddrs:    strings.Split(addresses, ","),
+		Password:         "secret",
+		SentinelPassword: "secret",
+	}))
+	c.must(0, c.fill(sample))
+	fmt.Println("filled")
+	_, _ = io.Copy(io.Discard, os.Stdin)
+	now := time.Now()
+	inputEnded.Store(&now)
+	for !c.recovers() {
+	}
+	fmt.Println("go-redis: ok")
+}
+
 func main() {
+	if os.Args[1] == "sentinel" {
+		throughSentinel(os.Args[2])
+		return
+	}
 	for _, address := range os.Args[2:] {
 		for _, c := range connect(address, false) {
 			c.must(0, c.fill(sample))

@@ -1,3 +1,4 @@
+import io.lettuce.core.RedisURI;
 import io.lettuce.core.api.sync.RedisStringCommands;
 import io.lettuce.core.cluster.RedisClusterClient;
 import java.util.List;
@@ -16,7 +17,8 @@ import redis.clients.jedis.HostAndPort;
 
 /**
  * Jedis, Lettuce, Redisson and Spring Data Redis, all at once and with their defaults:
- * Clients.java CLUSTER SINGLE..., each as HOST:PORT. availability.rs describes the phases.
+ * Clients.java CLUSTER SINGLE..., each as HOST:PORT. availability.rs describes the phases,
+ * and sentinel.rs those of: Clients.java sentinel PORTS.
  */
 public class Clients {
     static final int KEYS = 10_000;
@@ -130,12 +132,32 @@ public class Clients {
                 new Client("Spring Data Redis", spring::get, spring::set));
     }
 
+    static void throughSentinel(String addresses) throws Exception {
+        var uri = RedisURI.create("redis-sentinel://secret@" + addresses + "#mymaster");
+        for (RedisURI sentinel : uri.getSentinels()) {
+            sentinel.setCredentialsProvider(uri.getCredentialsProvider());
+        }
+        var lettuce = io.lettuce.core.RedisClient.create(uri).connect().sync();
+        var client = new Client("Lettuce", lettuce::get, lettuce::set);
+        client.fill(SAMPLE);
+        System.out.println("filled");
+        System.in.readAllBytes();
+        inputEnded = System.nanoTime();
+        while (!client.recovers()) {
+        }
+        System.out.println("Lettuce: ok");
+    }
+
     public static void main(String[] addresses) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
             System.err.print(thread.getName() + ": ");
             error.printStackTrace();
             Runtime.getRuntime().halt(1);
         });
+        if (addresses[0].equals("sentinel")) {
+            throughSentinel(addresses[1]);
+            System.exit(0);
+        }
         for (int index = 1; index < addresses.length; index++) {
             for (Client client : connect(addresses[index], false)) {
                 client.fill(SAMPLE);
