@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use crate::command::acl;
 use crate::command::acl::check::{AclRequest, DenialContext};
+use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::registry::Command;
 use crate::command::core::session::{ReplyMode, Session, Transaction, WatchedKey};
@@ -152,13 +153,7 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
     if transaction.aborted {
         return Err(transaction.rejection.map_or(Error::ExecAbort, |error| Error::exec_aborted_by(&error)));
     }
-    let grows = transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM));
-    if grows
-        && cx.hub.keyspace.is_over_limit()
-        && cx.hub.keyspace.evict_for(cx.data.shard_map().any_shard(0), 0).is_err()
-    {
-        return Err(Error::exec_aborted_by(&Error::OutOfMemory));
-    }
+    check_memory(cx, &transaction).map_err(|error| Error::exec_aborted_by(&error))?;
     let mut mask = cx.slot.map_or(0, |slot| cx.data.shard_mask(slot));
     for (command, args) in &transaction.queue {
         mask |= locks::lock_mask(&cx.data, command, args.as_args(), true);
@@ -178,6 +173,20 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
         cx.session.transaction = Some(transaction);
     }
     result
+}
+
+/// Evicts keys for a transaction that may use more memory, or rejects it.
+fn check_memory(cx: &Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
+    if !transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM)) {
+        return Ok(());
+    }
+    if cx.data.rules.is_some() {
+        rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
+    }
+    if cx.hub.keyspace.is_over_limit() {
+        cx.hub.keyspace.evict_for(cx.data.shard_map().any_shard(0), 0).map_err(|_| Error::OutOfMemory)?;
+    }
+    Ok(())
 }
 
 /// Runs the commands of a transaction under the locks of all its shards.

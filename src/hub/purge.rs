@@ -140,6 +140,7 @@ impl Purge {
         let mut events = Vec::new();
         let mut removed = 0;
         let visitor = PurgeVisitor {
+            by: self.connection,
             enter_slot: |slot| self.enter_slot(hub, number, slot),
             on_removed: |key: &[u8]| {
                 removed += 1;

@@ -184,3 +184,28 @@ fn a_deletion_during_a_lease_bounds_the_outdated_fill() {
     deleter.check("DEL lock", "0");
     loader.check_all("SET lock mine NX EX 30 => OK\nTTL lock => 30");
 }
+
+#[test]
+fn each_removal_during_an_early_refresh_bounds_the_outdated_fill() {
+    let (server, mut loader, mut deleter) = start();
+    for removal in ["DEL k", "PURGE TAG t", "RENAME k other", "GETEX k PXAT 1", "MOVE k 1"] {
+        loader.check("FLUSHALL", "OK");
+        loader.advance_clock(20_000);
+        load(&mut loader, 100, "SET k v EX 10 TAGS 1 t");
+        loader.advance_clock(9_900);
+        loader.check("GET k", "nil");
+        deleter.line(removal);
+        server.connect().check("GET k", "nil");
+        loader.check("SET k old EX 300 TAGS 1 t", "OK");
+        assert_eq!(loader.line("PTTL k").integer(), 1000, "after {removal}");
+    }
+}
+
+#[test]
+fn a_purge_of_its_tag_during_a_lease_bounds_the_outdated_fill() {
+    let (_server, mut loader, mut deleter) = start();
+    loader.check("MGET k other", "[nil, nil]");
+    deleter.check("PURGE TAG t", "0");
+    loader.check_all("SET k old EX 300 TAGS 1 t => OK\nPTTL k => 1000");
+    loader.check_all("SET other v EX 300 TAGS 1 u => OK\nTTL other => 300");
+}

@@ -220,10 +220,29 @@ fn jitter_shortens_only_the_ttl_of_plain_writes() {
     assert_eq!(ttl_range(&mut client, "SET k v EXAT 9000000000"), (200_000, 200_000));
 }
 
+const NO_ROOM: &str = "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
+
+#[test]
+fn keys_that_are_moved_copied_or_queued_count_towards_the_pinned_share() {
+    let rules = ["--prefix-rule", "queue: EVICT no", "--prefix-rule", "\"\" DB 1 EVICT no"];
+    let server = Server::start(&[&["--maxmemory", "16mb"], &rules[..]].concat());
+    let mut client = server.connect();
+    client.check_all("SETRANGE queue:a 4999999 v => 5000000\nSETRANGE page 4999999 v => 5000000");
+    for request in ["RENAME page queue:b", "COPY page queue:b", "COPY page page DB 1", "MOVE page 1"] {
+        client.check(request, NO_ROOM);
+    }
+    client.check_all("RENAME queue:a queue:b => OK\nMOVE queue:b 1 => 1\nDEL page => 1");
+
+    let value = "v".repeat(1_000_000);
+    client.check_all("MULTI => OK\nSELECT 1 => QUEUED");
+    for number in 0..4 {
+        assert_eq!(client.cmd(&["SET", &format!("job:{number}"), &value]).to_string(), "QUEUED");
+    }
+    client.check("EXEC", &format!("-EXECABORT Transaction discarded because of: {}", &NO_ROOM[1..]));
+}
+
 #[test]
 fn pinned_keys_survive_a_full_cache_and_have_a_bounded_share() {
-    const NO_ROOM: &str =
-        "-OOM command not allowed when keys with EVICT no use more than 50% of 'maxmemory'.";
     let server = Server::start(&["--maxmemory", "8mb"]);
     let mut client = server.connect();
     let value = "v".repeat(20_000);

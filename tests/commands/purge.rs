@@ -8,6 +8,7 @@ use larder::cluster::slot_set::SlotSet;
 use larder::config::Config;
 use larder::hub::purge::{PURGES_MAX, PurgeProgress};
 use larder::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
+use larder::store::observe::fill_leases::ConnectionId;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -116,7 +117,11 @@ fn work_of_a_tag_purge(other_keys: usize) -> (usize, usize) {
                 examined.set(examined.get() + 1);
                 true
             };
-            let visitor = PurgeVisitor { enter_slot, on_removed: |_: &[u8]| {} };
+            let visitor = PurgeVisitor {
+                by: ConnectionId { local: 0, client: 0 },
+                enter_slot,
+                on_removed: |_: &[u8]| {},
+            };
             next = server.hub.keyspace.lock(shard).db(0).purge_step(&target, from, 0, visitor);
             steps += 1;
         }
@@ -190,6 +195,11 @@ fn a_user_purges_only_keys_that_it_may_write() {
         PURGE TAG app:1             => -NOPERM No permissions to access a key
         AUTH writer any             => OK
         PURGE MATCH app:*           => 0
+        ACL SETUSER careful on nopass +@all -@dangerous ~* => OK
+        AUTH careful any            => OK
+        PURGE PREFIX app:           => -NOPERM User careful has no permissions to run the 'purge|prefix' command
+        PURGE MATCH app:*           => -NOPERM User careful has no permissions to run the 'purge|match' command
+        PURGE TAG app:1             => 0
         "#,
     );
 }

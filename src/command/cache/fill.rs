@@ -9,6 +9,7 @@ use crate::command::core::context::Cx;
 use crate::resp::args::Args;
 use crate::store::db::{Db, Found};
 use crate::store::key::Key;
+use crate::store::observe::fill_leases::FillLease;
 
 /// Longest load that GUARD recognises. A key that is written later after its first miss was polled, not loaded.
 pub(super) const COST_MAX_MS: u64 = 10_000;
@@ -46,9 +47,8 @@ impl Fill {
     pub fn with_token(cx: &mut Cx<'_>, key: &Key<'_>, token: &[u8], tags: Option<Args<'_>>) -> Option<Self> {
         let db = cx.data.db(key);
         let lease = lease_of_token(db, key, token, cx.now_ms);
-        let mut tags = tags.into_iter().flat_map(Args::iter);
         match lease {
-            Some(lease) if !tags.any(|tag| db.is_purged_since(&lease, tag)) => {
+            Some(lease) if !has_purged_tag(db, &lease, tags) => {
                 let cost_ms = cx.now_ms.saturating_sub(lease.period.start_ms);
                 return Some(Self {
                     cost_ms,
@@ -70,13 +70,18 @@ impl Fill {
     /// Judges a write without a token; `None` unless the key is under GUARD and has had a lease. A write `is_plain`
     /// without a condition and without GET. Call it before the key is looked up for the write.
     #[inline]
-    pub fn under_guard(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
+    pub fn under_guard(
+        cx: &mut Cx<'_>,
+        key: &Key<'_>,
+        is_plain: bool,
+        tags: Option<Args<'_>>,
+    ) -> Option<Self> {
         cx.data.rules?;
-        Self::of_last_lease(cx, key, is_plain)
+        Self::of_last_lease(cx, key, is_plain, tags)
     }
 
     #[inline(never)]
-    fn of_last_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
+    fn of_last_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool, tags: Option<Args<'_>>) -> Option<Self> {
         let lease = cx.data.db(key).fill_lease(key.bytes)?;
         guarding_rule(cx, key)?;
         let now_ms = cx.now_ms;
@@ -84,13 +89,15 @@ impl Fill {
             [lease.loading_since_ms, lease.period.start_ms].into_iter().map(|ms| now_ms.saturating_sub(ms));
         let cost_ms = costs_ms.find(|&cost_ms| cost_ms <= COST_MAX_MS);
         let is_in_time = lease.accepts_plain_fill(now_ms);
+        let is_purged = is_in_time && has_purged_tag(cx.data.db(key), &lease, tags);
+        let is_deleted = lease.may_be_outdated(cx.session.connection_id(), now_ms);
         Some(Self {
             cost_ms: cost_ms.unwrap_or(0),
             // A write after the lease teaches the rule that its leases are too short.
             is_first: cost_ms.is_some() && (is_in_time && lease.is_open(now_ms) || lease.has_run_out(now_ms)),
             kind: if is_plain && is_in_time { FillKind::Plain } else { FillKind::Unmarked },
             // A shorter TTL would free a lock that is still held.
-            may_be_outdated: is_plain && lease.may_be_outdated(cx.session.connection_id(), now_ms),
+            may_be_outdated: is_plain && (is_deleted || is_purged),
         })
     }
 
@@ -122,6 +129,11 @@ impl Fill {
             rule.stats.record_cost(self.cost_ms);
         }
     }
+}
+
+/// Returns whether one of the tags of a write may have been purged since a lease was opened.
+fn has_purged_tag(db: &Db, lease: &FillLease, tags: Option<Args<'_>>) -> bool {
+    tags.into_iter().flat_map(Args::iter).any(|tag| db.is_purged_since(lease, tag))
 }
 
 /// Returns whether an entry was filled, and its TTL ends so soon that a client should reload it.

@@ -39,6 +39,7 @@ pub const COMMANDS: &[Spec] = &[Spec::container("purge", SUBCOMMANDS)
 const SUBCOMMANDS: &[Spec] = &[
     row("prefix", prefix)
         .arity(3)
+        .categories_exactly(category::KEYSPACE | category::DANGEROUS)
         .written_prefix(|args| args.get(2).unwrap_or_default())
         .complexity("O(N) where N is the number of keys in the database.")
         .summary("Removes all keys that start with a prefix.")
@@ -46,6 +47,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("match", pattern)
         .arity(3)
+        .categories_exactly(category::KEYSPACE | category::DANGEROUS)
         .written_prefix(|_| b"")
         .complexity("O(N) where N is the number of keys in the database.")
         .summary("Removes all keys that match a pattern.")

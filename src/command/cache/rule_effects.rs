@@ -5,11 +5,12 @@
 //!
 //! The writes of an import stay as their source has made them.
 
+use crate::base::num::parse_i64;
 use crate::base::rules::definition::RuleOptions;
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
-use crate::command::core::session::Session;
+use crate::command::core::session::{Session, Transaction};
 use crate::command::core::spec::flags::{DENYOOM, WRITE};
 use crate::command::core::spec::key_spec::{OW, RW};
 use crate::config::choices::EvictionPolicy;
@@ -18,8 +19,9 @@ use crate::hub::clients::flag;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
-use crate::store::db::ExpiryUpdate;
+use crate::store::db::{ExpiryUpdate, Found};
 use crate::store::eviction::pinned::PINNED_PERCENT_MAX;
+use crate::store::key::Key;
 use crate::store::value::ValueType;
 
 /// Calls the handler of a command, and then applies `TTL` and `MAXTTL` to the strings that it has changed.
@@ -113,7 +115,7 @@ pub fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpda
     ExpiryUpdate::At(cx.now_ms + ttl_ms - cx.worker.rng.below(jitter_max_ms + 1))
 }
 
-/// Rejects a command for which the keys with `EVICT no` have no room, if it writes one of them.
+/// Rejects a command for which the keys with `EVICT no` have no room, if it writes one of them in the database `db`.
 ///
 /// # Errors
 /// `OOM`.
@@ -121,6 +123,7 @@ pub fn jittered(cx: &mut Cx<'_>, key: &[u8], expiry: ExpiryUpdate) -> ExpiryUpda
 pub fn reject_pinned_keys(
     hub: &Hub,
     session: &Session,
+    db: usize,
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), Error> {
@@ -128,7 +131,7 @@ pub fn reject_pinned_keys(
     // The handler rejects malformed keys.
     let _ = keys::for_each_key(command.spec, args, |at, flags| {
         if flags & (RW | OW) != 0 && result.is_ok() {
-            result = reject_if_pinned(hub, session, &args[at]);
+            result = reject_if_pinned(hub, session, db, &args[at]);
         }
     });
     result
@@ -138,8 +141,8 @@ pub fn reject_pinned_keys(
 ///
 /// # Errors
 /// `OOM`.
-pub fn reject_if_pinned(hub: &Hub, session: &Session, key: &[u8]) -> Result<(), Error> {
-    if is_import(session) || !is_pinned(hub, session, key) {
+pub fn reject_if_pinned(hub: &Hub, session: &Session, db: usize, key: &[u8]) -> Result<(), Error> {
+    if is_import(session) || !is_pinned(hub, db, key) {
         return Ok(());
     }
     Err(Error::Custom(format!(
@@ -147,12 +150,76 @@ pub fn reject_if_pinned(hub: &Hub, session: &Session, key: &[u8]) -> Result<(), 
     )))
 }
 
-fn is_pinned(hub: &Hub, session: &Session, key: &[u8]) -> bool {
-    hub.rules.load().find(session.db, key).is_some_and(|rule| rule.options.is_pinned)
+/// Checks that the keys with `EVICT no` have room for all that a transaction writes to them. Each command was checked
+/// alone when it was queued.
+///
+/// # Errors
+/// `OOM`.
+pub fn check_transaction(hub: &Hub, session: &Session, transaction: &Transaction) -> Result<(), Error> {
+    let all_bytes = transaction.queue.iter().map(|(_, args)| args.as_args().total_bytes()).sum();
+    if !hub.keyspace.exceeds_pinned_share(all_bytes) {
+        return Ok(());
+    }
+    let mut db = session.db;
+    let mut pinned_bytes = 0;
+    for (command, args) in &transaction.queue {
+        let args = args.as_args();
+        if command.full_name == "select" {
+            db = parse_i64(&args[1]).and_then(|number| usize::try_from(number).ok()).unwrap_or(db);
+        } else if command.spec.has(DENYOOM)
+            && let Err(error) = reject_pinned_keys(hub, session, db, command, args)
+        {
+            pinned_bytes += args.total_bytes();
+            if hub.keyspace.exceeds_pinned_share(pinned_bytes) {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that there is room for a copy of an entry, if its new key has `EVICT no`.
+///
+/// # Errors
+/// `OOM`.
+pub fn check_copy(
+    cx: &mut Cx<'_>,
+    from: &Key<'_>,
+    found: Found,
+    to_db: usize,
+    to: &[u8],
+) -> Result<(), Error> {
+    if cx.data.rules.is_some() && cx.hub.keyspace.exceeds_pinned_share(cx.data.db(from).entry_bytes(found)) {
+        return reject_if_pinned(cx.hub, cx.session, to_db, to);
+    }
+    Ok(())
+}
+
+/// As [`check_copy`], for an entry that leaves its old key.
+///
+/// # Errors
+/// `OOM`.
+pub fn check_move(
+    cx: &mut Cx<'_>,
+    from: &Key<'_>,
+    found: Found,
+    to_db: usize,
+    to: &[u8],
+) -> Result<(), Error> {
+    check_copy(cx, from, found, to_db, to)
+        .or_else(|error| if is_pinned(cx.hub, cx.session.db, from.bytes) { Ok(()) } else { Err(error) })
+}
+
+fn is_pinned(hub: &Hub, db: usize, key: &[u8]) -> bool {
+    hub.rules.load().find(db, key).is_some_and(|rule| rule.options.is_pinned)
 }
 
 /// The value of `maxmemory-policy` for a connection: `noeviction` if its database has `EVICT no` for the empty prefix.
 /// Libraries for queues check it.
 pub fn shown_policy(hub: &Hub, session: &Session) -> EvictionPolicy {
-    if is_pinned(hub, session, b"") { EvictionPolicy::NoEviction } else { hub.config.load().maxmemory_policy }
+    if is_pinned(hub, session.db, b"") {
+        EvictionPolicy::NoEviction
+    } else {
+        hub.config.load().maxmemory_policy
+    }
 }

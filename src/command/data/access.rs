@@ -34,6 +34,42 @@ impl From<EditError> for Error {
 }
 
 impl Cx<'_> {
+    /// Deletes a key if it exists, counts the change and records `del`. Stops its fills in any case.
+    pub fn delete_key(&mut self, key: &Key<'_>) {
+        self.record_deletion(key);
+        if let Some(found) = self.data.find_for_update(key) {
+            self.data.db(key).remove(key.hashed, found);
+            self.data.dirty += 1;
+            self.data.notify(EventClass::Generic, "del", key.bytes);
+        }
+    }
+
+    /// Stores the result of a command, replacing any other value of the key. Deletes the key if the result is `None`.
+    ///
+    /// Counts one change and records `event` or `del`.
+    ///
+    /// # Errors
+    /// `OOM` if the store has no room for another entry.
+    pub fn store_result(
+        &mut self,
+        key: &Key<'_>,
+        result: Option<Value>,
+        class: EventClass,
+        event: &'static str,
+    ) -> Result<(), Error> {
+        let Some(value) = result else {
+            self.delete_key(key);
+            return Ok(());
+        };
+        let found = self.data.find_for_update(key);
+        let now_ms = self.data.now_ms();
+        let stored = self.data.db(key).set_value(key, found, value, ExpiryUpdate::Clear, now_ms);
+        stored.map_err(|_| Error::OutOfMemory)?;
+        self.data.dirty += 1;
+        self.data.notify(class, event, key.bytes);
+        Ok(())
+    }
+
     /// Edits the value under a key. With [`CreateMissing::Yes`], a missing key starts with an empty value.
     ///
     /// A value that is empty afterwards is removed. Returns the result of `edit` and what became of the key, or
@@ -98,41 +134,6 @@ impl Data<'_> {
         let Some(db) = self.existing_db(key) else { return Ok(None) };
         let Some(found) = db.peek_live(key, self.now_ms()) else { return Ok(None) };
         T::of_ref(db.value(found)).map(Some).ok_or(Error::WrongType)
-    }
-
-    /// Deletes a key if it exists, counts the change and records `del`.
-    pub fn delete_key(&mut self, key: &Key<'_>) {
-        if let Some(found) = self.find_for_update(key) {
-            self.db(key).remove(key.hashed, found);
-            self.dirty += 1;
-            self.notify(EventClass::Generic, "del", key.bytes);
-        }
-    }
-
-    /// Stores the result of a command, replacing any other value of the key. Deletes the key if the result is `None`.
-    ///
-    /// Counts one change and records `event` or `del`.
-    ///
-    /// # Errors
-    /// `OOM` if the store has no room for another entry.
-    pub fn store_result(
-        &mut self,
-        key: &Key<'_>,
-        result: Option<Value>,
-        class: EventClass,
-        event: &'static str,
-    ) -> Result<(), Error> {
-        let Some(value) = result else {
-            self.delete_key(key);
-            return Ok(());
-        };
-        let found = self.find_for_update(key);
-        let now_ms = self.now_ms();
-        let stored = self.db(key).set_value(key, found, value, ExpiryUpdate::Clear, now_ms);
-        stored.map_err(|_| Error::OutOfMemory)?;
-        self.dirty += 1;
-        self.notify(class, event, key.bytes);
-        Ok(())
     }
 
     /// Records a keyspace event in the database of the session.

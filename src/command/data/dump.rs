@@ -149,7 +149,7 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = find_replaced(cx, &key, options)?;
     let expires_at_ms = if options.absolute { ttl_ms } else { cx.now_ms.saturating_add(ttl_ms) };
     if ttl_ms > 0 && expires_at_ms <= cx.data.now_ms() {
-        cx.data.delete_key(&key);
+        cx.delete_key(&key);
     } else {
         let expires_at_ms = (ttl_ms > 0).then_some(expires_at_ms);
         let attributes = attributes.for_expiration(expires_at_ms);

@@ -218,7 +218,10 @@ fn move_value(cx: &mut Cx<'_>, args: Args<'_>, replace: bool) -> Result<bool, Er
     }
     // The lookup of `to` may have removed an expired entry, which invalidates earlier results for `from`.
     let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
+    let db = cx.session.db;
+    rule_effects::check_move(cx, &from, found, db, to.bytes)?;
     let room = cx.data.db(&to).room().map_err(|_| Error::OutOfMemory)?;
+    cx.record_deletion(&from);
     let detached = cx.data.db(&from).detach(&from, found, room);
     let target = cx.data.find_for_update(&to);
     cx.data.db(&to).attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
@@ -267,6 +270,7 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     // A large value is copied under the lock of its shard, so that the copy is consistent (duration: `cargo bench
     // --bench store -- large`).
     let Some(found) = cx.data.find_for_update(&from) else { return Err(Error::NoSuchKey) };
+    rule_effects::check_copy(cx, &from, found, to_db, to.bytes)?;
     let detached = cx.data.db(&from).copy_out(found);
     let db = cx.data.db_by_number(&to, to_db);
     db.attach(&to, target, detached, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
@@ -287,12 +291,14 @@ fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
+    cx.record_deletion(&key);
     let now_ms = cx.data.now_ms();
     let exists_there = cx.data.db_by_number(&key, to_db).find(&key, now_ms).is_some();
     let Some(found) = found.filter(|_| !exists_there) else {
         cx.reply.integer(0);
         return Ok(());
     };
+    rule_effects::check_move(cx, &key, found, to_db, key.bytes)?;
     let room = cx.data.db_by_number(&key, to_db).room().map_err(|_| Error::OutOfMemory)?;
     let detached = cx.data.db(&key).detach(&key, found, room);
     let db = cx.data.db_by_number(&key, to_db);

@@ -65,7 +65,7 @@ fn check_memory(
     }
     let bytes = args.total_bytes();
     if worker.hub.keyspace.exceeds_pinned_share(bytes) {
-        rule_effects::reject_pinned_keys(&worker.hub, session, command, args)?;
+        rule_effects::reject_pinned_keys(&worker.hub, session, session.db, command, args)?;
     }
     let wanted_bytes = if bytes < EVICTION_CHECK_MIN_BYTES { 0 } else { bytes };
     if wanted_bytes == 0 && !worker.hub.keyspace.is_over_limit() {

@@ -200,7 +200,13 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
                 return Err(Error::OutOfMemory);
             }
             if self.cx.hub.keyspace.exceeds_pinned_share(args.total_bytes()) {
-                rule_effects::reject_pinned_keys(self.cx.hub, self.cx.session, command, args)?;
+                rule_effects::reject_pinned_keys(
+                    self.cx.hub,
+                    self.cx.session,
+                    self.cx.session.db,
+                    command,
+                    args,
+                )?;
             }
         }
         let uses_data = spec.has(READONLY) || spec.has(WRITE) || spec.has_keys();

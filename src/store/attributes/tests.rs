@@ -8,10 +8,12 @@ use crate::base::slot::slot_of;
 use crate::store::db::{Db, ExpiryUpdate};
 use crate::store::entry::Metadata;
 use crate::store::eviction::policy::Policy;
+use crate::store::index::purge::PurgeVisitor;
 use crate::store::key::{Key, ShardMap};
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::CELL_BYTES_MAX;
+use crate::store::observe::fill_leases::ConnectionId;
 use crate::store::put::NewValue;
 use crate::store::transfer::digest::EntryDigest;
 use crate::store::transfer::export::SlotExport;
@@ -55,7 +57,12 @@ fn purge(db: &mut Db, name: &str, max: usize, is_selected: impl Fn(LocalSlot) ->
     let mut next = Some(LocalSlot::FIRST);
     while let Some(from) = next {
         let before = db.index.entries();
-        next = db.purge_tag(tag(name), from, max, &is_selected, START_MS, |key| removed.push(key.to_vec()));
+        let visitor = PurgeVisitor {
+            by: ConnectionId { local: 0, client: 0 },
+            enter_slot: &is_selected,
+            on_removed: |key: &[u8]| removed.push(key.to_vec()),
+        };
+        next = db.purge_tag(tag(name), from, max, START_MS, visitor);
         assert!(before - db.index.entries() <= max);
     }
     db.validate();

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use crate::store::attributes::{CacheTag, TAG_LINK_BYTES};
 use crate::store::db::Db;
 use crate::store::entry;
+use crate::store::index::purge::PurgeVisitor;
 use crate::store::key::ShardMap;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
@@ -67,17 +68,15 @@ impl Db {
         }
     }
 
-    /// Removes about `max` entries with a tag, also stale ones, from the visible slots that `is_selected` accepts.
-    /// It begins at the slot `from`, and returns the slot for the next call, or `None` at the end. `on_removed` gets
-    /// each removed key that had not expired.
+    /// Removes about `max` entries with a tag, also stale ones, from the visible slots that the visitor enters.
+    /// It begins at the slot `from`, and returns the slot for the next call, or `None` at the end.
     pub fn purge_tag(
         &mut self,
         tag: CacheTag<'_>,
         from: LocalSlot,
         max: usize,
-        is_selected: impl Fn(LocalSlot) -> bool,
         now_ms: u64,
-        mut on_removed: impl FnMut(&[u8]),
+        mut visitor: PurgeVisitor<impl Fn(LocalSlot) -> bool, impl FnMut(&[u8])>,
     ) -> Option<LocalSlot> {
         let mut next = TagLink::new(&self.shard_map, tag, from, LOWEST_HANDLE);
         let mut examined = 0;
@@ -87,7 +86,7 @@ impl Db {
         while examined < max || (!has_removed && next.slot == from) {
             examined += 1;
             let link = *self.tags.links.range(next..).next().filter(|link| link.hash == next.hash)?;
-            if !is_selected(link.slot) || self.is_hidden(link.slot) {
+            if !(visitor.enter_slot)(link.slot) || self.is_hidden(link.slot) {
                 next = TagLink { slot: link.slot.next(), handle: LOWEST_HANDLE, ..link };
                 continue;
             }
@@ -96,8 +95,9 @@ impl Db {
                 && let Some((hashed, found)) = self.find_by_handle(link.handle)
             {
                 if self.is_fresh(found, now_ms) {
-                    on_removed(self.key(found));
+                    (visitor.on_removed)(self.key(found));
                 }
+                self.revoke_fill_lease_of(found, visitor.by);
                 self.remove(hashed, found);
                 has_removed = true;
             }

@@ -43,6 +43,8 @@ pub struct PurgeCursor {
 
 /// The caller's part in a step.
 pub struct PurgeVisitor<S, R> {
+    /// The client that purges.
+    pub by: ConnectionId,
     /// Returns whether the entries of a slot may be removed. Otherwise the purge skips them.
     pub enter_slot: S,
     /// Gets each removed key that had not expired.
@@ -83,10 +85,8 @@ impl Db {
                 self.purge_matching(|key| glob::matches(pattern, key, false), from, now_ms, visitor)
             }
             PurgeTarget::Tags(tags) => {
-                let PurgeVisitor { enter_slot, on_removed } = visitor;
-                let slot = CacheTag::new(tags.get(from.tag)?).and_then(|tag| {
-                    self.purge_tag(tag, from.slot, TAGGED_PER_STEP, enter_slot, now_ms, on_removed)
-                });
+                let slot = CacheTag::new(tags.get(from.tag)?)
+                    .and_then(|tag| self.purge_tag(tag, from.slot, TAGGED_PER_STEP, now_ms, visitor));
                 let next = match slot {
                     Some(slot) => PurgeCursor { slot, ..from },
                     None => PurgeCursor { tag: from.tag + 1, slot: LocalSlot::FIRST, ..from },

@@ -1,7 +1,7 @@
 //! Opens, ends and forgets the [fill leases](super::fill_leases) of a database, and wakes the clients that wait for them.
 
 use crate::base::slot::Slot;
-use crate::store::db::Db;
+use crate::store::db::{Db, Found};
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
 use crate::store::observe::fill_leases::{ConnectionId, FillLease, FillLeases, Grant, Period};
@@ -82,6 +82,16 @@ impl Db {
         }
         for key in &keys {
             self.observers_mut().wake_blocked(key);
+        }
+    }
+
+    /// Revokes the lease of an entry that a client is about to remove without having named its key.
+    pub(in crate::store) fn revoke_fill_lease_of(&mut self, found: Found, by: ConnectionId) {
+        if self.fill_lease(self.key(found)).is_some() {
+            let key = self.key(found).to_vec();
+            if let Some(table) = self.fill_leases_mut() {
+                table.record_deletion(&key, by);
+            }
         }
     }
 

@@ -112,7 +112,7 @@ fn bitop(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     result.resize(length, 0);
     if length > CELL_BYTES_MAX || length == 0 {
         let result = (length > 0).then(|| Value::Str(result.into()));
-        cx.data.store_result(&key, result, EventClass::String, "set")?;
+        cx.store_result(&key, result, EventClass::String, "set")?;
     } else {
         let found = cx.data.find_for_update(&key);
         let now_ms = cx.now_ms;

@@ -255,7 +255,7 @@ fn store(cx: &mut Cx<'_>, args: Args<'_>, operation: SetOperation, event: &'stat
     let key = cx.data.key(&args[1]);
     let count = result.as_ref().len();
     result.restore_intset(&thresholds);
-    cx.data.store_result(&key, (count > 0).then(|| result.into_value()), EventClass::Set, event)?;
+    cx.store_result(&key, (count > 0).then(|| result.into_value()), EventClass::Set, event)?;
     cx.reply.integer(count as i64);
     Ok(())
 }

@@ -236,7 +236,7 @@ fn store(cx: &mut Cx<'_>, destination: &[u8], list: List) -> Result<(), Error> {
     let key = cx.data.key(destination);
     let length = list.as_ref().len();
     let result = (length > 0).then_some(Value::List(list));
-    cx.data.store_result(&key, result, EventClass::List, "sortstore")?;
+    cx.store_result(&key, result, EventClass::List, "sortstore")?;
     // Redis counts every element as a change.
     cx.data.dirty += length.saturating_sub(1) as u64;
     cx.reply.integer(length as i64);

@@ -150,8 +150,7 @@ fn delifeq(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 fn delete_unless(cx: &mut Cx<'_>, key: &Key<'_>, is_spared: bool) {
     let dirty = cx.data.dirty;
     if !is_spared {
-        cx.record_deletion(key);
-        cx.data.delete_key(key);
+        cx.delete_key(key);
     }
     cx.reply.integer((cx.data.dirty - dirty) as i64);
 }

@@ -124,7 +124,7 @@ pub fn evict_for_growth(cx: &mut Cx<'_>, key: &Key<'_>, grows_bytes: usize) -> R
         return Ok(());
     }
     if cx.hub.keyspace.exceeds_pinned_share(grows_bytes) {
-        rule_effects::reject_if_pinned(cx.hub, cx.session, key.bytes)?;
+        rule_effects::reject_if_pinned(cx.hub, cx.session, cx.session.db, key.bytes)?;
     }
     let keyspace = &cx.hub.keyspace;
     let shard = key.shard;

@@ -288,8 +288,7 @@ fn write<N: Number>(
     expiry: ExpiryUpdate,
 ) -> Result<(), Error> {
     if matches!(expiry, ExpiryUpdate::At(expires_at_ms) if expires_at_ms <= cx.data.now_ms()) {
-        cx.record_deletion(key);
-        cx.data.delete_key(key);
+        cx.delete_key(key);
         return Ok(());
     }
     let had_ttl = found.is_some_and(|found| cx.data.db(key).expires_at_ms(found).is_some());

@@ -157,6 +157,9 @@ fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, options: &SetOptions<'_>) -> Result
             let key = cx.data.key(bytes);
             let found = cx.data.find_for_update(&key);
             if !options.condition.holds(cx.data.db(&key), found)? {
+                if found.is_none() {
+                    stop_fills(cx, pairs);
+                }
                 return Ok(false);
             }
         }
@@ -166,4 +169,14 @@ fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, options: &SetOptions<'_>) -> Result
         set_key(cx, &key, &pairs[at + 1], expiry, options)?;
     }
     Ok(true)
+}
+
+/// Stops the fills of the missing keys of an update that has failed, because its client has newer values.
+fn stop_fills(cx: &mut Cx<'_>, pairs: Args<'_>) {
+    for bytes in pairs.iter().step_by(2) {
+        let key = cx.data.key(bytes);
+        if cx.data.find_for_update(&key).is_none() {
+            cx.record_deletion(&key);
+        }
+    }
 }

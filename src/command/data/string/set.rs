@@ -173,7 +173,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let expiry = with_jitter(cx, &key, expiry, &options);
     let fill = match options.token {
-        None => Fill::under_guard(cx, &key, options.is_plain()),
+        None => Fill::under_guard(cx, &key, options.is_plain(), options.tags),
         // The reply would not say whether the fill was refused.
         Some(_) if options.get => return Err(Error::Syntax),
         Some(token) => Fill::with_token(cx, &key, token, options.tags),
@@ -197,8 +197,8 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     if !writes {
         if found.is_none() {
-            // With GET, the lookup was that of a read, which leaves a stale entry.
-            cx.data.find_for_update(&key);
+            // The client has a newer value than a stale entry, or than a fill that is under way.
+            cx.delete_key(&key);
         }
         return Ok(());
     }
@@ -274,7 +274,7 @@ pub(super) fn set_key(
     options: &SetOptions<'_>,
 ) -> Result<(), Error> {
     let expiry = with_jitter(cx, key, expiry, options);
-    let fill = Fill::under_guard(cx, key, options.is_plain());
+    let fill = Fill::under_guard(cx, key, options.is_plain(), options.tags);
     let found = cx.data.find_for_update(key);
     if options.has_attributes() || fill.is_some() {
         return store_with_attributes(cx, key, found, value, expiry, options, fill.unwrap_or_default());
@@ -311,8 +311,7 @@ fn getdel(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
     let found = get_string(cx, &key)?;
     write_value(cx.reply, cx.data.db(&key), found);
-    cx.record_deletion(&key);
-    cx.data.delete_key(&key);
+    cx.delete_key(&key);
     Ok(())
 }
 
@@ -337,17 +336,15 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     };
     let mark = cx.reply.mark();
     write_value(cx.reply, db, Some(found));
-    let event = if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
-        db.remove(key.hashed, found);
-        "del"
-    } else if db.set_expiry(&key, found, expires_at_ms).is_err() {
+    if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms <= now_ms) {
+        cx.delete_key(&key);
+        return Ok(());
+    }
+    if db.set_expiry(&key, found, expires_at_ms).is_err() {
         cx.reply.truncate_to(mark);
         return Err(Error::OutOfMemory);
-    } else if expires_at_ms.is_some() {
-        "expire"
-    } else {
-        "persist"
-    };
+    }
+    let event = if expires_at_ms.is_some() { "expire" } else { "persist" };
     cx.data.notify(EventClass::Generic, event, key.bytes);
     cx.data.dirty += 1;
     Ok(())

@@ -176,7 +176,7 @@ pub(in crate::command) fn store_members(
     let count = members.len();
     let thresholds = cx.thresholds();
     let result = (count > 0).then(|| SortedSet::from_members(members, &thresholds).into_value());
-    cx.data.store_result(key, result, EventClass::Zset, event)?;
+    cx.store_result(key, result, EventClass::Zset, event)?;
     cx.reply.integer(i64::try_from(count).unwrap_or(i64::MAX));
     Ok(())
 }
