@@ -231,7 +231,7 @@ fn one_caller_refreshes_a_filled_value_early() {
 #[test]
 fn a_flood_of_misses_costs_bounded_memory_for_a_while() {
     const KEYS: usize = 2_000;
-    let server = Server::start_with_stopped_clock(&[]);
+    let server = Server::start_with_stopped_clock(&["--maxmemory", "1gb"]);
     let mut client = server.connect();
     let used_bytes = |client: &mut Client| {
         let info = client.line("INFO memory").text();
@@ -247,4 +247,18 @@ fn a_flood_of_misses_costs_bounded_memory_for_a_while() {
     client.check(&format!("UNLEASE {} {}", key(KEYS - 1), tokens[KEYS - 1]), "1");
     client.advance_clock(5_000);
     wait_until("the leases are forgotten", || used_bytes(&mut client) < before + (1 << 20));
+}
+
+#[test]
+fn a_flood_of_misses_in_many_databases_leaves_room_for_keys() {
+    let server = Server::start_with_stopped_clock(&["--maxmemory", "16mb"]);
+    let mut client = server.connect();
+    client.check("SET page v", "OK");
+    for db in 1..=4 {
+        client.check(&format!("SELECT {db}"), "OK");
+        for number in 0..500 {
+            lease(&mut client, &format!("{number:010000}"));
+        }
+    }
+    client.check_all("SELECT 0 => OK\nSET other v => OK\nEXISTS page => 1");
 }

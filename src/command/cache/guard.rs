@@ -198,5 +198,6 @@ fn begin_refresh(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
 
 fn open_lease(cx: &mut Cx<'_>, key: &Key<'_>, grant: Grant, cost_ms: u64) {
     let period = Period { start_ms: cx.now_ms, length_ms: (2 * cost_ms).clamp(LEASE_MIN_MS, COST_MAX_MS) };
-    cx.data.db(key).open_fill_lease(key.bytes, grant, cx.session.connection_id(), period);
+    let bytes_max = cx.hub.keyspace.fill_leases_bytes_max();
+    cx.data.db(key).open_fill_lease(key.bytes, grant, cx.session.connection_id(), period, bytes_max);
 }

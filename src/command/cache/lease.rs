@@ -146,7 +146,8 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let token = cx.worker.rng.next_u64();
     let period = Period { start_ms: now_ms, length_ms: options.lease_ms };
-    db.open_fill_lease(key.bytes, Grant::Token(token), cx.session.connection_id(), period);
+    let bytes_max = cx.hub.keyspace.fill_leases_bytes_max();
+    db.open_fill_lease(key.bytes, Grant::Token(token), cx.session.connection_id(), period, bytes_max);
     cx.reply.bulk_display(format_args!("{token:0TOKEN_DIGITS$x}"));
     if let (Some(rule), Some(_)) = (rule, fresh) {
         rule.stats.early_refreshes.increment();

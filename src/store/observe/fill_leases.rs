@@ -194,9 +194,9 @@ impl FillLeases {
         self.by_key.insert(key, lease);
     }
 
-    /// Drops the oldest leases until the others take at most `bytes_max`.
+    /// Drops the oldest leases until the others take at most `bytes_max`. The newest one stays.
     pub(super) fn shrink_to(&mut self, bytes_max: usize) {
-        while self.bytes > bytes_max && self.remove_oldest(|_| true) {}
+        while self.bytes > bytes_max && self.by_key.len() > 1 && self.remove_oldest(|_| true) {}
     }
 
     /// Removes some of the leases that no longer matter. Returns whether there may be more.

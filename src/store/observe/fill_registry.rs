@@ -9,6 +9,8 @@ use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// Memory for the leases of a database, shared equally by the shards. A full table drops its oldest lease.
 const LEASES_BYTES_MAX: usize = 8 << 20;
+/// Leases are not evicted, so a database has at most this part of `maxmemory` for them: all 16 have a quarter.
+const MAXMEMORY_PARTS: u64 = 64;
 /// Longest key that can have a lease.
 pub const LEASED_KEY_BYTES_MAX: usize = 16 * 1024;
 
@@ -29,9 +31,17 @@ impl Db {
     }
 
     /// Opens a lease, which replaces the last one of the key. A key above [`LEASED_KEY_BYTES_MAX`] gets none.
-    pub fn open_fill_lease(&mut self, key: &[u8], grant: Grant, holder: ConnectionId, period: Period) {
+    /// `bytes_max` is [`Keyspace::fill_leases_bytes_max`].
+    pub fn open_fill_lease(
+        &mut self,
+        key: &[u8],
+        grant: Grant,
+        holder: ConnectionId,
+        period: Period,
+        bytes_max: usize,
+    ) {
         if key.len() <= LEASED_KEY_BYTES_MAX {
-            let bytes_max = LEASES_BYTES_MAX / self.shard_map.database_shards().len();
+            let bytes_max = bytes_max / self.shard_map.database_shards().len();
             let table = self.observers_mut().fill_leases.get_or_insert_default();
             table.open(key, grant, holder, period);
             table.shrink_to(bytes_max);
@@ -122,6 +132,14 @@ impl Db {
 }
 
 impl Keyspace {
+    /// Memory for the leases of one database.
+    pub fn fill_leases_bytes_max(&self) -> usize {
+        match self.limit_bytes() {
+            0 => LEASES_BYTES_MAX,
+            limit_bytes => LEASES_BYTES_MAX.min((limit_bytes / MAXMEMORY_PARTS) as usize),
+        }
+    }
+
     /// Forgets the leases of slots that leave this node. A slot may return, and this node does not see the deletions in
     /// between.
     pub fn forget_fill_leases(&self, is_lost: impl Fn(Slot) -> bool) {

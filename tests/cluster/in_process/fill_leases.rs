@@ -25,8 +25,9 @@ fn a_slot_that_moves_away_and_back_has_no_leases() {
     for key in keys {
         let holder = ConnectionId { local: 1, client: 1 };
         let period = Period { start_ms: hub.clock.wall_ms(), length_ms: 600_000 };
-        hub.keyspace
-            .with_slot(slot_of(key), |db, _| db.open_fill_lease(key, Grant::Token(1), holder, period));
+        hub.keyspace.with_slot(slot_of(key), |db, _| {
+            db.open_fill_lease(key, Grant::Token(1), holder, period, usize::MAX)
+        });
     }
 
     // The node never sees the table in which it lacks the slot.
