@@ -252,9 +252,10 @@ impl Keyspace {
         self.logged_shards.swap(0, Ordering::Relaxed)
     }
 
-    /// Grows whenever a large FLUSHALL or a panic removes copies of other nodes' slots, under the shard's lock.
-    pub fn copy_losses(&self) -> u64 {
-        self.copy_losses.load(Ordering::Acquire)
+    /// Takes one bit for each database in which a large flush or a panic has removed copies of other nodes' slots. The
+    /// bit is set under the shard's lock.
+    pub fn take_copy_losses(&self) -> u64 {
+        self.copy_losses.swap(0, Ordering::AcqRel)
     }
 
     /// The slot that a snapshot has saved in part. Only writes to it may have to [wait](Db::delays_write).

@@ -3,6 +3,8 @@
 //!
 //! A reply waits for the last change of its slot, even if another client has made it. So a client that failed to
 //! take a lock has not seen a state that a crash can undo.
+//!
+//! In the databases 1 to 15, plain writes wait too: applications keep queues there, whose loss is more than a miss.
 
 use smallvec::SmallVec;
 
@@ -40,7 +42,7 @@ fn record_command(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
         note_slots(cx, command, args);
     }
     let waits = match mode {
-        WriteAcks::Auto => spec.acks.waits(args) || cx.hub.replication.is_lagging(),
+        WriteAcks::Auto => cx.session.db != 0 || spec.acks.waits(args) || cx.hub.replication.is_lagging(),
         WriteAcks::All => true,
         WriteAcks::None => false,
     };

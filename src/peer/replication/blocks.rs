@@ -7,8 +7,7 @@
 //! change    slot (2 bytes) · length (4) · records
 //! ```
 //! Numbers are little-endian, and shards are those of the primary. The records are those of
-//! [`crate::store::transfer::record`]. The field for the slot has room for the other
-//! [units](crate::base::slot::UNITS_MAX), whose records name their keys like all others.
+//! [`crate::store::transfer::record`]. They name only their keys, so the slot tells the replica their database.
 //!
 //! The changes of a long block are split into several parts. A replica accepts a split at any byte. It joins the parts of
 //! a shard until one ends the unit, and then applies all their changes.
@@ -183,7 +182,7 @@ mod tests {
             let ends = [14 + first.len(), payload.len() - 14];
             assert_eq!(is_whole, ends.contains(&length), "cut to {length} bytes");
         }
-        assert_eq!(changes(&[0, 0x40, 0, 0, 0, 0]).collect::<Vec<_>>(), [None], "slot 16,384");
+        assert_eq!(changes(&[0, 0x50, 0, 0, 0, 0]).collect::<Vec<_>>(), [None], "a slot beyond the last");
     }
 
     #[test]

@@ -1,4 +1,7 @@
 //! Batches of first copies to one replica: their size, their order, and the backoff after failures.
+//!
+//! Each of the databases 1 to 15 is a batch of its own, because records name no database. They are copied before the
+//! hash slots: the loss of a queue costs more than a miss.
 
 use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
@@ -39,7 +42,20 @@ impl CopyBatches {
         if now_ns < self.next_ns || !self.current.is_empty() || missing.is_empty() {
             return None;
         }
-        self.failed.take_if(|failed| missing.iter().all(|slot| slot <= *failed));
+        let failed = self.failed.map(rank);
+        let is_behind = |slot: &Slot| Some(rank(*slot)) > failed;
+        let behind: SlotSet = missing.iter().filter(is_behind).collect();
+        self.failed.take_if(|_| behind.is_empty());
+        let candidates = if behind.is_empty() { missing } else { &behind };
+        self.current = match candidates.iter().find(|slot| !slot.is_hash_slot()) {
+            Some(database) => SlotSet::from_iter([database]),
+            None => self.first_that_fit(keyspace, candidates),
+        };
+        Some(self.current.clone())
+    }
+
+    /// The first of some hash slots that fit into a batch.
+    fn first_that_fit(&self, keyspace: &Keyspace, slots: &SlotSet) -> SlotSet {
         let mut bytes = 0;
         let mut is_first = true;
         // A larger slot is a batch of its own, so that its failure is logged at once and delays no other slot.
@@ -47,9 +63,7 @@ impl CopyBatches {
             bytes += keyspace.slot_bytes(*slot);
             std::mem::take(&mut is_first) || bytes <= BATCH_BYTES_MAX
         };
-        let behind = missing.iter().filter(|slot| Some(*slot) > self.failed);
-        self.current = behind.take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX)).take_while(fits).collect();
-        Some(self.current.clone())
+        slots.iter().take(self.slots_max.unwrap_or(BATCH_SLOTS_MAX)).take_while(fits).collect()
     }
 
     /// Records the result of the current batch.
@@ -78,4 +92,9 @@ impl CopyBatches {
     pub fn note_loss(&mut self, now_ns: u64) {
         self.next_ns = now_ns + BACKOFF_MS * 1_000_000;
     }
+}
+
+/// The place of a slot in the order of the copies.
+fn rank(slot: Slot) -> (bool, Slot) {
+    (slot.is_hash_slot(), slot)
 }

@@ -11,7 +11,7 @@ use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::index::ScanPosition;
-use crate::store::transfer::import::SlotImport;
+use crate::store::transfer::import::{LostKey, SlotImport};
 
 /// Steps of one response with old keys: about 1,000 keys.
 const LIST_STEPS_MAX: usize = 64;
@@ -109,13 +109,13 @@ impl IncomingCopy {
     }
 
     /// Ends the copy after this number of messages. Returns the keys that the primary must send again.
-    pub fn complete(mut self, messages: u64) -> Result<Vec<Vec<u8>>, RequestRefused> {
+    pub fn complete(mut self, messages: u64) -> Result<Vec<LostKey>, RequestRefused> {
         self.check_current()?;
         if messages != self.messages || self.has_old_keys() {
             return Err("records of the copy are missing".into());
         }
         self.ownership.complete_copies(&self.slots);
-        Ok(self.import.take_lost_keys().into_iter().map(Vec::from).collect())
+        Ok(self.import.take_lost_keys())
     }
 
     /// Call it before each step: other keys may be in the slots after a change of the slot table.

@@ -17,7 +17,7 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
 use crate::base::lock::Mutex;
-use crate::base::slot::slot_of;
+use crate::base::slot::Slot;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
@@ -33,7 +33,7 @@ use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{run_blocking, wait_for_shards, yield_to_others};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::peer_error::PeerError;
-use crate::store::transfer::import::{ImportError, SlotImport};
+use crate::store::transfer::import::{ImportError, LostKey, SlotImport};
 
 /// Bytes that a primary may send before they are applied. One message may exceed them.
 const CREDIT_BYTES: usize = 4 * 1024 * 1024;
@@ -105,7 +105,7 @@ struct Copies {
     /// Changes of units that are incomplete, by shard.
     units: BTreeMap<u8, PartialUnit>,
     /// Lost keys of which the primary may not know yet.
-    missing: Vec<Vec<u8>>,
+    missing: Vec<LostKey>,
     /// Number of the first of these keys within the stream, from 0.
     first_missing: u64,
     /// End of the requests for free memory, on the monotonic clock.
@@ -269,7 +269,7 @@ impl ReplicaReceiver {
         let mut copies = primary.copies.lock().await;
         let slots = copy.slots.clone();
         let missing = copy.complete(messages)?;
-        if missing.iter().map(Vec::len).sum::<usize>() > MISSING_MAX_BYTES {
+        if name_bytes(&missing) > MISSING_MAX_BYTES {
             return Err("the replica has lost too many keys of the copy".into());
         }
         copies.promised = copies.promised.union(&slots);
@@ -425,14 +425,14 @@ impl ReplicaReceiver {
     /// Notes the keys that the primary must send as a whole. The copies of slots with too many of them end. Returns
     /// whether there are such slots.
     fn note_missing(&self, copies: &mut Copies) -> bool {
-        let mut bytes: usize = copies.missing.iter().map(Vec::len).sum();
+        let mut bytes = name_bytes(&copies.missing);
         let mut broken = SlotSet::default();
         for key in copies.import.take_lost_keys() {
-            bytes += key.len();
+            bytes += key.name.len();
             if bytes <= MISSING_MAX_BYTES {
-                copies.missing.push(key.into());
-            } else {
-                broken.insert(slot_of(&key));
+                copies.missing.push(key);
+            } else if let Some(slot) = Slot::new(key.slot) {
+                broken.insert(slot);
             }
         }
         if !broken.is_empty() {
@@ -495,6 +495,8 @@ impl ReplicaReceiver {
             // The primary may not know yet that the slot has a new owner.
             return Err(Some(PeerError::ForeignSlot).filter(|_| !copies.promised.contains(slot)));
         }
+        // A unit is from one shard of the primary, so all its slots belong to one database.
+        copies.import.set_database(slots.iter().next().map_or(0, |slot| slot.database()));
         let is_split = unit.len() > 1;
         let mut in_unit = None;
         for chunk in unit.iter_mut().map(std::mem::take) {
@@ -505,7 +507,7 @@ impl ReplicaReceiver {
             if in_unit.is_some() {
                 yield_to_others().await;
                 wait_for_shards(&self.hub.keyspace, shards).await;
-            } else if is_split || !SlotImport::is_one_step(keyspace, &records) {
+            } else if is_split || !copies.import.is_one_step(keyspace, &records) {
                 // Clients that read from this replica must not see a part of the unit.
                 in_unit = Some(UnitInProgress::begin(&self.ownership, slots.clone()));
             }
@@ -567,6 +569,10 @@ impl Drop for UnitInProgress<'_> {
     fn drop(&mut self) {
         self.ownership.end_unit(&self.slots);
     }
+}
+
+fn name_bytes(keys: &[LostKey]) -> usize {
+    keys.iter().map(|key| key.name.len()).sum()
 }
 
 fn refusal(error: ImportError) -> Refusal {

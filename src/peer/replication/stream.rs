@@ -346,8 +346,10 @@ impl Stream {
         };
         let Some(blocks) = blocks else {
             // The log has dropped blocks that the replica needs. The slots of one shard are not adjacent, and would split
-            // the slot table into thousands of ranges. So all slots leave; their next copy is only the difference.
-            self.remove_slots(keyspace, &SlotSet::all());
+            // the slot table into thousands of ranges. So all slots of its database leave; their next copy is only the
+            // difference.
+            let is_lost = |slot: &Slot| keyspace.map_of(slot.database()).database_shards().contains(&shard);
+            self.remove_slots(keyspace, &self.slots.iter().filter(is_lost).collect());
             return self.close();
         };
         for block in blocks.into_iter().take_while(|block| block.number < end) {

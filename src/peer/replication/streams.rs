@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 use crate::base::lock::Mutex;
+use crate::base::slot::Slot;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
@@ -17,6 +18,7 @@ use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
 use crate::store::local_slot::LocalSlot;
+use crate::store::transfer::import::LostKey;
 use crate::store::transfer::log::SealCost;
 
 /// A stream without a response for this long is opened again, because messages were lost.
@@ -312,9 +314,10 @@ impl ReplicaStreams {
     }
 
     /// Sends keys that a replica has lost as a whole. Until they arrive, blocks do not count as applied.
-    pub fn repair(&self, to: NodeProcess, missing: &[Vec<u8>]) {
-        for name in missing {
-            let key = self.hub.keyspace.shard_map().key(name);
+    pub fn repair(&self, to: NodeProcess, missing: &[LostKey]) {
+        for lost in missing {
+            let Some(slot) = Slot::new(lost.slot) else { continue };
+            let key = self.hub.keyspace.map_of(slot.database()).key(&lost.name);
             let mut shard = self.hub.keyspace.lock(key.shard);
             shard.log_key(&key);
             let block = shard.log_position().unwrap_or(0);

@@ -12,6 +12,7 @@ use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{ChangeResult, SlotTable, TableChange, TableVersion};
 use crate::hub::pubsub::forward::Scope;
 use crate::store::transfer::digest::KeyDigest;
+use crate::store::transfer::import::LostKey;
 
 /// First byte of an RPC message. Gossip messages have another one.
 const MESSAGE_TAG: u8 = b'N';
@@ -40,7 +41,7 @@ pub fn voters_digest(nodes: &[NodeId]) -> u32 {
 pub struct CopyRequest {
     /// Number of the copy; higher for each later one of the same process.
     pub copy: u64,
-    /// Ascending ranges.
+    /// Ascending ranges: hash slots, or the slot of one database.
     pub slots: Vec<(u16, u16)>,
     /// Expected memory of the keys.
     pub bytes: u64,
@@ -107,7 +108,7 @@ pub enum RpcRequest {
         /// Bytes that the primary may send beyond these messages.
         credit: u32,
         /// Keys that the replica has lost, and needs as a whole. They are repeated until the primary knows them.
-        missing: Vec<Vec<u8>>,
+        missing: Vec<LostKey>,
         /// Number of the first of these keys within the stream, from 0.
         first_missing: u64,
         /// Bytes that the replica asks its primaries to free.
@@ -192,11 +193,11 @@ pub enum RpcResponse {
         /// Bytes that the primary may send before the replica has applied them.
         credit: u32,
         /// The first lost keys of this stream, which the replica needs as a whole.
-        missing: Vec<Vec<u8>>,
+        missing: Vec<LostKey>,
     },
     /// A first copy is complete, except for these keys, which the replica needs as a whole.
     CopyCompleted {
-        missing: Vec<Vec<u8>>,
+        missing: Vec<LostKey>,
     },
 }
 

@@ -23,8 +23,6 @@ pub(super) struct Copies {
     pub planned: SlotSet,
     /// Grows with each change of the copies or of the slot table.
     pub revision: u64,
-    /// `Keyspace::copy_losses` at the last check.
-    pub losses: u64,
 }
 
 impl Copies {

@@ -126,12 +126,13 @@ impl SlotOwnership {
         router.set_importing(&SlotSet::all().without(&arriving), false);
     }
 
-    /// Ends all copies if the store has dropped some of their keys.
+    /// Ends all copies in a database if the store has dropped some of their keys.
     pub(super) fn drop_flushed_copies(&self, state: &mut OwnershipState) {
-        let losses = self.hub.keyspace.copy_losses();
-        if std::mem::replace(&mut state.copies.losses, losses) != losses {
-            let followed = state.copies.followed.clone();
-            self.discard(state, &followed);
+        let databases = self.hub.keyspace.take_copy_losses();
+        if databases != 0 {
+            let followed = state.copies.followed.iter();
+            let lost = followed.filter(|slot| databases >> slot.database() & 1 != 0).collect();
+            self.discard(state, &lost);
         }
     }
 

@@ -38,7 +38,7 @@ impl SlotOwnership {
             complete: complete.to_ranges(),
             outdated: others.without(&complete).to_ranges(),
         };
-        state.copies = Copies { revision: copies.revision, losses: copies.losses, ..Copies::default() };
+        state.copies = Copies { revision: copies.revision, ..Copies::default() };
         state.unlogged = Default::default();
         self.publish_copies(&mut state);
         drop(state);

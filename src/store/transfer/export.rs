@@ -1,7 +1,7 @@
 //! Slot migration, source side: scans the slots while clients write, and resends dirty keys. A new replica
 //! receives its first copy in the same way.
 //!
-//! Only database 0 migrates. Each step holds one shard's lock for at most 256 entries and about
+//! The slots of one copy belong to one database. Each step holds one shard's lock for at most 256 entries and about
 //! 256 KiB. Values in objects are shared under the lock, not copied. A client that edits one
 //! before it was sent copies it. Neither scans nor dirty keys count as accesses.
 //!
@@ -11,7 +11,7 @@
 //! wasted bytes, so that the migration can detect that it makes no progress.
 //!
 //! A scan also sends dirty keys, so they overflow only if clients write faster than the scan sends. Those of one
-//! shard may take half as much memory as the backlog, because one hash tag can have most keys of a node.
+//! shard may take half as much memory as the backlog, because a database or a hash tag can have most keys of a node.
 //!
 //! A [`SendBuffer`] keeps the order of its records, and at the target the later record wins. Changes are recorded
 //! before the scan begins, so the last state of a key is always sent last. Records may be sent twice. If any is
@@ -62,6 +62,7 @@ struct PartialSend {
 /// [`SlotExport::end`] must be called at the end. Until then the shards record dirty keys.
 #[derive(Debug, Default)]
 pub struct SlotExport {
+    database: usize,
     dirty_keys: Vec<(usize, DirtyKeysId)>,
     unscanned: VecDeque<Slot>,
     position: ScanPosition,
@@ -88,12 +89,14 @@ pub struct SlotExport {
 }
 
 impl SlotExport {
-    /// Starts to record dirty keys and prepares the scan. `None` if a slot is already migrating, or if a shard has
-    /// as many dirty-key sets as it can.
+    /// Starts to record dirty keys and prepares the scan of slots of one database. `None` if a slot is already
+    /// migrating, or if a shard has as many dirty-key sets as it can.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Option<Self> {
         let shard_map = keyspace.shard_map();
         let unscanned = slots.iter().copied().collect();
-        let mut export = Self { unscanned, ..Self::default() };
+        let database = slots.first().map_or(0, |slot| slot.database());
+        debug_assert!(slots.iter().all(|slot| slot.database() == database), "records name no database");
+        let mut export = Self { database, unscanned, ..Self::default() };
         let max_bytes = DIRTY_KEYS_MAX_BYTES.max(keyspace.backlog_bytes_max() / 2);
         for shard in 0..keyspace.shards() {
             let own = slots.iter().filter(|&&slot| shard_map.shard_of(slot) == shard);
@@ -124,7 +127,7 @@ impl SlotExport {
         now_ms: u64,
         out: &mut SendBuffer,
     ) {
-        let key = keyspace.shard_map().key(name);
+        let key = keyspace.map_of(self.database).key(name);
         let mut shard = keyspace.lock(key.shard);
         let db = shard.db(MIGRATION_DB);
         let Some(found) = db.peek_unexpired(&key, now_ms) else { return out.push_absent(name, key.slot) };
@@ -174,7 +177,7 @@ impl SlotExport {
     fn part_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> Option<usize> {
         let next = || self.large_keys.pop_front().map(|key| PartialSend { key, from: None });
         let PartialSend { key: name, from } = self.partial_send.take().or_else(next)?;
-        let key = keyspace.shard_map().key(&name);
+        let key = keyspace.map_of(self.database).key(&name);
         let mut shard = keyspace.lock(key.shard);
         let Some(db) = shard.existing_db_mut(MIGRATION_DB) else { return Some(key.shard) };
         let is_lost = match self.tracked.get(&name) {
@@ -211,7 +214,7 @@ impl SlotExport {
         let next = self.tracked.range::<[u8], _>(behind).next().or_else(|| self.tracked.first_key_value());
         let Some((name, &tracker)) = next else { return };
         self.last_checked = name.clone();
-        let key = keyspace.shard_map().key(&self.last_checked);
+        let key = keyspace.map_of(self.database).key(&self.last_checked);
         if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
             db.export_delta(&key, tracker, DELTA_MIN_ELEMENTS, now_ms, out);
         }
@@ -355,7 +358,7 @@ impl SlotExport {
         // The copy has all changes until now, so they must not be in the same block as the next ones.
         while shard.seal().is_some_and(|block| !block.ends_unit) {}
         let first = shard.log_slots(&slots);
-        let deferred = self.deferred.iter().map(|name| keyspace.shard_map().key(name));
+        let deferred = self.deferred.iter().map(|name| keyspace.map_of(self.database).key(name));
         for key in deferred.filter(|key| key.shard == number) {
             shard.log_key(&key);
         }
@@ -416,7 +419,7 @@ impl SlotExport {
             keyspace.lock(shard).existing_db_mut(MIGRATION_DB).map_or(0, |db| db.dirty_keys_len(set))
         };
         let elements = |name: &[u8], tracker: TrackerId| {
-            let key = keyspace.shard_map().key(name);
+            let key = keyspace.map_of(self.database).key(name);
             let mut shard = keyspace.lock(key.shard);
             shard
                 .existing_db_mut(MIGRATION_DB)
@@ -435,7 +438,7 @@ impl SlotExport {
     /// Stops the recording of changes. The slots keep their entries.
     pub fn end(self, keyspace: &Keyspace) {
         for (name, tracker) in self.tracked {
-            let key = keyspace.shard_map().key(&name);
+            let key = keyspace.map_of(self.database).key(&name);
             if let Some(db) = keyspace.lock(key.shard).existing_db_mut(MIGRATION_DB) {
                 db.stop_tracking(&key, tracker);
             }

@@ -5,10 +5,14 @@
 //! Eviction runs before the shard is locked, as for a client's write. One call applies at most
 //! [`RECORDS_PER_STEP`] records under one hold of one shard's lock. One split entry and one large collection at a
 //! time are assembled outside all locks. Other entries may arrive between the parts of a collection.
+//!
+//! Records name their keys, but not their database. The caller knows it from the slots of the copy or of the unit.
 
 use std::fmt;
 
-use crate::base::slot::{Slot, slot_of};
+use serde::{Deserialize, Serialize};
+
+use crate::base::slot::Slot;
 use crate::store::attributes::{Attributes, AttributesBuf, Freshness};
 use crate::store::db::{Db, Found};
 use crate::store::entry::{self, Metadata, Queue};
@@ -77,15 +81,30 @@ impl From<ArenaFull> for ImportError {
     }
 }
 
+/// A key for which changes arrived, but which the receiver lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostKey {
+    /// Number of its slot.
+    pub slot: u16,
+    pub name: Vec<u8>,
+}
+
+impl From<&Key<'_>> for LostKey {
+    fn from(key: &Key<'_>) -> Self {
+        Self { slot: key.slot.number(), name: key.bytes.to_vec() }
+    }
+}
+
 /// The receiving side of a copy or of a stream of changes.
 #[derive(Debug, Default)]
 pub struct SlotImport {
     /// Ascending.
     slots: Vec<Slot>,
+    /// The database of the keys in the next records.
+    database: usize,
     partial_entry: Option<PartialEntry>,
     partial_collection: Option<PartialCollection>,
-    /// Keys for which changes arrived, but which are missing here.
-    lost_keys: Vec<Box<[u8]>>,
+    lost_keys: Vec<LostKey>,
     entries: u64,
     /// This node's clock minus the source's, including the transmission time.
     clock_offset_ms: i64,
@@ -163,13 +182,15 @@ enum ImportedChange<'a> {
 }
 
 impl SlotImport {
-    /// Hides slots and accepts their records. They keep their keys until a record replaces or removes them.
+    /// Hides slots of one database and accepts their records. They keep their keys until a record replaces or removes
+    /// them.
     pub fn begin(keyspace: &Keyspace, slots: &[Slot]) -> Self {
         for &slot in slots {
             keyspace.hide_slot(slot);
         }
         let mut import = Self::default();
         import.set_slots(slots.iter().copied());
+        import.set_database(slots.first().map_or(0, |slot| slot.database()));
         import
     }
 
@@ -177,6 +198,15 @@ impl SlotImport {
     pub fn set_slots(&mut self, slots: impl IntoIterator<Item = Slot>) {
         self.slots = slots.into_iter().collect();
         self.slots.sort_unstable();
+    }
+
+    /// Sets the database of the keys in the next records.
+    pub fn set_database(&mut self, database: usize) {
+        self.database = database;
+    }
+
+    fn key<'a>(&self, keyspace: &Keyspace, name: &'a [u8]) -> Key<'a> {
+        keyspace.map_of(self.database).key(name)
     }
 
     /// Records the clock difference: the next records were sent at `sent_ms` by the source's clock, and it is
@@ -202,7 +232,7 @@ impl SlotImport {
     }
 
     /// Whether one call of [`SlotImport::apply`] applies all these records, under one hold of a lock.
-    pub fn is_one_step(keyspace: &Keyspace, mut records: &[u8]) -> bool {
+    pub fn is_one_step(&self, keyspace: &Keyspace, mut records: &[u8]) -> bool {
         if records.len() + RECORDS_PER_STEP * ENTRY_OVERHEAD_BYTES >= BYTES_PER_STEP {
             return false;
         }
@@ -215,7 +245,7 @@ impl SlotImport {
                 Record::Absent { key } | Record::Patch { key, .. } | Record::Expiry { key, .. } => key,
                 _ => break,
             };
-            let number = keyspace.shard_map().shard_of(slot_of(key));
+            let number = keyspace.shard_map().shard_of(keyspace.map_of(self.database).slot_of(key));
             if *shard.get_or_insert(number) != number {
                 break;
             }
@@ -240,7 +270,7 @@ impl SlotImport {
         let unfinished = self.partial_entry.take();
         match record {
             Record::Entry { meta, key, value, .. } if !meta.body.is_whole() => {
-                let key = keyspace.shard_map().key(key);
+                let key = self.key(keyspace, key);
                 let meta = self.localized(meta);
                 self.append_elements(keyspace, &key, meta, value, now_ms)?;
                 Ok(length)
@@ -249,8 +279,8 @@ impl SlotImport {
                 self.apply_batch(keyspace, records, now_ms)
             }
             Record::Clear { slot } => {
-                self.partial_collection
-                    .take_if(|partial| keyspace.shard_map().key(&partial.key).slot == slot);
+                let shard_map = keyspace.map_of(self.database);
+                self.partial_collection.take_if(|partial| shard_map.slot_of(&partial.key) == slot);
                 self.check_hidden(keyspace, slot)?;
                 Ok(if keyspace.purge_slot(slot, PURGED_PER_STEP) { length } else { 0 })
             }
@@ -300,7 +330,7 @@ impl SlotImport {
             return Ok(());
         }
         let PartialEntry { meta, attributes, slot, key, value, .. } = entry;
-        let key = keyspace.shard_map().key(&key);
+        let key = self.key(keyspace, &key);
         if key.slot != slot {
             return Err(ImportError::OutOfSequence);
         }
@@ -358,7 +388,7 @@ impl SlotImport {
 
     /// Takes the keys that the source must resend as a whole, once for each change that could not be applied. They
     /// expired or were evicted here, or do not match their changes.
-    pub fn take_lost_keys(&mut self) -> Vec<Box<[u8]>> {
+    pub fn take_lost_keys(&mut self) -> Vec<LostKey> {
         std::mem::take(&mut self.lost_keys)
     }
 
@@ -391,7 +421,7 @@ impl SlotImport {
             None => None,
         };
         if value.is_none() {
-            self.lost_keys.push(key.bytes.into());
+            self.lost_keys.push(key.into());
         }
         let imported = value.and_then(|value| non_empty_collection(meta, value));
 
@@ -418,7 +448,7 @@ impl SlotImport {
                 break;
             }
             let Some((key, change)) = self.decode_change(record)? else { break };
-            let key = keyspace.shard_map().key(key);
+            let key = self.key(keyspace, key);
             if *shard.get_or_insert(key.shard) != key.shard {
                 break;
             }
@@ -451,7 +481,7 @@ impl SlotImport {
                 ImportedChange::Expiry(expires_at_ms) => db.set_imported_expiry(&key, expires_at_ms, now_ms),
             }?;
             if !is_applied {
-                self.lost_keys.push(key.bytes.into());
+                self.lost_keys.push(LostKey::from(&key));
             }
         }
         Ok(done)

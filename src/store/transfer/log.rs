@@ -4,7 +4,7 @@
 //! are encoded when the block is sealed, in the state that they have then, so a value that changes often is sent
 //! once.
 //!
-//! Each database has a log of its own, so a database can become a [unit of placement](crate::base::slot::UNITS_MAX).
+//! Each of the databases 1 to 15 of a cluster has one shard, and so one log for transactions over any of its keys.
 //!
 //! The log is bounded. A replica that needs blocks beyond the bounds must copy its slots again. Writes never wait.
 

@@ -45,9 +45,27 @@ impl Keyspace {
     }
 
     /// Removes about `max` entries of a slot, at most [`PURGED_PER_STEP`], under one hold of its shard's lock.
-    /// Returns whether the slot is empty.
+    /// Returns whether the slot is empty. A large database is emptied at once, and its memory is freed in the background.
     pub fn purge_slot(&self, slot: Slot, max: usize) -> bool {
+        if !slot.is_hash_slot() && self.slot_len(slot) > PURGED_PER_STEP {
+            self.purge_database(slot);
+        }
         self.with_slot(slot, |db, local| db.purge_slot(local, max.min(PURGED_PER_STEP)))
+    }
+
+    /// Replaces the entries of a hidden database slot with none, in O(1).
+    fn purge_database(&self, slot: Slot) {
+        let mut shard = self.lock(self.shard_map().shard_of(slot));
+        // A Redis that replicates this node knows no hidden keys, and must not see a flush.
+        let changed_keys = shard.db(MIGRATION_DB).observers.as_mut().and_then(|all| all.changed_keys.take());
+        let purged = shard.detach_db(MIGRATION_DB);
+        if changed_keys.is_some() {
+            shard.db(MIGRATION_DB).observers.get_or_insert_default().changed_keys = changed_keys;
+        }
+        drop(shard);
+        if let Some(db) = purged {
+            self.drop_db(db);
+        }
     }
 
     /// Hides a slot in O(1): its entries are neither counted nor listed.

@@ -463,7 +463,7 @@ fn a_collection_that_the_target_lost_is_reported() {
     remove(&target, &name("set"), START_MS);
     change_elements(&source, &mut rng, 10);
     send_all(&mut export, &mut import, &source, &target, START_MS);
-    assert_eq!(import.take_lost_keys().first().map(|key| key.to_vec()), Some(name("set")));
+    assert_eq!(import.take_lost_keys().first().map(|key| key.name.clone()), Some(name("set")));
     assert!(!entries(&target, &slots).contains_key(&name("set")), "changes alone create no collection");
     export.end(&source);
 }

@@ -208,8 +208,8 @@ impl World {
         self.replica.catch_up(&self.primary, self.now_ms);
         let lost = self.replica.import.take_lost_keys();
         assert!(lost.is_empty() || self.has_joined, "{} keys are lost", lost.len());
-        for name in &lost {
-            let key = self.primary.shard_map().key(name);
+        for lost in &lost {
+            let key = self.primary.shard_map().key(&lost.name);
             self.primary.lock(key.shard).log_key(&key);
         }
         self.replica.catch_up(&self.primary, self.now_ms);
