@@ -40,8 +40,12 @@ const LAST_ROUND_MAX_BYTES: u64 = 512 * 1024;
 const STALLED_ROUNDS_MAX: u32 = 4;
 /// Time limit for the last step. The stream holds the changes of other slots for as long.
 const JOIN_TIMEOUT_MS: u64 = 1_000;
-/// Changes from which the copy pauses the slots to send them. The set of dirty keys has room for many more.
+/// Changes from which the scan waits until they are sent. The set of dirty keys has room for many more.
 const WAITING_CHANGES_MAX: usize = 8_192;
+/// Such changes are sent in portions of this size.
+const CHANGES_PER_PORTION: usize = 2_048;
+/// The slots are paused unless each portion reduces the waiting changes by this many on average.
+const GAIN_PER_PORTION_MIN: usize = CHANGES_PER_PORTION / 4;
 /// Time between two such pauses, in which the waiting commands run.
 const BETWEEN_PAUSES_MS: u64 = 20;
 /// Longest pause for the rest of a copy whose rounds do not shrink.
@@ -210,7 +214,7 @@ impl<'a> FirstCopy<'a> {
             let changes = self.export.changes_left(keyspace);
             let was_scanning = self.export.is_scanning();
             if changes >= WAITING_CHANGES_MAX {
-                self.hold_back_writers(changes).await?;
+                self.catch_up(changes).await?;
             } else if was_scanning {
                 self.scan(1).await?;
             } else {
@@ -235,6 +239,25 @@ impl<'a> FirstCopy<'a> {
             self.send_messages(MESSAGE_BYTES).await?;
         }
         Ok(())
+    }
+
+    /// Sends changes that have piled up. Clients go on while their number falls, as it does after a delay or after the
+    /// comparison of many old keys.
+    async fn catch_up(&mut self, mut tolerated: usize) -> Result<(), TransferError> {
+        let keyspace = &self.node.hub().keyspace;
+        loop {
+            self.send_changes(CHANGES_PER_PORTION).await?;
+            tolerated = tolerated.saturating_sub(GAIN_PER_PORTION_MIN);
+            wait_for_shards(keyspace, self.shards).await;
+            let changes = self.export.changes_left(keyspace);
+            if changes < WAITING_CHANGES_MAX {
+                // Otherwise the next changes could keep the scan waiting for good.
+                return self.scan(1).await;
+            }
+            if changes > tolerated {
+                return self.hold_back_writers(changes).await;
+            }
+        }
     }
 
     /// Sends changes that have piled up in short pauses, because their overflow would start the scan again. The scan
