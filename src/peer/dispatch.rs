@@ -123,6 +123,8 @@ async fn handle_request(
         }
         RpcRequest::ListOldKeys { .. }
         | RpcRequest::Checksums { .. }
+        | RpcRequest::SampleKeys { .. }
+        | RpcRequest::KeyChecksums { .. }
         | RpcRequest::CopyRecords { .. }
         | RpcRequest::CompleteCopy { .. } => node.receiver().handle(process, &request, payload).await,
         RpcRequest::Bootstrap(_)

@@ -3,9 +3,13 @@
 //! Only slots without writes during the comparison count. A key expires a little later at a replica, so checksums may
 //! differ by chance. A replica has diverged if the *same* difference is still there after two leases. It then leaves
 //! the in-sync members, so that it cannot be promoted, and a new first copy repairs the slot.
+//!
+//! A database or a large hash slot may never be without writes, and its checksum would take seconds. So it is compared
+//! in samples of its keys, one each second. There, only keys without writes during the comparison count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -15,8 +19,11 @@ use crate::cluster::id::NodeProcess;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::cluster::counters::increment;
 use crate::peer::node::Node;
-use crate::peer::replication::checksum::{checksums, digest_seed};
+use crate::peer::replication::checksum::{checksums, digest_seed, key_checksums, sample_keys, with_db};
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
+use crate::peer::task_yield::wait_for_shards;
+use crate::store::index::ScanPosition;
+use crate::store::transfer::digest::KEY_BYTES;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// Time between two comparisons.
@@ -24,21 +31,25 @@ const PERIOD_MS: u64 = 1_000;
 /// Bounds of one comparison: about 2 ms of CPU time on each node.
 const SLOTS_MAX: usize = 128;
 const KEYS_MAX: usize = 8_192;
-/// A longer entry counts as several keys.
-const KEY_BYTES: usize = 512;
+/// Time between two passes over the slots that are compared in samples.
+const BETWEEN_PASSES_MS: u64 = 60_000;
 /// Time in which the replica applies the last changes.
 const SETTLE_MS: u64 = 20;
 const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 
 /// Compares all replicated slots of this node, over and over.
 pub async fn run(node: Arc<Node>) {
+    tokio::join!(compare_small_slots(&node), compare_sampled_slots(&node));
+}
+
+async fn compare_small_slots(node: &Node) {
     loop {
         sleep(Duration::from_millis(PERIOD_MS)).await;
         for replica in node.streams().replicas() {
             let mut left = node.streams().slots(replica);
             while !left.is_empty() {
-                let slots = next_slots(&node, &left);
-                verify(&node, replica, &slots).await;
+                let slots = next_slots(node, &left);
+                verify(node, replica, &slots.without(&sampled_slots(node, &slots))).await;
                 sleep(Duration::from_millis(PERIOD_MS)).await;
                 left = left.without(&slots).intersection(&node.streams().slots(replica));
             }
@@ -46,20 +57,43 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
+async fn compare_sampled_slots(node: &Node) {
+    loop {
+        sleep(Duration::from_millis(BETWEEN_PASSES_MS)).await;
+        for replica in node.streams().replicas() {
+            for slot in sampled_slots(node, &node.streams().slots(replica)).iter().collect::<Vec<Slot>>() {
+                let mut sampler = KeySampler::new(node, replica, slot);
+                while sampler.verify_next().await {
+                    sleep(Duration::from_millis(PERIOD_MS)).await;
+                }
+            }
+        }
+    }
+}
+
+/// The slots that are compared in samples.
+fn sampled_slots(node: &Node, slots: &SlotSet) -> SlotSet {
+    slots.iter().filter(|slot| !slot.is_hash_slot() || cost(node, *slot) > KEYS_MAX).collect()
+}
+
 fn next_slots(node: &Node, left: &SlotSet) -> SlotSet {
-    let keyspace = &node.hub().keyspace;
     let mut keys = 0;
     let fits = |slot: &Slot| {
         let before = keys;
-        let shard = keyspace.try_lock(keyspace.shard_map().shard_of(*slot));
-        let number = keyspace.shard_map().slot_in_shard(*slot);
-        keys += shard.map_or(0, |mut shard| {
-            let db = shard.db(MIGRATION_DB);
-            db.slot_entries(number).max(db.slot_bytes(number) / KEY_BYTES)
-        });
+        keys += cost(node, *slot);
         before < KEYS_MAX
     };
     left.iter().take(SLOTS_MAX).take_while(fits).collect()
+}
+
+/// The cost of a slot's checksum in keys; 0 while a command holds its shard.
+fn cost(node: &Node, slot: Slot) -> usize {
+    let keyspace = &node.hub().keyspace;
+    let number = keyspace.shard_map().slot_in_shard(slot);
+    keyspace.try_lock(keyspace.shard_map().shard_of(slot)).map_or(0, |mut shard| {
+        let db = shard.db(MIGRATION_DB);
+        db.slot_entries(number).max(db.slot_bytes(number) / KEY_BYTES)
+    })
 }
 
 /// Compares slots with a replica, and ends its copies of those that have diverged.
@@ -72,6 +106,11 @@ pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
     let second = differences(node, replica, &first.keys().copied().collect()).await;
     let diverged: SlotSet =
         first.keys().copied().filter(|slot| first.get(slot) == second.get(slot)).collect();
+    replace_copies(node, replica, &diverged);
+}
+
+/// Reports that copies have diverged, and ends them.
+fn replace_copies(node: &Node, replica: NodeProcess, diverged: &SlotSet) {
     for slot in diverged.iter() {
         increment(&node.hub().cluster.counters.diverged_slots);
         tracing::error!(
@@ -80,7 +119,7 @@ pub async fn verify(node: &Node, replica: NodeProcess, slots: &SlotSet) {
             replica.id.short()
         );
     }
-    node.streams().remove_slots(replica, &diverged);
+    node.streams().remove_slots(replica, diverged);
 }
 
 /// The differences between the checksums, for the in-sync slots that have one and were at rest.
@@ -123,4 +162,112 @@ fn last_change(node: &Node, slot: Slot) -> Option<u64> {
     let keyspace = &node.hub().keyspace;
     let shard_map = node.hub().keyspace.shard_map();
     keyspace.try_lock(shard_map.shard_of(slot))?.last_change(shard_map.slot_in_shard(slot))
+}
+
+/// One pass over the keys of a slot, in samples. Both nodes contribute names, because either may lack a key.
+pub struct KeySampler<'a> {
+    node: &'a Node,
+    replica: NodeProcess,
+    slot: Slot,
+    /// Positions of the next sample here and at the replica; `None` after the last one.
+    own_next: Option<ScanPosition>,
+    replica_next: Option<u64>,
+}
+
+/// The checksums that a key has at this node and at the replica.
+#[derive(PartialEq, Eq)]
+struct KeyDifference {
+    name: Vec<u8>,
+    own: u64,
+    theirs: u64,
+}
+
+impl<'a> KeySampler<'a> {
+    /// Begins with the first keys.
+    pub fn new(node: &'a Node, replica: NodeProcess, slot: Slot) -> Self {
+        let first = ScanPosition::default();
+        Self { node, replica, slot, own_next: Some(first), replica_next: Some(first.to_bits()) }
+    }
+
+    /// Compares the next sample, and ends the replica's copy if it has diverged. Returns whether samples are left.
+    pub async fn verify_next(&mut self) -> bool {
+        let names = self.next_names().await;
+        let suspects = self.differences(names).await;
+        if !suspects.is_empty() && self.is_confirmed(suspects).await {
+            replace_copies(self.node, self.replica, &SlotSet::from_iter([self.slot]));
+        }
+        self.is_in_sync() && (self.own_next.is_some() || self.replica_next.is_some())
+    }
+
+    async fn next_names(&mut self) -> Vec<Vec<u8>> {
+        let mut sample = Vec::new();
+        if let Some(from) = self.replica_next.take()
+            && let Some(RpcResponse::KeySample { names, next }) =
+                self.call(&RpcRequest::SampleKeys { slot: self.slot.number(), from }).await
+        {
+            sample = names;
+            self.replica_next = next;
+        }
+        if let Some(from) = self.own_next {
+            self.own_next = sample_keys(self.node.hub(), self.slot, from, &mut sample).await;
+        }
+        sample.sort_unstable();
+        sample.dedup();
+        sample
+    }
+
+    /// Whether a key keeps its difference for two leases without a write. Equal checksums would not show that there was
+    /// no write: a lock has the same value whenever it is taken. So the keys are watched.
+    async fn is_confirmed(&self, suspects: Vec<KeyDifference>) -> bool {
+        let hub = self.node.hub();
+        let flags: BTreeMap<Vec<u8>, Arc<AtomicBool>> =
+            suspects.into_iter().map(|suspect| (suspect.name, Arc::default())).collect();
+        for (name, flag) in &flags {
+            with_db(hub, self.slot, |db| db.watch(name, Arc::clone(flag))).await;
+        }
+        let is_at_rest = |name: &Vec<u8>| !flags[name].load(Ordering::Relaxed);
+        let at_rest = || flags.keys().filter(|name| is_at_rest(name)).cloned().collect();
+        let first = self.differences(at_rest()).await;
+        let mut second = Vec::new();
+        if first.iter().any(|difference| is_at_rest(&difference.name)) {
+            sleep(Duration::from_nanos(2 * self.node.local().lease_ns())).await;
+            second = self.differences(at_rest()).await;
+        }
+        for (name, flag) in &flags {
+            with_db(hub, self.slot, |db| db.unwatch(name, flag)).await;
+        }
+        second.iter().any(|difference| is_at_rest(&difference.name) && first.contains(difference))
+    }
+
+    /// The keys whose checksums differ once the replica has the changes until now; none if the replica lags.
+    async fn differences(&self, names: Vec<Vec<u8>>) -> Vec<KeyDifference> {
+        let keyspace = &self.node.hub().keyspace;
+        wait_for_shards(keyspace, 1 << keyspace.shard_map().shard_of(self.slot)).await;
+        let positions = self.node.streams().log_positions(&SlotSet::from_iter([self.slot]));
+        sleep(Duration::from_millis(SETTLE_MS)).await;
+        if names.is_empty() || !self.node.streams().has_applied(self.replica, &positions) {
+            return Vec::new();
+        }
+        let seed = digest_seed(self.node.id(), self.node.incarnation());
+        let request = RpcRequest::KeyChecksums { slot: self.slot.number(), names: names.clone(), seed };
+        let Some(RpcResponse::Checksums(theirs)) = self.call(&request).await else { return Vec::new() };
+        let own = key_checksums(self.node.hub(), self.slot, &names, seed).await;
+        if !self.is_in_sync() {
+            return Vec::new();
+        }
+        let compared = names.into_iter().zip(own.into_iter().zip(theirs));
+        let different = compared.filter(|(_, (own, theirs))| own != theirs);
+        different.map(|(name, (own, theirs))| KeyDifference { name, own, theirs }).collect()
+    }
+
+    fn is_in_sync(&self) -> bool {
+        self.node.streams().slots(self.replica).contains(self.slot)
+            && self.node.ownership().table().in_sync_slots(self.replica.id).contains(self.slot)
+    }
+
+    async fn call(&self, request: &RpcRequest) -> Option<RpcResponse> {
+        let timeout = Duration::from_millis(RESPONSE_TIMEOUT_MS);
+        let reply = self.node.rpc().call_bulk(self.replica.id, request, &[], timeout).await;
+        reply.ok().map(|reply| reply.response)
+    }
 }

@@ -1,4 +1,4 @@
-//! Checksums of slots, which a primary and its replicas compute alike.
+//! Checksums of slots and keys, which a primary and its replicas compute alike.
 
 use tokio::time::sleep;
 
@@ -6,35 +6,90 @@ use crate::base::slot::Slot;
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
+use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::task_yield::{LOCK_WAIT, yield_to_others};
+use crate::store::db::Db;
+use crate::store::index::ScanPosition;
 use crate::store::transfer::digest::SlotChecksum;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 use crate::store::value::digest::of_bytes;
+
+/// Keys whose checksums begin under one hold of the shard's lock.
+const KEYS_PER_STEP: usize = 16;
 
 /// Seed of the digests that a primary asks for. It differs between processes, so no collision lasts.
 pub fn digest_seed(id: NodeId, incarnation: u64) -> u64 {
     of_bytes(incarnation, 0, &id.0)
 }
 
+/// The response to a primary's request for checksums or for a sample; `None` for any other or an invalid request.
+pub async fn respond(hub: &Hub, request: &RpcRequest) -> Option<RpcResponse> {
+    Some(match request {
+        RpcRequest::Checksums { slots, seed } => {
+            RpcResponse::Checksums(checksums(hub, &SlotSet::from_ranges(slots), *seed).await)
+        }
+        RpcRequest::KeyChecksums { slot, names, seed } => {
+            RpcResponse::Checksums(key_checksums(hub, Slot::new(*slot)?, names, *seed).await)
+        }
+        RpcRequest::SampleKeys { slot, from } => {
+            let mut names = Vec::new();
+            let next = sample_keys(hub, Slot::new(*slot)?, ScanPosition::from_bits(*from), &mut names).await;
+            RpcResponse::KeySample { names, next: next.map(ScanPosition::to_bits) }
+        }
+        _ => return None,
+    })
+}
+
 /// The checksum of each slot. It is meaningless for a slot that changes during the call.
 pub async fn checksums(hub: &Hub, slots: &SlotSet, seed: u64) -> Vec<u64> {
     let mut sums = Vec::new();
     for slot in slots.iter().collect::<Vec<Slot>>() {
-        sums.push(checksum(hub, slot, seed).await);
+        let checksum = SlotChecksum::new(hub.keyspace.shard_map().slot_in_shard(slot), seed);
+        sums.push(complete(hub, slot, checksum).await);
     }
     sums
 }
 
-async fn checksum(hub: &Hub, slot: Slot, seed: u64) -> u64 {
-    let shard_map = hub.keyspace.shard_map();
-    let mut checksum = SlotChecksum::new(shard_map.slot_in_shard(slot), seed);
-    while !checksum.is_complete() {
-        let shard = hub.keyspace.try_lock(shard_map.shard_of(slot));
-        let step =
-            shard.map(|mut shard| shard.db(MIGRATION_DB).checksum_step(&mut checksum, hub.clock.wall_ms()));
-        if step.is_none() {
-            sleep(LOCK_WAIT).await;
+/// The checksum of each of these keys of a slot. It is meaningless for a key that changes during the call.
+pub async fn key_checksums(hub: &Hub, slot: Slot, names: &[Vec<u8>], seed: u64) -> Vec<u64> {
+    let mut sums = Vec::new();
+    for names in names.chunks(KEYS_PER_STEP) {
+        let now_ms = hub.clock.wall_ms();
+        let begin = |db: &mut Db| names.iter().map(|name| db.key_checksum(name, seed, now_ms)).collect();
+        let checksums: Vec<SlotChecksum> = with_db(hub, slot, begin).await;
+        for checksum in checksums {
+            sums.push(complete(hub, slot, checksum).await);
         }
+        yield_to_others().await;
+    }
+    sums
+}
+
+/// Appends the names of the next keys of a slot. Returns the position of the next sample, or `None` at the slot's end.
+pub async fn sample_keys(
+    hub: &Hub,
+    slot: Slot,
+    from: ScanPosition,
+    names: &mut Vec<Vec<u8>>,
+) -> Option<ScanPosition> {
+    let number = hub.keyspace.shard_map().slot_in_shard(slot);
+    with_db(hub, slot, |db| db.sample_keys(number, from, names)).await
+}
+
+/// Runs `with` under the lock of a slot's shard, once no long command holds it.
+pub async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db) -> R) -> R {
+    loop {
+        if let Some(mut shard) = hub.keyspace.try_lock_for(hub.keyspace.shard_map().shard_of(slot), LOCK_WAIT) {
+            return with(shard.db(MIGRATION_DB));
+        }
+        sleep(LOCK_WAIT).await;
+    }
+}
+
+/// Runs the remaining steps of a checksum in a slot.
+async fn complete(hub: &Hub, slot: Slot, mut checksum: SlotChecksum) -> u64 {
+    while !checksum.is_complete() {
+        with_db(hub, slot, |db| db.checksum_step(&mut checksum, hub.clock.wall_ms())).await;
         if checksum.sum != 0 || !checksum.is_complete() {
             yield_to_others().await;
         }

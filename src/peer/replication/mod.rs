@@ -18,7 +18,7 @@
 //!
 //! Both:
 //! - `blocks`: format of the changes in a message
-//! - `checksum`: checksums of slots
+//! - `checksum`: checksums of slots and keys, and samples of keys
 //!
 //! | Step | Primary | Replica |
 //! |---|---|---|

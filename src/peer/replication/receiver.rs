@@ -22,7 +22,7 @@ use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::replication::blocks::{self, BlockPart, PartialUnit};
-use crate::peer::replication::checksum::checksums;
+use crate::peer::replication::checksum;
 use crate::peer::replication::copy_target::IncomingCopy;
 use crate::peer::replication::error::RequestRefused;
 use crate::peer::replication::stream::MESSAGE_BYTES;
@@ -166,11 +166,7 @@ impl ReplicaReceiver {
                 self.complete_copy(&primary, *copy, *messages).await
             }
             RpcRequest::PrepareHandOver { slots, .. } => self.prepare_hand_over(from.id, slots),
-            RpcRequest::Checksums { slots, seed } => {
-                let slots = SlotSet::from_ranges(slots);
-                Ok(RpcResponse::Checksums(checksums(&self.hub, &slots, *seed).await))
-            }
-            _ => return RpcResponse::Malformed,
+            _ => Ok(checksum::respond(&self.hub, request).await.unwrap_or(RpcResponse::Malformed)),
         };
         result.unwrap_or_else(|RequestRefused(reason)| RpcResponse::Refused(reason))
     }

@@ -142,6 +142,10 @@ pub enum RpcRequest {
     RelayProposal(TableChange),
     /// A slot table in the payload, from any member. The response follows its installation.
     ShareTable,
+    /// Request for the names of the next keys in the replica's copy of a slot, from a position of its scan on.
+    SampleKeys { slot: u16, from: u64 },
+    /// Request for the checksums of these keys in the replica's copy of a slot.
+    KeyChecksums { slot: u16, names: Vec<Vec<u8>>, seed: u64 },
 }
 
 /// Response to a [`RpcRequest`].
@@ -182,7 +186,7 @@ pub enum RpcResponse {
         keys: Vec<KeyDigest>,
         has_more: bool,
     },
-    /// A checksum for each requested slot.
+    /// A checksum for each requested slot or key.
     Checksums(Vec<u64>),
     /// A stream of changes is open.
     Attached {
@@ -198,6 +202,12 @@ pub enum RpcResponse {
     /// A first copy is complete, except for these keys, which the replica needs as a whole.
     CopyCompleted {
         missing: Vec<LostKey>,
+    },
+    /// Names of some keys of a slot.
+    KeySample {
+        names: Vec<Vec<u8>>,
+        /// Position of the next sample; `None` at the slot's end.
+        next: Option<u64>,
     },
 }
 

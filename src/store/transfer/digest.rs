@@ -4,6 +4,7 @@
 //! nodes by the transmission time.
 //!
 //! The checksum of a slot reads a large value or a stream in several steps, which bounds the time under the lock.
+//! Slots with many keys are compared in samples, key by key.
 
 use crate::store::attributes::Freshness;
 use crate::store::db::{Db, Found};
@@ -18,6 +19,10 @@ const CONTENT_BYTES_MAX: usize = 256 * 1024;
 const ELEMENTS_MAX: usize = 2048;
 /// Approximate entries of one step.
 const ENTRIES_PER_STEP: usize = 16;
+/// In the cost of a comparison, an entry counts as one key more for each time that it has this many bytes.
+pub const KEY_BYTES: usize = 512;
+/// Approximate cost of a sample, in keys. Its names are listed in some 200 µs.
+const SAMPLE_KEYS: usize = 2048;
 
 /// A key with the digest of its entry.
 pub type KeyDigest = (Vec<u8>, u64);
@@ -33,7 +38,7 @@ pub(in crate::store) enum EntryDigest {
     WithoutContent(u64, usize),
 }
 
-/// The checksum of a slot, while it is computed.
+/// The checksum of a slot or of one of its keys, while it is computed.
 #[derive(Debug)]
 pub struct SlotChecksum {
     slot: LocalSlot,
@@ -98,7 +103,7 @@ impl Db {
 
     /// Adds some entries of a slot to its checksum, or a part of a large value.
     pub fn checksum_step(&self, checksum: &mut SlotChecksum, now_ms: u64) {
-        let SlotChecksum { slot, seed, next, large, sum } = checksum;
+        let SlotChecksum { slot, next, large, sum, .. } = checksum;
         if let Some((name, mut digest)) = large.pop() {
             let found = self.peek(&self.shard_map.key(&name));
             match found.is_some_and(|found| digest.add_part(self.value(found), now_ms)) {
@@ -109,18 +114,56 @@ impl Db {
         }
         let mut handles = Vec::new();
         *next = next.and_then(|from| self.index.scan(*slot, from, ENTRIES_PER_STEP, &mut handles));
-        for handle in handles {
-            let found = self.find_by_handle(handle);
-            let digest = match found.and_then(|(_, found)| self.entry_digest(found, *seed, now_ms)) {
-                None => continue,
-                Some(EntryDigest::Exact(digest) | EntryDigest::Partial(digest)) => digest,
-                Some(EntryDigest::WithoutContent(digest, length)) => {
-                    large.push((self.key_of(handle).to_vec(), StepwiseDigest::new(digest, length)));
-                    digest
-                }
-            };
-            *sum = sum.wrapping_add(digest);
+        for (_, found) in handles.into_iter().filter_map(|handle| self.find_by_handle(handle)) {
+            self.add_entry(checksum, found, now_ms);
         }
+    }
+
+    /// Begins the checksum of one key, which is 0 if the key does not exist. That of a large value needs further
+    /// [steps](Self::checksum_step).
+    pub fn key_checksum(&self, name: &[u8], seed: u64, now_ms: u64) -> SlotChecksum {
+        let key = self.shard_map.key(name);
+        let mut checksum = SlotChecksum { next: None, ..SlotChecksum::new(key.hashed.slot, seed) };
+        if let Some(found) = self.peek(&key) {
+            self.add_entry(&mut checksum, found, now_ms);
+        }
+        checksum
+    }
+
+    fn add_entry(&self, checksum: &mut SlotChecksum, found: Found, now_ms: u64) {
+        let digest = match self.entry_digest(found, checksum.seed, now_ms) {
+            None => return,
+            Some(EntryDigest::Exact(digest) | EntryDigest::Partial(digest)) => digest,
+            Some(EntryDigest::WithoutContent(digest, length)) => {
+                checksum.large.push((self.key(found).to_vec(), StepwiseDigest::new(digest, length)));
+                digest
+            }
+        };
+        checksum.sum = checksum.sum.wrapping_add(digest);
+    }
+
+    /// Appends the names of the next keys of a slot, except for very long names. Returns the position of the next
+    /// sample, or `None` at the slot's end.
+    pub fn sample_keys(
+        &self,
+        slot: LocalSlot,
+        from: ScanPosition,
+        names: &mut Vec<Vec<u8>>,
+    ) -> Option<ScanPosition> {
+        let mut next = Some(from);
+        let mut cost = 0;
+        while let Some(from) = next.filter(|_| cost < SAMPLE_KEYS) {
+            let mut handles = Vec::new();
+            next = self.index.scan(slot, from, ENTRIES_PER_STEP, &mut handles);
+            for handle in handles {
+                cost += 1 + self.footprint(handle) / KEY_BYTES;
+                let name = self.key_of(handle);
+                if name.len() <= INLINE_KEY_MAX {
+                    names.push(name.to_vec());
+                }
+            }
+        }
+        next
     }
 
     /// Lists some entries of an outdated copy of a slot for its primary, and removes those without an exact digest.
