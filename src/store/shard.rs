@@ -53,7 +53,7 @@ pub struct Shard {
     pub(super) has_log: bool,
     /// Number of the first block of the next log. No number is used twice.
     pub(super) next_block: u64,
-    /// See `Keyspace::copy_losses`.
+    /// See `Keyspace::take_copy_losses`.
     copy_losses: Arc<AtomicU64>,
     /// One bit for each index of `dbs` that was accessed mutably since the lock was taken.
     pub(super) touched_dbs: u16,
@@ -157,8 +157,13 @@ impl Shard {
     /// Removes all entries of a database at once and returns them. O(1) except for watched keys. Migrations and
     /// hidden slots stay.
     pub fn take_db(&mut self, number: usize) -> Option<Box<Db>> {
+        self.note_dropped(self.existing_db(number)?);
+        self.detach_db(number)
+    }
+
+    /// As [`Self::take_db`], but copies of other nodes' slots do not count as lost.
+    pub(super) fn detach_db(&mut self, number: usize) -> Option<Box<Db>> {
         let mut taken = self.dbs[number & self.index_mask].take()?;
-        self.note_dropped(&taken);
         self.unpublished_usage = self.unpublished_usage - taken.published_usage;
         taken.published_usage = MemoryUsage::default();
         self.removals = self.removals + taken.removals;
@@ -174,7 +179,7 @@ impl Shard {
     /// Reports the loss of the copies in a database that is dropped as a whole.
     pub(super) fn note_dropped(&self, db: &Db) {
         if db.follows_any() {
-            self.copy_losses.fetch_add(1, Ordering::AcqRel);
+            self.copy_losses.fetch_or(1 << self.first_db, Ordering::AcqRel);
         }
     }
 

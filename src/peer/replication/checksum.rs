@@ -79,7 +79,8 @@ pub async fn sample_keys(
 /// Runs `with` under the lock of a slot's shard, once no long command holds it.
 pub async fn with_db<R>(hub: &Hub, slot: Slot, with: impl FnOnce(&mut Db) -> R) -> R {
     loop {
-        if let Some(mut shard) = hub.keyspace.try_lock_for(hub.keyspace.shard_map().shard_of(slot), LOCK_WAIT) {
+        if let Some(mut shard) = hub.keyspace.try_lock_for(hub.keyspace.shard_map().shard_of(slot), LOCK_WAIT)
+        {
             return with(shard.db(MIGRATION_DB));
         }
         sleep(LOCK_WAIT).await;

@@ -468,7 +468,7 @@ mod tests {
         let refused = |bytes: &[u8]| Record::decode(bytes).expect_err("it is no record");
         assert_eq!(refused(&[0x31]), RecordError::UnsupportedVersion);
         assert_eq!(refused(&[0x28]), RecordError::Unknown);
-        assert_eq!(refused(&[0x23, 0x00, 0x40]), RecordError::Unknown, "a slot beyond the last");
+        assert_eq!(refused(&[0x23, 0x00, 0x50]), RecordError::Unknown, "a slot beyond the last");
         assert_eq!(refused(&[0x25, 0x81, 0x80, 0x10]), RecordError::TooLong, "a part beyond its bound");
         assert_eq!(refused(&[0x25, 0x81, 0x00]), RecordError::BadNumber, "a byte too many");
         assert_eq!(refused(&[&[0x25][..], &[0xFF; 10]].concat()), RecordError::BadNumber);
