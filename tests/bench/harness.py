@@ -68,8 +68,8 @@ class Server:
         self.process.kill()
         self.process.wait()
 
-    def connect(self):
-        client = Client(self.port)
+    def connect(self, port=None):
+        client = Client(port or self.port)
         if self.password:
             client.call("AUTH", self.password)
         return client

@@ -39,9 +39,9 @@ use crate::migration_target::copy_slot;
 use crate::nodes;
 use crate::support::server::{reserve_port, wait_until};
 
-const LIMIT: Duration = Duration::from_secs(30);
+pub const LIMIT: Duration = Duration::from_secs(30);
 
-async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let waiting = async {
         while !holds() {
             sleep(Duration::from_millis(10)).await;
@@ -50,15 +50,16 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     timeout(LIMIT, waiting).await.unwrap_or_else(|_| panic!("not within {LIMIT:?}: {what}"));
 }
 
-/// Two nodes that replicate each other's slots, over loopback. They have no ports for clients.
-struct Pair {
-    nodes: [Arc<Node>; 2],
+/// Two nodes that replicate each other's slots, over loopback. They have no ports for clients, and different numbers of
+/// shards.
+pub struct Pair {
+    pub nodes: [Arc<Node>; 2],
     /// Expected values of the keys of the first node.
     keys: BTreeMap<String, String>,
 }
 
 impl Pair {
-    async fn new() -> Self {
+    pub async fn new() -> Self {
         let ports = [reserve_port(), reserve_port()];
         let seeds = ports.map(|port| format!("127.0.0.1:{port}"));
         let [first, second] = [0, 1].map(|number| Self::start(number, ports[number], seeds.to_vec()));
@@ -76,7 +77,13 @@ impl Pair {
     }
 
     async fn start(number: usize, port: u16, seeds: Vec<String>) -> Arc<Node> {
-        let config = Config { cluster_enabled: true, threads: 1, cluster_replicas: 1, ..Config::default() };
+        let config = Config {
+            cluster_enabled: true,
+            threads: 1,
+            shards: 2 << number,
+            cluster_replicas: 1,
+            ..Config::default()
+        };
         let rng = Rng::seeded(number as u64);
         let hub = app::build_with(
             Arc::new(ConfigStore::new(config, None)),
@@ -106,7 +113,7 @@ impl Pair {
     }
 
     /// Writes keys of the first node.
-    fn write(&mut self, prefix: &str, count: usize) {
+    pub fn write(&mut self, prefix: &str, count: usize) {
         let [primary, _] = &self.nodes;
         let hub = primary.hub();
         let table = primary.ownership().table();
@@ -137,7 +144,7 @@ impl Pair {
         })
     }
 
-    async fn wait_until_equal(&self) {
+    pub async fn wait_until_equal(&self) {
         eventually("the replica has all keys", || self.is_equal()).await;
     }
 
@@ -178,7 +185,7 @@ impl Pair {
     }
 }
 
-fn run(test: impl Future<Output = ()>) {
+pub fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(test);
 }
