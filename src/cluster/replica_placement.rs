@@ -436,7 +436,7 @@ mod tests {
                 present.resize(length, places);
             }
             let placed = place_replicas(&owners, &candidates, count, &present, NOW);
-            prop_assert_eq!(placed.len(), owners.len());
+            prop_assert_eq!(placed.len(), SLOT_COUNT);
             for (owner, places) in owners.iter().zip(&placed) {
                 let Some(own) = candidates.get(usize::from(*owner)) else {
                     prop_assert_eq!(*places, NONE);

@@ -6,9 +6,8 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof};
 use proptest::proptest as property;
 
 use super::{
-    Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState, NO_OWNER,
-    NewAbsence, NodeId, NodeProcess, Placement, SlotRange, SlotTable, TableChange, TableVersion,
-    VERSIONS_PER_GENERATION,
+    Assignment, ChangeError, ClientAddress, ClientNetwork, ClusterId, Member, MembershipState, NewAbsence,
+    NodeId, NodeProcess, Placement, SlotRange, SlotTable, TableChange, TableVersion, VERSIONS_PER_GENERATION,
 };
 use crate::base::format::FormatLevels;
 use crate::base::slot::SLOT_COUNT;
