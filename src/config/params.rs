@@ -131,7 +131,7 @@ parameters! {
         threads: u64 = Param::integer("threads", 0, 1024, "0");
         /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread.
         shards: u64 = Param::integer("shards", 0, SHARDS_MAX as i64, "0");
-        /// Number of logical databases for SELECT. A cluster has one.
+        /// Number of logical databases for SELECT. A cluster serves those from 1 on at `gateway-port` only.
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");
     }
     "Memory" {
@@ -334,6 +334,9 @@ parameters! {
         /// Whether the gateway runs a transaction over several slots as one transaction for each slot. If not, `EXEC`
         /// fails with `CROSSSLOT`.
         gateway_split_transactions: bool = Param::plain("gateway-split-transactions", "yes").mutable();
+        /// Database that takes the place of database 0 at `gateway-port`: connections start there, and `SELECT 0`
+        /// selects it.
+        gateway_default_database: u64 = Param::integer("gateway-default-database", 0, DATABASES_MAX as i64 - 1, "0");
         /// TCP port at which clients with Sentinel support find a gateway, usually 26379; 0 for none. Needs `gateway-port`.
         sentinel_port: u16 = Param::integer("sentinel-port", 0, 65535, "0");
         /// Name of the master for the clients of `sentinel-port`. All nodes need the same value.
@@ -442,11 +445,10 @@ impl Config {
         }
     }
 
-    /// Applies dependencies between parameters: seeds enable the cluster, and a cluster has one database.
+    /// Applies dependencies between parameters: seeds enable the cluster.
     pub fn reconcile(&mut self) {
         if self.is_clustered() {
             self.cluster_enabled = true;
-            self.databases = 1;
         }
     }
 

@@ -156,6 +156,9 @@ pub fn configure(settings: &[Setting]) -> Result<Config, SettingError> {
     if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {
         return Err(SettingError::new("port 0: a cluster node with only tls-port requires tls-cluster"));
     }
+    if config.gateway_default_database >= config.databases {
+        return Err(SettingError::new("gateway-default-database: this server has no such database"));
+    }
     if config.sentinel_port != 0 && (!config.is_clustered() || config.gateway_port == 0) {
         return Err(SettingError::new("sentinel-port: requires a cluster and gateway-port"));
     }

@@ -51,7 +51,9 @@ pub async fn forward(node: Arc<Node>, shared: Arc<PeerQueues>) {
                 shared.set_budgets(
                     queues.iter().map(|(id, queue)| (*id, Arc::clone(&queue.byte_budget))).collect(),
                 );
-                outgoing.set_peers(!queues.is_empty(), queues.values().any(|queue| queue.has_gateway));
+                let has_gateways = queues.values().any(|queue| queue.has_gateway);
+                outgoing.set_peers(!queues.is_empty(), has_gateways);
+                node.hub().keyspace_events.set_has_other_gateways(&node.hub().keyspace, has_gateways);
             }
             () = sleep(Duration::from_millis(PUBSUB_COALESCE_MS)), if coalesces => has_coalesced = true,
             Batch { scope, messages, records } = outgoing.next_outgoing(), if !coalesces => {

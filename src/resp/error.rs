@@ -120,12 +120,12 @@ errors! {
     InvalidFirstDb => "ERR invalid first DB index",
     InvalidSecondDb => "ERR invalid second DB index",
     SelectInCluster => "ERR SELECT is not allowed in cluster mode",
-    GatewaySelect => "ERR DB index is out of range: the gateway has only database 0. Use a prefix for each \
-        application",
     SwapdbInCluster => "ERR SWAPDB is not allowed in cluster mode",
     GatewaySwapdb => "ERR SWAPDB is not supported: the databases of a cluster are on different nodes. Use RENAME or MOVE",
     SelectOtherNode => "ERR SELECT of another database is not allowed in a transaction or script: it may be on another \
         node. Select the database first",
+    KeyToOtherNode => "ERR MOVE or COPY to another database is not allowed in a transaction or script: it may be on \
+        another node. Send the command on its own",
     CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
     GatewayCrossSlot => "CROSSSLOT Keys in request don't hash to the same slot. Give them a common \
         hash tag, such as {x}, or use a database from 1 to 15",

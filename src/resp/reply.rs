@@ -22,7 +22,7 @@ const HEADER_MAX: usize = 23;
 const SHORT_MAX: usize = 64;
 
 /// The protocol version chosen by HELLO.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Proto {
     #[default]
     Resp2,

@@ -21,8 +21,8 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 
-/// The parameters that decide guarantees. In a cluster, CONFIG SET changes them at all nodes.
-const AGREED: [&str; 2] = ["cluster-write-acks", "maxmemory-policy"];
+/// The parameters that must stay the same for a key whose slot moves. In a cluster, CONFIG SET changes them at all nodes.
+const AGREED: [&str; 3] = ["cluster-write-acks", "maxmemory-policy", "notify-keyspace-events"];
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("config", SUBCOMMANDS)
@@ -87,9 +87,10 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.map(found.len());
     for (name, value) in &found {
         cx.reply.bulk_str(name);
-        let is_policy = name.eq_ignore_ascii_case("maxmemory-policy");
-        cx.reply.bulk_str(if is_policy {
+        cx.reply.bulk_str(if name.eq_ignore_ascii_case("maxmemory-policy") {
             rule_effects::shown_policy(cx.hub, cx.session).name()
+        } else if name.eq_ignore_ascii_case("databases") && cx.is_cluster_client() {
+            "1"
         } else {
             value
         });
@@ -136,7 +137,7 @@ fn plan_agreed(hub: &Hub, pairs: &[(&[u8], &[u8])]) -> Result<agreed::Entries, E
             entries.push((param.name.to_owned(), Some(param.print(&new).into_bytes().into())));
         } else if param.name == "maxclients" || param.name.starts_with("tls-") {
             // A valid value of these can still fail, and the other nodes would have their part by then.
-            let why = format!("in a cluster, set it separately from {}", AGREED.join(" and "));
+            let why = format!("in a cluster, set it separately from {}", AGREED.join(", "));
             return Err(Error::Custom(ConfigError::Refused { name: param.name.to_owned(), why }.to_string()));
         }
     }

@@ -5,9 +5,6 @@
 //!
 //! `command::acl` checks the passwords.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
 use crate::base::limits::LABEL_MAX_BYTES;
 use crate::base::num::parse_i64;
 use crate::base::version::REDIS_VERSION;
@@ -28,6 +25,7 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Proto;
 use crate::resp::shape::Shape;
+use std::sync::Arc;
 
 /// Flags of commands that are allowed in every state of a connection.
 const ALWAYS: Flags = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
@@ -125,7 +123,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags(LOADING | STALE | FAST)
         .group(CommandGroup::Connection)
         .since("1.0.0")
-        .gateway(GatewayRule::OnlyDatabaseZero)
+        .gateway(GatewayRule::Select)
         .complexity("O(1).")
         .summary("Selects the database of the connection.")
         .args(&[Arg::integer("index")])
@@ -321,7 +319,8 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         cx.session.reply_mode = ReplyMode::On;
     }
     login::reset(cx.hub, cx.session);
-    select_database(cx, 0);
+    let db = cx.session.default_database(cx.worker.config());
+    select_database(cx, db);
     switch_protocol(cx, Proto::Resp2);
     cx.reply.simple("RESET");
     Ok(())
@@ -329,11 +328,10 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 
 fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let number = keyspace::parse_database_number(&args[1])?;
-    let is_cluster_client = cx.shows_cluster() && cx.session.link().is_none() && !cx.session.is_internal();
-    if number != 0 && is_cluster_client {
+    if number != 0 && cx.is_cluster_client() {
         return Err(Error::SelectInCluster);
     }
-    let index = keyspace::existing_database(cx, number)?;
+    let index = keyspace::existing_database(cx.worker.config(), cx.session, number)?;
     if index != cx.session.db && cx.data.keeps_locks && cx.worker.is_cluster_member {
         return Err(Error::SelectOtherNode);
     }
@@ -343,9 +341,8 @@ fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn select_database(cx: &mut Cx<'_>, index: usize) {
-    cx.session.db = index;
+    cx.session.select(index);
     cx.worker.lookahead.clear();
-    cx.session.client.database.store(index as u32, Ordering::Relaxed);
 }
 
 fn readonly(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -20,8 +20,13 @@ use crate::store::db::Db;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
-    flusher("flushdb", flushdb, "Removes all keys from the current database.").whole_database().finish(),
-    flusher("flushall", flushall, "Removes all keys from all databases.").finish(),
+    flusher("flushdb", flushdb, "Removes all keys from the current database.")
+        .gateway(GatewayRule::AllSlots(CoverMerge::AllOk))
+        .whole_database()
+        .finish(),
+    flusher("flushall", flushall, "Removes all keys from all databases.")
+        .gateway(GatewayRule::AllDatabases)
+        .finish(),
     Spec::new("swapdb", swapdb)
         .arity(3)
         .flags(WRITE | FAST)
@@ -53,7 +58,6 @@ const fn flusher(name: &'static str, handler: Handler, summary: &'static str) ->
         .tips(TIPS)
         .group(CommandGroup::Server)
         .since("1.0.0")
-        .gateway(GatewayRule::AllSlots(CoverMerge::AllOk))
         .complexity("O(N) where N is the number of keys removed, or O(1) with `ASYNC`.")
         .summary(summary)
         .history(HISTORY)

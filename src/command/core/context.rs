@@ -232,6 +232,11 @@ impl Cx<'_> {
     pub fn shows_cluster(&self) -> bool {
         self.hub.cluster.is_enabled() && !self.session.via_gateway()
     }
+
+    /// Returns whether the client uses the cluster protocol, and so sees database 0 only.
+    pub fn is_cluster_client(&self) -> bool {
+        self.shows_cluster() && self.session.link().is_none() && !self.session.is_internal()
+    }
 }
 
 /// Shards locked for a command.

@@ -13,7 +13,7 @@
 //! A handler calls [`Cover::begin`] before its work and [`Cover::finish`] after it. Its row has
 //! [`GatewayRule::AllSlots`](crate::command::core::spec::rules::GatewayRule::AllSlots).
 
-use crate::base::slot::SLOT_COUNT;
+use crate::base::slot::UNITS_MAX;
 use crate::cluster::slot_set::SlotSet;
 use crate::command::core::context::Cx;
 
@@ -61,7 +61,7 @@ pub fn parse_ranges(text: &[u8]) -> Option<SlotSet> {
     let mut slots = SlotSet::default();
     for range in str::from_utf8(text).ok()?.split_terminator(' ') {
         let (start, end) = range.split_once('-')?;
-        let end: u16 = end.parse().ok().filter(|&end| usize::from(end) < SLOT_COUNT)?;
+        let end: u16 = end.parse().ok().filter(|&end| usize::from(end) < UNITS_MAX)?;
         slots.insert_range(start.parse().ok().filter(|&start| start <= end)?, end);
     }
     Some(slots)
@@ -79,7 +79,7 @@ mod tests {
                 Some(text)
             );
         }
-        for text in ["7", "9-7", "0-16384", "a-b", " 0-1"] {
+        for text in ["7", "9-7", "0-16399", "a-b", " 0-1"] {
             assert_eq!(parse_ranges(text.as_bytes()), None, "{text}");
         }
     }

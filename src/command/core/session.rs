@@ -10,6 +10,7 @@ use crate::command::core::link::LinkSession;
 use crate::command::core::registry::Command;
 use crate::command::core::replicated_writes::ReplicatedWrites;
 use crate::command::core::subscriptions::Subscriptions;
+use crate::config::Config;
 use crate::hub::clients::{Client, flag};
 use crate::hub::cluster::AdminOutcome;
 use crate::hub::purge::Purge;
@@ -263,6 +264,17 @@ impl Session {
     /// Creates the session of a link, which needs no password.
     pub fn for_link(client: Arc<Client>) -> Self {
         Self { origin: Origin::Link(LinkSession::default()), ..Self::new(client, true) }
+    }
+
+    /// The database in which the session starts, and for which the number 0 stands.
+    pub fn default_database(&self, config: &Config) -> usize {
+        if self.via_gateway() { config.gateway_default_database as usize } else { 0 }
+    }
+
+    /// Selects an existing database.
+    pub fn select(&mut self, db: usize) {
+        self.db = db;
+        self.client.database.store(db as u32, Ordering::Relaxed);
     }
 
     /// The state of a link; `None` for other origins.

@@ -7,11 +7,13 @@ use crate::base::num::parse_i64;
 use crate::command::cache::{guard, rule_effects};
 use crate::command::core::context::Cx;
 use crate::command::core::options::Options;
+use crate::command::core::session::Session;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeySpec, OW, RM, RO, RW, UPDATE};
 use crate::command::core::spec::rules::{GatewayRule, SlotMerge, TransferRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
+use crate::config::Config;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -109,6 +111,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(3)
         .flags(WRITE | FAST)
         .keys(&[KeySpec::at(1).flags(RW | ACCESS | UPDATE)])
+        .gateway(GatewayRule::TwoSlots(TransferRule::Move))
         .group(CommandGroup::Generic)
         .since("1.0.0")
         .complexity("O(1).")
@@ -241,14 +244,24 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         match name.as_bytes() {
             b"replace" => replace = true,
             b"db" if cx.hub.cluster.is_enabled() => {
-                to_other_in_cluster = parse_database_number(options.value()?)? != 0
+                to_other_in_cluster = parse_database_number(options.value()?)? != from_db as i64
             }
-            b"db" => to_db = existing_database(cx, parse_database_number(options.value()?)?)?,
+            b"db" => {
+                to_db = existing_database(
+                    cx.worker.config(),
+                    cx.session,
+                    parse_database_number(options.value()?)?,
+                )?
+            }
             _ => return Err(Error::Syntax),
         }
     }
     if to_other_in_cluster {
-        return Err(Error::Fixed("ERR Copying to another database is not allowed in cluster mode"));
+        return Err(if cx.is_cluster_client() {
+            Error::Fixed("ERR Copying to another database is not allowed in cluster mode")
+        } else {
+            Error::KeyToOtherNode
+        });
     }
     let from = cx.data.key(&args[1]);
     let to = cx.data.key(&args[2]);
@@ -282,12 +295,16 @@ fn copy(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn move_to_db(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    if cx.hub.cluster.is_enabled() {
+    if cx.is_cluster_client() {
         return Err(Error::Fixed("ERR MOVE is not allowed in cluster mode"));
     }
-    let to_db = existing_database(cx, parse_database_number(&args[2])?)?;
+    let to_db = existing_database(cx.worker.config(), cx.session, parse_database_number(&args[2])?)?;
     if to_db == cx.session.db {
         return Err(Error::SameObject);
+    }
+    if cx.hub.cluster.is_enabled() {
+        // The gateway runs any other MOVE itself.
+        return Err(Error::KeyToOtherNode);
     }
     let key = cx.data.key(&args[1]);
     let found = cx.data.find_for_update(&key);
@@ -320,12 +337,11 @@ pub fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
     Ok(number)
 }
 
-/// Returns the index of an existing database, or an error.
-pub fn existing_database(cx: &mut Cx<'_>, number: i64) -> Result<usize, Error> {
-    let databases = cx.worker.config().databases;
-    u64::try_from(number)
-        .ok()
-        .filter(|&number| number < databases)
-        .map(|number| number as usize)
-        .ok_or(Error::DbOutOfRange)
+/// Returns the index of the database that a session names with this number, or an error if there is none.
+pub fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
+    match u64::try_from(number) {
+        Ok(0) => Ok(session.default_database(config)),
+        Ok(number) if number < config.databases => Ok(number as usize),
+        _ => Err(Error::DbOutOfRange),
+    }
 }

@@ -203,7 +203,9 @@ fn reject(
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();
         }
-        if session.via_gateway() && gateway::closes_after_rejection(command, args) {
+        if session.via_gateway()
+            && gateway::closes_after_rejection(worker.state.config(), session, command, args)
+        {
             session.closing.get_or_insert(Closing::AfterReply);
         }
         if command.spec.multi == MultiRule::Exec {

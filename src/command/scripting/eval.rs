@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use crate::base::num::parse_i64;
-use crate::command::core::context::Cx;
+use crate::command::core::context::{Cx, WorkerState};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{
     Flags, MAY_REPLICATE, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, SKIP_MONITOR, STALE,
@@ -18,6 +18,7 @@ use crate::command::dispatch::{locks, run};
 use crate::command::scripting::host::{ScriptHost, ScriptPermissions};
 use crate::command::scripting::interpreter_cache::{CompiledScript, ScriptCache};
 use crate::command::scripting::run_control::{self, ScriptRun};
+use crate::hub::Hub;
 use crate::hub::scripting::running::ScriptKind;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -182,12 +183,24 @@ fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Res
 /// Calls `run` with the worker's script cache, and reports the cache's memory afterwards. Scripts cannot run
 /// scripts, so the cache is always there to be taken out.
 pub fn with_cache<T>(cx: &mut Cx<'_>, run: impl FnOnce(&mut Cx<'_>, &mut ScriptCache) -> T) -> T {
-    let cache = cx.worker.script_cache.take().and_then(|cache| cache.downcast::<ScriptCache>().ok());
-    let mut cache = cache.unwrap_or_default();
+    let mut cache = take_cache(cx.worker);
     let outcome = run(cx, &mut cache);
     cache.report_memory(cx.hub);
     cx.worker.script_cache = Some(cache);
     outcome
+}
+
+fn take_cache(worker: &mut WorkerState) -> Box<ScriptCache> {
+    worker.script_cache.take().and_then(|cache| cache.downcast().ok()).unwrap_or_default()
+}
+
+/// Caches a script as EVAL does, without running it.
+pub fn remember(hub: &Hub, worker: &mut WorkerState, body: &[u8]) {
+    let mut cache = take_cache(worker);
+    // The node that runs an invalid script reports the error.
+    drop(cache.by_body(hub, body, worker.config().lua_memory_limit as usize, worker.last_end_ns));
+    cache.report_memory(hub);
+    worker.script_cache = Some(cache);
 }
 
 fn run_compiled(

@@ -218,8 +218,8 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         }
         self.cx.worker.touched_data = true;
         // The client takes the gateway for one server, and would not notice that most keys were left out.
-        let is_spread = self.cx.session.serves_gateway() && self.cx.session.db == 0;
-        if is_spread && spec.covers_database() {
+        let is_spread = self.cx.session.db == 0 || !spec.whole_database;
+        if is_spread && self.cx.session.serves_gateway() && spec.covers_database() {
             return Err(Error::needs_one_node(&command.full_name.to_ascii_uppercase(), "script"));
         }
         if !spec.has_keys() {

@@ -20,6 +20,7 @@ use crate::server::gateway::pending::RequestPart;
 /// Runs a part as a link to this node would. Returns `None` if the slot is not served here now.
 pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &RequestPart) -> Option<Vec<u8>> {
     let mut session = Session::for_link(Arc::clone(&context.session.client));
+    session.db = part.target.database();
     session.no_touch = context.session.no_touch;
     if let Some(link) = session.link_mut() {
         link.client = part.client;

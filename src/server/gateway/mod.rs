@@ -3,7 +3,7 @@
 //! If this node has all keys of a request, the connection that read it executes it in place, as fast as on the
 //! client port. Other requests go to a [`Pipeline`], which keeps the order of the replies.
 //!
-//! Each worker has an [`UpstreamPool`] with one pipelined link per node and protocol version, an
+//! Each worker has an [`UpstreamPool`] with one pipelined link per node, protocol version and database in use, an
 //! *upstream*. Its gateway clients share them, so many requests leave in one write. WATCH and blocking commands
 //! use dedicated upstreams, at most two for each client. A bounded number of further upstreams serves scripts,
 //! which are mostly short.
@@ -26,7 +26,7 @@
 //! - `context`, `call`: access to the worker, and the result of a request.
 //! - `script_sync`: scripts that other nodes lack.
 //! - `feeds`: invalidations of other nodes, for clients that cache keys.
-//! - `transfer`: RENAME and COPY between two nodes.
+//! - `transfer`: RENAME, COPY and MOVE between two slots.
 
 mod call;
 mod context;

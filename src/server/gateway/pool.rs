@@ -3,7 +3,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -11,11 +10,7 @@ use std::sync::Arc;
 use crate::base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS};
 use crate::cluster::slot_table::Member;
 use crate::hub::Hub;
-use crate::resp::reply::Proto;
-use crate::server::gateway::upstream::{Purpose, Upstream};
-
-/// Address, and whether the upstream uses RESP3.
-type UpstreamKey = (SocketAddr, bool);
+use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
 
 /// The worker's links to other nodes.
 pub struct UpstreamPool {
@@ -27,7 +22,7 @@ pub struct UpstreamPool {
     /// Upstreams of a single client: at most one to watch keys and one for blocking commands.
     dedicated: RefCell<Vec<Weak<Upstream>>>,
     /// Those of them that no client uses now, for the next [`Watcher`].
-    spare: RefCell<Vec<(UpstreamKey, Rc<Upstream>)>>,
+    spare: RefCell<Vec<Rc<Upstream>>>,
     /// 0 once another thread has taken the clients over.
     spare_max: Cell<usize>,
 }
@@ -45,14 +40,13 @@ impl UpstreamPool {
         }
     }
 
-    /// Returns the shared upstream to this address, and opens it if necessary.
-    pub fn shared_upstream(&self, address: SocketAddr, proto: Proto) -> Rc<Upstream> {
+    /// Returns the shared upstream with this key, and opens it if necessary.
+    pub fn shared_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         let mut upstreams = self.shared.borrow_mut();
-        let key = (address, proto == Proto::Resp3);
         match upstreams.get(&key) {
             Some(upstream) if !upstream.is_closed() => Rc::clone(upstream),
             _ => {
-                let upstream = Upstream::open(&self.hub, address, proto, Purpose::Requests);
+                let upstream = Upstream::open(&self.hub, key, Purpose::Requests);
                 upstreams.insert(key, Rc::clone(&upstream));
                 upstream
             }
@@ -61,9 +55,9 @@ impl UpstreamPool {
 
     /// Returns an upstream for scripts that responds quickly. If there can be no more, it is the one with the
     /// fewest requests.
-    pub fn script_upstream(&self, address: SocketAddr, proto: Proto) -> Rc<Upstream> {
+    pub fn script_upstream(&self, key: UpstreamKey) -> Rc<Upstream> {
         let mut upstreams = self.for_scripts.borrow_mut();
-        let upstreams = upstreams.entry((address, proto == Proto::Resp3)).or_default();
+        let upstreams = upstreams.entry(key).or_default();
         upstreams.retain(|upstream| !upstream.is_closed());
         let now_ns = self.hub.clock.mono_ns();
         if let Some(upstream) = upstreams.iter().find(|upstream| upstream.is_responsive(now_ns)) {
@@ -74,29 +68,28 @@ impl UpstreamPool {
         {
             return Rc::clone(upstream);
         }
-        let upstream = Upstream::open(&self.hub, address, proto, Purpose::Scripts);
+        let upstream = Upstream::open(&self.hub, key, Purpose::Scripts);
         upstreams.push(Rc::clone(&upstream));
         upstream
     }
 
     /// Opens an upstream for a single client.
-    pub fn dedicated_upstream(&self, address: SocketAddr, proto: Proto, purpose: Purpose) -> Rc<Upstream> {
-        let upstream = Upstream::open(&self.hub, address, proto, purpose);
+    pub fn dedicated_upstream(&self, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
+        let upstream = Upstream::open(&self.hub, key, purpose);
         self.dedicated.borrow_mut().push(Rc::downgrade(&upstream));
         upstream
     }
 
     /// Returns an upstream on which a single client can watch keys: a spare one, or else a new one.
-    pub fn watcher(self: &Rc<Self>, address: SocketAddr, proto: Proto) -> Watcher {
-        let key = (address, proto == Proto::Resp3);
+    pub fn watcher(self: &Rc<Self>, key: UpstreamKey) -> Watcher {
         let mut spare = self.spare.borrow_mut();
-        spare.retain(|(_, upstream)| !upstream.is_closed());
-        let upstream = match spare.iter().rposition(|(known, _)| *known == key) {
-            Some(at) => spare.remove(at).1,
-            None => self.dedicated_upstream(address, proto, Purpose::Watch),
+        spare.retain(|upstream| !upstream.is_closed());
+        let upstream = match spare.iter().rposition(|upstream| upstream.key() == key) {
+            Some(at) => spare.remove(at),
+            None => self.dedicated_upstream(key, Purpose::Watch),
         };
         upstream.set_purpose(Purpose::Watch);
-        Watcher { pool: Rc::clone(self), key, upstream }
+        Watcher { pool: Rc::clone(self), upstream }
     }
 
     /// Closes the upstreams that several clients share, and the spare ones. Their pending requests fail.
@@ -107,7 +100,7 @@ impl UpstreamPool {
             upstream.close();
         }
         self.spare_max.set(0);
-        for (_, upstream) in self.spare.take() {
+        for upstream in self.spare.take() {
             upstream.close();
         }
     }
@@ -147,7 +140,6 @@ impl UpstreamPool {
 /// An upstream on which one client watches keys. Dropping it ends the watch, and fails its pending requests.
 pub struct Watcher {
     pool: Rc<UpstreamPool>,
-    key: UpstreamKey,
     upstream: Rc<Upstream>,
 }
 
@@ -166,6 +158,6 @@ impl Drop for Watcher {
             return self.close();
         }
         self.unwatch();
-        spare.push((self.key, Rc::clone(&self.upstream)));
+        spare.push(Rc::clone(&self.upstream));
     }
 }

@@ -7,7 +7,6 @@
 //!
 //! Bound: one such upstream for each gateway client.
 
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,17 +20,15 @@ use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::clients::blocked::{UnblockReason, WaitState, Waiter};
 use crate::resp::error::Error;
-use crate::resp::reply::Proto;
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::pending::{PartState, PendingRequest};
 use crate::server::gateway::pool::UpstreamPool;
-use crate::server::gateway::upstream::{Purpose, Upstream};
+use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
 
 /// Upstream for the blocking commands of one client.
 pub struct DedicatedUpstream {
     upstream: Rc<Upstream>,
-    proto: Proto,
     /// The upstream's client id on the other node, and the request that asks for it.
     client_id: Option<u64>,
     id_request: Rc<UpstreamCall>,
@@ -45,20 +42,15 @@ impl Drop for DedicatedUpstream {
 
 impl DedicatedUpstream {
     /// Opens the upstream and asks for its client id.
-    pub fn open(
-        pool: &UpstreamPool,
-        notifier: &Rc<ReplyNotifier>,
-        address: SocketAddr,
-        proto: Proto,
-    ) -> Self {
-        let upstream = pool.dedicated_upstream(address, proto, Purpose::Blocking);
+    pub fn open(pool: &UpstreamPool, notifier: &Rc<ReplyNotifier>, key: UpstreamKey) -> Self {
+        let upstream = pool.dedicated_upstream(key, Purpose::Blocking);
         let id_request = upstream.send(notifier, CLIENT_ID_REQUEST, 1);
-        Self { upstream, proto, client_id: None, id_request }
+        Self { upstream, client_id: None, id_request }
     }
 
-    /// Whether it is connected to this address with this protocol version, and still open.
-    pub fn matches(&self, address: SocketAddr, proto: Proto) -> bool {
-        self.upstream.address() == address && self.proto == proto && !self.upstream.is_closed()
+    /// Whether it has this key, and is still open.
+    pub fn matches(&self, key: UpstreamKey) -> bool {
+        self.upstream.key() == key && !self.upstream.is_closed()
     }
 
     /// Ends the wait, so that the upstream's idle timeout applies again.
@@ -232,7 +224,7 @@ impl RemoteBlock {
             return true;
         }
         if let Some(id) = dedicated.client_id() {
-            let upstream = pool.shared_upstream(dedicated.upstream.address(), dedicated.proto);
+            let upstream = pool.shared_upstream(dedicated.upstream.key());
             self.unblock_request = Some(upstream.send(notifier, &unblock_request(id, reason), 1));
         }
         false

@@ -1,5 +1,6 @@
-//! Script synchronization: another node may lack a script that was loaded before it joined or restarted. This node sends
-//! it ahead of the first request that needs it, so EVALSHA finds the same scripts on every node.
+//! Script synchronization: another node may lack a script that was loaded before it joined or restarted, or that EVAL
+//! has sent to a third one. This node sends it ahead of the first request that needs it, so EVALSHA finds
+//! the same scripts on every node.
 
 use std::rc::Rc;
 

@@ -1,11 +1,10 @@
-//! Runs RENAME, RENAMENX and COPY between slots of different owners.
+//! Runs RENAME, RENAMENX, COPY and MOVE between two slots.
 //!
 //! A task of its own executes the steps of [`KeyTransfer`], also if the client disconnects. Attempts end
 //! [`GATEWAY_RETRY_MAX_MS`] after the first one that failed. After a lost connection the result of a write is
 //! unknown, so that the client gets an error.
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -13,15 +12,18 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::base::limits::{GATEWAY_RETRY_MAX_MS, GATEWAY_RETRY_MS};
+use crate::base::limits::{GATEWAY_RETRY_MAX_MS, GATEWAY_RETRY_MS, MIGRATION_PAUSE_MAX_MS};
 use crate::base::slot::Slot;
+use crate::cluster::routing::SlotLocation;
+use crate::cluster::slot_table::ClientNetwork;
 use crate::command::cluster::gateway::{KeyTransfer, SourceValue};
 use crate::hub::cluster::counters::increment;
+use crate::resp::error::Error;
 use crate::resp::reply::Proto;
 use crate::server::gateway::call::{CallOutcome, ReplyNotifier, UpstreamCall};
 use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::retry::REPLY_LOST;
-use crate::server::gateway::upstream::Upstream;
+use crate::server::gateway::upstream::{Upstream, UpstreamKey};
 
 const NOT_COMPLETED: &[u8] = b"-TRYAGAIN The gateway could not complete the command, because a node is \
     unreachable or the source key changes too often. The source key still exists, and the destination may be a copy \
@@ -91,9 +93,9 @@ impl TransferRun<'_> {
     }
 
     async fn attempt(&mut self) -> Result<Vec<u8>, StepError> {
-        let address = owner(self.pool, self.transfer.source_slot())?;
-        let known = self.source.take().filter(|known| known.address() == address && !known.is_closed());
-        let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(address, Proto::Resp2)));
+        let key = upstream_key(self.pool, self.transfer.source_slot()).await?;
+        let known = self.source.take().filter(|known| known.key() == key && !known.is_closed());
+        let source = &*self.source.insert(known.unwrap_or_else(|| self.pool.watcher(key)));
         let [watch, dump, expires_at] =
             self.transfer.read_requests().map(|request| source.send(&self.notifier, &request, 1));
         // Reading changes nothing, so it may be repeated.
@@ -118,8 +120,8 @@ impl TransferRun<'_> {
             confirm(source, &self.notifier, &self.transfer).await?;
         }
         // A request with a large value, or one that waits for a script, delays no other client.
-        let address = owner(self.pool, self.transfer.destination_slot())?;
-        let destination = self.pool.script_upstream(address, Proto::Resp2);
+        let destination =
+            self.pool.script_upstream(upstream_key(self.pool, self.transfer.destination_slot()).await?);
         let request = self.transfer.write_request(&value, self.has_written);
         result(&destination.send(&self.notifier, &request, 1)).await.map_err(|error| match error {
             StepError::Failed(reply) => StepError::Failed(self.transfer.write_failure(reply)),
@@ -143,10 +145,19 @@ async fn confirm(
     if reply.starts_with(b"*-1") { Err(StepError::Changed) } else { Ok(()) }
 }
 
-/// Peer address of a slot's owner.
-fn owner(pool: &UpstreamPool, slot: Slot) -> Result<SocketAddr, StepError> {
-    pool.hub.cluster.request_placement(slot);
-    pool.hub.cluster.router.view().owner(slot).map(|owner| owner.peer_address).ok_or(StepError::Retry)
+/// The key of an upstream to a slot's owner. At the first use of a database, it waits for the placement.
+async fn upstream_key(pool: &UpstreamPool, slot: Slot) -> Result<UpstreamKey, StepError> {
+    let cluster = &pool.hub.cluster;
+    let deadline_ms = pool.hub.clock.wall_ms() + MIGRATION_PAUSE_MAX_MS;
+    while cluster.router.locate(slot, ClientNetwork::Internal) == SlotLocation::Unplaced {
+        if pool.hub.clock.wall_ms() >= deadline_ms {
+            return Err(StepError::Failed(format!("-{}\r\n", Error::DatabaseNotPlaced).into_bytes()));
+        }
+        cluster.request_placement(slot);
+        sleep(Duration::from_millis(GATEWAY_RETRY_MS)).await;
+    }
+    let address = cluster.router.view().owner(slot).ok_or(StepError::Retry)?.peer_address;
+    Ok(UpstreamKey { address, proto: Proto::Resp2, database: slot.database() })
 }
 
 /// Waits for the reply to a step.

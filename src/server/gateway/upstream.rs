@@ -54,6 +54,19 @@ use crate::server::yield_task::yield_task;
 const HELLO_3: &[u8] = b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n";
 const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";
 
+/// The properties of an upstream that never change.
+///
+/// Each database has upstreams of its own, because its writes wait for replicas and it pauses as a whole. That must not
+/// delay the requests of other databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct UpstreamKey {
+    /// Peer address of the other node.
+    pub address: SocketAddr,
+    pub proto: Proto,
+    /// The database that the upstream selects at its start.
+    pub database: usize,
+}
+
 /// Key of a script that was sent to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ScriptKey {
@@ -133,13 +146,13 @@ struct UpstreamState {
 /// Pipelined connection to another node. The module documentation has its protocol and bounds.
 pub struct Upstream {
     hub: Arc<Hub>,
-    address: SocketAddr,
+    key: UpstreamKey,
     state: RefCell<UpstreamState>,
 }
 
 impl Upstream {
     /// Opens a connection. Requests can be sent at once, and wait until it is established.
-    pub fn open(hub: &Arc<Hub>, address: SocketAddr, proto: Proto, purpose: Purpose) -> Rc<Self> {
+    pub fn open(hub: &Arc<Hub>, key: UpstreamKey, purpose: Purpose) -> Rc<Self> {
         let now_ns = hub.clock.mono_ns();
         let mut state = UpstreamState {
             purpose,
@@ -147,13 +160,18 @@ impl Upstream {
             last_heard_ns: now_ns,
             ..UpstreamState::default()
         };
-        if proto == Proto::Resp3 {
+        if key.proto == Proto::Resp3 {
             state.push(None, HELLO_3, 1);
+        }
+        if key.database != 0 {
+            let mut select = Vec::new();
+            OwnedArgs::from_slices(&["SELECT", &key.database.to_string()]).as_args().encode_into(&mut select);
+            state.push(None, &select, 1);
         }
         if purpose == Purpose::Requests {
             state.push_message(LinkMessage::Share);
         }
-        let upstream = Rc::new(Self { hub: Arc::clone(hub), address, state: RefCell::new(state) });
+        let upstream = Rc::new(Self { hub: Arc::clone(hub), key, state: RefCell::new(state) });
         hub.cluster.gateway_upstreams.fetch_add(1, Ordering::Relaxed);
         spawn_local(run(Rc::clone(&upstream)));
         upstream
@@ -161,7 +179,12 @@ impl Upstream {
 
     /// Peer address of the other node.
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.key.address
+    }
+
+    /// Its node, protocol version and database.
+    pub fn key(&self) -> UpstreamKey {
+        self.key
     }
 
     /// Whether the upstream has failed or was closed.
@@ -522,14 +545,14 @@ async fn run(upstream: Rc<Upstream>) {
     if let Err(error) = outcome
         && !upstream.is_closed()
     {
-        debug!("gateway connection to {} failed: {error}", upstream.address);
+        debug!("gateway connection to {} failed: {error}", upstream.address());
     }
     upstream.fail_pending();
 }
 
 async fn serve(upstream: &Upstream) -> io::Result<()> {
     let mut stream = tokio::select! {
-        connected = connect(&upstream.hub, upstream.address) => connected?,
+        connected = connect(&upstream.hub, upstream.address()) => connected?,
         // The handshake may still wait for its turn.
         () = poll_fn(|cx| upstream.poll_closed(cx)) => return Ok(()),
     };

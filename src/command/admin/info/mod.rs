@@ -11,6 +11,7 @@ mod sections;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{LOADING, STALE};
+use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Spec, category};
 use crate::metrics::workers::Totals;
 use crate::resp::args::Args;
@@ -26,6 +27,7 @@ pub const COMMANDS: &[Spec] = &[Spec::new("info", info)
     .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
     .group(CommandGroup::Server)
     .since("1.0.0")
+    .gateway(GatewayRule::AllNodes(NodeMerge::Keyspace))
     .complexity("O(1).")
     .summary("Returns information and statistics about the server.")
     .history(&[("7.0.0", "Added support for several sections.")])

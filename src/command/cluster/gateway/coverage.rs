@@ -3,6 +3,9 @@
 //!
 //! The command fails if a node refuses it and keeps its slots, if a slot has no owner for [`GATEWAY_RETRY_MAX_MS`], or
 //! if no further slot is covered for [`MIGRATION_PAUSE_MAX_MS`].
+//!
+//! The slot of an unused database need not be covered. Each node is asked for it all the same, because this node may be
+//! the last to learn of its first use.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -36,11 +39,11 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Creates the state of a request that no node has received.
-    pub fn new(args: Args<'_>) -> Self {
+    /// Creates the state of a request for these slots that no node has received.
+    pub fn new(args: Args<'_>, slots: SlotSet) -> Self {
         Self {
             request: args.to_owned(),
-            missing: SlotSet::hash_slots(),
+            missing: slots,
             asked: BTreeMap::new(),
             results: Vec::new(),
             failure: None,
@@ -57,7 +60,9 @@ impl Coverage {
         }
         let request: Vec<&[u8]> = self.request.as_args().iter().collect();
         let mut parts = Vec::new();
-        for (node, slots) in &self.asked {
+        let unused = self.unused_databases(view);
+        for (node, slots) in &mut self.asked {
+            *slots = slots.union(&unused);
             let ranges = format_ranges(slots);
             parts.push(part(PartTarget::Node(*node), Some(LinkMessage::Cover(Some(&ranges))), &request));
         }
@@ -87,9 +92,15 @@ impl Coverage {
                 return false;
             }
         }
+        self.missing = self.missing.without(&self.unused_databases(view));
         let has_owners = self.missing.iter().all(|slot| view.owner(slot).is_some());
         let patience_ms = if has_owners { MIGRATION_PAUSE_MAX_MS } else { GATEWAY_RETRY_MAX_MS };
         !self.missing.is_empty() && now_ms < *self.progress_ms.get_or_insert(now_ms) + patience_ms
+    }
+
+    /// The missing slots of databases that were never used.
+    fn unused_databases(&self, view: &RoutingView) -> SlotSet {
+        self.missing.database_part().without(&view.table.used_databases())
     }
 
     /// Writes the merged results, or an error unless all slots are covered.
@@ -128,7 +139,8 @@ mod tests {
 
     /// Runs DBSIZE in rounds a second apart, each with a reply or none, and returns the reply to the client.
     fn run(rounds: &[(&RoutingView, &str)]) -> String {
-        let mut coverage = Coverage::new(OwnedArgs::from_slices(&["DBSIZE"]).as_args());
+        let mut coverage =
+            Coverage::new(OwnedArgs::from_slices(&["DBSIZE"]).as_args(), SlotSet::hash_slots());
         for (number, (view, reply)) in rounds.iter().enumerate() {
             let replies = coverage.begin_round(view).into_iter().map(|_| reply.as_bytes());
             let next = rounds.get(number + 1);

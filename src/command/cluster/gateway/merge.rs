@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
+use std::fmt::Write;
 
 use super::transaction::{ReplySource, write_replies};
 use crate::base::num::parse_i64;
@@ -36,6 +37,8 @@ pub enum MergeRule {
     SumByName,
     /// Keeps the keys with the most requests, of replies to HOTKEYS GET.
     HotKeys,
+    /// Adds the numbers of each database, of replies to `INFO keyspace`.
+    Keyspace,
     /// Picks one of the keys, weighted by the key count before it.
     RandomKey,
     /// Forwards the only reply, one of SCAN.
@@ -111,6 +114,7 @@ impl MergeRule {
             Self::SumByName => sum_by_name(parts, reply)?,
             Self::Transaction(sources) => write_replies(sources, parts, rng, reply),
             Self::HotKeys => hot_keys(parts, reply)?,
+            Self::Keyspace => keyspace(parts, reply)?,
             Self::RandomKey => {
                 let counts: Option<Vec<i64>> =
                     parts.iter().step_by(2).map(|part| read_integer(part)).collect();
@@ -166,6 +170,40 @@ fn hot_keys(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
         reply.raw(head);
         reply.integer(rate);
     }
+    Some(())
+}
+
+/// Merges lines such as `db1:keys=5,expires=2,avg_ttl=900,subexpiry=0`.
+fn keyspace(parts: &[&[u8]], reply: &mut Reply) -> Option<()> {
+    #[derive(Default)]
+    struct Sums {
+        keys: u128,
+        expires: u128,
+        ttl_ms: u128,
+        subexpiry: u128,
+    }
+    let mut databases: BTreeMap<u64, Sums> = BTreeMap::new();
+    for part in parts {
+        for line in str::from_utf8(read_bulk(part)?).ok()?.lines().filter(|line| line.starts_with("db")) {
+            let mut numbers = line
+                .split(|letter: char| !letter.is_ascii_digit())
+                .filter_map(|text| text.parse::<u64>().ok());
+            let sums = databases.entry(numbers.next()?).or_default();
+            let mut next = || numbers.next().map(u128::from);
+            sums.keys += next()?;
+            let expires = next()?;
+            sums.expires += expires;
+            sums.ttl_ms += expires * next()?;
+            sums.subexpiry += next()?;
+        }
+    }
+    let mut text = String::from("# Keyspace\r\n");
+    for (number, Sums { keys, expires, ttl_ms, subexpiry }) in databases {
+        let mean_ms = ttl_ms.checked_div(expires).unwrap_or(0);
+        write!(text, "db{number}:keys={keys},expires={expires},avg_ttl={mean_ms},subexpiry={subexpiry}\r\n")
+            .ok()?;
+    }
+    reply.verbatim("txt", text.as_bytes());
     Some(())
 }
 

@@ -8,10 +8,13 @@
 //! - `merge` combines the replies.
 //! - `blocking` rewrites blocking commands for another node.
 //! - `caching` records the keys that clients cache.
+//! - `scripts` keeps the scripts of forwarded requests for later EVALSHA calls.
 //! - `messages` applies the gateway's control information at the other end of a link.
-//! - `transfer` renames and copies keys to slots of other nodes.
+//! - `transfer` renames, copies and moves keys to other slots.
 //!
 //! Split commands are not atomic across nodes. Commands without a merge rule need keys of a single slot.
+//!
+//! The databases 1 to 15 have one slot each, so their commands run whole on one node.
 //!
 //! Subscriptions, also those to shard channels, belong to the node that the client is connected to. Every
 //! gateway node receives all published messages. PUBSUB combines the subscriptions of all nodes, and a
@@ -26,6 +29,7 @@ mod coverage;
 mod merge;
 mod messages;
 mod plan;
+mod scripts;
 mod transaction;
 mod transfer;
 
@@ -36,20 +40,24 @@ pub use crate::command::cluster::gateway::caching::record_reads;
 pub use crate::command::cluster::gateway::coverage::Coverage;
 pub use crate::command::cluster::gateway::merge::{MergeRule, read_bulk};
 pub use crate::command::cluster::gateway::messages::handle_message;
+pub use crate::command::cluster::gateway::scripts::remember_scripts;
 pub use crate::command::cluster::gateway::transaction::{SplitTransaction, has_part_run};
 pub use crate::command::cluster::gateway::transfer::{KeyTransfer, SourceValue};
 pub use plan::{GatewayPlan, PartTarget, PlannedPart, plan};
 
 use crate::base::limits::{GATEWAY_RETRY_MAX_MS, MIGRATION_PAUSE_MAX_MS};
-use crate::base::slot::{Slot, slot_of};
+use crate::base::num::parse_i64;
+use crate::base::slot::{Slot, slot_in};
 use crate::cluster::routing::SlotLocation;
+use crate::command::cluster::gateway::transfer::names_other_database;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::registry::Command;
 use crate::command::core::session::Session;
 use crate::command::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
-use crate::command::core::spec::rules::{GatewayRule, MultiRule};
-use crate::command::data::keyspace::parse_database_number;
+use crate::command::core::spec::rules::{GatewayRule, MultiRule, NodeMerge};
+use crate::command::data::keyspace::{existing_database, parse_database_number};
 use crate::command::dispatch::route::{AdmitError, DataScope, data_scope};
+use crate::config::Config;
 use crate::hub::cluster::counters::increment;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -63,7 +71,9 @@ fn may_have_effects(command: &Command) -> bool {
 
 /// Returns the slot of the session's watched keys.
 fn watched_slot(session: &Session) -> Option<Slot> {
-    session.remote_watched_slot().or_else(|| session.watched.first().map(|watched| slot_of(&watched.key)))
+    session
+        .remote_watched_slot()
+        .or_else(|| session.watched.first().map(|watched| slot_in(watched.db, &watched.key)))
 }
 
 /// Decides for a gateway client whether a command runs here, retries or is forwarded.
@@ -74,11 +84,14 @@ pub(in crate::command) fn admit(
     command: &'static Command,
     args: Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
+    if command.spec.gateway == GatewayRule::Select {
+        return admit_select(worker, session, args);
+    }
     let rule = command.spec.multi;
     if let Some(transaction) = &session.transaction {
         if rule == MultiRule::Queue {
             transaction::check_keys(worker, session, command, args)?;
-            return admit_queued(command, args);
+            return admit_queued(session.db, command, args);
         }
         if transaction.aborted || rule != MultiRule::Exec {
             return Ok(None);
@@ -92,21 +105,13 @@ pub(in crate::command) fn admit(
     }
     let slot = match data_scope(worker, session, command, args) {
         Ok(DataScope::Slot(slot)) => slot,
-        Ok(DataScope::Nothing | DataScope::Node)
-            if matches!(
-                command.spec.gateway,
-                GatewayRule::AllNodes(_) | GatewayRule::AllSlots(_) | GatewayRule::WholeCluster
-            ) =>
-        {
+        Ok(DataScope::Nothing | DataScope::Node) if concerns_all_nodes(command, args) => {
             return Err(AdmitError::Remote(None));
         }
         Ok(DataScope::Nothing | DataScope::Node)
             if rule == MultiRule::Exec && session.remote_watched_slot().is_some() =>
         {
             return Err(AdmitError::Remote(None));
-        }
-        Ok(DataScope::Nothing) if command.spec.gateway == GatewayRule::OnlyDatabaseZero => {
-            return admit_select(args);
         }
         Ok(DataScope::Nothing | DataScope::Node) => return Ok(None),
         Err(_) if matches!(command.spec.gateway, GatewayRule::EachSlot(_) | GatewayRule::TwoSlots(_)) => {
@@ -129,7 +134,31 @@ pub(in crate::command) fn admit(
             return Err(AdmitError::Remote(Some(slot)));
         }
     }
-    admit_here(worker, session, slot)
+    match command.spec.gateway {
+        GatewayRule::TwoSlots(rule) if names_other_database(rule, args, session.db) => {
+            Err(AdmitError::Remote(None))
+        }
+        // A purge of a database takes a link also to this node, so that it is repeated if the database moves.
+        GatewayRule::WholeCluster => {
+            admit_here(worker, session, slot).and(Err(AdmitError::Remote(Some(slot))))
+        }
+        _ => admit_here(worker, session, slot),
+    }
+}
+
+/// Returns whether a request without a slot needs the replies of other nodes.
+fn concerns_all_nodes(command: &Command, args: Args<'_>) -> bool {
+    match command.spec.gateway {
+        // Clients and probes send a plain INFO, which must not depend on other nodes.
+        GatewayRule::AllNodes(NodeMerge::Keyspace) => {
+            args.len() == 2 && args[1].eq_ignore_ascii_case(b"keyspace")
+        }
+        GatewayRule::AllNodes(_)
+        | GatewayRule::AllSlots(_)
+        | GatewayRule::AllDatabases
+        | GatewayRule::WholeCluster => true,
+        _ => false,
+    }
 }
 
 /// Returns whether a transaction over several slots may run in parts. After WATCH, it must be atomic.
@@ -139,10 +168,15 @@ fn may_split_transaction(worker: &mut WorkerLocal, session: &Session) -> bool {
 
 /// Admits a command that MULTI queues. EXEC may run it on another node, over a shared link, so commands about
 /// the connection or a single node are rejected.
-fn admit_queued(command: &Command, args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
+fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
     let spec = command.spec;
-    if spec.gateway == GatewayRule::OnlyDatabaseZero {
-        return admit_select(args);
+    if let GatewayRule::TwoSlots(rule) = spec.gateway
+        && names_other_database(rule, args, db)
+    {
+        return Err(Error::KeyToOtherNode.into());
+    }
+    if db != 0 && spec.whole_database {
+        return Ok(None);
     }
     if !spec.changes_subscriptions() && (spec.has_routing_args() || spec.gateway == GatewayRule::AnyNode) {
         return Ok(None);
@@ -157,18 +191,34 @@ fn admit_queued(command: &Command, args: Args<'_>) -> Result<Option<Slot>, Admit
     .into())
 }
 
-/// Rejects SELECT before it runs or is queued, unless it names database 0.
-fn admit_select(args: Args<'_>) -> Result<Option<Slot>, AdmitError> {
-    match parse_database_number(&args[1])? {
-        0 => Ok(None),
-        _ => Err(Error::GatewaySelect.into()),
+/// Rejects an invalid SELECT before it runs or is queued, so that the connection [closes](closes_after_rejection).
+fn admit_select(
+    worker: &mut WorkerLocal,
+    session: &Session,
+    args: Args<'_>,
+) -> Result<Option<Slot>, AdmitError> {
+    let number = parse_database_number(&args[1])?;
+    let db = existing_database(worker.state.config(), session, number)?;
+    if session.transaction.is_some() && number != session.db as i64 {
+        return Err(Error::SelectOtherNode.into());
     }
+    if db != session.db && session.pending_remote_view() != 0 {
+        // The forwarded requests must finish first, because later ones take other links.
+        return Err(AdmitError::Retry);
+    }
+    Ok(None)
 }
 
 /// Returns whether a gateway client that has sent this rejected request must be disconnected. Some clients ignore a
-/// failed SELECT, and would then write to database 0 and flush it.
-pub(in crate::command) fn closes_after_rejection(command: &Command, args: Args<'_>) -> bool {
-    command.spec.gateway == GatewayRule::OnlyDatabaseZero && args.get(1) != Some(b"0")
+/// failed SELECT, and would then write to the wrong database and flush it.
+pub(in crate::command) fn closes_after_rejection(
+    config: &Config,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> bool {
+    let named_database = || existing_database(config, session, parse_i64(args.get(1)?)?).ok();
+    command.spec.gateway == GatewayRule::Select && named_database() != Some(session.db)
 }
 
 #[inline]

@@ -10,15 +10,17 @@ use crate::base::num::parse_u64;
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
-use crate::command::core::keys;
+use crate::cluster::slot_set::SlotSet;
 use crate::command::core::link::LinkMessage;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::session::Session;
 use crate::command::core::spec::rules::{CoverMerge, GatewayRule, MultiRule, NodeMerge, SlotMerge};
 use crate::command::data::elements::parse_scan_cursor;
+use crate::command::data::keyspace::existing_database;
 use crate::command::data::scan::{OWNED, slot_of_cursor};
 use crate::command::data::string::multi::MsetexRequest;
 use crate::command::dispatch::wait;
+use crate::config::Config;
 use crate::hub::clients::blocked::WaitKind;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
@@ -29,6 +31,16 @@ pub enum PartTarget {
     /// The slot's current owner.
     Slot(Slot),
     Node(NodeId),
+}
+
+impl PartTarget {
+    /// The database that must be selected for a part. Requests for a whole node run in database 0.
+    pub fn database(self) -> usize {
+        match self {
+            Self::Slot(slot) => slot.database(),
+            Self::Node(_) => 0,
+        }
+    }
 }
 
 /// Requests to one node.
@@ -95,11 +107,26 @@ impl GatewayPlan {
             Self::Forward { .. } | Self::Refused(_) => false,
         }
     }
+
+    /// Returns whether the request may run a script.
+    pub fn is_script(&self) -> bool {
+        match self {
+            Self::Forward { is_script, .. } | Self::Exec { is_script, .. } => *is_script,
+            Self::SplitExec(transaction) => transaction.has_script,
+            _ => false,
+        }
+    }
 }
 
 /// Plans a command that `admit` sent to other nodes. EXEC leaves the session's queue in
 /// place. `slot` is that of all keys, if `admit` has found that they share one.
-pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<Slot>) -> GatewayPlan {
+pub fn plan(
+    view: &RoutingView,
+    config: &Config,
+    session: &Session,
+    args: Args<'_>,
+    slot: Option<Slot>,
+) -> GatewayPlan {
     let command = match registry::table().resolve(args) {
         Ok(command) => command,
         Err(error) => return GatewayPlan::Refused(error),
@@ -112,31 +139,38 @@ pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<
                     .map(Box::new)
                     .map_or_else(GatewayPlan::Refused, GatewayPlan::SplitExec)
             }
-            _ => exec(session),
+            _ => exec(session, slot),
         };
     }
-    if let GatewayRule::AllNodes(merge) = command.spec.gateway {
-        return plan_all_nodes(view, merge, args, writes);
-    }
     match (slot, command.spec.gateway) {
-        (_, GatewayRule::AllSlots(merge)) => {
+        (None, GatewayRule::AllNodes(merge)) => plan_all_nodes(view, merge, args, writes),
+        (None, GatewayRule::AllDatabases) => {
+            let coverage = Box::new(Coverage::new(args, SlotSet::all()));
+            GatewayPlan::Cover { coverage, merge_rule: MergeRule::AllOk, writes, is_long: false }
+        }
+        (None, GatewayRule::AllSlots(merge)) => {
             let merge_rule = match merge {
                 CoverMerge::AllOk => MergeRule::AllOk,
                 CoverMerge::Sum => MergeRule::Sum,
                 CoverMerge::Concat => MergeRule::Concat,
             };
-            GatewayPlan::Cover { coverage: Box::new(Coverage::new(args)), merge_rule, writes, is_long: false }
+            GatewayPlan::Cover {
+                coverage: Box::new(Coverage::new(args, SlotSet::hash_slots())),
+                merge_rule,
+                writes,
+                is_long: false,
+            }
         }
-        (_, GatewayRule::WholeCluster) => {
-            let coverage = Box::new(Coverage::new(args));
+        (None, GatewayRule::WholeCluster) => {
+            let coverage = Box::new(Coverage::new(args, SlotSet::hash_slots()));
             GatewayPlan::Cover { coverage, merge_rule: MergeRule::Sum, writes, is_long: true }
         }
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
         (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command, args),
-        (Some(slot), _) => GatewayPlan::Forward {
+        (Some(slot), rule) => GatewayPlan::Forward {
             slot,
             writes,
-            is_script: command.spec.script.is_some(),
+            is_script: command.spec.script.is_some() || rule == GatewayRule::WholeCluster,
             fill_wait_ms: None,
         },
         (None, GatewayRule::EachSlot(merge)) => match split(command, merge, args) {
@@ -144,7 +178,9 @@ pub fn plan(view: &RoutingView, session: &Session, args: Args<'_>, slot: Option<
             Err(error) => GatewayPlan::Refused(error),
         },
         (None, GatewayRule::TwoSlots(rule)) => {
-            KeyTransfer::new(rule, args).map_or_else(GatewayPlan::Refused, GatewayPlan::Transfer)
+            let find_database = |number| existing_database(config, session, number);
+            KeyTransfer::new(rule, args, session.db, find_database)
+                .map_or_else(GatewayPlan::Refused, GatewayPlan::Transfer)
         }
         (None, _) => GatewayPlan::Refused(Error::GatewayCrossSlot),
     }
@@ -246,6 +282,7 @@ fn plan_all_nodes(view: &RoutingView, merge: NodeMerge, args: Args<'_>, writes: 
         NodeMerge::SumByName => MergeRule::SumByName,
         NodeMerge::HotKeys => MergeRule::HotKeys,
         NodeMerge::RandomKey => MergeRule::RandomKey,
+        NodeMerge::Keyspace => MergeRule::Keyspace,
     };
     parts_for_nodes(&nodes, merge_rule, args, writes)
 }
@@ -275,11 +312,11 @@ fn scan(args: Args<'_>) -> GatewayPlan {
     GatewayPlan::Split { parts, merge_rule: MergeRule::Scan, writes: false }
 }
 
-fn exec(session: &Session) -> GatewayPlan {
+fn exec(session: &Session, slot: Option<Slot>) -> GatewayPlan {
     let Some(transaction) = &session.transaction else {
         return GatewayPlan::Refused(Error::ExecWithoutMulti);
     };
-    let mut slot = session.remote_watched_slot();
+    let slot = slot.or(session.remote_watched_slot());
     let mut writes = false;
     let mut has_script = false;
     let mut bytes = Vec::new();
@@ -289,9 +326,6 @@ fn exec(session: &Session) -> GatewayPlan {
         writes |= may_have_effects(command);
         has_script |= command.spec.script.is_some();
         args.encode_into(&mut bytes);
-        if slot.is_none() {
-            slot = keys::first_routing_arg(command.spec, args).map(|at| slot_of(&args[at]));
-        }
     }
     OwnedArgs::from_slices(&["EXEC"]).as_args().encode_into(&mut bytes);
     let Some(slot) = slot else { return GatewayPlan::Refused(Error::GatewayCrossSlot) };
@@ -314,7 +348,10 @@ mod tests {
             let policy = tips.iter().find_map(|tip| tip.strip_prefix("response_policy:"));
             let is_merged = matches!(
                 rule,
-                GatewayRule::EachSlot(_) | GatewayRule::AllSlots(_) | GatewayRule::AllNodes(_)
+                GatewayRule::EachSlot(_)
+                    | GatewayRule::AllSlots(_)
+                    | GatewayRule::AllDatabases
+                    | GatewayRule::AllNodes(_)
             );
             let Some(policy) = policy.filter(|_| is_merged) else { continue };
             let expected = match rule {
@@ -325,6 +362,7 @@ mod tests {
                 GatewayRule::AllNodes(NodeMerge::AnyOk) => "one_succeeded",
                 GatewayRule::EachSlot(SlotMerge::AllOk | SlotMerge::AllSet)
                 | GatewayRule::AllSlots(CoverMerge::AllOk)
+                | GatewayRule::AllDatabases
                 | GatewayRule::AllNodes(NodeMerge::AllOk) => "all_succeeded",
                 _ => "special",
             };

@@ -1,14 +1,15 @@
-//! RENAME, RENAMENX and COPY between two slots: the requests of the steps, and the reply to the client.
+//! RENAME, RENAMENX, COPY and MOVE between two slots: the requests of the steps, and the reply to the client.
 //!
 //! The source is watched, read, and written to the destination. Then a transaction removes the source, unless
 //! it has changed. In that case all steps are repeated. So a value is never lost, and there is always at least
 //! one of both keys. A copy is consistent, because its source must be unchanged after it was read.
 
 use crate::base::num::parse_i64;
-use crate::base::slot::{Slot, slot_of};
+use crate::base::slot::{Slot, slot_in};
 use crate::command::cluster::gateway::merge::read_bulk;
 use crate::command::core::options::Options;
 use crate::command::core::spec::rules::TransferRule;
+use crate::command::data::keyspace::parse_database_number;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
 
@@ -36,46 +37,64 @@ impl<'a> SourceValue<'a> {
     }
 }
 
-/// RENAME, RENAMENX or COPY with keys in different slots.
+/// RENAME, RENAMENX, COPY or MOVE with keys in different slots.
 #[derive(Debug)]
 pub struct KeyTransfer {
     rule: TransferRule,
     source: Box<[u8]>,
+    source_slot: Slot,
     destination: Box<[u8]>,
+    destination_slot: Slot,
     /// An existing destination is replaced.
     replaces: bool,
 }
 
 impl KeyTransfer {
-    /// Reads the arguments of the command.
+    /// Reads the arguments of a command in the database `source_db`. `find_database` checks the number of another one.
     ///
     /// # Errors
-    /// COPY has an invalid option.
-    pub fn new(rule: TransferRule, args: Args<'_>) -> Result<Self, Error> {
+    /// An option or database is invalid, or source and destination are the same.
+    pub fn new(
+        rule: TransferRule,
+        args: Args<'_>,
+        source_db: usize,
+        find_database: impl Fn(i64) -> Result<usize, Error>,
+    ) -> Result<Self, Error> {
+        let source = &args[1];
+        let mut destination = &args[2];
+        let mut destination_db = source_db;
         let mut replaces = rule == TransferRule::Rename;
+        if rule == TransferRule::Move {
+            destination = source;
+            destination_db = find_database(parse_database_number(&args[2])?)?;
+        }
         let mut options = Options::new(args.from_index(3));
         while let Some(name) = options.next_name() {
             match name.as_bytes() {
                 b"replace" => replaces = true,
-                b"db" => {
-                    if options.integer()? != 0 {
-                        return Err(Error::Fixed(
-                            "ERR Copying to another database is not allowed in cluster mode",
-                        ));
-                    }
-                }
+                b"db" => destination_db = find_database(parse_database_number(options.value()?)?)?,
                 _ => return Err(Error::Syntax),
             }
         }
-        Ok(Self { rule, source: args[1].into(), destination: args[2].into(), replaces })
+        if source_db == destination_db && source == destination {
+            return Err(Error::SameObject);
+        }
+        Ok(Self {
+            rule,
+            source: source.into(),
+            source_slot: slot_in(source_db, source),
+            destination: destination.into(),
+            destination_slot: slot_in(destination_db, destination),
+            replaces,
+        })
     }
 
     pub fn source_slot(&self) -> Slot {
-        slot_of(&self.source)
+        self.source_slot
     }
 
     pub fn destination_slot(&self) -> Slot {
-        slot_of(&self.destination)
+        self.destination_slot
     }
 
     /// Whether the source is removed at the end.
@@ -113,13 +132,27 @@ impl KeyTransfer {
 
     /// The reply if the source does not exist.
     pub fn missing_source(&self) -> Vec<u8> {
-        if self.removes_source() { format!("-{}\r\n", Error::NoSuchKey).into() } else { b":0\r\n".to_vec() }
+        match self.rule {
+            TransferRule::Rename | TransferRule::RenameNx => format!("-{}\r\n", Error::NoSuchKey).into(),
+            TransferRule::Copy | TransferRule::Move => b":0\r\n".to_vec(),
+        }
     }
 
     /// The reply if the destination could not be written. An existing one is not an error.
     pub fn write_failure(&self, error: Vec<u8>) -> Vec<u8> {
         if error.starts_with(b"-BUSYKEY ") { b":0\r\n".to_vec() } else { error }
     }
+}
+
+/// Returns whether a request names a database other than `db`, or an invalid one.
+pub(super) fn names_other_database(rule: TransferRule, args: Args<'_>, db: usize) -> bool {
+    let is_other = |text: &[u8]| parse_i64(text) != Some(db as i64);
+    if rule == TransferRule::Move {
+        return is_other(&args[2]);
+    }
+    let options = args.from_index(3);
+    let mut pairs = options.iter().zip(options.iter().skip(1));
+    pairs.any(|(name, value)| name.eq_ignore_ascii_case(b"db") && is_other(value))
 }
 
 fn encode_requests(requests: &[&[&[u8]]]) -> Vec<u8> {
@@ -138,7 +171,10 @@ mod tests {
     use crate::resp::error::Error;
 
     fn transfer(rule: TransferRule, line: &str) -> Result<KeyTransfer, Error> {
-        KeyTransfer::new(rule, OwnedArgs::from_slices(&line.split(' ').collect::<Vec<_>>()).as_args())
+        let args = OwnedArgs::from_slices(&line.split(' ').collect::<Vec<_>>());
+        KeyTransfer::new(rule, args.as_args(), 0, |number| {
+            usize::try_from(number).or(Err(Error::DbOutOfRange))
+        })
     }
 
     #[test]
@@ -158,7 +194,7 @@ mod tests {
                 assert_eq!(request.contains("REPLACE"), replaces || is_repeated, "{line}");
             }
         }
-        for line in ["COPY a b DB", "COPY a b DB 1", "COPY a b DB x", "COPY a b NX"] {
+        for line in ["COPY a b DB", "COPY a b DB -1", "COPY a a DB 0", "COPY a b DB x", "COPY a b NX"] {
             assert!(transfer(TransferRule::Copy, line).is_err(), "{line}");
         }
     }

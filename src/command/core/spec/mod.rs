@@ -284,7 +284,9 @@ impl Spec {
     pub const fn covers_database(&self) -> bool {
         matches!(
             self.gateway,
-            GatewayRule::AllSlots(_) | GatewayRule::AllNodes(NodeMerge::Scan | NodeMerge::RandomKey)
+            GatewayRule::AllSlots(_)
+                | GatewayRule::AllDatabases
+                | GatewayRule::AllNodes(NodeMerge::Scan | NodeMerge::RandomKey)
         )
     }
 

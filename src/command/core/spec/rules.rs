@@ -26,6 +26,8 @@ pub enum GatewayRule {
     TwoSlots(TransferRule),
     /// The owners of all slots, until each slot is [covered](crate::command::core::cover) once.
     AllSlots(CoverMerge),
+    /// FLUSHALL: as `AllSlots`, with the slots of all databases in use.
+    AllDatabases,
     /// As `AllSlots` with a sum, but also for clients of the client port. The command may run for long. It checks each
     /// slot under the lock itself, so it need not wait while slots change owners.
     WholeCluster,
@@ -35,8 +37,9 @@ pub enum GatewayRule {
     ThisNode,
     /// Any node, because effect and reply are the same everywhere and the connection keeps no state.
     AnyNode,
-    /// SELECT: as `AnyNode` for database 0. Any other request is rejected, and ends the connection.
-    OnlyDatabaseZero,
+    /// SELECT: the connected node. In a transaction, it may name only the selected database. A rejected request ends the
+    /// connection.
+    Select,
 }
 
 /// Effect of a command that gives the value of its first key to the second one.
@@ -48,6 +51,8 @@ pub enum TransferRule {
     RenameNx,
     /// Keeps the first key.
     Copy,
+    /// As `RenameNx`, to the same name in another database.
+    Move,
 }
 
 /// Rule that merges the replies for several slots.
@@ -84,6 +89,8 @@ pub enum NodeMerge {
     RandomKey,
     /// The keys with the most requests among the replies to HOTKEYS GET.
     HotKeys,
+    /// Sums for each database, of the replies to `INFO keyspace`. Other sections concern the connected node only.
+    Keyspace,
     /// One node per call: the owner of the slot in the cursor.
     Scan,
     /// The smallest number of replicas among the nodes with slots.

@@ -1,20 +1,18 @@
 //! Requests with an upstream of their own: WATCH, the transaction that follows it, and blocking commands.
 
-use std::net::SocketAddr;
-
 use super::{Pipeline, WatchUpstream, encode};
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand};
 use crate::command::core::session::ReplyMode;
 use crate::command::transaction;
 use crate::resp::args::Args;
-use crate::resp::reply::{Proto, Reply};
+use crate::resp::reply::Reply;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::link::Caller;
 use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::server::gateway::script_sync::sync_needed;
-use crate::server::gateway::upstream::Purpose;
+use crate::server::gateway::upstream::{Purpose, UpstreamKey};
 
 impl Pipeline {
     /// Continues a blocking command on another node, after its slot has migrated there.
@@ -68,7 +66,14 @@ impl Pipeline {
             let is_first =
                 context.session.watched.is_empty() && context.session.remote_watched_slot().is_none();
             let owner = owner.filter(|_| is_first);
-            let upstream = owner.map(|owner| context.upstreams.watcher(owner.peer_address, reply.proto()));
+            let upstream = owner.map(|owner| {
+                let address = owner.peer_address;
+                context.upstreams.watcher(UpstreamKey {
+                    address,
+                    proto: reply.proto(),
+                    database: slot.database(),
+                })
+            });
             self.watch = Some(WatchUpstream { broken: upstream.is_none(), upstream });
         }
         if let Some(gateway) = context.session.gateway_mut() {
@@ -127,8 +132,7 @@ impl Pipeline {
     pub(super) fn send_blocking(
         &mut self,
         context: &GatewayContext<'_>,
-        address: SocketAddr,
-        proto: Proto,
+        key: UpstreamKey,
         part: &mut RequestPart,
     ) {
         let Some(remote_block) = &mut self.remote_block else { return };
@@ -137,10 +141,9 @@ impl Pipeline {
             part.state = denied;
             return;
         }
-        let known = self.dedicated.take().filter(|dedicated| dedicated.matches(address, proto));
-        let dedicated = known.unwrap_or_else(|| {
-            Box::new(DedicatedUpstream::open(context.upstreams, &self.notifier, address, proto))
-        });
+        let known = self.dedicated.take().filter(|dedicated| dedicated.matches(key));
+        let dedicated = known
+            .unwrap_or_else(|| Box::new(DedicatedUpstream::open(context.upstreams, &self.notifier, key)));
         part.state =
             PartState::Sent(remote_block.send(&dedicated, &self.notifier, slot, context.worker.state.now_ms));
         self.dedicated = Some(dedicated);

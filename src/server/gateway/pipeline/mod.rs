@@ -14,6 +14,7 @@
 //! - Requests to all slots or nodes (FLUSHALL, DBSIZE) start when nothing is pending, and nothing starts before
 //!   they are done.
 //! - So do transactions over several slots (see `waves`).
+//! - SELECT waits until nothing is pending, so no request overtakes one of another database.
 //! - A read whose upstream was lost is not retried if a later write may have been executed.
 //!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
@@ -33,7 +34,6 @@ mod wait;
 mod waves;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -52,6 +52,7 @@ use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_table::Member;
 use crate::command::cluster::gateway::{
     GatewayPlan, MergeRule, PartTarget, PlannedPart, RemoteBlockingCommand, plan, record_reads,
+    remember_scripts,
 };
 use crate::command::core::link::LinkClient;
 use crate::command::core::session::{ReplyMode, Session};
@@ -72,7 +73,7 @@ use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
 use crate::server::gateway::script_sync::sync_needed;
 use crate::server::gateway::transfer;
-use crate::server::gateway::upstream::Upstream;
+use crate::server::gateway::upstream::{Upstream, UpstreamKey};
 
 /// Dedicated upstream that watches the session's keys.
 struct WatchUpstream {
@@ -256,7 +257,7 @@ impl Pipeline {
         slot: Option<Slot>,
     ) -> bool {
         let view = self.current_view(&context.worker.hub);
-        let plan = plan(&view, context.session, args, slot);
+        let plan = plan(&view, context.worker.state.config(), context.session, args, slot);
         let must_be_first = plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
         if must_be_first && self.wait_until_drained() {
             return false;
@@ -269,6 +270,9 @@ impl Pipeline {
         let mark = reply.mark();
         let before = self.pending.len();
         self.caches_keys = record_reads(&context.worker.hub, context.session, args);
+        if plan.is_script() {
+            remember_scripts(context.worker, context.session, args);
+        }
         let accepted = self.start(context, reply, plan, args, raw);
         if accepted && context.session.transaction.is_none() {
             context.session.caching.has_override = false;
@@ -385,7 +389,8 @@ impl Pipeline {
         let mut takes_more = |target: PartTarget, kind: RequestKind| {
             let member = member_of(view, target).filter(|member| member.id != view.node_id);
             !member.is_some_and(|member| {
-                self.upstream_for(context.upstreams, member.peer_address, proto, kind).is_full()
+                let key = UpstreamKey { address: member.peer_address, proto, database: target.database() };
+                self.upstream_for(context.upstreams, key, kind).is_full()
             })
         };
         match plan {
@@ -518,10 +523,11 @@ impl Pipeline {
             return false;
         };
         increment(&context.worker.hub.cluster.gateway.remote);
+        let key = UpstreamKey { address, proto, database: part.target.database() };
         if kind == RequestKind::Blocking {
-            self.send_blocking(context, address, proto, part);
+            self.send_blocking(context, key, part);
         } else {
-            let upstream = self.upstream_for(context.upstreams, address, proto, kind);
+            let upstream = self.upstream_for(context.upstreams, key, kind);
             if kind == RequestKind::Script {
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
@@ -531,21 +537,15 @@ impl Pipeline {
     }
 
     /// Returns the shared upstream, or one for scripts.
-    fn upstream_for(
-        &mut self,
-        pool: &UpstreamPool,
-        address: SocketAddr,
-        proto: Proto,
-        kind: RequestKind,
-    ) -> Rc<Upstream> {
+    fn upstream_for(&mut self, pool: &UpstreamPool, key: UpstreamKey, kind: RequestKind) -> Rc<Upstream> {
         if kind != RequestKind::Script {
-            return pool.shared_upstream(address, proto);
+            return pool.shared_upstream(key);
         }
         self.script_upstreams.retain(|upstream| !upstream.is_closed());
-        if let Some(upstream) = self.script_upstreams.iter().find(|upstream| upstream.address() == address) {
+        if let Some(upstream) = self.script_upstreams.iter().find(|upstream| upstream.key() == key) {
             return Rc::clone(upstream);
         }
-        let upstream = pool.script_upstream(address, proto);
+        let upstream = pool.script_upstream(key);
         self.script_upstreams.push(Rc::clone(&upstream));
         upstream
     }

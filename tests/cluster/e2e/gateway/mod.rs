@@ -4,6 +4,7 @@
 mod blocking;
 mod caching;
 mod coverage;
+mod databases;
 mod fills;
 mod limits;
 mod order;
@@ -137,7 +138,6 @@ fn the_gateway_looks_like_a_standalone_server() {
     client.check("SELECT 0", "OK");
     assert!(client.line("INFO replication").text().contains("connected_slaves:0\r\n"));
     client.check("ROLE", "[\"master\", 0, []]");
-    assert_eq!(list(&client.line("CONFIG GET databases"))[1], "1");
     client.check("PING", "PONG");
     assert!(client.line("CLIENT LIST").text().contains("cmd=client|list"));
 }
@@ -145,16 +145,16 @@ fn the_gateway_looks_like_a_standalone_server() {
 /// Laravel ignores the error, and would flush database 0 in place of its cache.
 #[test]
 fn a_failed_select_closes_the_connection() {
-    const ONLY_ZERO: &str = "-ERR DB index is out of range: the gateway has only database 0.";
+    const OUT_OF_RANGE: &str = "-ERR DB index is out of range";
     let cluster = start(&[]);
     let key = key_of(&cluster, 1);
     let mut other = connect(&cluster, 0);
     other.check(&format!("SET {key} kept"), "OK");
     other.check("ACL SETUSER app on >secret ~* +@all -select", "OK");
     for (before, select, error) in [
-        ("PING", "SELECT 1", ONLY_ZERO),
-        (&format!("GET {key}"), "SELECT 1", ONLY_ZERO),
-        ("MULTI", "SELECT 1", ONLY_ZERO),
+        ("PING", "SELECT 16", OUT_OF_RANGE),
+        (&format!("GET {key}"), "SELECT 16", OUT_OF_RANGE),
+        ("MULTI", "SELECT 1", "-ERR SELECT of another database"),
         ("PING", "SELECT one", "-ERR value is not an integer"),
         ("PING", "SELECT", "-ERR wrong number of arguments"),
         ("AUTH app secret", "SELECT 1", "-NOPERM"),

@@ -28,7 +28,7 @@ fn keys_are_renamed_and_copied_between_all_nodes() {
              SET {to} other => OK
              RENAMENX {from} {to} => 0
              COPY {from} {to} DB 0 => 0
-             COPY {from} {to} DB 1 => -ERR Copying to another database is not allowed in cluster mode
+             COPY {from} {to} DB 16 => -ERR DB index is out of range
              COPY {from} {to} NX => -ERR syntax error
              GET {to} => \"other\"
              COPY {from} {to} REPLACE => 1

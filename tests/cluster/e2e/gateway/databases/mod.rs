@@ -1,0 +1,229 @@
+//! The databases 1 to 15 through the gateway: each is whole on one node, and works like a single server.
+
+mod differential;
+
+use super::{CROSSSLOT, Cluster, connect, key_of, list, scan_sees_all, start};
+use crate::support::client::Client;
+use crate::support::server::wait_until;
+
+/// Three databases, which get three different nodes. So one of them is on the node of each gateway.
+const DATABASES: [usize; 3] = [1, 2, 15];
+
+#[track_caller]
+fn connect_to(cluster: &Cluster, number: usize, database: usize) -> Client {
+    let mut client = connect(cluster, number);
+    client.check(&format!("SELECT {database}"), "OK");
+    client
+}
+
+/// Waits until this many clients of a node are blocked.
+fn wait_for_blocked(control: &mut Client, count: usize) {
+    wait_until("the clients are blocked", || {
+        let clients = control.line("CLIENT LIST").text();
+        clients.lines().filter(|line| line.contains(":6380 ") && line.contains(" flags=b ")).count() == count
+    });
+}
+
+#[test]
+fn a_database_does_all_that_needs_one_node() {
+    let cluster = start(&[]);
+    let mut zero = connect(&cluster, 0);
+    zero.check_all("SET a zero => OK\nCONFIG GET databases => [\"databases\", \"16\"]");
+    cluster.connect(0).check("CONFIG GET databases", r#"["databases", "1"]"#);
+    for database in DATABASES {
+        let mut client = connect_to(&cluster, 0, database);
+        for line in ["FLUSHALL", "MOVE a 0", "COPY a b DB 0"] {
+            client.check("MULTI", "OK");
+            assert!(client.line(line).to_string().contains("is not allowed in a transaction"), "{line}");
+            client.check("DISCARD", "OK");
+            let script = format!("return redis.call('{}')", line.replace(' ', "', '"));
+            assert!(
+                client.cmd(&["EVAL", &script, "0"]).to_string().contains("is not allowed in a"),
+                "{line}"
+            );
+        }
+        let mut other = connect_to(&cluster, 1, database);
+        client.check_all(&format!(
+            r#"
+            RANDOMKEY                                                  => nil
+            MULTI                                                      => OK
+            SELECT {database}                                          => QUEUED
+            MSETNX a 1 b 2                                             => QUEUED
+            KEYS a*                                                    => QUEUED
+            DBSIZE                                                     => QUEUED
+            EXEC                                                       => [OK, 1, ["a"], 2]
+            MULTI                                                      => OK
+            DBSIZE                                                     => QUEUED
+            EXEC                                                       => [2]
+            EVAL "return redis.call('del', unpack(redis.call('keys', 'b*')))" 0 => 1
+            RANDOMKEY                                                  => "a"
+            OBJECT ENCODING a                                          => "int"
+            WATCH a b                                                  => OK
+            "#
+        ));
+        assert!(client.line("MEMORY USAGE a").integer() > 0);
+        other.check("SET b 3", "OK");
+        client.check_all("MULTI => OK\nDEL a => QUEUED\nEXEC => nil");
+        client.check_all("WATCH a b => OK\nMULTI => OK\nDEL a b => QUEUED\nEXEC => [2]");
+
+        client.send_line("BLPOP low high 0");
+        wait_for_blocked(&mut zero, 1);
+        other.check("RPUSH high job", "1");
+        client.expect(r#"["high", "job"]"#);
+
+        let keys: Vec<String> = (0..50).map(|index| format!("m:{index}")).collect();
+        for key in &keys {
+            client.check(&format!("SET {key} v"), "OK");
+        }
+        scan_sees_all(&mut client, &keys);
+        client.check_all(
+            "PURGE PREFIX m:1 => 11\nPURGE PREFIX a => 0\nDBSIZE => 39\nFLUSHDB => OK\nDBSIZE => 0",
+        );
+        client.check_all("RESET => RESET\nGET a => \"zero\"");
+    }
+}
+
+#[test]
+fn commands_on_all_keys_cover_the_selected_database() {
+    let cluster = start(&[]);
+    let mut zero = connect(&cluster, 0);
+    zero.check("FLUSHALL", "OK");
+    let mut clients = DATABASES.map(|database| connect_to(&cluster, 1, database));
+    for client in &mut clients {
+        client.check("MSET m:a 1 m:b 2", "OK");
+    }
+    let keys: Vec<String> = (0..3).map(|number| key_of(&cluster, number)).collect();
+    for key in &keys {
+        zero.check(&format!("SET {key} v"), "OK");
+    }
+    let lines: String = [(0, 3), (1, 2), (2, 2), (15, 2)]
+        .map(|(database, keys)| format!("db{database}:keys={keys},expires=0,avg_ttl=0,subexpiry=0\r\n"))
+        .concat();
+    assert_eq!(zero.line("INFO keyspace").text(), format!("# Keyspace\r\n{lines}"));
+    assert_eq!(clients[0].line("INFO keyspace").text(), format!("# Keyspace\r\n{lines}"));
+    scan_sees_all(&mut zero, &[]);
+    zero.check_all("DBSIZE => 3\nKEYS m:* => []\nPURGE PREFIX m: => 0\nFLUSHDB => OK\nRANDOMKEY => nil");
+    for client in &mut clients {
+        client.check("DBSIZE", "2");
+    }
+    zero.check("SET a 1", "OK");
+    connect_to(&cluster, 2, 7).check("FLUSHALL", "OK");
+    assert_eq!(zero.line("INFO keyspace").text(), "# Keyspace\r\n");
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_over_databases() {
+    let cluster = start(&[]);
+    let mut client = connect(&cluster, 0);
+    let steps =
+        || (1..=20).flat_map(|round| DATABASES.into_iter().chain([0]).map(move |database| (round, database)));
+    let pipeline: String =
+        steps().map(|(_, database)| format!("SELECT {database}\r\nINCRBY n {}\r\n", database + 1)).collect();
+    client.send_raw(pipeline.as_bytes());
+    for (round, database) in steps() {
+        client.expect("OK");
+        client.expect(&(round * (database + 1)).to_string());
+    }
+    for database in DATABASES {
+        client.check_all(&format!(
+            "SELECT {database} => OK\nWATCH n => OK\nSELECT 0 => OK\nMULTI => OK\nINCR n => QUEUED\nEXEC => {CROSSSLOT}"
+        ));
+    }
+}
+
+#[test]
+fn keys_are_moved_and_copied_between_databases() {
+    let cluster = start(&[]);
+    let mut client = connect(&cluster, 0);
+    for (from, to) in [(0, 1), (1, 2), (2, 15), (15, 0)] {
+        client.check_all(&format!(
+            r#"
+            SELECT {from}                           => OK
+            MOVE k {to}                             => 0
+            SET k v PXAT 99999999999999 TAGS 1 tag  => OK
+            COPY k copy DB {to}                     => 1
+            MOVE k {to}                             => 1
+            SET k other                             => OK
+            MOVE k {to}                             => 0
+            COPY k copy DB {to}                     => 0
+            MOVE k {from}                           => -ERR source and destination objects are the same
+            MOVE k 16                               => -ERR DB index is out of range
+            GETDEL k                                => "other"
+            SELECT {to}                             => OK
+            MGET k copy                             => ["v", "v"]
+            PEXPIRETIME k                           => 99999999999999
+            PURGE TAG tag                           => 2
+            "#
+        ));
+    }
+}
+
+#[test]
+fn subscribers_and_caching_clients_learn_of_changes_on_any_node() {
+    let cluster = start(&[]);
+    let mut subscriber = connect(&cluster, 0);
+    subscriber.check("CONFIG SET notify-keyspace-events Egx", "OK");
+    for number in 0..3 {
+        let mut node = cluster.connect(number);
+        wait_until("all nodes have the parameter", || {
+            !list(&node.line("CONFIG GET notify-keyspace-events"))[1].is_empty()
+        });
+    }
+    subscriber.send_line("PSUBSCRIBE __keyevent@*");
+    subscriber.expect(r#"["psubscribe", "__keyevent@*", 1]"#);
+    for database in DATABASES {
+        let mut writer = connect_to(&cluster, 1, database);
+        writer.check_all("SET k v => OK\nDEL k => 1\nSET k v PX 1 => OK");
+        for event in ["del", "expire", "expired"] {
+            subscriber
+                .expect(&format!(r#"["pmessage", "__keyevent@*", "__keyevent@{database}__:{event}", "k"]"#));
+        }
+        let mut reader = connect_to(&cluster, 0, database).hello3();
+        reader.check("CLIENT TRACKING ON", "OK");
+        // All keys are invalidated when the feed opens, so the read is repeated until the key itself is named.
+        wait_until("the key is invalidated", || {
+            reader.line("GET cached");
+            writer.check("SET cached v", "OK");
+            reader.check("PING", "PONG");
+            reader.pushes.drain(..).any(|push| push.to_string().contains("cached"))
+        });
+    }
+}
+
+#[test]
+fn a_reader_waits_for_a_fill_in_its_database() {
+    let cluster = start(&[]);
+    for database in DATABASES {
+        let mut loader = connect_to(&cluster, 0, database);
+        let mut reader = connect_to(&cluster, 0, database);
+        let lease = loader.line("GETLEASE k LEASE 600000");
+        let token = lease.to_string().rsplit('"').nth(1).expect("a token").to_owned();
+        reader.send_line("GETLEASE k WAIT 60000");
+        wait_for_blocked(&mut loader, 1);
+        loader.check(&format!("SET k {database} LEASE {token}"), "OK");
+        reader.expect(&format!(r#"["hit", "{database}", nil]"#));
+    }
+}
+
+#[test]
+fn the_default_database_takes_the_place_of_database_0() {
+    let cluster = start(&["--gateway-default-database", "3"]);
+    for number in 0..3 {
+        let mut client = connect(&cluster, number);
+        assert!(client.line("CLIENT INFO").text().contains(" db=3 "));
+        client.check_all(
+            r#"
+            MSETNX a 1 b 2   => 1
+            SELECT 0         => OK
+            COPY a c DB 0    => 1
+            MOVE a 4         => 1
+            SELECT 4         => OK
+            MOVE a 0         => 1
+            RESET            => RESET
+            DBSIZE           => 3
+            SELECT 3         => OK
+            DEL a b c        => 3
+            "#,
+        );
+    }
+}
