@@ -1,6 +1,7 @@
 //! The databases 1 to 15 through the gateway: each is whole on one node, and works like a single server.
 
 mod differential;
+mod moves;
 
 use super::{CROSSSLOT, Cluster, connect, key_of, list, scan_sees_all, start};
 use crate::support::client::Client;
@@ -58,6 +59,7 @@ fn a_database_does_all_that_needs_one_node() {
             EVAL "return redis.call('del', unpack(redis.call('keys', 'b*')))" 0 => 1
             RANDOMKEY                                                  => "a"
             OBJECT ENCODING a                                          => "int"
+            WAIT 1 0                                                   => 1
             WATCH a b                                                  => OK
             "#
         ));
