@@ -13,7 +13,7 @@ use std::thread;
 use crate::base::crc64::continue_crc64;
 use crate::base::format::UnknownLevel;
 use crate::base::lock::Mutex;
-use crate::base::slot::{SLOT_COUNT, slot_of};
+use crate::base::slot::SLOT_COUNT;
 use crate::cluster::saved_node::SavedNode;
 use crate::command::data::access::thresholds;
 use crate::command::import_client::ImportClient;
@@ -107,6 +107,10 @@ pub fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
         Err(error) => return Loaded { error: Some(error.to_string()), ..Loaded::default() },
     };
     let is_own = matches!(parts, Parts::Own(_));
+    // The first part of another program's file already has keys.
+    if hub.cluster.is_enabled() && !is_own {
+        return Loaded { is_outdated: true, ..Loaded::default() };
+    }
     let loader = Loader {
         hub,
         thresholds: thresholds(&config),
@@ -238,7 +242,8 @@ impl Loader<'_> {
                         skip("invalid value", 1);
                         continue;
                     };
-                    let shard = keyspace.shard_map().shard_of(slot_of(&key.name));
+                    let map = keyspace.map_of(key.db);
+                    let shard = map.shard_of(map.slot_of(&key.name));
                     let (keys, bytes) = &mut shards[shard];
                     *bytes += key.bytes();
                     keys.push(key);

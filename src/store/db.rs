@@ -312,7 +312,7 @@ impl Db {
     pub(super) fn remove_unscheduled(&mut self, hashed: KeyHash, found: Found, mode: ShrinkMode) {
         self.has_changed = true;
         let handle = self.handle(found);
-        self.before_change(hashed, Some(handle));
+        self.before_removal(hashed, handle);
         self.unindex_fields(handle, self.next_field_expiry_ms(handle));
         if self.observers.is_some() {
             let before = KeyState::of(self.expires_at_ms(found));

@@ -6,6 +6,7 @@
 mod attributes;
 mod cluster;
 mod data;
+mod databases;
 mod differential;
 mod files;
 mod format_levels;

@@ -42,28 +42,35 @@ pub struct ShardChanges<'a> {
 pub struct ChangedKeys<'a> {
     keyspace: &'a Keyspace,
     databases: usize,
-    /// Bound for the names in one database of one shard.
-    shard_max_bytes: usize,
+    /// Bound for the names in one database.
+    max_bytes: usize,
 }
 
 impl<'a> ChangedKeys<'a> {
     /// Begins the record in the first `databases`. The names take at most `max_bytes` in each of them.
     pub fn begin(keyspace: &'a Keyspace, databases: usize, max_bytes: usize) -> Self {
-        let record = Self { keyspace, databases, shard_max_bytes: max_bytes / keyspace.shards() };
-        record.set_all(|| Some(record.empty_set()));
+        let record = Self { keyspace, databases, max_bytes };
+        record.set_all(|number| Some(record.empty_set(number)));
         record
     }
 
-    fn empty_set(&self) -> Box<DirtyKeys> {
-        Box::new(DirtyKeys::with_limit(self.shard_max_bytes))
+    /// The set for one shard of a database.
+    fn empty_set(&self, number: usize) -> Box<DirtyKeys> {
+        Box::new(DirtyKeys::with_limit(self.max_bytes / self.keyspace.map_of(number).database_shards().len()))
     }
 
-    fn set_all(&self, keys: impl Fn() -> Option<Box<DirtyKeys>>) {
+    /// The recorded databases that have keys in a shard.
+    fn databases_in(&self, shard: usize) -> impl Iterator<Item = usize> {
+        (0..self.databases)
+            .filter(move |&number| self.keyspace.map_of(number).database_shards().contains(&shard))
+    }
+
+    fn set_all(&self, keys: impl Fn(usize) -> Option<Box<DirtyKeys>>) {
         for shard in 0..self.keyspace.shards() {
-            let mut shard = self.keyspace.lock(shard);
-            for number in 0..self.databases {
-                let db = shard.db(number);
-                db.observers.get_or_insert_default().changed_keys = keys();
+            let mut guard = self.keyspace.lock(shard);
+            for number in self.databases_in(shard) {
+                let db = guard.db(number);
+                db.observers.get_or_insert_default().changed_keys = keys(number);
                 db.release_idle_observers();
             }
         }
@@ -76,12 +83,12 @@ impl<'a> ChangedKeys<'a> {
     pub fn take(&self, shard: usize) -> Result<ShardChanges<'a>, ChangesLost> {
         let mut guard = self.keyspace.lock(shard);
         let mut changes = ShardChanges { keyspace: self.keyspace, shard, keys: Vec::new() };
-        for number in 0..self.databases {
+        for number in self.databases_in(shard) {
             let db = guard.db(number);
             let keys = db.observers.as_mut().and_then(|observers| observers.changed_keys.as_mut());
             let keys = keys.ok_or(ChangesLost)?;
             if keys.len() > 0 {
-                changes.keys.push((number, std::mem::replace(keys, self.empty_set())));
+                changes.keys.push((number, std::mem::replace(keys, self.empty_set(number))));
                 db.has_changed = true;
             }
         }
@@ -131,6 +138,6 @@ impl ShardChanges<'_> {
 
 impl Drop for ChangedKeys<'_> {
     fn drop(&mut self) {
-        self.set_all(|| None);
+        self.set_all(|_| None);
     }
 }

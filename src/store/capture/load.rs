@@ -43,7 +43,7 @@ impl Keyspace {
         let mut refused = 0;
         for LoadedKey { db, name, meta, value } in keys.drain(..) {
             refused +=
-                usize::from(!guard.db(db).put_loaded(&self.shard_map().key(&name), meta, value, now_ms));
+                usize::from(!guard.db(db).put_loaded(&self.map_of(db).key(&name), meta, value, now_ms));
         }
         refused
     }

@@ -10,9 +10,12 @@ use crate::store::value::rdb::{Dialect, StepStart};
 
 /// Old states of keys, in bytes, from which writers wait for the walk.
 pub(super) const PRESERVED_WAIT_BYTES: usize = 4 << 20;
-/// Memory of an open slot from which the snapshot fails, because its destination is too slow. A single value may
+/// Old states of keys, in bytes, from which the snapshot fails, because its destination is too slow. A single value may
 /// exceed it.
-pub(super) const OPEN_SLOT_MAX_BYTES: usize = 64 << 20;
+const PRESERVED_MAX_BYTES: usize = 64 << 20;
+/// In a large database, the bound is this fraction of its memory in the shard. Purges, evictions and scripts do not
+/// wait for the walk, and can change much between two steps.
+const PRESERVED_MAX_SHARE: usize = 4;
 
 /// One slot of one database; see the module.
 #[derive(Debug, Default)]
@@ -23,7 +26,8 @@ pub(in crate::store) struct OpenSlot {
     pub(super) now_ms: u64,
     /// The walk has passed all keys with a lower hash; `None` if it has passed all.
     pub(super) next_hash: Option<u64>,
-    /// Hashes of further keys that are saved already, or did not exist when the slot was opened.
+    /// Hashes of further keys that are saved already, or did not exist when the slot was opened. Only keys that
+    /// exist are listed, so a queue that creates and removes keys all the time does not fill it.
     pub(super) handled: HashSet<u64, RandomState>,
     /// The large collection whose record is incomplete, and the start of its next step.
     pub(super) current: Option<(Box<[u8]>, StepStart)>,
@@ -33,13 +37,16 @@ pub(in crate::store) struct OpenSlot {
     pub(super) wanted: Option<Box<[u8]>>,
     /// Old states of keys that were written before the walk reached them.
     pub(super) preserved: RecordBuffer,
+    pub(super) preserved_max_bytes: usize,
     /// The database was replaced, or the memory is used up. The snapshot cannot be completed.
     pub(in crate::store) is_broken: bool,
 }
 
 impl OpenSlot {
-    pub(super) fn new(slot: LocalSlot, dialect: Dialect, now_ms: u64) -> Self {
-        Self { slot, dialect, now_ms, next_hash: Some(0), ..Self::default() }
+    /// `db_bytes` is the memory of the slot's database in its shard.
+    pub(super) fn new(slot: LocalSlot, dialect: Dialect, now_ms: u64, db_bytes: usize) -> Self {
+        let preserved_max_bytes = PRESERVED_MAX_BYTES.max(db_bytes / PRESERVED_MAX_SHARE);
+        Self { slot, dialect, now_ms, next_hash: Some(0), preserved_max_bytes, ..Self::default() }
     }
 
     /// Whether the snapshot still needs the present state of the key with this hash.
@@ -49,9 +56,5 @@ impl OpenSlot {
 
     pub(super) fn is_current(&self, key: &[u8]) -> bool {
         self.current.as_ref().is_some_and(|(name, _)| **name == *key)
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.preserved.bytes() + self.handled.capacity() * size_of::<u64>()
     }
 }

@@ -4,7 +4,7 @@
 //! steps, in which it must not change. Commands that write it [wait](Db::delays_write). A write that cannot wait, as
 //! in a script, encodes the rest itself.
 
-use crate::store::capture::open_slot::{OPEN_SLOT_MAX_BYTES, OpenSlot, PRESERVED_WAIT_BYTES};
+use crate::store::capture::open_slot::{OpenSlot, PRESERVED_WAIT_BYTES};
 use crate::store::capture::records::{KeyMeta, RecordBuffer};
 use crate::store::cpu;
 use crate::store::db::Db;
@@ -39,6 +39,21 @@ impl Db {
         }
     }
 
+    /// As [`Self::before_change`], for the removal of a key.
+    #[inline]
+    pub(in crate::store) fn before_removal(&mut self, hashed: KeyHash, handle: Handle) {
+        if self.has_open_slot() {
+            self.preserve_removed(hashed, handle);
+        }
+    }
+
+    #[cold]
+    fn preserve_removed(&mut self, hashed: KeyHash, handle: Handle) {
+        self.preserve(hashed, Some(handle));
+        // The walk cannot meet the key any more. If a write creates it again, it is listed again.
+        self.with_open_slot(|_, open| open.slot == hashed.slot && open.handled.remove(&hashed.hash));
+    }
+
     #[inline]
     pub(in crate::store) fn has_open_slot(&self) -> bool {
         self.observers.as_ref().is_some_and(|observers| observers.open_slot.is_some())
@@ -55,7 +70,7 @@ impl Db {
                 while db.continue_record(open, &mut rest) {}
                 open.rest = rest;
             } else if open.needs(hashed.hash) {
-                open.is_broken = open.bytes() > OPEN_SLOT_MAX_BYTES;
+                open.is_broken = open.preserved.bytes() > open.preserved_max_bytes;
                 open.handled.insert(hashed.hash);
                 let begun = handle.and_then(|handle| {
                     db.begin_record(handle, open.dialect, open.now_ms, &mut open.preserved)

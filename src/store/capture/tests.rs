@@ -1,6 +1,6 @@
 //! Tests of the walk: each slot is saved as it was at its first step, whatever is written between the steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::rng::Rng;
 use crate::store::capture::changed_keys::{ChangedKeys, ChangesLost};
@@ -174,6 +174,46 @@ fn a_flush_interrupts_an_open_slot() {
     assert_eq!(walk.step(NOW_MS, |_| true, &mut records), Err(WalkInterrupted));
     drop(walk);
     assert!(keyspace.open_slot().is_none() && keyspace.lock(0).dbs().all(|(_, db)| db.observers.is_none()));
+}
+
+/// A keyspace of a cluster node, and the shard of its database 3.
+fn with_databases() -> (Keyspace, usize) {
+    let keyspace = Keyspace::new(ShardMap::seeded(0, 1).with_databases(), Policy::NoEviction, 0, 1, 0);
+    let shard = keyspace.map_of(3).database_shards().start;
+    (keyspace, shard)
+}
+
+#[test]
+fn a_busy_database_is_saved_at_one_moment_in_bounded_memory() {
+    let (keyspace, shard) = with_databases();
+    let job = |number: u64| format!("job:{number}").into_bytes();
+    for number in 0..KEYS {
+        set_string(keyspace.lock(shard).db(3), &job(number), b"");
+    }
+    let mut records = RecordBuffer::default();
+    let mut walk = open(&keyspace, &mut records);
+    let mut guard = keyspace.lock(shard);
+    let db = guard.db(3);
+    for number in 0..3 * KEYS {
+        set_string(db, &job(number + KEYS), b"");
+        let name = job(number);
+        let key = db.shard_map.key(&name);
+        db.remove(key.hashed, db.peek(&key).expect("a job"));
+    }
+    assert!(db.with_open_slot(|_, open| open.handled.len() as u64 <= KEYS).expect("an open slot"));
+    drop(guard);
+    while walk.step(NOW_MS, |_| true, &mut records).expect("no interruption") != WalkStep::Done {}
+    let expected: BTreeSet<_> = (0..KEYS).map(|number| (3, job(number))).collect();
+    assert!(decode(&mut records).into_keys().eq(expected));
+}
+
+#[test]
+fn a_changed_key_of_a_cluster_node_has_its_database() {
+    let (keyspace, shard) = with_databases();
+    let changed = ChangedKeys::begin(&keyspace, 16, 1_000);
+    set_string(keyspace.lock(shard).db(3), b"key", b"value");
+    let keys = changed.take(shard).and_then(|mut keys| keys.read(Dialect::Redis, 0)).expect("no loss");
+    assert_eq!(Vec::from_iter(keys.iter().map(|key| key.db)), [3]);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The walk of a snapshot over all slots in ascending order. One walk runs at a time.
+//! The walk of a snapshot over all slots in ascending order, so on a cluster node the databases 1 to 15 come last. One
+//! walk runs at a time.
 
 use crate::base::slot::Slot;
 use crate::store::capture::field_ttls::FieldTtlKeys;
@@ -61,11 +62,11 @@ impl<'a> SnapshotWalk<'a> {
         is_wanted: impl FnOnce(Slot) -> bool,
         out: &mut RecordBuffer,
     ) -> Result<WalkStep, WalkInterrupted> {
-        let Some(slot) = Slot::new(self.next_slot).filter(|slot| slot.is_hash_slot()) else {
-            return Ok(WalkStep::Done);
-        };
         let keyspace = self.keyspace;
         let shard_map = self.keyspace.shard_map();
+        // Only a cluster node has shards for the database slots.
+        let has_shard = |slot: &Slot| shard_map.shard_of(*slot) < keyspace.shards();
+        let Some(slot) = Slot::new(self.next_slot).filter(has_shard) else { return Ok(WalkStep::Done) };
         let mut shard = keyspace.lock(shard_map.shard_of(slot));
         let progress = if self.open_dbs != 0 {
             self.continue_slot(&mut shard, out)?
@@ -97,7 +98,7 @@ impl<'a> SnapshotWalk<'a> {
         let mut progress = SlotProgress::Done;
         for &number in &used {
             let db = shard.db(number);
-            let mut open = OpenSlot::new(slot, self.dialect, now_ms);
+            let mut open = OpenSlot::new(slot, self.dialect, now_ms, db.used_bytes());
             if number == used[0] {
                 out.select(number);
                 progress = db.capture_step(&mut open, out);
