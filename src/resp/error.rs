@@ -158,14 +158,6 @@ impl Error {
         Self::Custom(format!("EXECABORT Transaction discarded because of: {cause}"))
     }
 
-    /// The gateway's error for a command on all keys of database 0 within a `script` or `transaction`.
-    pub fn needs_one_node(command: &str, within: &str) -> Self {
-        Self::err(format_args!(
-            "{command} is not allowed in a {within} through the gateway: database 0 is spread over all nodes. \
-             Send it outside the {within}, or use a database from 1 to 15"
-        ))
-    }
-
     /// Adds the way out for a gateway's client to an error about keys of different slots.
     #[must_use]
     pub fn with_hash_tag_hint(&self) -> Self {

@@ -193,6 +193,16 @@ pub fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitEr
     AdmitError::Rejected(Error::SlotNotServed)
 }
 
+/// The gateway's error for a command on keys of all nodes within a `script` or `transaction`.
+pub fn needs_one_node(command: &Command, within: &str) -> Error {
+    let name = command.full_name.to_ascii_uppercase();
+    let way_out = if command.spec.whole_database { "use" } else { "use FLUSHDB in" };
+    Error::err(format_args!(
+        "{name} is not allowed in a {within} through the gateway: it concerns the keys of all nodes. Send it outside \
+         the {within}, or {way_out} a database from 1 to 15"
+    ))
+}
+
 /// Returns whether an error tells the client to redirect or retry. EXEC returns such errors unchanged.
 pub fn is_redirect(error: &Error) -> bool {
     matches!(

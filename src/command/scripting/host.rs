@@ -217,16 +217,17 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             return Err(CLUSTER_DOWN);
         }
         self.cx.worker.touched_data = true;
+        let is_spread = self.cx.session.db == 0;
+        let serves_gateway = self.cx.session.serves_gateway();
         // The client takes the gateway for one server, and would not notice that most keys were left out.
-        let is_spread = self.cx.session.db == 0 || !spec.whole_database;
-        if is_spread && self.cx.session.serves_gateway() && spec.covers_database() {
-            return Err(Error::needs_one_node(&command.full_name.to_ascii_uppercase(), "script"));
+        if serves_gateway && spec.covers_database() && (is_spread || !spec.whole_database) {
+            return Err(route::needs_one_node(command, "script"));
         }
         if !spec.has_keys() {
             return Ok(());
         }
         self.check_slot(command, args)
-            .map_err(|error| if is_spread { error.with_hash_tag_hint() } else { error })
+            .map_err(|error| if serves_gateway && is_spread { error.with_hash_tag_hint() } else { error })
     }
 
     /// In a cluster, checks that this node serves the command's keys, and that they belong to the script's

@@ -56,7 +56,7 @@ use crate::command::core::session::Session;
 use crate::command::core::spec::flags::{MAY_REPLICATE, READONLY, WRITE};
 use crate::command::core::spec::rules::{GatewayRule, MultiRule, NodeMerge};
 use crate::command::data::keyspace::{existing_database, parse_database_number};
-use crate::command::dispatch::route::{AdmitError, DataScope, data_scope};
+use crate::command::dispatch::route::{AdmitError, DataScope, data_scope, needs_one_node};
 use crate::config::Config;
 use crate::hub::cluster::counters::increment;
 use crate::resp::args::Args;
@@ -181,10 +181,10 @@ fn admit_queued(db: usize, command: &Command, args: Args<'_>) -> Result<Option<S
     if !spec.changes_subscriptions() && (spec.has_routing_args() || spec.gateway == GatewayRule::AnyNode) {
         return Ok(None);
     }
-    let name = command.full_name.to_ascii_uppercase();
     if spec.covers_database() {
-        return Err(Error::needs_one_node(&name, "transaction").into());
+        return Err(needs_one_node(command, "transaction").into());
     }
+    let name = command.full_name.to_ascii_uppercase();
     Err(Error::err(format_args!(
         "{name} is not allowed in a transaction through the gateway: EXEC may run on another node"
     ))

@@ -280,7 +280,7 @@ impl Spec {
         self.has(PUBSUB | NOSCRIPT)
     }
 
-    /// Returns whether the command concerns all keys of a database.
+    /// Returns whether the command concerns all keys of one database, or of all.
     pub const fn covers_database(&self) -> bool {
         matches!(
             self.gateway,

@@ -80,6 +80,8 @@ fn requests_that_need_one_node_are_rejected_with_the_way_out() {
         }
     }
     assert_way_out(&mut client, &format!("EVAL \"return redis.call('GET', ARGV[1])\" 1 {b} {a}"));
+    let reply = client.line("EVAL \"return redis.call('FLUSHALL')\" 0").to_string();
+    assert!(reply.contains("or use FLUSHDB in a database from 1 to 15"), "{reply}");
     assert_way_out(&mut client, &format!("SORT {b} BY weight:*"));
     assert_way_out(&mut client, &format!("WATCH {a} {b}"));
     for key in [&a, &b] {
