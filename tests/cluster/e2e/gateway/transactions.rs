@@ -17,7 +17,8 @@ fn exec(client: &mut Client, lines: &[&str]) -> String {
 
 #[test]
 fn transactions_are_split_by_slot() {
-    let cluster = start_measured(&[]);
+    // With a fixed weight, no slot moves when `maxmemory` changes.
+    let cluster = start_measured(&["--cluster-weight", "1", "--cluster-replicas", "0"]);
     let [a, b, c] = [0, 1, 2].map(|number| key_of(&cluster, number));
     for mut client in [connect(&cluster, 0), connect(&cluster, 0).hello3()] {
         let lines = [
