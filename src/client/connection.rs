@@ -78,6 +78,11 @@ impl ServerConnection {
         self.call_text(words).map(|text| fields_of(&text))
     }
 
+    /// Allows SELECT at a node of a Larder cluster, which then serves the databases that it owns.
+    pub fn announce_databases(&mut self) -> anyhow::Result<()> {
+        self.call_status(&["CLIENT", "CAPA", "databases"])
+    }
+
     /// Sends a command without reading a reply.
     pub fn send_command<W: AsRef<[u8]>>(&mut self, words: &[W]) -> anyhow::Result<()> {
         let mut request = Vec::new();

@@ -10,6 +10,7 @@ use std::time::Duration;
 use larder::base::rng::Rng;
 
 use crate::data::{fill_strings, info, rounds, wait_for_info};
+use crate::database_transfers::{GATEWAY, gateway};
 use crate::from_redis::{NO_DELAY, REPLICATION_LOGIN, REPLICATION_USER, RunningImport, replication_url, url};
 use crate::support::client::{Client, encode};
 use crate::support::cluster::Cluster;
@@ -267,7 +268,7 @@ fn follow_from(start: impl Fn(&[&str]) -> Option<Server>, field_ttls: FieldTtls)
     let Some(source) = start(&NO_DELAY) else { return };
     let mut admin = source.connect();
     let mut workload = Workload::new(&source, field_ttls);
-    let cluster = Cluster::start(2, &[]);
+    let cluster = Cluster::start(2, GATEWAY);
     let server = Server::start(&[]);
     admin.check(REPLICATION_USER, "OK");
     fill_strings(&mut admin, 100, 'v');
@@ -298,15 +299,13 @@ fn follow_from(start: impl Fn(&[&str]) -> Option<Server>, field_ttls: FieldTtls)
     assert_eq!(info(&mut admin, "sync_full"), "4", "{}", replica.output());
     let [into_server, into_cluster] = imports;
     into_server.finish();
-    // A cluster has no database 1, so the import skips its keys.
-    into_cluster.finish_with(2);
+    into_cluster.finish();
 
     let mut expected = lasting_keys(&mut admin, DATABASES);
     assert_same("REPLICAOF", &lasting_keys(&mut replica.connect(), DATABASES), &expected);
     assert_same("the server", &lasting_keys(&mut server.connect(), DATABASES), &expected);
+    assert_same("the cluster", &lasting_keys(&mut gateway(&cluster), DATABASES), &expected);
     expected.retain(|(db, _), _| *db == 0);
-    let found = cluster.running().into_iter().flat_map(|node| lasting_keys(&mut cluster.connect(node), 1));
-    assert_same("the cluster", &found.collect(), &expected);
     // A replica of Redis 8.8 ignores HPERSIST for a field that has expired by its own clock, and so loses the field.
     let mut found = lasting_keys(&mut control.connect(), 1);
     for keys in [&mut found, &mut expected] {

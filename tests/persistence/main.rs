@@ -6,6 +6,7 @@
 mod attributes;
 mod cluster;
 mod data;
+mod database_transfers;
 mod databases;
 mod differential;
 mod files;

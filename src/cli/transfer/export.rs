@@ -2,6 +2,7 @@
 //!
 //! Slots may migrate during the export. Each snapshot says which slots it has, so a slot is taken from the first node
 //! that has it. Further rounds fetch the slots that no node had, or whose node has left since the round began.
+//! Each used database of a cluster is one more slot.
 //!
 //! The file has the RDB version that all servers read, if it can. At the first hash with field TTLs, the export starts
 //! again in the version of the server that `--for` names.
@@ -18,7 +19,7 @@ use clap::{Args, ValueEnum};
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
-use crate::base::slot::{SLOT_COUNT, slot_of};
+use crate::base::slot::slot_in;
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
 use crate::cluster::slot_set::SlotSet;
@@ -102,9 +103,13 @@ fn write_file(
     };
     let never = AtomicBool::new(false);
     let mut seeds = vec![server.clone()];
+    let mut wanted = SlotSet::hash_slots();
     for round in 0.. {
-        let missing = SlotSet::hash_slots().without(&export.slots);
-        let topology = Topology::discover(&seeds)?;
+        let topology = Topology::discover_with_databases(&seeds)?;
+        for slot in &topology.used_databases {
+            wanted.insert(*slot);
+        }
+        let missing = wanted.without(&export.slots);
         let owners: HashSet<usize> =
             missing.iter().map(|slot| topology.owners[usize::from(slot.number())]).collect();
         for owner in owners {
@@ -117,7 +122,7 @@ fn write_file(
         }
         seeds.truncate(1);
         seeds.extend(topology.primaries);
-        match SLOT_COUNT - export.slots.len() {
+        match wanted.without(&export.slots).len() {
             0 => break,
             count if round == ROUNDS_MAX => {
                 bail!("no node serves {count} slots; see `larder cluster status`");
@@ -146,7 +151,7 @@ impl Export<'_> {
         let copied = link.read_snapshot(|batch| {
             for (db, item) in batch.items().flatten() {
                 let written = match item {
-                    Item::Key(key) if !self.slots.contains(slot_of(&key.name)) => {
+                    Item::Key(key) if !self.slots.contains(slot_in(db as usize, &key.name)) => {
                         self.add_key(db, &key)?;
                         self.writer.complete_records(&mut self.records, 0)
                     }

@@ -8,7 +8,6 @@ use redis_protocol::resp2::types::OwnedFrame;
 
 use super::source::Source;
 use crate::base::clock::Clock;
-use crate::base::slot::slot_of;
 use crate::client::connection::{fields_of, text_of};
 use crate::persistence::redis::follow::copier::Copier;
 use crate::persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader, VALUE_COMMANDS, strings_of};
@@ -161,12 +160,8 @@ impl Comparison<'_> {
     fn compare_keys(&mut self, originals: &[(DbKey, FetchedValue)]) -> anyhow::Result<()> {
         let mut requests = Vec::new();
         for ((db, key), _) in originals {
-            requests.extend(VALUE_COMMANDS.map(|name| Request {
-                db: self.copier.target_db(*db).unwrap_or(0),
-                slot: Some(slot_of(key)),
-                commands: vec![OwnedArgs::from_slices(&[name.as_bytes(), key])],
-                is_repeatable: true,
-            }));
+            let db = self.copier.target_db(*db).unwrap_or(0);
+            requests.extend(VALUE_COMMANDS.map(|name| Request::for_key(db, &[name.as_bytes(), key])));
         }
         let replies = self.copier.target().run(&requests)?;
         let now_ms = self.clock.wall_ms();

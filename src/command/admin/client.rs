@@ -235,7 +235,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .group(CommandGroup::Connection)
         .since("7.4.0")
         .complexity("O(1).")
-        .summary("Announces capabilities of the client. It has no effect.")
+        .summary("Announces capabilities of the client. Only `databases` has an effect: it allows SELECT in a cluster.")
         .args(&[Arg::string("capability").multiple()])
         .reply(Shape::Ok)
         .finish(),
@@ -535,7 +535,10 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn capa(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+fn capa(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if args.from_index(2).iter().any(|capability| capability.eq_ignore_ascii_case(b"databases")) {
+        cx.session.client.set(flag::KNOWS_DATABASES, true);
+    }
     cx.reply.ok();
     Ok(())
 }

@@ -22,6 +22,7 @@ use crate::config::Config;
 use crate::config::store::ConfigReader;
 use crate::hub::Hub;
 use crate::hub::clients::blocked::BlockedKey;
+use crate::hub::clients::flag;
 use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::hub::rules::RuleReader;
 use crate::hub::stats::usage::Sampler;
@@ -235,7 +236,10 @@ impl Cx<'_> {
 
     /// Returns whether the client uses the cluster protocol, and so sees database 0 only.
     pub fn is_cluster_client(&self) -> bool {
-        self.shows_cluster() && self.session.link().is_none() && !self.session.is_internal()
+        let session = &self.session;
+        let knows_databases =
+            session.link().is_some() || session.is_internal() || session.client.has(flag::KNOWS_DATABASES);
+        self.shows_cluster() && !knows_databases
     }
 }
 

@@ -81,6 +81,8 @@ pub mod flag {
     pub const IMPORT_SOURCE: u32 = 1 << 19;
     /// Connected to `sentinel-port`.
     pub const SENTINEL_PORT: u32 = 1 << 20;
+    /// Follows redirects for database slots, so it may select a database on the client port (`CLIENT CAPA databases`).
+    pub const KNOWS_DATABASES: u32 = 1 << 21;
 }
 
 /// Bits of [`Client::take_signals`]: reasons for waking the owning task.

@@ -17,8 +17,8 @@ const SENTINEL_PORT: u16 = 26379;
 const FLAGS: &[&str] = &["--gateway-port", "6380", "--sentinel-port", "26379", "--requirepass", "secret"];
 const NODES: usize = 3;
 
-fn start() -> Cluster {
-    let mut cluster = Cluster::start(NODES, &[SHORT_TIMEOUT, FLAGS].concat());
+fn start(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(NODES, &[FLAGS, flags].concat());
     cluster.password = Some("secret".to_owned());
     cluster.wait_ok();
     cluster
@@ -55,7 +55,7 @@ fn master(cluster: &Cluster) -> usize {
 #[test]
 fn clients_go_on_after_their_node_is_killed() {
     let Some([(_, java), (_, go), _]) = programs().filter(|_| has_python() && has_node()) else { return };
-    let mut cluster = start();
+    let mut cluster = start(SHORT_TIMEOUT);
     let killed = master(&cluster);
     // The clients lose their first Sentinel together with their gateway.
     let ports =
@@ -80,7 +80,7 @@ fn clients_go_on_after_their_node_is_killed() {
 
 #[test]
 fn the_port_serves_discovery_only_and_announces_a_drain() {
-    let mut cluster = start();
+    let mut cluster = start(&[]);
     let old = master(&cluster);
     let other = (old + 1) % NODES;
     let mut sentinel = connect(&cluster, other, SENTINEL_PORT);

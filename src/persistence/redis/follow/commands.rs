@@ -3,6 +3,7 @@
 //! The target runs them with the operator's permissions, and the source is untrusted. So it gets only commands that
 //! change keys or functions, and published messages.
 
+use crate::base::num::parse_i64;
 use crate::command::core::keys;
 use crate::command::core::spec::flags::{BLOCKING, WRITE};
 use crate::command::core::spec::{CommandGroup, Spec};
@@ -79,10 +80,17 @@ pub fn has_hidden_keys(args: Args<'_>) -> bool {
     spec_of(args).and_then(|spec| spec.hidden_keys).is_some_and(|has_hidden_keys| has_hidden_keys(args))
 }
 
-/// Whether the command may change a key in another database.
-pub fn is_cross_db(args: Args<'_>) -> bool {
-    is_among(&["move"], args)
-        || is_among(&["copy"], args) && args.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"))
+/// The database to which MOVE or COPY writes a key, if the command names one.
+pub fn destination_db(args: Args<'_>) -> Option<u64> {
+    let at = if is_among(&["move"], args) {
+        2
+    } else if is_among(&["copy"], args) {
+        // Of several such options, the last one counts.
+        (3..args.len()).rfind(|at| args[*at].eq_ignore_ascii_case(b"db"))? + 1
+    } else {
+        return None;
+    };
+    u32::try_from(parse_i64(args.get(at)?)?).ok().map(u64::from)
 }
 
 /// One command for each key, if the command changes several keys independently.

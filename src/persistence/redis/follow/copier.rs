@@ -1,7 +1,7 @@
 //! Turns the keys and commands of a source into requests for the target.
 //!
 //! Commands are replayed, while the target keeps its expired keys until the source removes them. The target cannot
-//! replay all commands: their keys may be in several slots, it may not know them, or it may have stopped keeping expired
+//! replay all commands: their keys may be in several slots or databases, it may not know them, or it may have stopped keeping expired
 //! keys. From then on such keys are *copied by value*: each later command only marks them, and DUMP fetches their current
 //! state. That state may be ahead of the stream, which does no harm, because no command is replayed on them any more.
 
@@ -11,9 +11,9 @@ use ahash::RandomState;
 use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::slot_of;
+use crate::base::slot::{Slot, slot_in};
 use crate::persistence::redis::follow::commands::{
-    Effect, effect_of, has_hidden_keys, is_among, is_cross_db, name_of, split_by_key,
+    Effect, destination_db, effect_of, has_hidden_keys, is_among, name_of, split_by_key,
 };
 use crate::persistence::redis::follow::keys::{DbKey, FetchedValue, KeyReader};
 use crate::persistence::redis::follow::target::{ImportTarget, Request};
@@ -125,7 +125,7 @@ impl<T: ImportTarget> Copier<T> {
 
     /// Counts a key of a database that is not copied, unless the user has chosen another one.
     fn skip_key(&mut self, db: u64) {
-        self.skipped.add(&format!("database {db}"), self.only_db.is_none().into());
+        self.skipped.add(&format!("database {db}, which the target lacks"), self.only_db.is_none().into());
     }
 
     fn restore_record(&mut self, db: u64, key: &KeyRecord<'_>) -> Option<Request> {
@@ -191,9 +191,9 @@ impl<T: ImportTarget> Copier<T> {
         }
     }
 
-    fn is_by_value(&self, key: &[u8]) -> bool {
+    fn is_by_value(&self, target_db: u64, key: &[u8]) -> bool {
         self.by_value.as_ref().is_none_or(|hashes| hashes.contains(&self.hasher.hash_one(key)))
-            || !self.target.keeps_expired(slot_of(key))
+            || !self.target.keeps_expired(slot_in(target_db as usize, key))
     }
 
     /// Whether a key was copied by value, so that the target may be ahead of the stream.
@@ -203,11 +203,11 @@ impl<T: ImportTarget> Copier<T> {
 
     /// Copies the keys of a command by value from now on.
     fn mark_stale(&mut self, db: u64, args: Args<'_>, keys: &[&[u8]]) {
-        let dbs = if is_cross_db(args) {
-            0..self.target.databases().max(self.only_db.unwrap_or(0) + 1)
-        } else {
-            db..db + 1
-        };
+        let destination = destination_db(args);
+        if let Some(destination) = destination.filter(|db| self.target_db(*db).is_none()) {
+            self.skip_key(destination);
+        }
+        let dbs = destination.into_iter().chain([db]);
         let copied: Vec<u64> = dbs.filter(|db| self.target_db(*db).is_some()).collect();
         for key in keys.iter().filter(|_| !copied.is_empty()) {
             self.add_by_value(key);
@@ -216,23 +216,31 @@ impl<T: ImportTarget> Copier<T> {
     }
 
     /// Whether a command finds at the target what it has found at the source.
-    fn has_current_inputs(&self, args: Args<'_>, keys: &[&[u8]]) -> bool {
+    fn has_current_inputs(&self, target_db: u64, args: Args<'_>, keys: &[&[u8]]) -> bool {
         let are_all_current = || !self.target.is_cluster() && !self.has_any_by_value();
-        !keys.iter().any(|key| self.is_by_value(key)) && (!has_hidden_keys(args) || are_all_current())
+        !keys.iter().any(|key| self.is_by_value(target_db, key))
+            && (!has_hidden_keys(args) || are_all_current())
+    }
+
+    /// Whether the target can replay a command on two databases. A cluster has them on different nodes, and with `only_db`
+    /// their numbers differ from those of the source.
+    fn joins_databases(&self) -> bool {
+        self.only_db.is_none() && !self.target.is_cluster()
     }
 
     /// The request that replays commands together; `None` if the target cannot do so.
     fn replay_request(&self, commands: &[(u64, OwnedArgs)]) -> Option<Request> {
         let (first_db, _) = commands.first()?;
+        let target_db = self.target_db(*first_db)?;
+        let slot_of = |key: &[u8]| slot_in(target_db as usize, key);
         let mut slot = None;
         for (db, command) in commands {
             let args = command.as_args();
             let Effect::Keys(keys) = effect_of(args) else { return None };
             let first_slot = *slot.get_or_insert(slot_of(keys[0]));
             let is_cross_slot = self.target.is_cluster() && keys.iter().any(|key| slot_of(key) != first_slot);
-            // The numbers of the databases differ between source and target.
-            let is_cross_db = db != first_db || self.only_db.is_some() && is_cross_db(args);
-            if is_cross_slot || is_cross_db || !self.has_current_inputs(args, &keys) {
+            let is_cross_db = db != first_db || destination_db(args).is_some() && !self.joins_databases();
+            if is_cross_slot || is_cross_db || !self.has_current_inputs(target_db, args, &keys) {
                 return None;
             }
         }
@@ -241,7 +249,7 @@ impl<T: ImportTarget> Copier<T> {
             commands.insert(0, OwnedArgs::from_slices(&["MULTI"]));
             commands.push(OwnedArgs::from_slices(&["EXEC"]));
         }
-        Some(Request { db: self.target_db(*first_db)?, slot, commands, is_repeatable: false })
+        Some(Request { db: target_db, slot, commands, is_repeatable: false })
     }
 
     /// Queues one command, or those of a transaction, each with its database. Call [`Self::flush`] afterwards.
@@ -282,12 +290,19 @@ impl<T: ImportTarget> Copier<T> {
         source: &mut KeyReader<'_>,
     ) -> anyhow::Result<()> {
         let args = command.as_args();
-        // A retry would run after later commands, so a failure of such a request ends the import.
-        let for_all_nodes =
-            |db| Request { db, slot: None, commands: vec![command.clone()], is_repeatable: false };
-        let may_repeat = self.is_only_source && !(self.only_db.is_some() && is_among(&["swapdb"], args));
+        // For database 0, such a request goes to all nodes. A retry would run after later commands, so a failure ends the
+        // import.
+        let for_whole_db = |db: u64| Request {
+            db,
+            slot: Slot::of_database(db as usize),
+            commands: vec![command.clone()],
+            is_repeatable: false,
+        };
+        let may_repeat = self.is_only_source && (self.joins_databases() || !is_among(&["swapdb"], args));
         match effect_of(args) {
-            Effect::Keys(_) | Effect::Unknown if self.target_db(db).is_none() && !is_cross_db(args) => {
+            Effect::Keys(_) | Effect::Unknown
+                if self.target_db(db).is_none() && destination_db(args).is_none() =>
+            {
                 self.skip_key(db);
             }
             Effect::Keys(keys) => match split_by_key(args) {
@@ -307,11 +322,11 @@ impl<T: ImportTarget> Copier<T> {
                 self.mark_stale(db, args, &keys.iter().map(Vec::as_slice).collect::<Vec<_>>());
             }
             Effect::Databases if may_repeat && is_among(&["flushdb"], args) => {
-                self.queue.extend(self.target_db(db).map(for_all_nodes));
+                self.queue.extend(self.target_db(db).map(for_whole_db));
             }
-            Effect::Databases if may_repeat => self.queue.push(for_all_nodes(0)),
-            Effect::Functions => self.queue.push(for_all_nodes(0)),
-            Effect::Message if self.target.is_replica() => self.queue.push(for_all_nodes(0)),
+            Effect::Databases if may_repeat => self.queue.push(for_whole_db(0)),
+            Effect::Functions => self.queue.push(for_whole_db(0)),
+            Effect::Message if self.target.is_replica() => self.queue.push(for_whole_db(0)),
             Effect::Message | Effect::None => {}
             Effect::Databases | Effect::Refused => {
                 bail!("the source ran {}, which the import cannot repeat", name_of(args));
@@ -349,10 +364,11 @@ impl<T: ImportTarget> Copier<T> {
 
     /// Marks the keys of a replayed request if it failed, or if an earlier one with any of its keys did.
     fn check_replay(&mut self, request: &Request, reply: &OwnedFrame) -> anyhow::Result<()> {
+        let first = request.commands[0].as_args();
         match reply {
             OwnedFrame::Error(text) if text.starts_with("OOM") => bail!(TargetTooSmall),
-            OwnedFrame::Error(text) if request.slot.is_none() => {
-                bail!("the target refuses {} of the source: {text}", name_of(request.commands[0].as_args()));
+            OwnedFrame::Error(text) if request.slot.is_none() || is_among(&["flushdb"], first) => {
+                bail!("the target refuses {} of the source: {text}", name_of(first));
             }
             _ => {}
         }
@@ -363,7 +379,7 @@ impl<T: ImportTarget> Copier<T> {
                 bail!("the source ran SWAPDB after keys were copied by value");
             }
             if let Effect::Keys(keys) = effect_of(args)
-                && (is_error(reply) || !self.has_current_inputs(args, &keys))
+                && (is_error(reply) || !self.has_current_inputs(request.db, args, &keys))
             {
                 self.mark_stale(self.only_db.unwrap_or(request.db), args, &keys);
             }
@@ -373,8 +389,7 @@ impl<T: ImportTarget> Copier<T> {
 }
 
 fn delete(db: u64, key: &[u8]) -> Request {
-    let commands = vec![OwnedArgs::from_slices(&[&b"DEL"[..], key])];
-    Request { db, slot: Some(slot_of(key)), commands, is_repeatable: true }
+    Request::for_key(db, &[b"DEL", key])
 }
 
 /// RESTORE with REPLACE.
@@ -386,6 +401,5 @@ fn restore(db: u64, key: &[u8], fetched: FetchedValue, options: &[&str]) -> Requ
     let words = [&b"RESTORE"[..], key, expires_at.as_bytes(), &value, b"REPLACE", b"ABSTTL"]
         .into_iter()
         .chain(options.iter().map(|word| word.as_bytes()));
-    let commands = vec![OwnedArgs::from_slices(&words.collect::<Vec<_>>())];
-    Request { db, slot: Some(slot_of(key)), commands, is_repeatable: true }
+    Request::for_key(db, &words.collect::<Vec<_>>())
 }

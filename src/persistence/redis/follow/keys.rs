@@ -105,7 +105,12 @@ impl<'a> KeyReader<'a> {
     fn run_once(&mut self, pipeline: &[u8], commands: usize) -> anyhow::Result<Vec<OwnedFrame>> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => ServerConnection::open(&(self.source)()?)?,
+            None => {
+                let mut connection = ServerConnection::open(&(self.source)()?)?;
+                // Only a Larder cluster needs it. If that has refused it, SELECT fails.
+                let _ = connection.announce_databases();
+                connection
+            }
         };
         connection.send(pipeline)?;
         let replies = (0..commands).map(|_| connection.reply()).collect::<anyhow::Result<_>>()?;
@@ -141,11 +146,7 @@ impl<'a> KeyReader<'a> {
         let now_ms = self.clock.wall_ms();
         let value = |((db, _), replies): (&DbKey, &[OwnedFrame])| match &replies[0] {
             // A connection begins in database 0, so a refusal to select that one does no harm.
-            OwnedFrame::Error(text) if *db != 0 => match text.starts_with("ERR") {
-                // The source has no such database.
-                true => Ok(None),
-                false => Err(refusal(&text.escape_default().to_string())),
-            },
+            OwnedFrame::Error(text) if *db != 0 => Err(refusal(&text.escape_default().to_string())),
             _ => FetchedValue::from_replies(&replies[1..], now_ms).map_err(|text| refusal(&text.to_string())),
         };
         keys.iter().zip(replies.chunks(1 + VALUE_COMMANDS.len())).map(value).collect()

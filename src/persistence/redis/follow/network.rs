@@ -3,6 +3,8 @@
 //!
 //! During a live import, each connection makes its node keep expired keys. That guarantee ends for a slot when the
 //! connection is lost, or the slot moves.
+//!
+//! The databases 1 to 15 of a cluster are slots like the others, except that they have no owner until their first use.
 
 use std::thread;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::{SLOT_COUNT, Slot};
+use crate::base::slot::{Slot, UNITS_MAX};
 use crate::client::connection::{ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
@@ -42,20 +44,20 @@ impl NetworkTarget {
     /// # Errors
     /// One line for the user.
     pub fn open(seed: &ServerTarget, is_live: bool) -> anyhow::Result<Self> {
-        let topology = Topology::discover(std::slice::from_ref(seed))?;
-        let OwnedFrame::Array(pair) = ServerConnection::open(seed)?.call(&["CONFIG", "GET", "databases"])?
-        else {
+        let mut link = ServerConnection::open(seed)?;
+        // A cluster that refuses it shows one database, so the keys of the others count as skipped.
+        let _ = link.announce_databases();
+        let OwnedFrame::Array(pair) = link.call(&["CONFIG", "GET", "databases"])? else {
             bail!("invalid reply to CONFIG GET");
         };
         let databases = pair.get(1).and_then(text_of).and_then(|count| count.parse().ok()).unwrap_or(1);
         // Requests are pipelined behind their SELECT. If that were refused, they would change another database.
         if databases > 1 {
-            ServerConnection::open(seed)?
-                .call_status(&["SELECT", "0"])
-                .context("the target refuses SELECT")?;
+            link.call_status(&["SELECT", "0"]).context("the target refuses SELECT")?;
         }
+        let topology = discover(std::slice::from_ref(seed), databases)?;
         let links = topology.primaries.iter().map(|_| None).collect();
-        let keeps_expired = vec![true; SLOT_COUNT];
+        let keeps_expired = vec![true; UNITS_MAX];
         Ok(Self { seed: seed.clone(), links, topology, databases, is_live, keeps_expired })
     }
 
@@ -74,6 +76,9 @@ impl NetworkTarget {
 
     fn connect(&mut self, node: usize) -> anyhow::Result<ServerConnection> {
         let mut link = ServerConnection::open(&self.topology.primaries[node])?;
+        if self.topology.is_cluster && self.databases > 1 {
+            link.announce_databases()?;
+        }
         if self.is_live {
             link.send_command(&["CLIENT", "IMPORT-SOURCE", "ON"])?;
             // The gateway refuses it, and so do other servers.
@@ -122,16 +127,64 @@ impl NetworkTarget {
     /// Reads the owners of the slots again. The next attempt shows if no node has answered.
     fn refresh(&mut self) {
         let seeds = [&self.topology.primaries[..], std::slice::from_ref(&self.seed)].concat();
-        let Ok(topology) = Topology::discover(&seeds) else { return };
+        let Ok(topology) = discover(&seeds, self.databases) else { return };
         let earlier = std::mem::replace(&mut self.topology, topology);
         let earlier_node = |primary| earlier.primaries.iter().position(|known| known == primary);
         let earlier_nodes: Vec<Option<usize>> = self.topology.primaries.iter().map(earlier_node).collect();
         // The connections to the remaining primaries stay open, so that they keep their expired keys.
         self.links = earlier_nodes.iter().map(|node| self.links[(*node)?].take()).collect();
         for (slot, keeps_expired) in self.keeps_expired.iter_mut().enumerate() {
-            *keeps_expired &= earlier_nodes[self.topology.owners[slot]] == Some(earlier.owners[slot]);
+            let has_stayed = earlier_nodes[self.topology.owners[slot]] == Some(earlier.owners[slot]);
+            // The first owner of a database has lost no keys.
+            *keeps_expired &=
+                has_stayed || Slot::new(slot as u16).is_some_and(|slot| is_unused(&earlier, slot));
         }
     }
+
+    /// Makes a cluster choose owners for the unused databases among the requests. A request that must not be repeated would
+    /// otherwise fail with a redirect.
+    fn place_databases(&mut self, requests: &[Request]) -> anyhow::Result<()> {
+        for request in requests {
+            if request.slot.is_some_and(|slot| is_unused(&self.topology, slot)) {
+                let commands = vec![OwnedArgs::from_slices(&["DBSIZE"])];
+                let first_use = Request { db: request.db, slot: request.slot, commands, is_repeatable: true };
+                if let [OwnedFrame::Error(text)] = &self.run_with_retries(&[first_use])?[..] {
+                    bail!("the target refuses DBSIZE: {text}");
+                }
+                self.refresh();
+            }
+        }
+        Ok(())
+    }
+
+    fn run_with_retries(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
+        let mut replies = vec![OwnedFrame::Null; requests.len()];
+        let mut open = Vec::from_iter(0..requests.len());
+        for _ in 0..ATTEMPTS {
+            self.run_once(requests, &open, &mut replies);
+            open.retain(|number| temporary_error(&replies[*number]).is_some());
+            if !open.is_empty() {
+                thread::sleep(RETRY);
+                self.refresh();
+            }
+            open.retain(|number| requests[*number].is_repeatable);
+            if open.is_empty() {
+                return Ok(replies);
+            }
+        }
+        let reason = temporary_error(&replies[open[0]]).unwrap_or_default();
+        Err(anyhow!("the target does not accept keys: {}", reason.trim_start_matches("LOST ")))
+    }
+}
+
+/// The owners of all slots of a target with this number of databases.
+fn discover(seeds: &[ServerTarget], databases: u64) -> anyhow::Result<Topology> {
+    if databases > 1 { Topology::discover_with_databases(seeds) } else { Topology::discover(seeds) }
+}
+
+/// Whether the slot is that of a database which a cluster has not placed yet.
+fn is_unused(topology: &Topology, slot: Slot) -> bool {
+    topology.is_cluster && !slot.is_hash_slot() && !topology.used_databases.contains(&slot)
 }
 
 fn changes_libraries(request: &Request) -> bool {
@@ -181,22 +234,8 @@ impl ImportTarget for NetworkTarget {
     }
 
     fn run(&mut self, requests: &[Request]) -> anyhow::Result<Vec<OwnedFrame>> {
-        let mut replies = vec![OwnedFrame::Null; requests.len()];
-        let mut open = Vec::from_iter(0..requests.len());
-        for _ in 0..ATTEMPTS {
-            self.run_once(requests, &open, &mut replies);
-            open.retain(|number| temporary_error(&replies[*number]).is_some());
-            if !open.is_empty() {
-                thread::sleep(RETRY);
-                self.refresh();
-            }
-            open.retain(|number| requests[*number].is_repeatable);
-            if open.is_empty() {
-                return Ok(replies);
-            }
-        }
-        let reason = temporary_error(&replies[open[0]]).unwrap_or_default();
-        Err(anyhow!("the target does not accept keys: {}", reason.trim_start_matches("LOST ")))
+        self.place_databases(requests)?;
+        self.run_with_retries(requests)
     }
 
     fn evicted_keys(&mut self) -> u64 {

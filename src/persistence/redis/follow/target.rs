@@ -2,19 +2,27 @@
 
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::Slot;
+use crate::base::slot::{Slot, slot_in};
 use crate::resp::args::OwnedArgs;
 
 /// Commands that run one after the other on one node.
 #[derive(Debug)]
 pub struct Request {
     pub db: u64,
-    /// The slot of the first key; `None` for commands that all nodes need.
+    /// The slot of the first key or of the database; `None` for commands that all nodes need.
     pub slot: Option<Slot>,
     /// One command, or a transaction from MULTI to EXEC.
     pub commands: Vec<OwnedArgs>,
     /// Whether a second run does no harm, so that it may be retried after a redirect or a lost connection.
     pub is_repeatable: bool,
+}
+
+impl Request {
+    /// A command on one key whose second run does no harm. `words` has its name, and then the key.
+    pub fn for_key(db: u64, words: &[&[u8]]) -> Self {
+        let slot = Some(slot_in(db as usize, words[1]));
+        Self { db, slot, commands: vec![OwnedArgs::from_slices(words)], is_repeatable: true }
+    }
 }
 
 /// A server or cluster. Errors are one line for the operator, and end the import.
