@@ -199,7 +199,7 @@ impl Db {
     }
 
     /// Records an access: frequency and access clock.
-    #[inline]
+    #[inline(always)]
     pub fn touch(&mut self, found: Found, now_ms: u64) {
         let handle = self.handle(found);
         let cell = self.arena.cell_mut(handle);
@@ -422,7 +422,7 @@ pub(super) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) ->
 }
 
 /// The key of an entry, for callers that have borrowed other parts of the database.
-#[inline]
+#[inline(always)]
 pub(super) fn key_in<'a>(arena: &'a Arena, objects: &'a ObjectTable, handle: Handle) -> &'a [u8] {
     let cell = arena.cell(handle);
     let key = entry::key(cell);

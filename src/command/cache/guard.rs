@@ -62,7 +62,7 @@ pub fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
 ///
 /// # Errors
 /// `WRONGTYPE`.
-#[inline]
+#[inline(always)]
 pub fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
     // A read that goes on waiting is not counted as another miss.
     if wait::has_waited(cx) && waits_for_key(cx, key)? {

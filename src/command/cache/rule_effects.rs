@@ -11,7 +11,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::session::{Session, Transaction};
-use crate::command::core::spec::flags::{DENYOOM, WRITE};
+use crate::command::core::spec::flags::DENYOOM;
 use crate::command::core::spec::key_spec::{OW, RW};
 use crate::config::choices::EvictionPolicy;
 use crate::hub::Hub;
@@ -24,15 +24,12 @@ use crate::store::eviction::pinned::PINNED_PERCENT_MAX;
 use crate::store::key::Key;
 use crate::store::value::ValueType;
 
-/// Calls the handler of a command, and then applies `TTL` and `MAXTTL` to the strings that it has changed.
+/// Calls the handler of a write, and then applies `TTL` and `MAXTTL` to the strings that it has changed.
 ///
 /// # Errors
 /// That of the handler, or `OOM` if the store has no room for an expiration.
 #[inline(never)]
 pub fn call_handler(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) -> Result<(), Error> {
-    if !command.spec.has(WRITE) {
-        return (command.handler)(cx, args);
-    }
     let dirty = cx.data.dirty;
     let mark = cx.reply.mark();
     let mut result = (command.handler)(cx, args);

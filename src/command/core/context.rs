@@ -466,14 +466,11 @@ impl<'a> Data<'a> {
     ///
     /// # Panics
     /// As [`Data::db`].
-    #[inline]
+    #[inline(always)]
     pub fn db_by_number(&mut self, key: &Key<'_>, number: usize) -> &mut Db {
         match &mut self.locked {
             LockedShards::One(guard) if guard.number() == key.shard => guard.db(number),
-            LockedShards::Many(guards) => {
-                let at = guards.binary_search_by_key(&key.shard, ShardGuard::number);
-                guards[at.expect("a command uses only keys that its spec declares")].db(number)
-            }
+            LockedShards::Many(guards) => guard_of(guards, key.shard).db(number),
             _ => panic!("a command uses only keys that its spec declares"),
         }
     }
@@ -580,6 +577,16 @@ impl<'a> Data<'a> {
             }
         }
     }
+}
+
+/// The guard of a shard among sorted guards.
+///
+/// # Panics
+/// As [`Data::db`].
+#[inline(never)]
+fn guard_of<'g, 'a>(guards: &'g mut [ShardGuard<'a>], shard: usize) -> &'g mut ShardGuard<'a> {
+    let at = guards.binary_search_by_key(&shard, ShardGuard::number);
+    &mut guards[at.expect("a command uses only keys that its spec declares")]
 }
 
 #[cfg(test)]

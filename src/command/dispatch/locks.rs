@@ -109,7 +109,7 @@ fn visited_shards(data: &Data<'_>, command: &Command) -> u64 {
 }
 
 /// Unlocks the shards and then delivers keyspace events.
-#[inline]
+#[inline(always)]
 pub fn unlock(cx: &mut Cx<'_>) {
     let is_observed = cx.data.event_classes != 0 || cx.hub.clients.blocked.any() || cx.hub.tracking.any();
     if is_observed {

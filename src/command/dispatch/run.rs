@@ -172,12 +172,13 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) -> Result<(), Error> {
     sample::count(cx, command.spec, args);
-    let result = match cx.data.rules {
-        None => (command.handler)(cx, args),
-        Some(_) => rule_effects::call_handler(cx, command, args),
+    let result = if cx.data.rules.is_some() && command.spec.has(WRITE) {
+        rule_effects::call_handler(cx, command, args)
+    } else {
+        (command.handler)(cx, args)
     };
     locks::record_effects(cx, command, args);
     result

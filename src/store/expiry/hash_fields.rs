@@ -18,9 +18,14 @@ use crate::store::value::{Collection, PackedEncoding, Value};
 const HASHES_PER_SLICE: usize = 16;
 
 /// When the first field of an entry's hash expires, in Unix ms; `None` if no field does.
-#[inline]
+#[inline(always)]
 fn next_field_expiry_ms(arena: &Arena, objects: &ObjectTable, handle: Handle) -> Option<u64> {
     let cell = arena.cell(handle);
+    // Each write of a string comes here, and should not pay for a call.
+    if entry::kind(cell) == EntryKind::Inline { None } else { next_field_expiry_in(cell, objects) }
+}
+
+fn next_field_expiry_in(cell: &[u8], objects: &ObjectTable) -> Option<u64> {
     match entry::kind(cell) {
         EntryKind::Inline => None,
         EntryKind::Packed => {

@@ -28,7 +28,7 @@ pub(in crate::store) fn deadline_ms(cell: &[u8], origin_ms: u64) -> Option<u64> 
 }
 
 impl Db {
-    #[inline]
+    #[inline(always)]
     pub(in crate::store) fn freshness(&self, handle: Handle, now_ms: u64) -> Freshness {
         Freshness::of(
             self.handle_expires_at_ms(handle),
