@@ -327,15 +327,21 @@ impl ConfigReader {
     }
 
     /// Updates the snapshot if the version has changed; returns whether it did.
+    #[inline(always)]
     pub fn refresh(&mut self) -> bool {
         let version = self.store.version();
         if version == self.version {
             return false;
         }
-        // The version is read first, so a concurrent change is seen at the next call at the latest.
+        self.reload(version);
+        true
+    }
+
+    /// The version was read first, so a concurrent change is seen at the next refresh at the latest.
+    #[cold]
+    fn reload(&mut self, version: u64) {
         self.snapshot = self.store.load();
         self.version = version;
-        true
     }
 }
 

@@ -76,12 +76,12 @@ impl From<ArenaFull> for EditError {
 
 impl Db {
     /// The type of an entry's value.
-    #[inline]
+    #[inline(always)]
     pub fn value_type(&self, found: Found) -> ValueType {
         self.type_at(self.handle(found))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn type_at(&self, handle: Handle) -> ValueType {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {

@@ -188,7 +188,7 @@ impl Db {
     }
 
     /// Finds the key's entry if it is fresh. An expired entry is removed. A stale one stays, until a write replaces it.
-    #[inline]
+    #[inline(always)]
     pub fn find(&mut self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
         let found = self.peek(key)?;
         if self.is_fresh(found, now_ms) {

@@ -189,7 +189,7 @@ pub fn has_attributes(cell: &[u8]) -> bool {
 }
 
 /// The entry's attributes.
-#[inline]
+#[inline(always)]
 pub fn attributes(cell: &[u8]) -> Attributes<'_> {
     if has_attributes(cell) {
         Attributes::from_stored(&cell[attributes_range(cell)])

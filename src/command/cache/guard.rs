@@ -178,7 +178,7 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>) {
 }
 
 /// Returns whether this reader is chosen to reload an entry, and so gets null.
-#[inline]
+#[inline(always)]
 fn refreshes_early(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
     is_refresh_time(cx.data.db(key), found, cx.now_ms) && begin_refresh(cx, key, found)
 }

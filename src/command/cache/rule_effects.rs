@@ -13,6 +13,7 @@ use crate::command::core::registry::Command;
 use crate::command::core::session::{Session, Transaction};
 use crate::command::core::spec::flags::DENYOOM;
 use crate::command::core::spec::key_spec::{OW, RW};
+use crate::command::core::spec::rules::GatewayRule;
 use crate::config::choices::EvictionPolicy;
 use crate::hub::Hub;
 use crate::hub::clients::flag;
@@ -161,7 +162,7 @@ pub fn check_transaction(hub: &Hub, session: &Session, transaction: &Transaction
     let mut pinned_bytes = 0;
     for (command, args) in &transaction.queue {
         let args = args.as_args();
-        if command.full_name == "select" {
+        if command.spec.gateway == GatewayRule::Select {
             db = parse_i64(&args[1]).and_then(|number| usize::try_from(number).ok()).unwrap_or(db);
         } else if command.spec.has(DENYOOM)
             && let Err(error) = reject_pinned_keys(hub, session, db, command, args)

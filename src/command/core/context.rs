@@ -457,7 +457,7 @@ impl<'a> Data<'a> {
     ///
     /// # Panics
     /// If the shard is not locked, because the command's spec does not declare the key.
-    #[inline]
+    #[inline(always)]
     pub fn db(&mut self, key: &Key<'_>) -> &mut Db {
         self.db_by_number(key, self.db)
     }

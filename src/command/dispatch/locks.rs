@@ -168,7 +168,7 @@ fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 ///
 /// # Errors
 /// A redirect, or BUSY because of a script. Otherwise the command is marked for a retry.
-#[inline]
+#[inline(always)]
 pub fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<(), Error> {
     if cx.hub.keyspace.reserved_shards() != 0 {
         check_script_reservation(cx)?;

@@ -38,7 +38,7 @@ impl Db {
     }
 
     /// Whether an entry is neither stale nor expired.
-    #[inline]
+    #[inline(always)]
     pub fn is_fresh(&self, found: Found, now_ms: u64) -> bool {
         self.freshness(self.handle(found), now_ms) == Freshness::Fresh
     }

@@ -35,7 +35,7 @@ pub mod set_options;
 ///
 /// # Errors
 /// `WRONGTYPE` if the value has another type.
-#[inline]
+#[inline(always)]
 pub fn require_string(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Result<Option<Found>, Error> {
     match found {
         Some(found) if cx.data.db(key).value_type(found) != ValueType::String => Err(Error::WrongType),
