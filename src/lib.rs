@@ -64,6 +64,7 @@
 //!
 //! Data:
 //! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
+//! - the shards of a database: `store/key.rs`; a database that outgrows its node: `store/memory/databases.rs`
 //! - prefix rules: `base/rules` has their types, `hub/rules.rs` those in effect; `command/cache/rule_effects.rs` and
 //!   `store/eviction/pinned.rs` apply them
 //! - expired keys and hash fields: `store/expiry`; its `active.rs` removes those that no command reads
@@ -108,6 +109,7 @@
 //! - **cache tag**: a name that `SET … TAGS` gives to keys, so that they can be purged together; not a hash tag.
 //! - **cell**: the piece of the arena that holds one entry or one bucket of the index.
 //! - **client tracking**: the server remembers the keys that clients have cached, and sends invalidations.
+//! - **database slot**: in a cluster, the one slot of a database from 1 to 15. It has a shard of its own.
 //! - **drain**: a node migrates all its slots to others, then leaves the cluster.
 //! - **eviction**: removal of keys because `maxmemory` is reached.
 //! - **expiry**: removal of keys or hash fields whose TTL has ended.
@@ -118,6 +120,7 @@
 //! - **generation**: the number of recoveries of a cluster; part of the slot table.
 //! - **gossip**: messages by which nodes find each other and exchange metadata.
 //! - **hand-over**: a primary makes a replica the owner of slots, without a copy.
+//! - **hash slot**: one of 16,384 parts of the key space, by the CRC16 of the key or its hash tag.
 //! - **hidden slot**: a slot whose keys are in the store, but not visible to clients: it arrives, leaves or is followed.
 //! - **hub**: the services that all connections of a process share.
 //! - **import**: in `store/transfer` and `peer`, the target's side of a copy. In `cli` and `persistence`, the copy of a
@@ -145,7 +148,7 @@
 //! - **rule**: options for the keys with a prefix, from the configuration or from PREFIX SET.
 //! - **seed**: an address of `cluster-seeds`, at which a node looks for others.
 //! - **shard**: a part of one node's store with its own lock; not a shard of Redis Cluster.
-//! - **slot**: one of 16,384 parts of the key space, by the CRC16 of the key or its hash tag.
+//! - **slot**: a hash slot or a database slot.
 //! - **slot table**: the members, the owner of each slot, and the migrations in progress; replicated by Raft.
 //! - **snapshot**: the keys of a node in Redis's RDB format.
 //! - **source**, **target**: the node that gives slots in a migration, and the one that receives them.

@@ -108,6 +108,7 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         prefixes: prefixes(hub),
         memory_used_bytes: hub.keyspace.used_bytes(),
         memory_pinned_bytes: hub.keyspace.pinned_bytes(),
+        memory_databases_bytes: hub.keyspace.all_databases_bytes(),
         memory_limit_bytes: hub.keyspace.limit_bytes(),
         memory_reserved_bytes: hub.keyspace.reserved_bytes(),
         memory_resident_bytes: process::resident_bytes(),

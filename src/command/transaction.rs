@@ -176,17 +176,18 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
 }
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.
-fn check_memory(cx: &Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
-    if !transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM)) {
-        return Ok(());
-    }
-    if cx.data.rules.is_some() {
+fn check_memory(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
+    let grows = transaction.queue.iter().any(|(command, _)| command.spec.has(DENYOOM));
+    if grows && cx.data.rules.is_some() {
         rule_effects::check_transaction(cx.hub, cx.session, transaction)?;
     }
-    if cx.hub.keyspace.is_over_limit() {
-        cx.hub.keyspace.evict_for(cx.data.shard_map().any_shard(0), 0).map_err(|_| Error::OutOfMemory)?;
-    }
-    Ok(())
+    // A script cannot evict under the locks of EXEC, and its flags decide what it may do without memory.
+    let has_script = transaction.queue.iter().any(|(command, _)| command.spec.script.is_some());
+    let keyspace = &cx.hub.keyspace;
+    cx.worker.has_exec_found_no_room = (grows || has_script)
+        && keyspace.is_full_for(cx.session.db)
+        && keyspace.evict_for(cx.data.shard_map().any_shard(0), 0).is_err();
+    if grows && cx.worker.has_exec_found_no_room { Err(Error::OutOfMemory) } else { Ok(()) }
 }
 
 /// Runs the commands of a transaction under the locks of all its shards.

@@ -130,6 +130,7 @@ parameters! {
         /// Worker threads; 0 for one per available core (CPU affinity and container quota).
         threads: u64 = Param::integer("threads", 0, 1024, "0");
         /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread.
+        /// A cluster node has at most 32.
         shards: u64 = Param::integer("shards", 0, SHARDS_MAX as i64, "0");
         /// Number of logical databases for SELECT. A cluster serves those from 1 on at `gateway-port` only.
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");
@@ -203,7 +204,7 @@ parameters! {
     }
     "Event notification" {
         /// Keyspace events to publish: `K` for keyspace channels, `E` for keyevent channels, then classes out of
-        /// `g$lshzxetdmn` or `A`. Events without subscribers cost nothing.
+        /// `g$lshzxetdmn` or `A`. Events without subscribers cost nothing, unless another node has a gateway.
         notify_keyspace_events: KeyspaceEvents = Param::plain("notify-keyspace-events", "").mutable();
     }
     "Snapshots" {

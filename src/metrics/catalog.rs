@@ -83,6 +83,8 @@ catalog! {
     MEMORY_USED = Gauge "larder_memory_used_bytes" [] "Memory used that counts towards maxmemory.";
     MEMORY_PINNED = Gauge "larder_memory_pinned_bytes" []
         "Memory of the keys with the rule EVICT no. Their writes fail above half of maxmemory.";
+    MEMORY_DATABASES = Gauge "larder_memory_databases_bytes" []
+        "Memory of the databases 1 to 15 on a cluster node, including copies. Above half of maxmemory, they give way to other keys.";
     MEMORY_MAX = Gauge "larder_memory_max_bytes" [] "Value of maxmemory; 0 for no limit.";
     MEMORY_RESERVED = Gauge "larder_memory_reserved_bytes" []
         "Part of maxmemory withheld from data for clients, or because resident memory exceeds its target.";

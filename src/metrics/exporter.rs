@@ -106,6 +106,8 @@ pub struct MetricsSample {
     pub memory_used_bytes: u64,
     /// The part of it for keys with the rule `EVICT no`.
     pub memory_pinned_bytes: u64,
+    /// The part for the databases 1 to 15 of a cluster node.
+    pub memory_databases_bytes: u64,
     /// `maxmemory`; 0 for no limit.
     pub memory_limit_bytes: u64,
     /// Part of maxmemory withheld from data.
@@ -279,6 +281,7 @@ impl Exporter {
         self.counter(&catalog::PURGED, &[], sample.purged);
         self.gauge(&catalog::MEMORY_USED, &[], sample.memory_used_bytes as f64);
         self.gauge(&catalog::MEMORY_PINNED, &[], sample.memory_pinned_bytes as f64);
+        self.gauge(&catalog::MEMORY_DATABASES, &[], sample.memory_databases_bytes as f64);
         self.gauge(&catalog::MEMORY_MAX, &[], sample.memory_limit_bytes as f64);
         self.gauge(&catalog::MEMORY_RESERVED, &[], sample.memory_reserved_bytes as f64);
         self.gauge(&catalog::RESIDENT_MEMORY, &[], sample.memory_resident_bytes as f64);

@@ -378,8 +378,12 @@ impl Keyspace {
     /// Evicts entries before a write to `shard` that will add about `wanted_bytes`. The caller must hold no lock.
     ///
     /// The work is bounded by the size of the write. If the bound is reached first, the write proceeds, and later
-    /// writes and maintenance ticks evict further. The write fails only if no entry may be evicted.
+    /// writes and maintenance ticks evict further. The write fails only if no entry may be evicted, or none of its
+    /// own database if that has outgrown a cluster node (`memory/databases.rs`).
     pub fn evict_for(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        if shard >= self.shard_map().hash_shards() {
+            self.shrink_database(shard, slices_for(wanted_bytes))?;
+        }
         self.evict_to(self.tolerated_bytes(), shard, wanted_bytes, |victim| Some(self.lock(victim)))
     }
 
@@ -412,7 +416,7 @@ impl Keyspace {
             return Err(OutOfMemory);
         }
         let mut search = VictimSearch::new(self, shard);
-        let mut slices = SLICES_MIN + wanted_bytes / SLICE_BYTES;
+        let mut slices = slices_for(wanted_bytes);
         while slices > 0 {
             slices -= 1;
             let bytes = excess_bytes();
@@ -604,6 +608,11 @@ impl ShardGuard<'_> {
             }
         }
     }
+}
+
+/// Eviction slices that a write of this size may run.
+fn slices_for(wanted_bytes: usize) -> usize {
+    SLICES_MIN + wanted_bytes / SLICE_BYTES
 }
 
 fn spawn_dropper(pending: Arc<AtomicUsize>) -> SyncSender<DeferredDrop> {

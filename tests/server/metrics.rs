@@ -56,6 +56,7 @@ fn sample() -> MetricsSample {
         }],
         memory_used_bytes: 123_456_789,
         memory_pinned_bytes: 3_000,
+        memory_databases_bytes: 4_000,
         memory_limit_bytes: 1 << 30,
         memory_reserved_bytes: 1_000_000,
         memory_resident_bytes: 200_000_000,

@@ -92,6 +92,19 @@ groups:
             is noeviction, or volatile with too few keys that have a time to live, or clients' buffers take it (INFO
             memory, CLIENT LIST). Writes are refused by -OOM meanwhile. Raise maxmemory or change the policy.
 
+      - alert: LarderDatabasesLarge
+        expr: larder_memory_databases_bytes / (larder_memory_max_bytes > 0) > 0.4
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The databases 1 to 15 are about to outgrow a node.
+          description: >-
+            The databases and their copies on {{ $labels.instance }} use {{ $value | humanizePercentage }} of maxmemory.
+            Above half, they lose keys or refuse writes by -OOM once the node or a replica is nearly full. More nodes do
+            not make one database smaller. See the sizes with larder cluster status, then empty a queue that has grown,
+            move a database to another node, or raise maxmemory.
+
       - alert: LarderMemoryResident
         expr: process_resident_memory_bytes > 1.3 * (larder_memory_max_bytes > 0) + 64 * 1024 * 1024
         for: 10m

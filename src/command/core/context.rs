@@ -75,6 +75,8 @@ pub struct WorkerState {
     pub has_lease: bool,
     /// Whether a command of the batch has touched data.
     pub touched_data: bool,
+    /// Whether the running EXEC found memory full at its start, and nothing to evict.
+    pub has_exec_found_no_room: bool,
     /// Wait of the last command, if that blocks. The caller of `execute` takes it.
     pub pending_wait: Option<PendingWait>,
     /// The blocked or offloaded command, and the slot of its keys.
@@ -137,6 +139,7 @@ impl WorkerLocal {
             users_version: hub.security.users.version(),
             has_lease: false,
             touched_data: false,
+            has_exec_found_no_room: false,
             pending_wait: None,
             waiting_command: None,
             ready_keys: VecDeque::new(),

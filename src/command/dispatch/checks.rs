@@ -13,6 +13,7 @@ use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::command::dispatch::{joining, restrictions};
+use crate::hub::Hub;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 
@@ -60,7 +61,7 @@ fn check_memory(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    if !command.spec.has(DENYOOM) {
+    if !command.spec.has(DENYOOM) || session.db != 0 && is_on_other_node(&worker.hub, session.db) {
         return Ok(());
     }
     let bytes = args.total_bytes();
@@ -68,10 +69,15 @@ fn check_memory(
         rule_effects::reject_pinned_keys(&worker.hub, session, session.db, command, args)?;
     }
     let wanted_bytes = if bytes < EVICTION_CHECK_MIN_BYTES { 0 } else { bytes };
-    if wanted_bytes == 0 && !worker.hub.keyspace.is_over_limit() {
+    if wanted_bytes == 0 && !worker.hub.keyspace.is_full_for(session.db) {
         return Ok(());
     }
     evict(worker, session.db, command, args, wanted_bytes)
+}
+
+/// Returns whether this node does not serve a database. A gateway still queues the commands of its transactions.
+fn is_on_other_node(hub: &Hub, db: usize) -> bool {
+    hub.keyspace.map_of(db).database_slot().is_some_and(|slot| !hub.cluster.router.serves(slot))
 }
 
 /// Evicts keys until a command can add `wanted_bytes`.

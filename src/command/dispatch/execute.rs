@@ -133,11 +133,7 @@ fn dispatch(
     let slot = match checks::check(worker, session, command, args) {
         Ok(slot) => slot,
         Err(AdmitError::Retry) => return CommandOutcome::Retry,
-        Err(AdmitError::Remote(slot)) => {
-            // The database of a running purge has moved, and its new owner starts over.
-            session.purge = None;
-            return CommandOutcome::Remote(slot);
-        }
+        Err(AdmitError::Remote(slot)) => return CommandOutcome::Remote(slot),
         Err(AdmitError::Rejected(error)) => {
             reject(worker, session, reply, Some(command), args, error);
             return CommandOutcome::Done;

@@ -346,12 +346,12 @@ pub fn permissions(
 /// Whether memory is over `maxmemory` and nothing can be evicted. Releases the shard locks while it evicts.
 fn is_out_of_memory(cx: &mut Cx<'_>) -> Result<bool, Error> {
     let hub = cx.hub;
-    if !hub.keyspace.is_over_limit() {
+    if !hub.keyspace.is_full_for(cx.session.db) {
         return Ok(false);
     }
     // EXEC evicts before it starts, and its locks must not be released.
     if cx.data.keeps_locks {
-        return Ok(true);
+        return Ok(cx.worker.has_exec_found_no_room);
     }
     let shard = cx.data.shard_map().any_shard(cx.now_ms);
     let evicted = locks::without_locks(cx, || hub.keyspace.evict_for(shard, 0))?;

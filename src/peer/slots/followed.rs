@@ -12,9 +12,6 @@ use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::SlotTable;
 use crate::peer::slots::ownership::{OwnershipState, SlotOwnership};
 
-/// A new copy of a database displaces keys at once while the node's databases take at most `maxmemory` divided by this.
-const DISPLACING_DATABASES_SHARE: u64 = 2;
-
 /// The copies that this node has of one primary's slots.
 #[derive(Default)]
 pub struct CopiesOf {
@@ -190,8 +187,7 @@ impl SlotOwnership {
         if self.hub.cluster.status().has_first_share() {
             due = due.intersection(&slots_of_stopping_owners(table));
         }
-        if databases_bytes.saturating_add(growth_bytes) <= keyspace.limit_bytes() / DISPLACING_DATABASES_SHARE
-        {
+        if databases_bytes.saturating_add(growth_bytes) <= keyspace.databases_share_bytes() {
             due = due.union(&table.used_databases());
         }
         state.dirty.is_empty() && slots.is_subset(&stored.union(&due))

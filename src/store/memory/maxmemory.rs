@@ -32,7 +32,7 @@ impl Keyspace {
         (self.shard_map().hash_shards()..self.shards()).map(|shard| self.live_bytes(shard)).sum()
     }
 
-    fn live_bytes(&self, shard: usize) -> u64 {
+    pub(super) fn live_bytes(&self, shard: usize) -> u64 {
         let shared = &self.shards[shard];
         (shared.used.load(Ordering::Relaxed) - shared.reusable.load(Ordering::Relaxed)).max(0).cast_unsigned()
     }

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 /// Time without a new slot table after which a rebalance has probably ended.
 const SETTLE_MS: u64 = 500;
+/// Calls of `Keyspace::balance_roles` for which a [`ReplicaCeiling`] holds after the last report: about a second.
+const CEILING_TICKS: u64 = 10;
 
 /// The state; see the module. Without followed slots and replicas, it stays at its default.
 #[derive(Debug, Default)]
@@ -24,6 +26,7 @@ pub(in crate::store) struct Roles {
     pub(super) table_changed_ms: AtomicU64,
     /// Bytes that replicas ask this node to free.
     pub(super) pressure: AtomicI64,
+    pub(super) replica_ceiling: ReplicaCeiling,
     /// Unix time of the first refused copy, and of the last one.
     pub(super) crowded_since_ms: AtomicU64,
     pub(super) refused_ms: AtomicU64,
@@ -48,5 +51,39 @@ impl Roles {
             self.shards_with_copies.fetch_or(1 << shard, Ordering::Relaxed);
         }
         self.expiry_delay_ms.load(Ordering::Relaxed)
+    }
+}
+
+/// The size of this node's databases 1 to 15 at which a replica had no more room.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaCeiling {
+    bytes: AtomicU64,
+    /// 0 if there is no ceiling.
+    ticks_left: AtomicU64,
+}
+
+impl ReplicaCeiling {
+    /// The ceiling; `u64::MAX` if there is none.
+    pub(super) fn bytes(&self) -> u64 {
+        if self.ticks_left.load(Ordering::Relaxed) == 0 {
+            u64::MAX
+        } else {
+            self.bytes.load(Ordering::Relaxed)
+        }
+    }
+
+    /// Records the report of a replica.
+    pub(super) fn lower_to(&self, bytes: u64) {
+        self.bytes.store(bytes.min(self.bytes()), Ordering::Relaxed);
+        self.ticks_left.store(CEILING_TICKS, Ordering::Relaxed);
+    }
+
+    /// Counts down to the end of the ceiling.
+    pub(super) fn tick(&self) {
+        // A report that this overwrites is repeated soon.
+        let ticks_left = self.ticks_left.load(Ordering::Relaxed);
+        if ticks_left > 0 {
+            self.ticks_left.store(ticks_left - 1, Ordering::Relaxed);
+        }
     }
 }

@@ -8,7 +8,8 @@
 //! - Otherwise it evicts nothing until the excess reaches a 64th of the limit. Up to there, it asks the primaries
 //!   to free memory ([`Keyspace::pressure_bytes`]).
 //!
-//! Thus a node with many writes displaces its own keys, and not those of its neighbours.
+//! Thus a node with many writes displaces its own keys, and not those of its neighbours. Only hash slots are compared,
+//! because a database is no sample of the keys.
 //!
 //! Changes from a primary may always use that excess, because the removals that make room for them may be on their
 //! way. If a node must evict beyond it and finds no key of its own, the change fails.
@@ -68,6 +69,7 @@ impl Keyspace {
     /// replicas. Call it from one thread, a few times per second.
     pub fn balance_roles(&self) {
         self.roles.pressure.store(0, Ordering::Relaxed);
+        self.roles.replica_ceiling.tick();
         if !self.roles.has_copies() {
             return;
         }
@@ -75,12 +77,16 @@ impl Keyspace {
         let mut copies = Fill::default();
         for number in 0..self.shards() {
             let shard = self.lock(number);
-            if let Some(db) = shard.existing_db(MIGRATION_DB).filter(|db| db.follows_any()) {
-                let followed = db.followed_slots();
-                copies.add(db.hidden_counts().0, followed);
-                own.add(db.entries(), db.index.occupied_slots().saturating_sub(followed));
-            } else {
-                self.roles.shards_with_copies.fetch_and(!(1 << number), Ordering::Relaxed);
+            match shard.existing_db(MIGRATION_DB).filter(|db| db.follows_any()) {
+                Some(db) if number < self.shard_map().hash_shards() => {
+                    let followed = db.followed_slots();
+                    copies.add(db.hidden_counts().0, followed);
+                    own.add(db.entries(), db.index.occupied_slots().saturating_sub(followed));
+                }
+                Some(_) => {}
+                None => {
+                    self.roles.shards_with_copies.fetch_and(!(1 << number), Ordering::Relaxed);
+                }
             }
         }
         self.roles.has_own_keys.store(own.entries > copies.entries / OWN_SHARE_MIN, Ordering::Relaxed);
@@ -139,14 +145,22 @@ impl Keyspace {
     /// Bytes above the limit that the primaries of the followed slots should free. A replica reports them to each
     /// of its primaries, at least ten times per second while there are any.
     pub fn pressure_bytes(&self) -> u64 {
-        let can_evict_own = self.is_rebalanced() && self.roles.has_own_keys.load(Ordering::Relaxed);
-        let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !can_evict_own;
+        let has_own_keys = self.roles.has_own_keys.load(Ordering::Relaxed);
+        let can_evict_own = self.is_rebalanced() && has_own_keys;
+        // Without victims of its own, a node can only ask the primaries of large databases to stop their growth.
+        let is_displaced = !(has_own_keys && self.evicts()) && self.databases_exceed_share();
+        let is_asking = self.roles.spares_own.load(Ordering::Relaxed) && !can_evict_own || is_displaced;
         if is_asking { self.excess_bytes().max(0).cast_unsigned() } else { 0 }
     }
 
     /// Asks this node, the primary, to free memory for a replica. Maintenance does so, unless the node's own slots
     /// are the less full ones. Requests do not add up, and each holds for a tenth of a second at most.
+    ///
+    /// In any case, the databases 1 to 15 no longer grow beyond their share.
     pub fn add_pressure(&self, bytes: u64) {
+        if bytes > 0 {
+            self.note_full_replica(bytes);
+        }
         if !self.roles.spares_own.load(Ordering::Relaxed) {
             let most = self.counted_bytes().cast_signed() / TOLERATED_SHARE;
             let bytes = i64::try_from(bytes).map_or(most, |bytes| bytes.min(most));

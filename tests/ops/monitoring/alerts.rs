@@ -55,11 +55,13 @@ const WITHOUT_MAJORITY: &[&str] = &[
 const UNSTABLE: &[&str] = &["LarderLeaderUnstable"];
 /// Alerts for slots without enough replicas.
 const UNREPLICATED: &[&str] = &["LarderHealthDegraded", "LarderReplicasMissing"];
+/// The alert for a database that fills its node.
+const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
 /// The alert for missing targets, which the dashboard's test causes.
 pub const ALONE: &[&str] = &["LarderNoTargets"];
 /// Alerts whose condition is caused in a real cluster.
-pub const CAUSED: [&[&str]; 7] =
-    [UNDER_PRESSURE, LATE, PAUSED, WITHOUT_MAJORITY, UNSTABLE, UNREPLICATED, ALONE];
+pub const CAUSED: [&[&str]; 8] =
+    [UNDER_PRESSURE, LATE, PAUSED, WITHOUT_MAJORITY, UNSTABLE, UNREPLICATED, OUTGROWN, ALONE];
 
 /// Flags of all nodes. The rules assume the product's node timeout.
 pub fn flags() -> Vec<&'static str> {
@@ -421,4 +423,25 @@ fn the_alert_for_missing_replicas_fires() {
     cluster.connect(0).check("CLUSTER SET-REPLICAS 1", "OK");
     prometheus.watch(&ips(&cluster));
     prometheus.wait_for_alerts(UNREPLICATED);
+}
+
+#[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
+fn the_alert_for_a_large_database_fires_before_its_keys_are_evicted() {
+    if !prometheus::is_installed() {
+        return;
+    }
+    let cluster = Cluster::start(1, &[&flags()[..], &["--maxmemory", "64mb"]].concat());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    let mut client =
+        Client::connect(SocketAddr::new(cluster.address(0).ip(), GATEWAY_PORT)).expect("a gateway");
+    client.check("SELECT 1", "OK");
+    let value = "x".repeat(100_000);
+    for number in 0..280 {
+        assert!(!client.cmd(&["SET", &format!("job:{number}"), &value]).is_error());
+    }
+    prometheus.watch(&ips(&cluster));
+    prometheus.wait_for_alerts(OUTGROWN);
+    client.check("DBSIZE", "280");
 }

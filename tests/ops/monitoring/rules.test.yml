@@ -159,6 +159,21 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{alertname="LarderMemoryResident"}', value: 1}
+  - name: the databases of one node grow, and another node has no limit
+    interval: 1m
+    input_series:
+      - {series: 'up{job="larder", instance="a:9121"}', values: '1x200'}
+      - {series: 'larder_memory_databases_bytes{job="larder", instance="a:9121"}', values: '305+10x20'}
+      - {series: 'larder_memory_max_bytes{job="larder", instance="a:9121"}', values: '1000x20'}
+      - {series: 'larder_memory_databases_bytes{job="larder", instance="b:9121"}', values: '900x20'}
+      - {series: 'larder_memory_max_bytes{job="larder", instance="b:9121"}', values: '0x20'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="LarderDatabasesLarge"}', value: 1}
   - name: evictions lower the hit ratio
     interval: 1m
     input_series:

@@ -1,0 +1,86 @@
+//! The memory of the databases 1 to 15 on a cluster node.
+//!
+//! A database cannot spread over more nodes, so without a bound it would displace the node's hash slots and the copies of
+//! other nodes' slots. Yet it may use memory that they leave free, as on a single server. So the databases of a node,
+//! including their copies, may always fill a *share* of `maxmemory`. They may exceed it while the node has room, and while
+//! no replica reports that it is full.
+//!
+//! Beyond that, the largest databases have *outgrown* the node. A write to such a database evicts in that database alone,
+//! or fails if the policy finds no victim there. Otherwise all shards take part in eviction alike
+//! ([`crate::store::eviction::rounds`]).
+
+use std::sync::atomic::Ordering;
+
+use crate::store::eviction::s3fifo::EvictionSlice;
+use crate::store::keyspace::{Keyspace, OutOfMemory};
+
+/// The share of the databases: `maxmemory` divided by this.
+const DATABASES_SHARE: u64 = 2;
+/// Databases beyond their share leave the limit divided by this free, so that the other keys can grow.
+const FREE_SHARE: u64 = 8;
+
+impl Keyspace {
+    /// Whether a write to a database must evict first ([`Keyspace::evict_for`]).
+    #[inline]
+    pub fn is_full_for(&self, db: usize) -> bool {
+        self.is_over_limit() || db != 0 && self.outgrown_bytes(self.map_of(db).database_shards().start) > 0
+    }
+
+    /// The memory that the databases 1 to 15 may take from other keys, in bytes; 0 without a limit.
+    pub fn databases_share_bytes(&self) -> u64 {
+        self.limit_bytes() / DATABASES_SHARE
+    }
+
+    /// Whether the databases 1 to 15 of this node are larger than their share.
+    pub(super) fn databases_exceed_share(&self) -> bool {
+        self.limit_bytes() != 0 && self.all_databases_bytes() > self.databases_share_bytes()
+    }
+
+    /// Stops the growth of the databases beyond their share, because a replica is over its limit by `excess_bytes`.
+    pub(super) fn note_full_replica(&self, excess_bytes: u64) {
+        self.roles.replica_ceiling.lower_to(self.all_databases_bytes().saturating_sub(excess_bytes));
+    }
+
+    /// Bytes by which the database of a shard has outgrown the node; 0 for a hash shard.
+    #[inline(never)]
+    fn outgrown_bytes(&self, shard: usize) -> u64 {
+        let database_shards = self.shard_map().hash_shards()..self.shards();
+        if !database_shards.contains(&shard) || !self.databases_exceed_share() {
+            return 0;
+        }
+        let share_bytes = self.databases_share_bytes();
+        let databases_bytes = self.all_databases_bytes();
+        let limit_bytes = self.effective_limit.load(Ordering::Relaxed);
+        let others_bytes = self.used_bytes().saturating_sub(self.reusable_bytes() + databases_bytes);
+        let room_bytes = (limit_bytes - limit_bytes / FREE_SHARE).saturating_sub(others_bytes);
+        let allowed_bytes = room_bytes.min(self.roles.replica_ceiling.bytes()).max(share_bytes);
+        // A small database must not lose keys because its neighbour is too large.
+        let used_databases = database_shards.filter(|&other| self.live_bytes(other) > 0).count().max(1);
+        let own_excess_bytes = self.live_bytes(shard).saturating_sub(share_bytes / used_databases as u64);
+        databases_bytes.saturating_sub(allowed_bytes).min(own_excess_bytes)
+    }
+
+    /// Evicts in a shard for at most `slices`, while its database has outgrown the node. The caller must hold no lock.
+    ///
+    /// # Errors
+    /// The database has no entry that may be evicted.
+    pub(in crate::store) fn shrink_database(&self, shard: usize, slices: usize) -> Result<(), OutOfMemory> {
+        for _ in 0..slices {
+            let bytes = self.outgrown_bytes(shard);
+            if bytes == 0 {
+                break;
+            }
+            let mut guard = self.lock(shard);
+            // The write will wait for the script. And a node that has only a copy forwards it.
+            if self.reserved_shards() >> shard & 1 != 0 || guard.dbs().all(|(_, db)| db.entries() == 0) {
+                break;
+            }
+            let mut slice = EvictionSlice::default();
+            guard.evict_bytes(bytes.cast_signed(), &mut slice);
+            if slice.evicted == 0 && !slice.is_exhausted() {
+                return Err(OutOfMemory);
+            }
+        }
+        Ok(())
+    }
+}

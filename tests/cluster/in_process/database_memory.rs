@@ -1,0 +1,206 @@
+//! A database that grows on a cluster node, beside the cache in database 0 and other databases.
+
+use std::sync::Arc;
+
+use larder::base::rules::definition::parse_lines;
+use larder::base::slot::Slot;
+use larder::cluster::slot_set::SlotSet;
+use larder::config::Config;
+use larder::resp::args::OwnedArgs;
+
+use crate::support::embedded::EmbeddedServer;
+
+const LIMIT_BYTES: u64 = 8 << 20;
+const VALUE: [u8; 2000] = [b'v'; 2000];
+/// About as many keys as the node has room for.
+const KEYS: usize = 4000;
+const SCRIPT: &str = "EVAL return(redis.call('SET','k','v')) 0";
+
+/// A node that serves all slots.
+fn node(policy: &str) -> EmbeddedServer {
+    node_with_rules(policy, "")
+}
+
+fn node_with_rules(policy: &str, rules: &str) -> EmbeddedServer {
+    let prefix_rule = parse_lines(rules).expect("valid rules");
+    let config = Config { cluster_enabled: true, threads: 1, prefix_rule, ..Config::default() };
+    let node = EmbeddedServer::with_manual_clock(config);
+    node.hub.cluster.router.serve(&SlotSet::all());
+    node.hub.cluster.router.extend_lease(u64::MAX - 1);
+    node.hub.config.set(&[(b"maxmemory-policy", policy.as_bytes())]).expect("a valid policy");
+    node.hub.keyspace.set_limit_bytes(LIMIT_BYTES);
+    node
+}
+
+/// Writes keys, with a TTL in database 0 only. Returns the number of refused writes.
+fn write(node: &mut EmbeddedServer, db: usize, prefix: &str, count: usize) -> usize {
+    node.session.db = db;
+    let mut refused = 0;
+    for number in 0..count {
+        let key = format!("{prefix}{number}");
+        let words = [b"SET", key.as_bytes(), &VALUE, b"EX", b"1000"];
+        refused += usize::from(node.run(&OwnedArgs::from_slices(&words[..if db == 0 { 5 } else { 3 }])));
+    }
+    refused
+}
+
+/// Reads keys, and returns how many exist.
+fn read(node: &mut EmbeddedServer, db: usize, prefix: &str, count: usize) -> usize {
+    node.session.db = db;
+    (0..count).map(|number| node.line(&format!("TOUCH {prefix}{number}")).integer() as usize).sum()
+}
+
+fn percent_of_limit(node: &EmbeddedServer, db: usize) -> u64 {
+    node.hub.keyspace.database_bytes(Slot::of_database(db).expect("a database")) * 100 / LIMIT_BYTES
+}
+
+#[test]
+fn an_unused_database_takes_no_memory() {
+    let mut node = node("allkeys-lru");
+    write(&mut node, 0, "page", 2 * KEYS);
+    assert_eq!(node.line("FLUSHALL").to_string(), "OK");
+    assert_eq!(node.hub.keyspace.all_databases_bytes(), 0);
+}
+
+#[test]
+fn a_database_uses_the_memory_that_is_free() {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let mut node = node(policy);
+        assert_eq!(write(&mut node, 1, "job", KEYS * 3 / 4), 0, "{policy}");
+        assert_eq!(node.hub.keyspace.entries(1), KEYS * 3 / 4, "{policy}");
+    }
+}
+
+#[test]
+fn a_database_without_victims_gets_oom_and_leaves_room_for_other_keys() {
+    for policy in ["noeviction", "volatile-lru"] {
+        let mut node = node(policy);
+        assert!(write(&mut node, 1, "job", KEYS) > 0, "{policy}");
+        for line in ["RPUSH queue x", SCRIPT] {
+            assert!(node.line(line).to_string().starts_with("-OOM "), "{policy}: {line}");
+        }
+        node.line("MULTI");
+        node.line(SCRIPT);
+        assert!(node.line("EXEC").to_string().starts_with("[-OOM "), "{policy}");
+        assert_eq!(node.line("DEL job0").integer(), 1);
+        assert_eq!(
+            write(&mut node, 0, "page", KEYS / 40) + write(&mut node, 2, "job", KEYS / 40),
+            0,
+            "{policy}"
+        );
+        assert_eq!(node.hub.keyspace.removals().evicted, 0, "{policy}");
+    }
+}
+
+#[test]
+fn a_growing_database_takes_only_its_share_from_a_full_cache() {
+    for policy in ["allkeys-lru", "allkeys-random", "volatile-lru", "volatile-ttl"] {
+        let mut node = node(policy);
+        write(&mut node, 0, "page", KEYS);
+        let refused = write(&mut node, 1, "job", 2 * KEYS);
+        assert_eq!(refused > 0, policy.starts_with("volatile"), "{policy}");
+        assert!((49..=50).contains(&percent_of_limit(&node, 1)), "{policy}: {}", percent_of_limit(&node, 1));
+        assert!(node.hub.keyspace.entries(0) > KEYS / 3, "{policy}: {}", node.hub.keyspace.entries(0));
+        assert_eq!(write(&mut node, 0, "more", KEYS / 10), 0, "{policy}");
+    }
+}
+
+#[test]
+fn the_rules_of_a_database_hold_there_only() {
+    let mut node = node_with_rules("allkeys-lru", "job DB 1 EVICT no\nk DB 2 TTL 60");
+    let stored = KEYS - write(&mut node, 1, "job", KEYS);
+    assert!((KEYS / 3..KEYS * 2 / 3).contains(&stored), "{stored}");
+    assert_eq!(write(&mut node, 0, "job", 2 * KEYS), 0);
+    assert_eq!(node.hub.keyspace.entries(1), stored);
+    for (db, ttl) in [(0, -1), (2, 60), (3, -1)] {
+        node.session.db = db;
+        node.line("SET k v");
+        assert_eq!(node.line("TTL k").integer(), ttl, "database {db}");
+    }
+}
+
+#[test]
+fn the_reports_of_keys_name_their_database() {
+    let mut node = node_with_rules("allkeys-lru", "job DB 3 TTL 60");
+    write(&mut node, 0, "job", 5);
+    write(&mut node, 3, "job", 7);
+    for _ in 0..2000 {
+        node.line("EXISTS job1");
+    }
+    let hot = node.line("HOTKEYS GET").to_string();
+    assert!(hot.starts_with(r#"[["key", "job1", "db", 3,"#), "{hot}");
+    let rule = node.line("PREFIX STATS").items()[0].to_string();
+    assert!(rule.contains(r#""db", 3,"#) && rule.contains(r#""keys", 7,"#), "{rule}");
+}
+
+#[test]
+fn a_small_database_loses_no_keys_to_a_large_one() {
+    let mut node = node("allkeys-lru");
+    for round in 0..8 {
+        write(&mut node, 1, &format!("job{round}:"), KEYS / 4);
+        write(&mut node, 2, &format!("job{round}:"), 10);
+    }
+    assert!(node.hub.keyspace.removals().evicted > KEYS as u64);
+    assert_eq!(node.hub.keyspace.entries(2), 80);
+}
+
+#[test]
+fn keys_in_use_outlast_cold_keys_of_another_database() {
+    for (hot, cold) in [(1, 0), (0, 1)] {
+        let mut node = node("allkeys-lru");
+        write(&mut node, hot, "hot", KEYS / 4);
+        for round in 0..8 {
+            assert_eq!(read(&mut node, hot, "hot", KEYS / 4), KEYS / 4, "database {hot}, round {round}");
+            write(&mut node, cold, &format!("cold{round}:"), KEYS / 4);
+        }
+        assert!(node.hub.keyspace.removals().evicted > KEYS as u64);
+    }
+}
+
+#[test]
+fn a_script_in_a_transaction_runs_in_a_full_cache() {
+    let mut node = node("allkeys-lru");
+    write(&mut node, 0, "page", KEYS / 2);
+    node.hub.keyspace.set_limit_bytes(LIMIT_BYTES / 8);
+    node.session.db = 1;
+    node.line("MULTI");
+    node.line(SCRIPT);
+    assert_eq!(node.line("EXEC").to_string(), "[OK]");
+}
+
+#[test]
+fn a_full_replica_stops_the_growth_of_a_database() {
+    let mut replica = node("noeviction");
+    write(&mut replica, 1, "job", KEYS * 5 / 8);
+    write(&mut replica, 0, "page", KEYS / 2);
+    replica.hub.keyspace.follow_slot(Slot::of_database(1).expect("a database"), true);
+    replica.hub.keyspace.balance_roles();
+    let pressure_bytes = replica.hub.keyspace.pressure_bytes();
+    assert!(pressure_bytes > 0);
+
+    let mut primary = node("noeviction");
+    let keyspace = Arc::clone(&primary.hub.keyspace);
+    write(&mut primary, 1, "job", KEYS * 5 / 8);
+    keyspace.add_pressure(pressure_bytes);
+    keyspace.balance_roles();
+    assert_eq!(write(&mut primary, 1, "more", 10), 10);
+    assert_eq!(write(&mut primary, 0, "page", 10), 0);
+    // The replica no longer reports.
+    for _ in 0..10 {
+        keyspace.balance_roles();
+    }
+    assert_eq!(write(&mut primary, 1, "more", 10), 0);
+}
+
+#[test]
+fn the_copy_of_a_database_does_not_count_as_a_full_slot() {
+    let mut node = node("allkeys-lru");
+    write(&mut node, 1, "job", KEYS / 4);
+    write(&mut node, 0, "page", KEYS / 2);
+    let keyspace = &node.hub.keyspace;
+    keyspace.follow_slot(Slot::of_database(1).expect("a database"), true);
+    keyspace.set_limit_bytes(keyspace.counted_bytes() * 9 / 10);
+    keyspace.balance_roles();
+    assert!(keyspace.counted_bytes() > keyspace.limit_bytes());
+    assert_eq!(keyspace.pressure_bytes(), 0, "the node must evict its own keys first");
+}
