@@ -6,6 +6,7 @@ mod administration;
 mod blocked_clients;
 mod checksums;
 mod commands;
+mod database_commands;
 mod database_memory;
 mod database_replicas;
 mod fill_leases;
