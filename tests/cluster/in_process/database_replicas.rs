@@ -127,7 +127,7 @@ impl Database {
     }
 }
 
-/// Lets the nodes run in small steps until a condition holds, so that no short state is missed.
+/// Runs the nodes in small steps until a condition holds, so that no short state is missed.
 async fn step_until(what: &str, mut holds: impl FnMut() -> bool) {
     let stepping = async {
         while !holds() {
