@@ -19,6 +19,7 @@
 //! - S10: Published messages arrive at most once, in the order of their publisher.
 //! - S11: With fill leases, no read returns a value that an acknowledged DEL or PURGE has invalidated. A
 //!   [script](caching) checks this.
+//! - S12: In the [databases](databases) 1 to 15, no transaction is kept in part, and no acknowledged one is lost.
 //!
 //! Two tests inject random faults. The others follow a script, and some of them assert the promised times.
 //!
@@ -32,6 +33,7 @@ mod bootstrap;
 mod caching;
 mod checks;
 mod clients;
+mod databases;
 mod drain;
 mod failover;
 mod faults;
@@ -69,6 +71,7 @@ use turmoil::{Builder, Sim};
 use crate::caching::Applications;
 use crate::checks::Seen;
 use crate::clients::Clients;
+use crate::databases::DatabaseClient;
 use crate::faults::Faults;
 use crate::host::{Host, Plan};
 use crate::publishers::Publishers;
@@ -115,6 +118,7 @@ pub struct World {
     clients: Clients,
     publishers: Publishers,
     applications: Option<Applications>,
+    database_clients: Vec<DatabaseClient>,
     steps: u64,
     is_verbose: bool,
     /// Whether clients and publishers are off.
@@ -200,6 +204,7 @@ impl World {
             clients,
             publishers: Publishers::new(seed),
             applications: None,
+            database_clients: Vec::new(),
             steps: 0,
             is_verbose,
             is_quiet: false,
@@ -297,6 +302,9 @@ impl World {
         self.seen.look(&self.hosts);
         if let Some(applications) = &mut self.applications {
             applications.act(&self.hosts, self.steps * STEP_MS);
+        }
+        for client in &mut self.database_clients {
+            client.act(&self.hosts, &self.seen);
         }
         if self.steps.is_multiple_of(STEPS_A_COMMAND) && !self.is_quiet {
             self.clients.act(&self.hosts, &self.seen);
@@ -504,6 +512,10 @@ const SCRIPTS: &[Script] = &[
     script!(bootstrap::two_halves_create_no_cluster_while_separated, 4),
     script!(caching::leases_keep_stale_values_out_under_random_faults, 6),
     script!(caching::plain_cache_aside_serves_stale_values, 1),
+    script!(databases::databases_keep_their_transactions_under_random_faults, 4),
+    script!(databases::the_first_write_of_a_database_survives_its_owner, 3),
+    script!(databases::the_loss_of_a_database_is_reported, 1),
+    script!(databases::databases_live_apart_and_move_only_when_they_must, 2),
     script!(drain::a_drain_succeeds_although_the_first_replies_are_lost, 4),
     script!(drain::undrained_nodes_are_active_members_again, 4),
     script!(drain::a_node_that_stops_while_it_joins_leaves, 4),

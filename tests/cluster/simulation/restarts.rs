@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Sends SIGTERM to these machines, and waits for the end of their processes.
-    fn shut_down(&mut self, numbers: &[usize]) {
+    pub fn shut_down(&mut self, numbers: &[usize]) {
         for number in numbers {
             self.hosts[*number].stop();
         }
