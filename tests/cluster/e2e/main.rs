@@ -9,6 +9,7 @@ mod large_slots;
 mod leader_pauses;
 mod lifecycle;
 mod pauses;
+mod placed_databases;
 mod pubsub;
 mod queues_during_migration;
 mod replicas;

@@ -1,0 +1,64 @@
+//! The place of the databases 1 to 15, as operators and cluster clients see it.
+
+use crate::health::{PORTS, gateway, larder};
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
+
+#[test]
+fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
+    let cluster = Cluster::start(3, PORTS);
+    cluster.wait_ok();
+    let mut operator = cluster.connect(0);
+    let mut client = Client::connect(gateway(&cluster, 0)).expect("a gateway");
+    client.check_all("SELECT 1 => OK\nPING => PONG\nFLUSHALL => OK");
+    operator.check("CLUSTER DATABASES", "[]");
+    client.check_all("RPUSH queue a b => 2\nSET other c => OK");
+    cluster.wait_ok();
+
+    let run = |words: &[&str]| larder(cluster.address(0), words);
+    for number in [1, 2] {
+        let id = cluster.id(number);
+        for words in [&["cluster", "move-database", "1", &id][..], &["cluster", "wait"]] {
+            let finished = run(words);
+            assert!(finished.status.success(), "{}", finished.all());
+        }
+        let json = run(&["cluster", "status", "--json"]).stdout;
+        let (_, databases) = json.split_once(r#""databases":"#).expect("a list of databases");
+        let place = format!(r#"[{{"database":1,"node":"{id}","target":"{id}","replicas":[""#);
+        assert!(databases.starts_with(&place) && databases.contains(r#""],"keys":2,"bytes":"#), "{json}");
+        client.check("LLEN queue", "2");
+
+        let mut owner = cluster.connect(number);
+        owner.check("CLUSTER COUNTKEYSINSLOT 16384", "-ERR Invalid slot");
+        assert_eq!(cluster.info(number, "cluster_slots_assigned"), "16384");
+        assert!(owner.line("CLUSTER NODES").text().split([' ', '-', '\n']).all(|word| word != "16384"));
+    }
+    let text = run(&["cluster", "status"]).stdout;
+    let row =
+        text.lines().skip_while(|line| !line.starts_with("database")).nth(1).expect("a table of databases");
+    let cells: Vec<&str> = row.split_whitespace().collect();
+    assert!(cells[0] == "1" && cluster.id(2).starts_with(cells[1]) && cells[4] == "2", "{text}");
+
+    let id = cluster.id(0);
+    operator
+        .check(&format!("CLUSTER MOVE-DATABASE 0 {id}"), "-ERR the database must be an integer from 1 to 15");
+    operator.check("CLUSTER MOVE-DATABASE 1 x", "-ERR Unknown node x");
+}
+
+#[test]
+fn a_node_with_a_large_database_gets_fewer_hash_slots() {
+    let cluster = Cluster::start(2, &[PORTS, &["--maxmemory", "64mb", "--cluster-replicas", "0"]].concat());
+    cluster.wait_ok();
+    let mut client = Client::connect(gateway(&cluster, 0)).expect("a gateway");
+    client.check("SELECT 1", "OK");
+    // Between one and two eighths of the memory.
+    for number in 0..10 {
+        client.check(&format!("SETRANGE {number} 999999 x"), "1000000");
+    }
+    cluster.wait("the weights are 7 to 8", || {
+        let mut slots = [0, 1].map(|number| cluster.info(number, "cluster_slots_owned"));
+        slots.sort();
+        slots == ["7646", "8738"]
+    });
+    client.check("DBSIZE", "10");
+}
