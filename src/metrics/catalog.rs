@@ -217,6 +217,8 @@ catalog! {
         "Bytes that this node has copied to others, in slot migrations and for new replicas.";
     CLUSTER_DIVERGED_SLOTS = Counter "larder_cluster_diverged_slots_total" []
         "Copies of this node's slots that had a wrong checksum and were replaced.";
+    CLUSTER_DATABASES_LOST = Counter "larder_cluster_databases_lost_total" []
+        "Databases from 1 to 15 that started empty on this node, because their last copy was lost.";
     CLUSTER_GOSSIP_MESSAGES = Counter "larder_cluster_gossip_messages_total" ["direction"]
         "Gossip messages sent or received.";
     CLUSTER_GOSSIP_BYTES = Counter "larder_cluster_gossip_bytes_total" ["direction"]

@@ -37,6 +37,8 @@ counters! {
         migrated_bytes = CLUSTER_MIGRATED_BYTES [];
         /// Copies of own slots whose checksum differed.
         diverged_slots = CLUSTER_DIVERGED_SLOTS [];
+        /// Databases that this node has taken over without their keys.
+        databases_lost = CLUSTER_DATABASES_LOST [];
         gossip_sent_messages = CLUSTER_GOSSIP_MESSAGES ["sent"];
         gossip_received_messages = CLUSTER_GOSSIP_MESSAGES ["received"];
         gossip_sent_bytes = CLUSTER_GOSSIP_BYTES ["sent"];

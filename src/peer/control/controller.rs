@@ -9,14 +9,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::base::slot::Slot;
 use crate::cluster::absences::{Absences, Grace};
 use crate::cluster::id::NodeId;
 use crate::cluster::rebalance;
-use crate::cluster::slot_set::SlotSet;
-use crate::cluster::slot_table::{
-    Member, MembershipState, NewAbsence, Placement, SlotRange, SlotTable, TableChange,
-};
+use crate::cluster::slot_table::{Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange};
 use crate::cluster::voters::{self, VoterCandidate};
 use crate::hub::cluster::counters::increment;
 use crate::peer::control::recovery;
@@ -156,22 +152,16 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     absences.ended_wait(&table, node.now_ms())
 }
 
-/// Logs the slots and databases that lose their keys by a placement.
+/// Logs the hash slots that lose their keys by a placement. The new owner of a database logs its loss.
 fn log_empty_starts(table: &SlotTable, placement: &Placement) {
-    let mut empty = SlotSet::default();
-    for owner in &placement.owners {
-        let loses_keys = |range: &SlotRange| range.epoch != 0 && !range.in_sync.contains(&owner.member);
-        for slot in (owner.start..=owner.end).filter_map(Slot::new) {
-            if table.range_containing(slot.number()).is_some_and(loses_keys) {
-                empty.insert(slot);
-            }
-        }
-    }
-    if let slots @ 1.. = empty.hash_part().len() {
+    let assigned =
+        placement.owners.iter().flat_map(|owner| (owner.start..=owner.end).map(|slot| (slot, owner.member)));
+    let loses_keys = |(slot, owner): &(u16, u16)| {
+        let range = table.range_containing(*slot).filter(|range| !range.is_database());
+        range.is_some_and(|range| range.epoch != 0 && !range.in_sync.contains(owner))
+    };
+    if let slots @ 1.. = assigned.filter(loses_keys).count() {
         tracing::warn!("{slots} slots start empty, because no node has their keys any more");
-    }
-    for slot in empty.database_part().iter() {
-        tracing::error!("database {} starts empty, because no node has its keys any more", slot.database());
     }
 }
 

@@ -29,6 +29,7 @@ use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::in_sync::NO_REPLICAS;
 use crate::cluster::slot_table::{SlotRange, SlotTable};
 use crate::hub::Hub;
+use crate::hub::cluster::counters::increment;
 use crate::peer::slots::client_notices::SlotLossNotifier;
 use crate::peer::slots::copies::Copies;
 use crate::store::transfer::slots::PURGED_PER_STEP;
@@ -229,6 +230,15 @@ impl SlotOwnership {
         let has_copy = state.copies.take(slot);
         if has_copy {
             self.hub.keyspace.show_slot(slot);
+        }
+        // A table that lists an earlier process of this node gives it nothing to serve.
+        let NodeProcess { id, incarnation } = self.process;
+        if !has_copy && range.is_database() && state.view.table.current_member(id, incarnation).is_some() {
+            increment(&self.hub.cluster.counters.databases_lost);
+            tracing::error!(
+                "database {} starts empty, because no node has its keys any more",
+                slot.database()
+            );
         }
         if range.in_sync != NO_REPLICAS {
             state.unlogged.all.insert(slot);
