@@ -28,7 +28,7 @@ use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
 use crate::store::transfer::digest::EntryDigest;
 use crate::store::transfer::dirty_keys::{DIRTY_KEYS_MAX_BYTES, DirtyKeysId, MIGRATION_DB};
-use crate::store::transfer::log::SealCost;
+use crate::store::transfer::log::{SealCost, UNIT_BYTES_MAX};
 use crate::store::transfer::record::Record;
 use crate::store::transfer::send_buffer::SendBuffer;
 use crate::store::value::ValueType;
@@ -44,17 +44,24 @@ const LAST_STEPS_MAX: usize = 4;
 const DEFERRED_CHANGES_MAX: usize = 2048;
 /// Large collections with tracked changes in one migration.
 const TRACKED_COLLECTIONS_MAX: usize = 256;
+/// Beyond that, only collections are tracked that have changed during the migration, up to this number in all. Otherwise
+/// a busy queue among many large collections would be sent again and again.
+const TRACKED_CHANGING_MAX: usize = 4096;
+/// Most bytes of strings that are left to the log. It is dropped if they and the writes of clients fill a unit.
+const DEFERRED_BYTES_MAX: usize = UNIT_BYTES_MAX / 2;
 /// Changed elements of a large collection from which they are sent during the scan. Tracking holds many more.
 const DELTA_MIN_ELEMENTS: usize = 256;
 /// Keys that a scan leaves out because the target has them. Each takes 9 to 18 bytes.
 const UNCHANGED_KEYS_MAX: usize = 1 << 20;
 
-/// A large collection that is being sent in parts.
+/// A large collection that is sent in parts.
 #[derive(Debug)]
 struct PartialSend {
     key: Box<[u8]>,
     /// Start of the next part; `None` before the first.
     from: Option<rdb::PartStart>,
+    /// Whether it is sent as a dirty key, and not by the scan.
+    has_changed: bool,
 }
 
 /// The source side of a migration: dirty-key sets in all shards of its slots, and the progress of the scan.
@@ -71,7 +78,7 @@ pub struct SlotExport {
     overflows: u64,
     partial_send: Option<PartialSend>,
     /// Large collections that wait to be sent.
-    large_keys: VecDeque<Box<[u8]>>,
+    large_keys: VecDeque<PartialSend>,
     /// Large collections that were sent, or are being sent, and whose changes are tracked.
     tracked: BTreeMap<Box<[u8]>, TrackerId>,
     /// The tracked collection that was checked last.
@@ -163,7 +170,7 @@ impl SlotExport {
                 number
             }
         };
-        self.queue_large_keys(out);
+        self.queue_large_keys(out, false);
         let set = self.dirty_keys.iter().find(|(shard, _)| *shard == number).map(|(_, set)| *set);
         if let Some(set) = set {
             self.export_dirty_keys(keyspace, number, set, DEFERRED_CHANGES_MAX, now_ms, out);
@@ -175,8 +182,8 @@ impl SlotExport {
     /// Sends the next part of a large collection and returns its shard; `None` if no collection waits. If its
     /// changes are no longer tracked, the collection is left to the dirty keys.
     fn part_step(&mut self, keyspace: &Keyspace, now_ms: u64, out: &mut SendBuffer) -> Option<usize> {
-        let next = || self.large_keys.pop_front().map(|key| PartialSend { key, from: None });
-        let PartialSend { key: name, from } = self.partial_send.take().or_else(next)?;
+        let next = || self.large_keys.pop_front();
+        let PartialSend { key: name, from, has_changed } = self.partial_send.take().or_else(next)?;
         let key = keyspace.map_of(self.database).key(&name);
         let mut shard = keyspace.lock(key.shard);
         let Some(db) = shard.existing_db_mut(MIGRATION_DB) else { return Some(key.shard) };
@@ -197,9 +204,11 @@ impl SlotExport {
             }
         } else {
             let next = db.export_part(&key, from, now_ms, out);
-            self.partial_send = next.map(|from| PartialSend { key: name.clone(), from: Some(from) });
+            self.partial_send =
+                next.map(|from| PartialSend { key: name.clone(), from: Some(from), has_changed });
+            let tracked_max = if has_changed { TRACKED_CHANGING_MAX } else { TRACKED_COLLECTIONS_MAX };
             if self.partial_send.is_none()
-                && self.tracked.len() > TRACKED_COLLECTIONS_MAX
+                && self.tracked.len() > tracked_max
                 && let Some(tracker) = self.tracked.remove(&name)
             {
                 db.stop_tracking(&key, tracker);
@@ -302,13 +311,13 @@ impl SlotExport {
                 }
             }
         }
-        self.queue_large_keys(out);
+        self.queue_large_keys(out, true);
         (keys + elements.elements).max(1)
     }
 
-    /// Leaves changed long strings of about `bytes` to the log. The copy must then end by [`Self::hand_to_log`].
+    /// Leaves changed long strings of about `bytes` at most to the log. The copy must then end by [`Self::hand_to_log`].
     pub fn defer_long_strings(&mut self, bytes: usize) {
-        self.deferrable_bytes = bytes;
+        self.deferrable_bytes = bytes.min(DEFERRED_BYTES_MAX);
     }
 
     /// Returns whether the log will send a key.
@@ -385,11 +394,12 @@ impl SlotExport {
         }
     }
 
-    /// Queues the large collections that the scan found.
-    fn queue_large_keys(&mut self, out: &mut SendBuffer) {
-        for key in out.large_keys.drain(..) {
-            if !self.large_keys.contains(&key) && !self.tracked.contains_key(&key) {
-                self.large_keys.push_back(key);
+    /// Queues the large collections that the scan or the dirty keys have found.
+    fn queue_large_keys(&mut self, out: &mut SendBuffer, has_changed: bool) {
+        for key in out.large_keys.drain(..).filter(|key| !self.tracked.contains_key(key)) {
+            match self.large_keys.iter_mut().find(|queued| queued.key == key) {
+                Some(queued) => queued.has_changed |= has_changed,
+                None => self.large_keys.push_back(PartialSend { key, from: None, has_changed }),
             }
         }
     }

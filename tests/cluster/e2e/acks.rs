@@ -1,6 +1,7 @@
 //! Replies that wait for replicas: acknowledged locks survive their node, and a replica that does not respond
 //! delays only the replies that need it.
 
+use std::net::SocketAddr;
 use std::thread;
 use std::time::Duration;
 
@@ -160,6 +161,30 @@ fn a_deletion_waits_for_a_suspended_replica() {
     let (cluster, replica, mut client, key) = start_pair(SHORT_TIMEOUT);
     cluster.signal(replica, "STOP");
     assert_waits_until_the_replica_has_left(&mut client, &format!("DEL {key}"));
+}
+
+#[test]
+fn a_served_pop_in_a_database_waits_for_a_suspended_replica() {
+    const GATEWAY_PORT: u16 = 6380;
+    let port = GATEWAY_PORT.to_string();
+    let (cluster, replica, mut client, _) = start_pair(&[SHORT_TIMEOUT, &["--gateway-port", &port]].concat());
+    let primary = 1 - replica;
+    client.check(&format!("CLUSTER MOVE-DATABASE 1 {}", cluster.id(primary)), "OK");
+    cluster.wait("the database is placed", || !client.line("CLUSTER DATABASES").items().is_empty());
+    let [mut producer, mut worker] = [(); 2].map(|()| {
+        let gateway = SocketAddr::new(cluster.address(primary).ip(), GATEWAY_PORT);
+        let mut client = Client::connect(gateway).expect("a gateway");
+        client.check("SELECT 1", "OK");
+        client
+    });
+    worker.send_line("BLPOP jobs 0");
+    cluster.wait("the worker is blocked", || {
+        fields_of(&client.line("INFO clients").text())["blocked_clients"] == "1"
+    });
+    cluster.signal(replica, "STOP");
+    producer.send_line("RPUSH jobs first");
+    worker.expect(r#"["jobs", "first"]"#);
+    assert_eq!(connected_replicas(&mut client), 0, "the job was delivered without the replica");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::store::eviction::policy::Policy;
 use crate::store::keyspace::Keyspace;
 use crate::store::transfer::export::SlotExport;
 use crate::store::transfer::import::{ImportError, SlotImport};
+use crate::store::transfer::log::UNIT_BYTES_MAX;
 use crate::store::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
 use crate::store::transfer::send_buffer::SendBuffer;
 use crate::store::value::hash::{FieldExpiryUpdate, Hash};
@@ -407,6 +408,72 @@ fn edit<T: Typed>(source: &Keyspace, kind: &str, edit: impl FnOnce(&mut T) -> bo
     let edited =
         shard.db(0).edit_value(&key, found, START_MS, |value| EditOutcome::changed_if(edit(value), ()));
     edited.expect("a value of this type");
+}
+
+/// Drops all that is left to send, and returns its length.
+fn discard_all(export: &mut SlotExport, source: &Keyspace) -> usize {
+    let mut buffer = SendBuffer::default();
+    let mut records = Vec::new();
+    let mut bytes = 0;
+    while export.scan_step(source, START_MS, &mut buffer)
+        | (export.dirty_keys_step(source, START_MS, &mut buffer) > 0)
+        || !buffer.is_empty()
+    {
+        buffer.fill(&mut records, usize::MAX);
+        bytes += records.len();
+        records.clear();
+    }
+    bytes
+}
+
+#[test]
+fn a_busy_queue_among_many_large_collections_is_sent_again_only_once() {
+    const LISTS: usize = 300;
+    let source = keyspace(0, Policy::AllkeysLru, 1);
+    let element = [b'x'; 4_000];
+    let push = |list: &mut List, count| {
+        list.push(ListEnd::Right, std::iter::repeat_n(&element[..], count), &Thresholds::default());
+    };
+    for number in 0..LISTS {
+        let mut list = List::new();
+        push(&mut list, 70);
+        let name = name(&number.to_string());
+        let key = source.shard_map().key(&name);
+        source
+            .lock(0)
+            .db(0)
+            .set_value(&key, None, list.into_value(), ExpiryUpdate::Clear, START_MS)
+            .expect("room");
+    }
+    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    let mut rounds = Vec::new();
+    for _ in 0..3 {
+        rounds.push(discard_all(&mut export, &source));
+        for number in 0..LISTS {
+            edit(&source, &number.to_string(), |list: &mut List| {
+                push(list, 1);
+                true
+            });
+        }
+    }
+    assert!(rounds[2] < LISTS * 3 * element.len(), "{rounds:?} bytes");
+}
+
+#[test]
+fn long_strings_that_are_left_to_the_log_fit_into_a_unit() {
+    let source = keyspace(0, Policy::AllkeysLru, 1);
+    let mut export = SlotExport::begin(&source, &migrating_slots()).expect("no migration is in progress");
+    export.defer_long_strings(usize::MAX);
+    let value = vec![b'v'; UNIT_BYTES_MAX / 32];
+    for number in 0..36 {
+        set(&source, &name(&number.to_string()), &value, ExpiryUpdate::Clear, START_MS);
+    }
+    discard_all(&mut export, &source);
+    let first = export.hand_to_log(&source, 0, START_MS, &mut SendBuffer::default()).expect("all is sent");
+    while source.lock(0).seal().is_some() {}
+    let blocks = source.lock(0).blocks_from(first).expect("the log was not dropped");
+    let bytes: usize = blocks.iter().map(|block| block.bytes()).sum();
+    assert!((value.len()..UNIT_BYTES_MAX).contains(&bytes), "{bytes} bytes");
 }
 
 /// Permanent writes to a leaderboard or a queue must not restart its transfer.
