@@ -18,7 +18,7 @@ use crate::command::core::spec::rules::GatewayRule;
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::command::data::elements::checked_pattern;
 use crate::command::data::string::set_options::check_tags;
-use crate::command::dispatch::acks;
+use crate::command::dispatch::{acks, route};
 use crate::hub::purge::{PURGES_MAX, Purge, PurgeProgress};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -145,6 +145,8 @@ fn finish(cx: &mut Cx<'_>, RunningPurge { purge, table_version }: RunningPurge) 
     if let Some(table_version) = table_version {
         Cover { slots: purge.purged_slots(), table_version }.finish(cx);
     } else if purge.has_skipped_slots() || cx.slot.is_some_and(|slot| !cx.hub.cluster.router.serves(slot)) {
+        // The gateway repeats the purge, and no later request may overtake it.
+        route::record_refusal(cx.session, cx.slot);
         return Err(Error::SlotNotServed);
     }
     cx.reply.integer(purge.removed() as i64);

@@ -119,7 +119,7 @@ pub fn reads_replica(hub: &Hub, session: &Session, command: &Command, slot: Slot
 
 /// On a link from another node's gateway, later requests to the slot are rejected until the gateway has read
 /// this error.
-fn record_refusal(session: &mut Session, slot: Option<Slot>) {
+pub fn record_refusal(session: &mut Session, slot: Option<Slot>) {
     if let (Some(link), Some(slot)) = (session.link_mut(), slot) {
         link.record_refusal(slot);
     }

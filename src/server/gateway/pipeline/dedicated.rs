@@ -2,7 +2,7 @@
 
 use super::{Pipeline, WatchUpstream, encode};
 use crate::base::slot::Slot;
-use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand};
+use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand, record_reads};
 use crate::command::core::session::ReplyMode;
 use crate::command::transaction;
 use crate::resp::args::Args;
@@ -15,7 +15,7 @@ use crate::server::gateway::script_sync::sync_needed;
 use crate::server::gateway::upstream::{Purpose, UpstreamKey};
 
 impl Pipeline {
-    /// Continues a blocking command on another node, after its slot has migrated there.
+    /// Continues a blocking command or an offloaded script on another node, after its slot has migrated there.
     pub fn block_remotely(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -24,7 +24,19 @@ impl Pipeline {
         command: RemoteBlockingCommand,
     ) {
         self.view = None;
-        self.begin_block(context, reply, slot, command);
+        if command.command().spec.script.is_some() {
+            // Like any forwarded script, it needs its body and its user at the other node.
+            self.caches_keys = record_reads(&context.worker.hub, context.session, command.args());
+            let part = RequestPart::new(PartTarget::Slot(slot), encode(command.args()), 1);
+            self.send_request(
+                context,
+                reply,
+                PendingRequest::single(RequestKind::Script, part, command.writes()),
+            );
+            self.barrier = true;
+        } else {
+            self.begin_block(context, reply, slot, command);
+        }
         if context.session.reply_mode == ReplyMode::Skip {
             context.session.reply_mode = ReplyMode::On;
         }

@@ -111,6 +111,8 @@ fn commands_on_all_keys_cover_the_selected_database() {
     zero.check("SET a 1", "OK");
     connect_to(&cluster, 2, 7).check("FLUSHALL", "OK");
     assert_eq!(zero.line("INFO keyspace").text(), "# Keyspace\r\n");
+    let placed = cluster.connect(2).line("CLUSTER DATABASES");
+    assert_eq!(placed.items().len(), DATABASES.len(), "FLUSHALL places no database");
 }
 
 #[test]

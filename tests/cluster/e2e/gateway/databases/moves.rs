@@ -100,3 +100,29 @@ fn clients_follow_their_databases() {
         watcher.check_all("MULTI => OK\nSET late v => QUEUED\nEXEC => nil\nEXISTS late => 0");
     }
 }
+
+/// The thread for long scripts is busy, so the second script waits there while its database leaves.
+#[test]
+fn a_long_script_follows_its_database_with_its_user() {
+    const SLOW: &str = "for i = 1, 20000000 do end return redis.call('del', 'k')";
+    let cluster = start(&["--busy-reply-threshold", "600000"]);
+    move_database(&cluster, 1, 0);
+    move_database(&cluster, 2, 0);
+    let mut control = connect_to(&cluster, 0, 2);
+    control.check("ACL SETUSER app on nopass ~* +@all -del", "OK");
+    let digest = control.cmd(&["SCRIPT", "LOAD", SLOW]).text();
+    cluster.connect(1).check("SCRIPT FLUSH", "OK");
+    let mut endless = connect_to(&cluster, 0, 1);
+    let mut restricted = connect_to(&cluster, 0, 2);
+    restricted.check("AUTH app any", "OK");
+    endless.send(&["EVAL", "while true do end", "0"]);
+    wait_for_blocked(&mut control, 1);
+    restricted.send_raw(format!("EVALSHA {digest} 0\r\nPING\r\n").as_bytes());
+    wait_for_blocked(&mut control, 2);
+    move_database(&cluster, 2, 1);
+    cluster.connect(0).check("SCRIPT KILL", "OK");
+    assert!(endless.reply().is_error());
+    let reply = restricted.reply().to_string();
+    assert!(reply.contains("no permissions to run the 'del' command"), "{reply}");
+    restricted.expect("PONG");
+}
