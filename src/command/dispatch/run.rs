@@ -7,7 +7,7 @@ use crate::base::slot::Slot;
 use crate::command::admin::{latency, monitor, slowlog};
 use crate::command::cache::{rule_effects, sample};
 use crate::command::core::context::{Cx, Data, WorkerLocal};
-use crate::command::core::registry::Command;
+use crate::command::core::registry::{self, Command};
 use crate::command::core::session::{RunMode, Session};
 use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
 use crate::command::core::spec::rules::MultiRule;
@@ -194,8 +194,21 @@ pub fn feed_monitors_always(cx: &mut Cx<'_>, args: Args<'_>) {
     }
 }
 
+/// Sends a request that the gateway forwards to MONITOR clients. The queued commands precede EXEC.
+#[cold]
+pub fn feed_monitors_forwarded(worker: &mut WorkerLocal, session: &Session, args: Args<'_>) {
+    let limit = monitor_limit(worker.state.config());
+    let queued = session.transaction.iter().flat_map(|transaction| &transaction.queue);
+    let request = registry::table().resolve(args).ok().map(|command| (command, args));
+    for (command, args) in queued.map(|(command, args)| (*command, args.as_args())).chain(request) {
+        if !command.spec.has(ADMIN) {
+            monitor::feed(&worker.hub, session, command.spec, args, limit, worker.state.clock.wall_us());
+        }
+    }
+}
+
 /// Sends a command to MONITOR clients. A blocked command is not sent again, because they saw it when it arrived. They
-/// do not see the commands of an internal session.
+/// do not see the commands of an internal session, or the parts of a request that the gateway runs in place.
 #[inline]
 fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if cx.hub.clients.has_monitors()
@@ -203,6 +216,7 @@ fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
         && !command.spec.has(ADMIN)
         && cx.session.run_mode != RunMode::Rerun
         && !cx.session.is_internal()
+        && (cx.session.link().is_none() || !cx.session.client.has(flag::GATEWAY))
     {
         let limit = monitor_limit(cx.worker.config());
         monitor::feed(cx.hub, cx.session, cx.command.spec, args, limit, cx.worker.clock.wall_us());

@@ -56,6 +56,7 @@ use crate::command::cluster::gateway::{
 };
 use crate::command::core::link::LinkClient;
 use crate::command::core::session::{ReplyMode, Session};
+use crate::command::dispatch::run::feed_monitors_forwarded;
 use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::cluster::counters::increment;
@@ -272,6 +273,9 @@ impl Pipeline {
         self.caches_keys = record_reads(&context.worker.hub, context.session, args);
         if plan.is_script() {
             remember_scripts(context.worker, context.session, args);
+        }
+        if context.worker.hub.clients.has_monitors() && context.session.via_gateway() {
+            feed_monitors_forwarded(context.worker, context.session, args);
         }
         let accepted = self.start(context, reply, plan, args, raw);
         if accepted && context.session.transaction.is_none() {

@@ -195,6 +195,34 @@ fn subscribers_and_caching_clients_learn_of_changes_on_any_node() {
 }
 
 #[test]
+fn a_monitor_sees_each_command_of_its_gateway_once() {
+    let cluster = start(&[]);
+    let mut monitor = connect(&cluster, 0);
+    monitor.check("MONITOR", "OK");
+    let keys: Vec<String> = (0..3).map(|number| key_of(&cluster, number)).collect();
+    let mut client = connect(&cluster, 0);
+    let address = client
+        .line("CLIENT INFO")
+        .text()
+        .split(' ')
+        .find_map(|field| field.strip_prefix("addr=").map(str::to_owned));
+    let address = address.expect("an address");
+    for database in DATABASES.into_iter().chain([0]) {
+        let select = format!("SELECT {database}");
+        for line in [&select, &format!("MGET {}", keys.join(" ")), "MULTI", "INCR n", "EXEC"] {
+            client.line(line);
+        }
+        let mut seen = Vec::new();
+        while seen.last().is_none_or(|name| name != "EXEC") {
+            let line = monitor.reply().text();
+            let command = line.split_once(&format!("[{database} {address}] ")).map(|(_, command)| command);
+            seen.extend(command.and_then(|command| command.split('"').nth(1)).map(str::to_owned));
+        }
+        assert_eq!(seen, ["SELECT", "MGET", "MULTI", "INCR", "EXEC"], "database {database}");
+    }
+}
+
+#[test]
 fn a_reader_waits_for_a_fill_in_its_database() {
     let cluster = start(&[]);
     for database in DATABASES {
