@@ -4,6 +4,15 @@ use crate::health::{PORTS, gateway, larder};
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 
+/// Moves database 1 to a node, and waits for the end of the move.
+#[track_caller]
+fn move_database(cluster: &Cluster, number: usize) {
+    for words in [&["cluster", "move-database", "1", &cluster.id(number)][..], &["cluster", "wait"]] {
+        let finished = larder(cluster.address(0), words);
+        assert!(finished.status.success(), "{}", finished.all());
+    }
+}
+
 #[test]
 fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
     let cluster = Cluster::start(3, PORTS);
@@ -18,10 +27,7 @@ fn a_database_is_placed_at_its_first_use_and_moved_by_a_command() {
     let run = |words: &[&str]| larder(cluster.address(0), words);
     for number in [1, 2] {
         let id = cluster.id(number);
-        for words in [&["cluster", "move-database", "1", &id][..], &["cluster", "wait"]] {
-            let finished = run(words);
-            assert!(finished.status.success(), "{}", finished.all());
-        }
+        move_database(&cluster, number);
         let json = run(&["cluster", "status", "--json"]).stdout;
         let (_, databases) = json.split_once(r#""databases":"#).expect("a list of databases");
         let place = format!(r#"[{{"database":1,"node":"{id}","target":"{id}","replicas":[""#);
@@ -61,4 +67,22 @@ fn a_node_with_a_large_database_gets_fewer_hash_slots() {
         slots == ["7646", "8738"]
     });
     client.check("DBSIZE", "10");
+}
+
+/// Copies of hash slots would wait for five minutes.
+#[test]
+fn a_database_moves_to_a_full_node_at_once() {
+    let cluster = Cluster::start(2, &[PORTS, &["--maxmemory", "16mb", "--cluster-replicas", "0"]].concat());
+    cluster.wait_ok();
+    let mut client = Client::connect(gateway(&cluster, 0)).expect("a gateway");
+    let value = "x".repeat(50_000);
+    for (database, keys) in [(0, 900), (1, 20)] {
+        client.check(&format!("SELECT {database}"), "OK");
+        for number in 0..keys {
+            assert!(!client.cmd(&["SET", &format!("key:{number}"), &value]).is_error());
+        }
+    }
+    for number in [0, 1] {
+        move_database(&cluster, number);
+    }
 }

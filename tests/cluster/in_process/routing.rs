@@ -4,6 +4,7 @@
 use crate::nodes::{bootstrapped_table, declare_dead, migrate};
 use crate::support::embedded::client_of;
 use larder::app;
+use larder::base::limits::MIGRATION_PAUSE_MAX_MS;
 use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::{NodeId, NodeProcess};
 use larder::cluster::routing::RoutingView;
@@ -177,6 +178,19 @@ fn a_slot_without_an_owner_returns_clusterdown() {
     let mut node = Node::new();
     node.hub.cluster.router.extend_lease(u64::MAX);
     node.assert_reply(&["GET", "k"], "-CLUSTERDOWN Hash slot not served\r\n");
+}
+
+#[test]
+fn a_command_waits_for_the_placement_of_its_database_for_a_limited_time() {
+    let mut node = Node::serving();
+    node.session.origin = Origin::Gateway(GatewaySession::default());
+    node.assert_reply(&["SELECT", "1"], "+OK\r\n");
+    node.assert_reply(&["PING"], "+PONG\r\n");
+    assert_eq!(node.reply_to(&["GET", "k"]), None);
+    node.session.retrying_since_ms -= MIGRATION_PAUSE_MAX_MS;
+    let error =
+        "-CLUSTERDOWN The cluster could not place the new database on a node; see larder cluster status\r\n";
+    node.assert_reply(&["GET", "k"], error);
 }
 
 #[test]
