@@ -69,6 +69,8 @@ struct FirstShare {
     /// Numbers of the slots that this node lacks and of those that lack replicas, and the time of their last change.
     missing: [usize; 2],
     changed_ms: u64,
+    /// Progress within the copy of a slot. That of a large database may take longer than `STALL_MS`.
+    copy_progress: u64,
 }
 
 impl FirstShare {
@@ -79,7 +81,9 @@ impl FirstShare {
         }
         let table = node.ownership().table();
         let missing = [table.slots_due_to(node.id()).len(), table.under_replicated()];
-        if state != NodeState::Serving || !table.is_placed() || missing != self.missing {
+        let copy_progress = node.receiver().copy_progress();
+        let is_copying = std::mem::replace(&mut self.copy_progress, copy_progress) < copy_progress;
+        if state != NodeState::Serving || !table.is_placed() || missing != self.missing || is_copying {
             self.missing = missing;
             self.changed_ms = node.now_ms();
         }

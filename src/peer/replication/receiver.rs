@@ -58,6 +58,8 @@ pub struct ReplicaReceiver {
     ownership: Arc<SlotOwnership>,
     rpc: Arc<RpcClient>,
     primaries: Mutex<BTreeMap<NodeId, Arc<Primary>>>,
+    /// See [`Self::copy_progress`].
+    copy_progress: AtomicU64,
 }
 
 /// A node whose slots this one replicates.
@@ -118,7 +120,13 @@ type Refusal = Option<PeerError>;
 impl ReplicaReceiver {
     /// Creates the state of a node that replicates no slots.
     pub fn new(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, rpc: Arc<RpcClient>) -> Self {
-        Self { hub, ownership, rpc, primaries: Mutex::default() }
+        Self { hub, ownership, rpc, primaries: Mutex::default(), copy_progress: AtomicU64::new(0) }
+    }
+
+    /// The most messages that a first copy has had since the last one was completed. It grows during the copy of a large
+    /// slot, but not if that copy fails again and again.
+    pub fn copy_progress(&self) -> u64 {
+        self.copy_progress.load(Ordering::Relaxed)
     }
 
     /// The state of a primary. `None` if the process is no member.
@@ -247,6 +255,7 @@ impl ReplicaReceiver {
             RpcRequest::ListOldKeys { seed, .. } => copy.list_old_keys(seed).await,
             RpcRequest::CopyRecords { sequence, now_ms, .. } => {
                 copy.apply(sequence, now_ms, records).await?;
+                self.copy_progress.fetch_max(sequence, Ordering::Relaxed);
                 Ok(RpcResponse::Done)
             }
             _ => Ok(RpcResponse::Malformed),
@@ -269,6 +278,7 @@ impl ReplicaReceiver {
             return Err("the replica has lost too many keys of the copy".into());
         }
         copies.promised = copies.promised.union(&slots);
+        self.copy_progress.store(0, Ordering::Relaxed);
         Ok(RpcResponse::CopyCompleted { missing })
     }
 
