@@ -100,6 +100,10 @@ def main(nodes):
         sys.exit("the client has failed")
     writer.is_over = True
     writer.join()
+    for node in nodes:
+        lines = node.connect().call("CLUSTER", "INFO").decode().split()
+        pauses = [line.removeprefix("cluster_stats_migration_") for line in lines if "migration_pauses" in line]
+        print(f"\nport {node.port}:", *pauses)
     differences = count_differences(nodes[0], writer.expected)
     [replica] = place(nodes[0])[b"replicas"]
     ids[target].process.kill()

@@ -11,10 +11,13 @@ use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::index::ScanPosition;
+use crate::store::transfer::export::UNCHANGED_KEYS_MAX;
 use crate::store::transfer::import::{LostKey, SlotImport};
 
 /// Steps of one response with old keys: about 1,000 keys.
 const LIST_STEPS_MAX: usize = 64;
+/// Such steps that run without a pause. They list as many keys as one step of a copy applies.
+const LIST_STEPS_PER_TURN: usize = 8;
 
 /// A first copy that this node receives. Its methods return the reason if the copy has failed.
 pub struct IncomingCopy {
@@ -46,6 +49,12 @@ impl IncomingCopy {
         let slots = SlotSet::from_ranges(&request.slots);
         let unlisted = ownership.begin_copies(primary, &slots);
         let unlisted = unlisted.ok_or("the other node has another slot table")?.iter().collect();
+        for database in slots.database_part().iter() {
+            // The primary would compare millions of keys while changes pile up, and then send many of them all the same.
+            if hub.keyspace.slot_len(database) > UNCHANGED_KEYS_MAX {
+                hub.keyspace.purge_slot(database, 0);
+            }
+        }
         let import = SlotImport::begin(&hub.keyspace, &slots.iter().collect::<Vec<_>>());
         let position = ScanPosition::default();
         Ok(Self {
@@ -71,7 +80,7 @@ impl IncomingCopy {
     /// Lists the next old keys with their digests.
     pub async fn list_old_keys(&mut self, seed: u64) -> Result<RpcResponse, RequestRefused> {
         let mut keys = Vec::new();
-        for _ in 0..LIST_STEPS_MAX {
+        for step in 1..=LIST_STEPS_MAX {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
             self.check_current()?;
             let Some(&slot) = self.unlisted.last() else { break };
@@ -81,7 +90,9 @@ impl IncomingCopy {
             });
             self.position = next.unwrap_or_default();
             self.unlisted.pop_if(|_| next.is_none());
-            yield_to_others().await;
+            if step % LIST_STEPS_PER_TURN == 0 {
+                yield_to_others().await;
+            }
         }
         Ok(RpcResponse::OldKeys { keys, has_more: self.has_old_keys() })
     }

@@ -52,7 +52,7 @@ const DEFERRED_BYTES_MAX: usize = UNIT_BYTES_MAX / 2;
 /// Changed elements of a large collection from which they are sent during the scan. Tracking holds many more.
 const DELTA_MIN_ELEMENTS: usize = 256;
 /// Keys that a scan leaves out because the target has them. Each takes 9 to 18 bytes.
-const UNCHANGED_KEYS_MAX: usize = 1 << 20;
+pub const UNCHANGED_KEYS_MAX: usize = 1 << 20;
 
 /// A large collection that is sent in parts.
 #[derive(Debug)]
