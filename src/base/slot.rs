@@ -9,18 +9,18 @@ use crate::base::limits::DATABASES_MAX;
 pub const SLOT_COUNT: usize = 16_384;
 
 /// Number of all slots: the hash slots, and behind them those of the databases 1 to 15.
-pub const UNITS_MAX: usize = SLOT_COUNT + DATABASES_MAX - 1;
+pub const ALL_SLOTS_COUNT: usize = SLOT_COUNT + DATABASES_MAX - 1;
 
-const _: () = assert!(UNITS_MAX < u16::MAX as usize, "all formats have 16 bits for a unit");
+const _: () = assert!(ALL_SLOTS_COUNT < u16::MAX as usize, "all formats have 16 bits for a slot");
 
-/// A hash slot or a database slot, always below [`UNITS_MAX`].
+/// A hash slot or a database slot, always below [`ALL_SLOTS_COUNT`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot with this number; `None` from [`UNITS_MAX`] on.
+    /// The slot with this number; `None` from [`ALL_SLOTS_COUNT`] on.
     pub const fn new(number: u16) -> Option<Self> {
-        if (number as usize) < UNITS_MAX { Some(Self(number)) } else { None }
+        if (number as usize) < ALL_SLOTS_COUNT { Some(Self(number)) } else { None }
     }
 
     /// The slot of a database from 1 to 15; `None` for any other number.

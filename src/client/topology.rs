@@ -5,7 +5,7 @@
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::{SLOT_COUNT, Slot, UNITS_MAX};
+use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 use crate::client::connection::{ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 
@@ -76,7 +76,7 @@ impl Topology {
     fn ask(seed: &ServerTarget, wants_databases: bool) -> anyhow::Result<Self> {
         let mut link = ServerConnection::open(seed)?;
         let is_cluster = is_cluster_node(&mut link)?;
-        let owners = vec![0; UNITS_MAX];
+        let owners = vec![0; ALL_SLOTS_COUNT];
         let mut topology = Self { is_cluster, primaries: Vec::new(), owners, used_databases: Vec::new() };
         if !is_cluster {
             topology.primaries.push(seed.clone());

@@ -2,9 +2,9 @@
 
 use std::iter::from_fn;
 
-use crate::base::slot::{SLOT_COUNT, Slot, UNITS_MAX};
+use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 
-pub(super) const WORDS: usize = UNITS_MAX.div_ceil(64);
+pub(super) const WORDS: usize = ALL_SLOTS_COUNT.div_ceil(64);
 
 /// Set of hash slots and database slots, with one bit for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl FromIterator<Slot> for SlotSet {
 impl SlotSet {
     /// Set of all slots, also those of databases.
     pub fn all() -> Self {
-        Self::from_ranges(&[(0, UNITS_MAX as u16 - 1)])
+        Self::from_ranges(&[(0, ALL_SLOTS_COUNT as u16 - 1)])
     }
 
     /// Set of the 16,384 slots of database 0.
@@ -71,7 +71,7 @@ impl SlotSet {
     /// Adds the slots from `start` to `end`, inclusive.
     pub fn insert_range(&mut self, start: u16, end: u16) {
         let start = usize::from(start);
-        let end = usize::from(end).min(UNITS_MAX - 1);
+        let end = usize::from(end).min(ALL_SLOTS_COUNT - 1);
         for word in start / 64..=end / 64 {
             let from = u64::MAX << start.saturating_sub(word * 64);
             let to = u64::MAX >> (word * 64 + 63).saturating_sub(end);
@@ -156,13 +156,13 @@ impl SlotSet {
 
 #[cfg(test)]
 mod tests {
-    use super::{SlotSet, UNITS_MAX};
+    use super::{ALL_SLOTS_COUNT, SlotSet};
 
     #[test]
     fn ranges_survive_a_round_trip() {
         let ranges = [(0, 0), (2, 63), (65, 128), (191, 16_383)];
         assert_eq!(SlotSet::from_ranges(&ranges).to_ranges(), ranges);
         let invalid = [(16_380, u16::MAX), (9, 3), (20_000, 20_001)];
-        assert_eq!(SlotSet::from_ranges(&invalid).to_ranges(), [(16_380, UNITS_MAX as u16 - 1)]);
+        assert_eq!(SlotSet::from_ranges(&invalid).to_ranges(), [(16_380, ALL_SLOTS_COUNT as u16 - 1)]);
     }
 }

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 
 use super::id::NodeId;
 use crate::base::limits::REPLICAS_MAX;
-use crate::base::slot::{SLOT_COUNT, Slot, UNITS_MAX};
+use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT, Slot};
 use crate::cluster::placement::{Candidate, NO_OWNER};
 use crate::cluster::rebalance::heir;
 use crate::cluster::slot_table::in_sync::NO_REPLICAS;
@@ -28,8 +28,8 @@ pub fn first_placement(table: &SlotTable, slot: Slot, wanted: Option<NodeId>) ->
         Some(id) => table.index_of(id).filter(|at| table.members[*at].accepts_slots())? as u16,
         None => with_fewest_databases(table, table.database_ranges(), &NO_REPLICAS)?,
     };
-    let mut owners = [NO_OWNER; UNITS_MAX - SLOT_COUNT];
-    let mut present = [NO_REPLICAS; UNITS_MAX - SLOT_COUNT];
+    let mut owners = [NO_OWNER; ALL_SLOTS_COUNT - SLOT_COUNT];
+    let mut present = [NO_REPLICAS; ALL_SLOTS_COUNT - SLOT_COUNT];
     for range in table.database_ranges() {
         owners[usize::from(range.start) - SLOT_COUNT] = range.target;
         present[usize::from(range.start) - SLOT_COUNT] = range.in_sync;

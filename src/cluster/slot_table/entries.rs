@@ -81,12 +81,12 @@ impl SlotEntry {
 
 impl SlotTable {
     /// Length of an array with an element for each hash slot, and for each database up to the last used one.
-    pub fn unit_count(&self) -> usize {
+    pub fn all_slots_count(&self) -> usize {
         self.ranges.last().map_or(0, |last| usize::from(last.end) + 1).max(SLOT_COUNT)
     }
 
     pub(in crate::cluster) fn slots(&self) -> Vec<SlotEntry> {
-        let mut slots = vec![UNOWNED; self.unit_count()];
+        let mut slots = vec![UNOWNED; self.all_slots_count()];
         for range in &self.ranges {
             slots[range.numbers()].fill(SlotEntry::from(range));
         }

@@ -96,7 +96,7 @@ impl SlotTable {
         known: u64,
     ) -> Result<(), ChangeError> {
         for change in changes {
-            check_ranges(&change.slots, self.unit_count())?;
+            check_ranges(&change.slots, self.all_slots_count())?;
         }
         let owner = self.current_index(primary)?;
         let decided_at = self.version + 1;
@@ -132,7 +132,7 @@ impl SlotTable {
         slots: &[(u16, u16)],
         known: u64,
     ) -> Result<(), ChangeError> {
-        check_ranges(slots, self.unit_count())?;
+        check_ranges(slots, self.all_slots_count())?;
         let owner = self.current_index(primary)? as u16;
         let successor = self.index_of(to).ok_or(ChangeError::Stale)? as u16;
         let change = |range: &mut SlotRange| {
@@ -169,8 +169,8 @@ impl SlotTable {
     }
 }
 
-fn check_ranges(slots: &[(u16, u16)], units: usize) -> Result<(), ChangeError> {
-    let is_valid = |(start, end): &(u16, u16)| start <= end && usize::from(*end) < units;
+fn check_ranges(slots: &[(u16, u16)], count: usize) -> Result<(), ChangeError> {
+    let is_valid = |(start, end): &(u16, u16)| start <= end && usize::from(*end) < count;
     let is_ascending = slots.iter().all(is_valid) && slots.is_sorted_by(|left, right| left.1 < right.0);
     if is_ascending { Ok(()) } else { Err(ChangeError::InvalidSlots) }
 }

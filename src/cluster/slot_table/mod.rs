@@ -315,7 +315,7 @@ impl SlotTable {
 
     /// Owner of each slot as an index into [`Self::members`], or [`NO_OWNER`].
     pub fn owners(&self) -> Vec<u16> {
-        let mut owners = vec![NO_OWNER; self.unit_count()];
+        let mut owners = vec![NO_OWNER; self.all_slots_count()];
         for range in &self.ranges {
             owners[range.numbers()].fill(range.owner);
         }

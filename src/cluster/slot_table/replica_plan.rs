@@ -29,7 +29,7 @@ impl SlotTable {
     /// Computes the plan in O(slots). Once no slot has to move, new replicas avoid the members that are
     /// `out_of_memory`.
     pub fn replica_plan(&self, out_of_memory: &[NodeId]) -> ReplicaPlan<'_> {
-        let mut present = vec![NO_REPLICAS; self.unit_count()];
+        let mut present = vec![NO_REPLICAS; self.all_slots_count()];
         for range in &self.ranges {
             present[range.numbers()].fill(range.in_sync);
         }

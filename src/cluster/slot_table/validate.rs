@@ -1,7 +1,7 @@
 //! Checks a slot table from another node or from a file.
 
 use crate::base::limits::CLUSTER_NODES_MAX;
-use crate::base::slot::{SLOT_COUNT, UNITS_MAX};
+use crate::base::slot::{ALL_SLOTS_COUNT, SLOT_COUNT};
 use crate::cluster::slot_table::{NO_OWNER, SlotTable};
 
 /// The first invariant that a slot table violates.
@@ -24,7 +24,7 @@ impl SlotTable {
             let end = usize::from(range.end);
             let fits = match next < SLOT_COUNT {
                 true => start == next && (start..SLOT_COUNT).contains(&end),
-                false => start == end && (next..UNITS_MAX).contains(&start),
+                false => start == end && (next..ALL_SLOTS_COUNT).contains(&start),
             };
             if !fits {
                 return Err(InvalidTable(format!(

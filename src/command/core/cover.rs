@@ -13,7 +13,7 @@
 //! A handler calls [`Cover::begin`] before its work and [`Cover::finish`] after it. Its row has
 //! [`GatewayRule::AllSlots`](crate::command::core::spec::rules::GatewayRule::AllSlots).
 
-use crate::base::slot::UNITS_MAX;
+use crate::base::slot::ALL_SLOTS_COUNT;
 use crate::cluster::slot_set::SlotSet;
 use crate::command::core::context::Cx;
 
@@ -61,7 +61,7 @@ pub fn parse_ranges(text: &[u8]) -> Option<SlotSet> {
     let mut slots = SlotSet::default();
     for range in str::from_utf8(text).ok()?.split_terminator(' ') {
         let (start, end) = range.split_once('-')?;
-        let end: u16 = end.parse().ok().filter(|&end| usize::from(end) < UNITS_MAX)?;
+        let end: u16 = end.parse().ok().filter(|&end| usize::from(end) < ALL_SLOTS_COUNT)?;
         slots.insert_range(start.parse().ok().filter(|&start| start <= end)?, end);
     }
     Some(slots)

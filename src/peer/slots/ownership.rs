@@ -21,7 +21,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
 use crate::base::lock::Mutex;
-use crate::base::slot::{Slot, UNITS_MAX};
+use crate::base::slot::{ALL_SLOTS_COUNT, Slot};
 use crate::cluster::id::{ClusterId, NodeProcess};
 use crate::cluster::routing::RoutingView;
 use crate::cluster::saved_node::SavedNode;
@@ -86,7 +86,7 @@ impl SlotOwnership {
     pub fn new(hub: Arc<Hub>, process: NodeProcess, known_cluster: ClusterId) -> Self {
         let state = OwnershipState {
             view: Arc::new(RoutingView::new(Arc::default(), process.id)),
-            epochs: vec![0; UNITS_MAX],
+            epochs: vec![0; ALL_SLOTS_COUNT],
             copies: Copies::default(),
             dirty: SlotSet::default(),
             paused: SlotSet::default(),
@@ -185,7 +185,7 @@ impl SlotOwnership {
     /// Returns the slots that this node has lost, also if it owns them again in another epoch.
     fn revoke(&self, state: &mut OwnershipState, table: &SlotTable) -> SlotSet {
         let mut lost = SlotSet::default();
-        let mut present = vec![0; UNITS_MAX];
+        let mut present = vec![0; ALL_SLOTS_COUNT];
         for range in table.owned_ranges(self.process.id) {
             present[range.numbers()].fill(range.epoch);
         }
@@ -368,7 +368,7 @@ fn is_successor(table: &SlotTable, current: &SlotTable, known_cluster: ClusterId
 }
 
 pub(super) fn all_slots() -> impl Iterator<Item = Slot> {
-    (0..UNITS_MAX as u16).filter_map(Slot::new)
+    (0..ALL_SLOTS_COUNT as u16).filter_map(Slot::new)
 }
 
 #[cfg(test)]

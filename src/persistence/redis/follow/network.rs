@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::base::slot::{Slot, UNITS_MAX};
+use crate::base::slot::{ALL_SLOTS_COUNT, Slot};
 use crate::client::connection::{ServerConnection, text_of};
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
@@ -57,7 +57,7 @@ impl NetworkTarget {
         }
         let topology = discover(std::slice::from_ref(seed), databases)?;
         let links = topology.primaries.iter().map(|_| None).collect();
-        let keeps_expired = vec![true; UNITS_MAX];
+        let keeps_expired = vec![true; ALL_SLOTS_COUNT];
         Ok(Self { seed: seed.clone(), links, topology, databases, is_live, keeps_expired })
     }
 
