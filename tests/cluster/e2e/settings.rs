@@ -178,7 +178,7 @@ fn prefix_rules_hold_at_all_nodes_and_for_the_copies_of_keys() {
         PREFIX SET gone: GUARD yes        => OK
         PREFIX DEL gone:                  => 1
         PREFIX DEL gone:                  => 0
-        PREFIX SET job: DB 16             => -ERR DB index is out of range
+        PREFIX SET job: DB 16             => -ERR DB must be an integer between 0 and 15
         ",
     );
     let rules = client.line("PREFIX LIST").to_string();
