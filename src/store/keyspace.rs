@@ -385,6 +385,7 @@ impl Keyspace {
             self.shrink_database(shard, slices_for(wanted_bytes))?;
         }
         self.evict_to(self.tolerated_bytes(), shard, wanted_bytes, |victim| Some(self.lock(victim)))
+            .or_else(|_| self.overdraw_while_displaced(wanted_bytes))
     }
 
     /// As [`Keyspace::evict_for`], for a change that another node sends. It may exceed the limit a little if this
@@ -392,6 +393,7 @@ impl Keyspace {
     pub fn evict_for_import(&self, shard: usize, wanted_bytes: usize) -> Result<(), OutOfMemory> {
         let lock = |victim| self.try_lock_for(victim, BACKGROUND_LOCK_WAIT);
         self.evict_to(self.tolerated_import_bytes(), shard, wanted_bytes, lock)
+            .or_else(|_| self.overdraw_for_import(shard, wanted_bytes))
     }
 
     /// Evicts entries until a write of `wanted_bytes` will exceed the limit by at most `tolerated`. `lock` returns `None`

@@ -8,6 +8,10 @@
 //! Beyond that, the largest databases have *outgrown* the node. A write to such a database evicts in that database alone,
 //! or fails if the policy finds no victim there. Otherwise all shards take part in eviction alike
 //! ([`crate::store::eviction::rounds`]).
+//!
+//! A database that grows fast can displace all keys that a node may evict, before the primaries of its copies have made
+//! room. The node then *overdraws* its limit for a while, and does not refuse writes. It overdraws most for the copy of a
+//! database, so the copies of hash slots fail first, and free their memory.
 
 use std::sync::atomic::Ordering;
 
@@ -18,6 +22,10 @@ use crate::store::keyspace::{Keyspace, OutOfMemory};
 const DATABASES_SHARE: u64 = 2;
 /// Databases beyond their share leave the limit divided by this free, so that the other keys can grow.
 const FREE_SHARE: u64 = 8;
+/// The overdraft of a node whose own keys are displaced: the limit divided by this.
+const OVERDRAFT_SHARE: u64 = 8;
+/// The overdraft for the copy of a database.
+const COPY_OVERDRAFT_SHARE: u64 = 4;
 
 impl Keyspace {
     /// Whether a write to a database must evict first ([`Keyspace::evict_for`]).
@@ -58,6 +66,39 @@ impl Keyspace {
         let used_databases = database_shards.filter(|&other| self.live_bytes(other) > 0).count().max(1);
         let own_excess_bytes = self.live_bytes(shard).saturating_sub(share_bytes / used_databases as u64);
         databases_bytes.saturating_sub(allowed_bytes).min(own_excess_bytes)
+    }
+
+    /// Admits a write for which nothing can be evicted, if databases and copies have displaced the node's own keys.
+    ///
+    /// # Errors
+    /// They have not, or the overdraft is used up.
+    #[cold]
+    pub(in crate::store) fn overdraw_while_displaced(&self, wanted_bytes: usize) -> Result<(), OutOfMemory> {
+        let has_mostly_copies = self.roles.has_copies()
+            && self.roles.spares_own.load(Ordering::Relaxed)
+            && !self.roles.has_own_keys.load(Ordering::Relaxed);
+        if !(has_mostly_copies && self.evicts() && self.all_databases_bytes() > 0) {
+            return Err(OutOfMemory);
+        }
+        self.overdraw(wanted_bytes, OVERDRAFT_SHARE)
+    }
+
+    /// As [`Self::overdraw_while_displaced`], for a change that another node sends to a shard.
+    #[cold]
+    pub(in crate::store) fn overdraw_for_import(
+        &self,
+        shard: usize,
+        wanted_bytes: usize,
+    ) -> Result<(), OutOfMemory> {
+        if shard < self.shard_map().hash_shards() {
+            return self.overdraw_while_displaced(wanted_bytes);
+        }
+        self.overdraw(wanted_bytes, COPY_OVERDRAFT_SHARE)
+    }
+
+    fn overdraw(&self, wanted_bytes: usize, share: u64) -> Result<(), OutOfMemory> {
+        let excess_bytes = i128::from(self.excess_bytes()) + wanted_bytes as i128;
+        if excess_bytes <= i128::from(self.limit_bytes() / share) { Ok(()) } else { Err(OutOfMemory) }
     }
 
     /// Evicts in a shard for at most `slices`, while its database has outgrown the node. The caller must hold no lock.

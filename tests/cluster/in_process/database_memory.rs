@@ -204,3 +204,30 @@ fn the_copy_of_a_database_does_not_count_as_a_full_slot() {
     assert!(keyspace.counted_bytes() > keyspace.limit_bytes());
     assert_eq!(keyspace.pressure_bytes(), 0, "the node must evict its own keys first");
 }
+
+#[test]
+fn a_node_without_keys_of_its_own_overdraws_most_for_the_copy_of_a_database() {
+    let mut node = node("allkeys-lru");
+    let keyspace = Arc::clone(&node.hub.keyspace);
+    write(&mut node, 1, "job", KEYS / 4);
+    write(&mut node, 0, "page", KEYS / 2);
+    let database = Slot::of_database(1).expect("a database");
+    for slot in SlotSet::hash_slots().iter().chain([database]) {
+        keyspace.follow_slot(slot, true);
+    }
+    keyspace.balance_roles();
+    let database_shard = keyspace.shard_map().shard_of(database);
+    let admitted_at = |percent: u64| {
+        keyspace.set_limit_bytes(keyspace.counted_bytes() * 100 / percent);
+        [
+            keyspace.evict_for(0, 0),
+            keyspace.evict_for_import(0, 0),
+            keyspace.evict_for_import(database_shard, 0),
+        ]
+        .map(|outcome| outcome.is_ok())
+    };
+    assert_eq!(admitted_at(108), [true, true, true]);
+    assert!(keyspace.pressure_bytes() > 0, "the primaries must make room");
+    assert_eq!(admitted_at(120), [false, false, true]);
+    assert_eq!(admitted_at(135), [false, false, false]);
+}
