@@ -132,7 +132,7 @@ parameters! {
         /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread.
         /// A cluster node has at most 32.
         shards: u64 = Param::integer("shards", 0, SHARDS_MAX as i64, "0");
-        /// Number of logical databases for SELECT. A cluster serves those from 1 on at `gateway-port` only.
+        /// Number of logical databases for SELECT. A cluster has 16, with 1 to 15 at `gateway-port` only.
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");
     }
     "Memory" {
@@ -446,10 +446,12 @@ impl Config {
         }
     }
 
-    /// Applies dependencies between parameters: seeds enable the cluster.
+    /// Applies dependencies between parameters: seeds enable the cluster. A cluster has all databases, because any
+    /// node may become the owner of one.
     pub fn reconcile(&mut self) {
         if self.is_clustered() {
             self.cluster_enabled = true;
+            self.databases = DATABASES_MAX as u64;
         }
     }
 

@@ -71,7 +71,8 @@ fn flushdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    let databases = cx.worker.config().databases as usize;
+    // An application that clears its cache must not destroy the queues that it cannot see.
+    let databases = if cx.is_cluster_client() { 1 } else { cx.worker.config().databases as usize };
     flush(cx, args, 0..databases)?;
     cx.hub.persistence.status().save.is_flushed = true;
     Ok(())

@@ -340,7 +340,7 @@ pub fn parse_database_number(text: &[u8]) -> Result<i64, Error> {
 /// Returns the index of the database that a session names with this number, or an error if there is none.
 pub fn existing_database(config: &Config, session: &Session, number: i64) -> Result<usize, Error> {
     match u64::try_from(number) {
-        Ok(0) => Ok(session.default_database(config)),
+        Ok(0) if !session.in_script => Ok(session.default_database(config)),
         Ok(number) if number < config.databases => Ok(number as usize),
         _ => Err(Error::DbOutOfRange),
     }

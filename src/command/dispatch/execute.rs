@@ -199,7 +199,7 @@ fn reject(
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();
         }
-        if session.via_gateway()
+        if session.serves_gateway()
             && gateway::closes_after_rejection(worker.state.config(), session, command, args)
         {
             session.closing.get_or_insert(Closing::AfterReply);

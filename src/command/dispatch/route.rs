@@ -272,13 +272,16 @@ pub(in crate::command) fn data_scope(
     }
 }
 
-/// Returns the slot of the session's database, if the command or its transaction uses that database.
+/// Returns the slot of the session's database, if the command or its transaction uses that database. In a transaction,
+/// shard channels count as its keys.
 fn database_slot(session: &Session, spec: &Spec) -> Option<Slot> {
+    let needs_slot = |spec: &Spec| spec.uses_database() || spec.has_routing_args();
     let is_used = match &session.transaction {
         Some(transaction) if spec.multi == MultiRule::Exec => {
-            transaction.queue.iter().any(|(command, _)| command.spec.uses_database())
+            transaction.queue.iter().any(|(command, _)| needs_slot(command.spec))
         }
-        _ => spec.uses_database(),
+        Some(_) => needs_slot(spec),
+        None => spec.uses_database(),
     };
     Slot::of_database(session.db).filter(|_| is_used)
 }

@@ -103,6 +103,8 @@ fn databases_do_not_see_each_others_keys() {
     cluster_client.check_all("DBSIZE => 2\nFLUSHDB => OK");
     clients[2].check_all("GET k => \"last\"\nDBSIZE => 2");
     cluster_client.check("FLUSHALL", "OK");
+    clients[2].check("DBSIZE", "2");
+    cluster_client.check_all("CLIENT CAPA databases => OK\nFLUSHALL => OK");
     clients[2].check("DBSIZE", "0");
 }
 

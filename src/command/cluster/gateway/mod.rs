@@ -210,7 +210,7 @@ fn admit_select(
 }
 
 /// Returns whether a gateway client that has sent this rejected request must be disconnected. Some clients ignore a
-/// failed SELECT, and would then write to the wrong database and flush it.
+/// failed SELECT, and would then write to the wrong database and flush it. So would a link, whose requests follow at once.
 pub(in crate::command) fn closes_after_rejection(
     config: &Config,
     session: &Session,

@@ -27,7 +27,8 @@ fn wait_for_blocked(control: &mut Client, count: usize) {
 
 #[test]
 fn a_database_does_all_that_needs_one_node() {
-    let cluster = start(&[]);
+    // The nodes must agree on the number of databases, so they ignore the parameter.
+    let cluster = start(&["--databases", "2"]);
     let mut zero = connect(&cluster, 0);
     zero.check_all("SET a zero => OK\nCONFIG GET databases => [\"databases\", \"16\"]");
     cluster.connect(0).check("CONFIG GET databases", r#"["databases", "1"]"#);
@@ -55,7 +56,9 @@ fn a_database_does_all_that_needs_one_node() {
             EXEC                                                       => [OK, 1, ["a"], 2]
             MULTI                                                      => OK
             DBSIZE                                                     => QUEUED
-            EXEC                                                       => [2]
+            SPUBLISH a news                                            => QUEUED
+            SPUBLISH b news                                            => QUEUED
+            EXEC                                                       => [2, 0, 0]
             EVAL "return redis.call('del', unpack(redis.call('keys', 'b*')))" 0 => 1
             RANDOMKEY                                                  => "a"
             OBJECT ENCODING a                                          => "int"
