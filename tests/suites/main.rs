@@ -1,5 +1,5 @@
-//! Parts of the test suites of two applications, with one server. `tests/suites/run` runs them whole.
-//! Also cache frameworks with GUARD, which `tests/bench/frameworks/run` measures.
+//! Parts of the test suites of two applications, on one server and in a cluster. `tests/suites/run` runs them whole.
+//! Also a job queue while nodes crash, and cache frameworks with GUARD, which `tests/bench/frameworks/run` measures.
 //!
 //! `.ci/run` installs the suites and the frameworks.
 
@@ -15,14 +15,18 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Time for the runner to stop its server after [`LIMIT`].
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
-/// Runs the tests of `suite` that match `expression`. The runner starts the server and judges the results.
-fn run_part(suite: &str, expression: &str) {
+/// Whether a test can make a network namespace for the servers.
+fn has_namespaces() -> bool {
+    tool::is_installed("unshare", &["--user", "--map-root-user", "--net", "true"])
+}
+
+/// Runs the tests of `suite` that match `expression`. The runner starts the server `kind` and judges the results.
+fn run_part(suite: &str, kind: &str, expression: &str) {
     let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites/run");
-    let namespace = ["--user", "--map-root-user", "--net", "true"];
-    if !tool::is_installed(runner, &[suite, "--is-installed"]) || !tool::is_installed("unshare", &namespace) {
-        return;
+    if tool::is_installed(runner, &[suite, "--is-installed"]) && has_namespaces() {
+        let server = env!("CARGO_BIN_EXE_larder");
+        succeed(runner, &[suite, "--on", kind, "-k", expression, "--larder", server]);
     }
-    succeed(runner, &[suite, "--on", "node", "-k", expression, "--larder", env!("CARGO_BIN_EXE_larder")]);
 }
 
 #[track_caller]
@@ -37,12 +41,22 @@ fn succeed(runner: &str, arguments: &[&str]) {
 
 #[test]
 fn kombu_sends_and_receives_messages() {
-    run_part("kombu", "BasicFunctionality");
+    // These tests wait only one second for a message, which is too short for three nodes on a busy machine.
+    run_part("kombu", "node", "BasicFunctionality");
 }
 
 #[test]
-fn rq_queues_jobs() {
-    run_part("rq", "test_queue.py and enqueue");
+fn rq_queues_jobs_in_a_database_of_a_cluster() {
+    run_part("rq", "gateway-1", "test_queue.py and enqueue");
+}
+
+#[test]
+#[ignore = "nightly: with the default node timeout, a stalled replica and a kill would be two failures"]
+fn a_job_queue_survives_the_crash_of_each_node() {
+    let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites/job-queue");
+    if tool::is_installed(runner, &["--is-installed"]) && has_namespaces() {
+        succeed(runner, &["10000", "--larder", env!("CARGO_BIN_EXE_larder")]);
+    }
 }
 
 #[test]

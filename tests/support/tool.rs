@@ -28,6 +28,7 @@ const INSTALL: &[(&str, &str)] = &[
     ("ioredis", "npm install redis ioredis, and set NODE_PATH"),
     ("RedisCluster", "apt-get install php-cli php-redis"),
     ("frameworks/run", "tests/bench/frameworks/run --install"),
+    ("job-queue", "tests/suites/job-queue --install"),
     ("--is-installed", "tests/suites/run SUITE --install"),
     ("docker-compose", "apt-get install docker-compose"),
     ("docker", "apt-get install docker.io"),
