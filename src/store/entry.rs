@@ -10,7 +10,7 @@
 //! 6–     expiration: none, 4, 5 or 8 bytes; then key; then value or object number
 //! then   if there are attributes: their length (15 bits) · stale mark (1 bit) · their bytes
 //! ```
-//! The [attributes] lie in the slack, so a read of key or value does not look at them.
+//! The [attributes](mod@attributes) lie in the slack, so a read of key or value does not look at them.
 
 use std::ops::Range;
 
