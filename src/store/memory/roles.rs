@@ -89,8 +89,11 @@ impl Keyspace {
                 }
             }
         }
-        self.roles.has_own_keys.store(own.entries > copies.entries / OWN_SHARE_MIN, Ordering::Relaxed);
-        self.roles.spares_own.store(own.is_below(copies), Ordering::Relaxed);
+        let has_own_keys = own.entries > copies.entries / OWN_SHARE_MIN;
+        // The last few own keys have a slot each. That looks fuller than copies with fewer keys than slots.
+        let is_displaced = !has_own_keys && copies.entries > 0 && self.all_databases_bytes() > 0;
+        self.roles.has_own_keys.store(has_own_keys, Ordering::Relaxed);
+        self.roles.spares_own.store(own.is_below(copies) || is_displaced, Ordering::Relaxed);
     }
 
     /// Notes a new slot table at this Unix time.

@@ -231,3 +231,17 @@ fn a_node_without_keys_of_its_own_overdraws_most_for_the_copy_of_a_database() {
     assert_eq!(admitted_at(120), [false, false, true]);
     assert_eq!(admitted_at(135), [false, false, false]);
 }
+
+#[test]
+fn a_node_asks_for_room_before_a_database_has_displaced_its_last_key() {
+    let mut node = node("allkeys-lru");
+    write(&mut node, 1, "job", KEYS / 4);
+    write(&mut node, 0, "page", KEYS / 2);
+    let keyspace = &node.hub.keyspace;
+    for slot in SlotSet::hash_slots().iter().skip(500) {
+        keyspace.follow_slot(slot, true);
+    }
+    keyspace.set_limit_bytes(keyspace.counted_bytes() * 9 / 10);
+    keyspace.balance_roles();
+    assert!(keyspace.pressure_bytes() > 0);
+}
