@@ -7,6 +7,8 @@ use std::ops::Deref;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use ahash::RandomState;
+
 use crate::base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS};
 use crate::cluster::slot_table::Member;
 use crate::hub::Hub;
@@ -15,7 +17,7 @@ use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
 /// The worker's links to other nodes.
 pub struct UpstreamPool {
     pub(super) hub: Arc<Hub>,
-    shared: RefCell<HashMap<UpstreamKey, Rc<Upstream>>>,
+    shared: RefCell<HashMap<UpstreamKey, Rc<Upstream>, RandomState>>,
     /// Upstreams for scripts. A slow script delays only those that were sent after it before it was known to be
     /// slow, or when all [`GATEWAY_SCRIPT_UPSTREAMS`] are in use.
     for_scripts: RefCell<HashMap<UpstreamKey, Vec<Rc<Upstream>>>>,
