@@ -64,6 +64,7 @@
 //!
 //! Data:
 //! - the key to evict at `maxmemory`: `store/eviction`; the node that evicts: `store/memory/roles.rs`
+//! - the hit ratio with more or less memory: `store/curve`; in words: `hub/overview/advice.rs`
 //! - the shards of a database: `store/key.rs`; a database that outgrows its node: `store/memory/databases.rs`
 //! - prefix rules: `base/rules` has their types, `hub/rules.rs` those in effect; `command/cache/rule_effects.rs` and
 //!   `store/eviction/pinned.rs` apply them

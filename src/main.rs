@@ -4,8 +4,8 @@
 
 use anyhow::Context;
 use larder::app;
-use larder::cli::health::{self, Output};
-use larder::cli::{self, Invocation, logging};
+use larder::cli::health::Output;
+use larder::cli::{self, Invocation, logging, watch};
 use larder::config::store::ConfigStore;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -20,7 +20,7 @@ fn main() -> ExitCode {
     match run() {
         Ok(code) => code,
         Err(why) => {
-            eprintln!("larder: {why:#}");
+            eprintln!("larder: {}", cli::error_line(&why));
             ExitCode::FAILURE
         }
     }
@@ -36,7 +36,10 @@ fn run() -> anyhow::Result<ExitCode> {
             print(&imported.toml)
         }
         Invocation::Probe(probe) => print(probe.run()?),
-        Invocation::Status { target, json } => return report(&health::status(&target, json)?),
+        Invocation::Status { target, json } => return report(&watch::report::status(&target, json)?),
+        Invocation::Top(target, args) => return report(&watch::top::run(&target, args)?),
+        Invocation::Advise { target, json } => print(&watch::advise::run(&target, json)?),
+        Invocation::Events(server, args) => watch::events::run(&server, args, &|line| eprintln!("{line}")),
         Invocation::Cluster(call) => return report(&call.run()?),
         Invocation::Transfer(server, transfer) => {
             return report(&transfer.run(&server, &|line| eprintln!("{line}"))?);

@@ -1,6 +1,5 @@
 //! Starts the cluster node on its own thread and runtime, and derives its settings from the configuration.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,8 +33,6 @@ use crate::persistence::restart::{LoadedFile, RestoredNode};
 const PEER_PORT_OFFSET: u16 = 10_000;
 /// Maximum length of an announced host name, as in DNS.
 const HOST_MAX_BYTES: usize = 253;
-/// Maximum length of one label of a host name, as in DNS.
-const LABEL_MAX_BYTES: usize = 63;
 /// Weight, in MiB, of a node without a memory limit.
 const WEIGHT_UNBOUNDED: u64 = 1024;
 
@@ -164,16 +161,26 @@ fn weight(config: &Config) -> u64 {
     }
 }
 
-fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfig> {
-    let client_port = clients.first().map_or(config.port, SocketAddr::port);
-    let port = match config.cluster_port {
+fn client_port(config: &Config, clients: &[SocketAddr]) -> u16 {
+    clients.first().map_or(config.port, SocketAddr::port)
+}
+
+/// The port for other nodes. Fails if its default is no valid port.
+pub(super) fn peer_port(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<u16> {
+    let client_port = client_port(config, clients);
+    match config.cluster_port {
         0 => client_port.checked_add(PEER_PORT_OFFSET).with_context(|| {
             format!(
                 "cluster-port: {client_port} + {PEER_PORT_OFFSET} is not a valid port; set --cluster-port"
             )
-        })?,
-        port => port,
-    };
+        }),
+        port => Ok(port),
+    }
+}
+
+fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfig> {
+    let client_port = client_port(config, clients);
+    let port = peer_port(config, clients)?;
     check_texts(config)?;
     let listen = listen_addresses(config, clients, port)?;
     let (cluster_secret, accepted_secret) = cluster_secret::keys(config, &listen)?;
@@ -186,7 +193,7 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfi
     }
     Ok(NodeConfig {
         saved: None,
-        name: format!("{}:{client_port}", machine_name(config)),
+        name: config.own_name(Some(client_port)),
         cluster_name: config.cluster_name.clone(),
         cluster_secret,
         accepted_secret,
@@ -210,22 +217,6 @@ fn settings(config: &Config, clients: &[SocketAddr]) -> anyhow::Result<NodeConfi
         dir: (!config.dir.is_empty()).then(|| PathBuf::from(&config.dir)),
         write_mode: WriteMode::Background,
     })
-}
-
-/// The announced host name, or else that of the machine, which is the name of the pod or the id of the container.
-fn machine_name(config: &Config) -> String {
-    let name = match config.cluster_announce_hostname.as_str() {
-        "" => fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned(),
-        announced => announced.to_owned(),
-    };
-    // The first label is short enough for gossip.
-    name.split('.')
-        .next()
-        .filter(|label| is_host(label))
-        .unwrap_or_default()
-        .chars()
-        .take(LABEL_MAX_BYTES)
-        .collect()
 }
 
 /// Rejects texts that other nodes or clients would ignore, since they would not report the reason.

@@ -10,6 +10,7 @@ use tracing::{error, info, warn};
 use crate::app::security::FILE_CHECK;
 use crate::config::Config;
 use crate::config::secret::Secret;
+use crate::hub::security::reloads::Reloaded;
 use crate::peer::node::Node;
 use crate::peer::transport::noise::{Secrets, stretch};
 
@@ -61,10 +62,12 @@ pub fn follow_files(node: &Arc<Node>, listen: Vec<SocketAddr>) {
     }
     let mut last_error = None;
     let run = move || {
-        while node.strong_count() > 0 {
+        loop {
             thread::sleep(FILE_CHECK);
             let result = reload(&mut config, &listen);
-            if let (Ok(Some((own, accepted))), Some(node)) = (&result, node.upgrade()) {
+            let Some(node) = node.upgrade() else { return };
+            let result = node.hub().security.reloads.record(Reloaded::ClusterSecret, result);
+            if let Ok(Some((own, accepted))) = &result {
                 node.rpc().pool().set_secrets(Secrets { own, accepted: accepted.as_deref() });
                 info!("loaded a new cluster secret from its file");
             }

@@ -4,28 +4,33 @@
 //! Collecting reads the workers' counters without a lock. It locks one shard at a time, to add a few numbers. With prefix rules,
 //! it also examines a sample of the entries.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::app::page_access::PageAccess;
 use crate::base::lock::Mutex;
 use crate::base::rng::Rng;
 use crate::base::rules::lookup::Rule;
 use crate::cluster::health::Verdict;
+use crate::cluster::slot_table::{Member, SlotTable};
 use crate::command::cluster::{owned_slot_count, reachable_member_count};
 use crate::command::core::registry;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
 use crate::hub::Hub;
-use crate::hub::cluster::NodeState;
+use crate::hub::cluster::{NodeState, NodeStatus};
 use crate::hub::pubsub::{PubSub, SubscriptionKind};
+use crate::hub::security::Security;
+use crate::hub::security::denials::DenialReason;
 use crate::metrics::exporter::{
-    ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, SnapshotSample,
-    WorkerSample,
+    ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, SecuritySample,
+    SnapshotSample, WorkerSample,
 };
 use crate::metrics::prefixes::PrefixSample;
 use crate::metrics::process;
 use crate::metrics::workers::Totals;
-use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer, NotReady};
+use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource};
 use crate::server::net::listener::BoundListener;
 use crate::store::keyspace::Keyspace;
 
@@ -35,10 +40,24 @@ pub fn start(hub: &Arc<Hub>, bound: Vec<BoundListener>) -> anyhow::Result<Option
     let for_tls = Arc::clone(hub);
     let sources = HttpSources {
         metrics: page(hub),
+        overview: overview_source(hub),
         readiness: Arc::new(move || readiness(&for_readiness)),
         tls: Arc::new(move || for_tls.security.tls.read().clone()),
     };
     HttpServer::start(bound, sources)
+}
+
+fn overview_source(hub: &Arc<Hub>) -> OverviewSource {
+    let hub = Arc::clone(hub);
+    let access = PageAccess::default();
+    Arc::new(move |viewer| {
+        let hub = Arc::clone(&hub);
+        let shows_names = access.shows_names(&hub, &viewer);
+        Box::pin(async move {
+            let has_names = shows_names?;
+            Ok(hub.overview().await.json(has_names))
+        })
+    })
 }
 
 /// Readiness for `/readyz`; the error is the reason.
@@ -59,7 +78,9 @@ pub fn readiness(hub: &Hub) -> Result<(), NotReady> {
     }
     let vitals = hub.cluster.status();
     match vitals.state(hub.cluster.router.is_leased(hub.clock.boot_ns())) {
-        (NodeState::Serving, _) => vitals.awaited.map_or(Ok(()), |reason| Err(NotReady(reason.to_owned()))),
+        (NodeState::Serving, _) => {
+            vitals.awaited.map_or(Ok(()), |awaited| Err(NotReady(awaited.to_string())))
+        }
         (state, "") => Err(NotReady(state.name().to_owned())),
         (state, reason) => Err(NotReady(format!("{}: {reason}", state.name()))),
     }
@@ -93,6 +114,7 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
     let totals = Totals::of(hub.stats.threads());
     let health = hub.health();
     MetricsSample {
+        node_name: hub.node_name(),
         start_time_seconds: hub.process.started_ms as f64 / 1e3,
         ready: readiness(hub).is_ok(),
         verdicts: Verdict::ALL.map(|verdict| (verdict.name(), verdict == health.verdict)).into(),
@@ -119,6 +141,7 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         clients_blocked: hub.clients.blocked_count() as u64,
         clients_evicted: hub.clients.memory.evicted(),
         slowlog_len: hub.stats.slowlog.entries() as u64,
+        security: security(&hub.security),
         snapshots: snapshots(hub),
         pubsub: pubsub(&hub.pubsub),
         tracking: hub.tracking.totals(),
@@ -175,6 +198,16 @@ fn scripts(hub: &Hub, totals: &Totals, names: &[String]) -> ScriptSample {
     }
 }
 
+fn security(security: &Security) -> SecuritySample {
+    let failed_logins = security.denials.lock().totals[DenialReason::Auth as usize];
+    let expiries = security.certificate_expiries();
+    SecuritySample {
+        failed_logins,
+        certificate_expiries: expiries.iter().map(|expiry| (expiry.parameter, expiry.at_ms / 1000)).collect(),
+        failed_reloads: security.reloads.failures(),
+    }
+}
+
 fn snapshots(hub: &Hub) -> SnapshotSample {
     let changes = hub.stats.changes();
     let status = hub.persistence.status();
@@ -214,6 +247,7 @@ fn cluster(hub: &Hub) -> ClusterSample {
     ClusterSample {
         members: view.table.members.len() as u64,
         members_down: (view.table.members.len() - view.table.present().count()) as u64,
+        down_names: down_names(&view.table, &vitals),
         members_alive: reachable_member_count(&view.table, &vitals) as u64,
         serving: left_ns > 0,
         is_leader: vitals.leader == Some(vitals.node_id),
@@ -239,6 +273,16 @@ fn cluster(hub: &Hub) -> ClusterSample {
         gateway_upstreams: hub.cluster.gateway_upstreams.load(Ordering::Relaxed),
         dropped: vitals.dropped.clone(),
     }
+}
+
+/// Without a quorum the slot table cannot record a failure, so gossip counts, too.
+fn down_names(table: &SlotTable, status: &NodeStatus) -> BTreeSet<String> {
+    let is_down = |member: &&Member| match member.absence {
+        _ if member.id == status.node_id => false,
+        Some(absence) => !absence.is_replaced,
+        None => !status.peers.iter().any(|peer| peer.id == member.id && peer.alive),
+    };
+    table.members.iter().filter(is_down).map(|member| member.name.clone()).collect()
 }
 
 /// All databases, including empty ones, so that an emptied database reports 0 and not its last number.

@@ -5,6 +5,8 @@
 //! - `cluster_secret`: checks the secrets of the cluster, and reloads them
 //! - `cluster_users`: keeps the cluster's users in `dir`
 //! - [`metrics_endpoint`]: `/metrics`, `/healthz` and `/readyz`
+//! - `overview`: makes the overview for the page and the command line
+//! - `page_access`: decides who may see names on the page
 //! - `security`: loads users and certificates, and reloads them
 
 pub mod cluster;
@@ -12,6 +14,8 @@ mod cluster_rules;
 mod cluster_secret;
 mod cluster_users;
 pub mod metrics_endpoint;
+mod overview;
+mod page_access;
 mod security;
 
 use std::net::SocketAddr;
@@ -82,7 +86,9 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     // Binds before clients are served, so that a configured port in use fails the start.
     let http_port = http_port(&hub.config, &config)?;
     let server = Server::start(Arc::clone(&hub), &config, inherited.listeners)?;
+    overview::start(&hub, server.local_addrs()).context("cannot start a thread")?;
     let http = metrics_endpoint::start(&hub, http_port)?;
+    hub.record_start();
     let node = if config.is_clustered() {
         let restored = restart::load(&hub, snapshot)?;
         // After a shutdown during the load, the node does not join, so its snapshot stays valid.
@@ -106,6 +112,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     };
     let ended = restart::end(&hub, stopped, jobs, &program, wait_for_clients);
     drop(http);
+    hub.record_floods(true);
     tracing::info!("stopped ({})", hub.shutdown_signal.source());
     ended
 }
@@ -125,14 +132,19 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         Some(path) => format!("snapshots go to {}", path.display()),
         None => "keys are kept in memory only: set --dir to keep them over a restart".to_owned(),
     };
+    let config = hub.config.load();
+    // A cluster node logs that it is ready when it has joined.
+    let state = if config.is_clustered() { "looking for the cluster" } else { "ready to serve" };
     tracing::info!(
         version = %version::with_commit(),
         addresses = %addresses.join(","),
+        gateway_port = Some(config.gateway_port).filter(|port| *port != 0),
+        cluster_port = cluster::peer_port(&config, clients).ok().filter(|_| config.is_clustered()),
         %metrics,
         threads = hub.stats.workers.len(),
         shards = hub.keyspace.shard_map().hash_shards(),
         %maxmemory,
-        "ready to serve; {keys}"
+        "{state}; {keys}"
     );
 }
 
@@ -206,6 +218,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         tracking,
         scripting: Default::default(),
         purges: Default::default(),
+        overviews: Default::default(),
         cluster: ClusterHandle::new(if config.is_clustered() {
             SlotRouter::clustered()
         } else {
@@ -216,6 +229,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         persistence: Default::default(),
         security: Security { users, ..Security::default() },
         stats: Stats::new(config.worker_count(), families::table().count()),
+        events: Default::default(),
         process: ProcessState::new(run_id, clock.wall_ms()),
         shutdown_signal: Default::default(),
         clock,

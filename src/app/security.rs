@@ -9,12 +9,15 @@ use anyhow::Context;
 use tracing::{error, info, warn};
 
 use crate::app::cluster_users;
+use crate::base::text;
 use crate::command::acl::sources::{self, LocalUsers, NO_CALLER};
 use crate::config::Config;
 use crate::config::choices::CertificateUser;
-use crate::config::tls::{TlsConfigs, TlsFiles};
+use crate::config::error::SettingError;
+use crate::config::tls::{EXPIRY_WARNING_MS, TlsConfigs, TlsFiles};
 use crate::hub::Hub;
 use crate::hub::persistence::Restriction;
+use crate::hub::security::reloads::Reloaded;
 
 /// Time between two looks at the files. Their contents are compared, because a mounted secret changes by a link.
 pub(super) const FILE_CHECK: Duration = Duration::from_secs(1);
@@ -28,8 +31,7 @@ pub fn follow_config(hub: &Arc<Hub>) {
             (c.tls_cert_file.clone(), c.tls_key_file.clone(), c.tls_ca_cert_file.clone(), c.tls_auth_clients)
         };
         if tls(before) != tls(after) {
-            *hub.security.tls.write() =
-                TlsConfigs::load(after, hub.clock.wall_ms()).map_err(|error| ("tls-cert-file", error.0))?;
+            load_certificates(&hub, after).map_err(|error| ("tls-cert-file", error.0))?;
         }
         Ok(())
     }));
@@ -48,7 +50,7 @@ pub fn follow_config(hub: &Arc<Hub>) {
 /// One line with the parameter or the line at fault.
 pub fn start(hub: &Arc<Hub>, inherited: Option<LocalUsers>) -> anyhow::Result<SyncSender<()>> {
     let config = hub.config.load();
-    *hub.security.tls.write() = TlsConfigs::load(&config, hub.clock.wall_ms())?;
+    load_certificates(hub, &config)?;
     sources::load(hub, NO_CALLER)?;
     if let Some(users) = inherited {
         users.restore(hub);
@@ -72,8 +74,12 @@ pub fn start(hub: &Arc<Hub>, inherited: Option<LocalUsers>) -> anyhow::Result<Sy
         while let request @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = requests.recv_timeout(FILE_CHECK) {
             let Some(hub) = Weak::upgrade(&weak) else { return };
             let users = if request.is_ok() { reload_users(&hub) } else { Ok(()) };
-            let results =
-                [reload_certificates(&hub), hub.config.reload_passwords().map_err(Into::into), users];
+            let reloads = &hub.security.reloads;
+            let results = [
+                reloads.record(Reloaded::Certificates, reload_certificates(&hub)),
+                reloads.record(Reloaded::Passwords, hub.config.reload_passwords().map_err(Into::into)),
+                users,
+            ];
             let errors: Vec<String> =
                 results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
             for why in errors.iter().filter(|why| request.is_ok() || !last_errors.contains(*why)) {
@@ -108,8 +114,21 @@ fn warn_if_open(hub: &Hub, config: &Config) {
 fn reload_users(hub: &Hub) -> anyhow::Result<()> {
     let path = &hub.config.load().aclfile;
     if !path.is_empty() {
-        sources::load_changes(hub)?;
+        hub.security.reloads.record(Reloaded::Users, sources::load_changes(hub))?;
         info!("loaded the users that have changed in {path}");
+    }
+    Ok(())
+}
+
+/// Uses the files of `config` for new connections, and warns of certificates that expire soon.
+fn load_certificates(hub: &Hub, config: &Config) -> Result<(), SettingError> {
+    let now_ms = hub.clock.wall_ms();
+    *hub.security.tls.write() = TlsConfigs::load(config, now_ms)?;
+    for expiry in hub.security.certificate_expiries() {
+        let left_ms = expiry.at_ms.saturating_sub(now_ms);
+        if left_ms < EXPIRY_WARNING_MS {
+            warn!("the certificate of {} expires in {}; renew it", expiry.parameter, text::duration(left_ms));
+        }
     }
     Ok(())
 }
@@ -119,7 +138,7 @@ fn reload_certificates(hub: &Hub) -> anyhow::Result<()> {
     let Some(known) = hub.security.tls.read().clone() else { return Ok(()) };
     let config = hub.config.load();
     if TlsFiles::read(&config)? != known.files {
-        *hub.security.tls.write() = TlsConfigs::load(&config, hub.clock.wall_ms())?;
+        load_certificates(hub, &config)?;
         info!("loaded the certificate of {}", config.tls_cert_file);
     }
     Ok(())

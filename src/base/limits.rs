@@ -23,6 +23,8 @@ pub const DATABASES_MAX: usize = 16;
 pub const REQUEST_MAX_BYTES: usize = u32::MAX as usize;
 /// Argument positions (8 bytes each) that a connection's buffer keeps between requests.
 pub const ARGS_RETAINED_MAX: usize = 1024;
+/// Lowest value of `proto-max-bulk-len` and of `client-query-buffer-limit`, as in Redis.
+pub const BULK_LIMIT_MIN: u64 = 1 << 20;
 /// Bytes of inline words that a connection's buffer keeps between requests.
 pub const INLINE_WORDS_RETAINED_BYTES: usize = 1024;
 /// Output buffer that a connection keeps once its replies are sent.
@@ -114,9 +116,9 @@ const _: () = assert!(
         && READ_BYTES <= INPUT_BACKLOG_BYTES
 );
 /// Concurrent connections to the HTTP port. A further one displaces the oldest.
-pub const HTTP_CONNECTIONS_MAX: usize = 32;
+pub const HTTP_CONNECTIONS_MAX: usize = 128;
 /// Backlog of the HTTP port.
-pub const HTTP_BACKLOG: i32 = 64;
+pub const HTTP_BACKLOG: i32 = 128;
 /// Longest request line and headers of an HTTP request.
 pub const HTTP_HEADER_MAX_BYTES: usize = 16 * 1024;
 /// Most header lines of an HTTP request.

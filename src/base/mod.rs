@@ -3,7 +3,7 @@
 //! ```text
 //! clock    wall, monotonic and boot time     num          integers and doubles as Redis formats them
 //! rng      seedable random numbers           long_double  arithmetic of INCRBYFLOAT
-//! lock     mutexes without poisoning         geohash      52-bit positions of the GEO commands
+//! lock     mutexes without poisoning         text         numbers and names for people
 //! slot     hash tag, CRC16, hash slot        glob         patterns of KEYS, SCAN and PSUBSCRIBE
 //! limits   every fixed bound                 version      versions of Redis and Larder
 //! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
@@ -16,7 +16,6 @@ pub mod cpu_yield;
 pub mod crc64;
 pub mod file;
 pub mod format;
-pub mod geohash;
 pub mod glob;
 pub mod limits;
 pub mod lock;
@@ -25,4 +24,5 @@ pub mod num;
 pub mod rng;
 pub mod rules;
 pub mod slot;
+pub mod text;
 pub mod version;

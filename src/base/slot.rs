@@ -18,6 +18,9 @@ const _: () = assert!(ALL_SLOTS_COUNT < u16::MAX as usize, "all formats have 16 
 pub struct Slot(u16);
 
 impl Slot {
+    /// The hash slot 0.
+    pub const FIRST: Self = Self(0);
+
     /// The slot with this number; `None` from [`ALL_SLOTS_COUNT`] on.
     pub const fn new(number: u16) -> Option<Self> {
         if (number as usize) < ALL_SLOTS_COUNT { Some(Self(number)) } else { None }

@@ -6,6 +6,8 @@ use clap::{ArgAction, Args, Subcommand, value_parser};
 
 use crate::cli::cluster::ClusterTask;
 use crate::cli::transfer::{ExportArgs, ImportArgs};
+use crate::cli::watch::events::EventsArgs;
+use crate::cli::watch::top::TopArgs;
 
 /// Default timeout of a subcommand's steps.
 pub const STEP_SECONDS: u64 = 5;
@@ -24,6 +26,28 @@ pub enum Task {
         /// Print one JSON object
         #[arg(long)]
         json: bool,
+    },
+    /// Watch a server or its cluster in the terminal: load, nodes, keys, clients and events
+    Top {
+        #[command(flatten)]
+        top: TopArgs,
+        #[command(flatten)]
+        server: ServerFlags,
+    },
+    /// Say what more or less memory would do to the hit ratio, and suggest rules
+    Advise {
+        #[command(flatten)]
+        server: ServerFlags,
+        /// Print one JSON object
+        #[arg(long)]
+        json: bool,
+    },
+    /// List what has happened: nodes that came and went, rebalances, flushes, changed settings
+    Events {
+        #[command(flatten)]
+        events: EventsArgs,
+        #[command(flatten)]
+        server: ServerFlags,
     },
     /// Administer a cluster through one of its nodes
     #[command(subcommand, arg_required_else_help = false)]
@@ -76,9 +100,21 @@ pub struct ServerFlags {
     /// ACL user [default: default]
     #[arg(short, long, value_name = "user")]
     pub user: Option<String>,
-    /// Password, visible to other users in `ps` [default: from the configuration or LARDER_REQUIREPASS]
+    /// Password, visible to other users in `ps` [default: REDISCLI_AUTH, or from the configuration]
     #[arg(short = 'a', long, value_name = "password", allow_hyphen_values = true)]
     pub password: Option<String>,
+    /// Connect with TLS [default: if the configuration has it for the port]
+    #[arg(long, conflicts_with = "unixsocket")]
+    pub tls: bool,
+    /// Certificate of the CA to trust, in addition to those of the system
+    #[arg(long, value_name = "FILE", requires = "tls")]
+    pub cacert: Option<String>,
+    /// Client certificate
+    #[arg(long, value_name = "FILE", requires_all = ["tls", "key"])]
+    pub cert: Option<String>,
+    /// Private key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub key: Option<String>,
     /// Configuration file of the server
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,

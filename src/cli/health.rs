@@ -1,12 +1,12 @@
-//! `larder status`: the verdict of a server on itself or on its cluster, from `INFO health`. `larder cluster status` begins
-//! with the same.
+//! The verdict of a server on itself or on its cluster, with which `larder status` and `larder cluster status` begin. The
+//! first takes it from the overview, the second from `INFO health`.
 
 use anyhow::Context;
 
 use crate::base::clock::Clock;
+use crate::base::text::{duration, time_of_day};
 use crate::cli::json::JsonObject;
 use crate::client::connection::{Fields, ServerConnection};
-use crate::client::endpoint::ServerTarget;
 use crate::cluster::health::{Health, Verdict};
 
 /// Digits of a node id in reports.
@@ -53,9 +53,12 @@ impl MemberHealth {
 
     /// For an absent member, such as `down since 09:41:07 UTC, for 75 s`.
     pub fn downtime(&self, now_ms: u64) -> Option<String> {
-        let since_s = self.down_since_ms? / 1000;
-        let time = format!("{:02}:{:02}:{:02}", since_s / 3600 % 24, since_s / 60 % 60, since_s % 60);
-        Some(format!("down since {time} UTC, for {} s", (now_ms / 1000).saturating_sub(since_s)))
+        let since_ms = self.down_since_ms?;
+        Some(format!(
+            "down since {} UTC, for {}",
+            time_of_day(since_ms),
+            duration(now_ms.saturating_sub(since_ms))
+        ))
     }
 }
 
@@ -154,12 +157,6 @@ impl HealthReport {
         };
         Output { text, exit_code }
     }
-}
-
-/// Runs `larder status`. The error is one line for the user.
-pub fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
-    let report = HealthReport::query(&mut ServerConnection::open(target)?)?;
-    Ok(report.output(report.render(json)))
 }
 
 /// A line of a summary.

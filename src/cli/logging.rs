@@ -133,19 +133,13 @@ where
     }
 }
 
-/// The node's address between `opening` and `closing`, to tell the nodes' lines apart in a shared log. Empty
+/// The node's name between `opening` and `closing`, to tell the nodes' lines apart in a shared log. Empty
 /// without cluster support.
 fn label(config: &Config, opening: &str, closing: &str) -> String {
     if !config.is_clustered() {
         return String::new();
     }
-    let announced = [&config.cluster_announce_hostname, &config.cluster_announce_ip];
-    let announced = announced.into_iter().find(|host| !host.is_empty()).cloned();
-    let bound = || config.bind.iter().find(|address| !address.ip.is_unspecified());
-    let host = announced.or_else(|| bound().map(|address| address.ip.to_string()));
-    let port = if config.cluster_announce_port == 0 { config.port } else { config.cluster_announce_port };
-    let name = host.map_or_else(|| port.to_string(), |host| format!("{host}:{port}"));
-    format!("{opening}{name}{closing}")
+    format!("{opening}{}{closing}", config.own_name(None))
 }
 
 /// Libraries that log each failed message. Their callers log the relevant errors.

@@ -6,8 +6,10 @@
 //!
 //! - [`args`]: the subcommands and their flags
 //! - [`cluster`](mod@cluster): `larder cluster`
-//! - [`health`]: `larder status`
+//! - [`health`]: the lines and the exit code of a verdict
+//! - [`watch`]: the subcommands that show the overview
 //! - [`json`]: JSON output
+//! - [`table`]: tables of text
 //! - [`probe`](mod@probe): `larder ping` and `larder healthcheck`
 //! - [`transfer`]: `larder import`, `larder export` and `larder upgrade`
 //! - [`redis_conf`]: `--import-config`, and `--check-config` for a `redis.conf`
@@ -20,7 +22,9 @@ pub mod json;
 pub mod logging;
 pub mod probe;
 pub mod redis_conf;
+pub mod table;
 pub mod transfer;
+pub mod watch;
 
 use crate::base::version;
 use crate::cli::args::{ProbeArgs, STEP_SECONDS, ServerFlags, Task};
@@ -28,6 +32,8 @@ use crate::cli::cluster::ClusterCommand;
 use crate::cli::probe::{Health, Probe};
 use crate::cli::redis_conf::Imported;
 use crate::cli::transfer::Transfer;
+use crate::cli::watch::events::EventsArgs;
+use crate::cli::watch::top::TopArgs;
 use crate::client::endpoint::{Endpoint, ServerTarget};
 use crate::config::file;
 use crate::config::param::{self, Param, ValueKind};
@@ -57,11 +63,10 @@ const OWN_FLAGS: [&str; 9] = [
     "version",
 ];
 /// Parameters in `--help`; `--help-all` lists all.
-const COMMON: [&str; 14] = [
+const COMMON: [&str; 13] = [
     "bind",
     "port",
     "requirepass",
-    "threads",
     "maxmemory",
     "maxmemory-policy",
     "cluster-seeds",
@@ -75,6 +80,15 @@ const COMMON: [&str; 14] = [
 ];
 /// Names of other servers' programs, which the first word of the command line may repeat.
 const REDIS_PROGRAMS: [&str; 2] = ["redis-server", "valkey-server"];
+/// The variable from which redis-cli takes its password.
+const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
+
+/// The variables that apply where a subcommand has no flag.
+struct Defaults {
+    environment: Environment,
+    /// From [`PASSWORD_VARIABLE`].
+    password: Option<String>,
+}
 
 /// The action that the command line selects.
 #[derive(Debug)]
@@ -90,6 +104,15 @@ pub enum Invocation {
         target: ServerTarget,
         json: bool,
     },
+    /// Runs `larder top`.
+    Top(ServerTarget, TopArgs),
+    /// Runs `larder advise`.
+    Advise {
+        target: ServerTarget,
+        json: bool,
+    },
+    /// Runs `larder events`.
+    Events(ServerTarget, EventsArgs),
     /// Runs a `larder cluster` subcommand.
     Cluster(ClusterCommand),
     /// Runs `larder import`, `export` or `upgrade` on this server.
@@ -107,7 +130,10 @@ pub fn parse(
     if words.get(1).is_some_and(|word| REDIS_PROGRAMS.contains(&word.as_str())) {
         words.remove(1);
     }
-    let environment = environment(variables)?;
+    let variables: Vec<(OsString, OsString)> = variables.collect();
+    let password = variables.iter().find(|(name, value)| name == PASSWORD_VARIABLE && !value.is_empty());
+    let password = password.map(|(_, value)| value.to_string_lossy().into_owned());
+    let environment = environment(variables.into_iter())?;
     let is_subcommand = words.get(1).is_some_and(|word| word == "help" || Task::has_subcommand(word));
     let (words, ignored) = if is_subcommand { (words, Vec::new()) } else { join_flag_values(&words)? };
     let matches = match command().try_get_matches_from(words) {
@@ -124,16 +150,20 @@ pub fn parse(
     if matches.subcommand().is_none() {
         return server(&matches, &environment, ignored);
     }
-    let target_of = |flags: &ServerFlags| anyhow::Ok(target(flags, &environment)?.0);
+    let defaults = Defaults { environment, password };
+    let target_of = |flags: &ServerFlags| anyhow::Ok(target(flags, &defaults)?.0);
     Ok(match Task::from_arg_matches(&matches)? {
-        Task::Ping(args) => Invocation::Probe(Probe { health: None, ..healthcheck(&args, &environment)? }),
-        Task::Healthcheck(args) => Invocation::Probe(healthcheck(&args, &environment)?),
+        Task::Ping(args) => Invocation::Probe(Probe { health: None, ..healthcheck(&args, &defaults)? }),
+        Task::Healthcheck(args) => Invocation::Probe(healthcheck(&args, &defaults)?),
         Task::Status { server, json } => Invocation::Status { target: target_of(&server)?, json },
+        Task::Top { top, server } => Invocation::Top(target_of(&server)?, top),
+        Task::Advise { server, json } => Invocation::Advise { target: target_of(&server)?, json },
+        Task::Events { events, server } => Invocation::Events(target_of(&server)?, events),
         Task::Cluster(task) => {
             Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task })
         }
         Task::Import { import, server } => {
-            let (target, config) = target(&server, &environment)?;
+            let (target, config) = target(&server, &defaults)?;
             Invocation::Transfer(target, Transfer::import(&import, &config)?)
         }
         Task::Export { export, server } => {
@@ -141,6 +171,18 @@ pub fn parse(
         }
         Task::Upgrade(server) => Invocation::Transfer(target_of(&server)?, Transfer::Upgrade),
     })
+}
+
+/// An error as one line for the user. If a server has asked for a password, the line says how to give one.
+pub fn error_line(error: &anyhow::Error) -> String {
+    let line = format!("{error:#}");
+    if !line.contains("NOAUTH ") {
+        return line;
+    }
+    let line = line.trim_end_matches('.');
+    format!(
+        "{line}; give the password with -a or in {PASSWORD_VARIABLE}, or in the URL for the source of an import"
+    )
 }
 
 fn text(word: OsString) -> anyhow::Result<String> {
@@ -350,9 +392,9 @@ fn flags(matches: &ArgMatches) -> Vec<Setting> {
     settings
 }
 
-fn healthcheck(args: &ProbeArgs, environment: &Environment) -> anyhow::Result<Probe> {
+fn healthcheck(args: &ProbeArgs, defaults: &Defaults) -> anyhow::Result<Probe> {
     let flags = &args.server;
-    let (target, config) = target(flags, environment)?;
+    let (target, config) = target(flags, defaults)?;
     // The configuration describes the page of its own server, not that of a server named by flags.
     let is_named = flags.host.is_some() || flags.port.is_some() || flags.unixsocket.is_some();
     let readiness = match config.metrics_port {
@@ -370,32 +412,47 @@ fn healthcheck(args: &ProbeArgs, environment: &Environment) -> anyhow::Result<Pr
 }
 
 /// The server named by flags or by the configuration.
-fn target(flags: &ServerFlags, environment: &Environment) -> anyhow::Result<(ServerTarget, Config)> {
+fn target(flags: &ServerFlags, defaults: &Defaults) -> anyhow::Result<(ServerTarget, Config)> {
+    let environment = &defaults.environment;
     let path = file_of(flags.config.as_ref(), environment);
     let config = sources::configure(&sources::gather(path.as_deref(), &environment.settings, &[])?)?;
 
     let host = flags.host.clone();
     let port = flags.port;
-    let by_name = host.is_some() || port.is_some();
+    let by_name = host.is_some() || port.is_some() || flags.tls;
     let socket = flags.unixsocket.clone().or_else(|| {
         Some(config.unixsocket.clone()).filter(|path| !path.is_empty() && config.port == 0 && !by_name)
     });
     let host = host.unwrap_or_else(|| connectable_host(&config.bind));
     let uses_tls = config.tls_cluster
         || config.tls_port != 0 && port.map_or(config.port == 0, |port| port == config.tls_port);
+    let password = flags.password.as_ref().or(defaults.password.as_ref());
     let target = ServerTarget {
         endpoint: match socket {
             Some(path) => Endpoint::Unix(PathBuf::from(path)),
+            None if flags.tls => {
+                let own_port = if config.tls_port == 0 { config.port } else { config.tls_port };
+                Endpoint::Tls(host, port.unwrap_or(own_port), Some(tls_files(flags, &config)?.into()))
+            }
             None if uses_tls => {
                 Endpoint::NodeTls(host, port.unwrap_or(config.tls_port), TlsFiles::read(&config)?.into())
             }
             None => Endpoint::Tcp(host, port.unwrap_or(config.port)),
         },
         user: flags.user.clone().unwrap_or_default(),
-        password: flags.password.clone().unwrap_or_else(|| String::from(config.requirepass.expose())),
+        password: password.map_or(config.requirepass.expose(), String::as_str).to_owned(),
         timeout: Duration::from_secs(STEP_SECONDS),
     };
     Ok((target, config))
+}
+
+/// The certificates for `--tls`: those of the flags, or else those of the configuration.
+fn tls_files(flags: &ServerFlags, config: &Config) -> anyhow::Result<TlsFiles> {
+    let mut config = config.clone();
+    config.tls_ca_cert_file = flags.cacert.clone().unwrap_or(config.tls_ca_cert_file);
+    config.tls_cert_file = flags.cert.clone().unwrap_or(config.tls_cert_file);
+    config.tls_key_file = flags.key.clone().unwrap_or(config.tls_key_file);
+    Ok(TlsFiles::read(&config)?)
 }
 
 /// An address to reach a local server that listens on `addresses`.

@@ -24,7 +24,7 @@ const DEFAULT_PORT: u16 = 6379;
 pub enum Endpoint {
     /// Host name or address, and port.
     Tcp(String, u16),
-    /// TLS to the source of an import. The authorities of the system count, and those of the `tls-` parameters.
+    /// TLS to the source of an import, or with `--tls`. The authorities of the system count, and those of the files.
     Tls(String, u16, Option<Arc<TlsFiles>>),
     /// TLS to a node, with the authority and the certificate of the `tls-` parameters.
     NodeTls(String, u16, Arc<TlsFiles>),

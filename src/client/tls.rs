@@ -1,4 +1,4 @@
-//! TLS to the source of an import.
+//! TLS to the source of an import, and for the flag `--tls` of the subcommands.
 
 use std::io;
 use std::sync::Arc;
@@ -34,10 +34,12 @@ pub(super) fn source_config(files: Option<&TlsFiles>) -> anyhow::Result<Arc<Clie
 pub(super) fn advice(error: &io::Error) -> &'static str {
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(_)) => {
-            "; name the server's CA or its self-signed certificate in tls-ca-cert-file (LARDER_TLS_CA_CERT_FILE)"
+            "; name the server's CA or its self-signed certificate in tls-ca-cert-file (LARDER_TLS_CA_CERT_FILE), \
+             or with --cacert after --tls"
         }
         Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
-            "; name a client certificate in tls-cert-file and tls-key-file (LARDER_TLS_CERT_FILE, LARDER_TLS_KEY_FILE)"
+            "; name a client certificate in tls-cert-file and tls-key-file (LARDER_TLS_CERT_FILE, LARDER_TLS_KEY_FILE), \
+             or with --cert and --key after --tls"
         }
         _ => "",
     }

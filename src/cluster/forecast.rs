@@ -9,7 +9,7 @@ use crate::config::types::human_memory;
 /// A shortfall of at most one part in this many of the node's data is not reported. The free space in hash tables and
 /// the memory that a node reserves vary by as much.
 const TOLERANCE_DIVISOR: u64 = 8;
-/// A node announces its memory again after a change of more than one part in this many.
+/// A node announces its memory or its keys again after a change of more than one part in this many.
 const ANNOUNCED_CHANGE_DIVISOR: u64 = 100;
 
 /// Numbers of hash slots at a node.
@@ -32,6 +32,21 @@ impl SlotCounts {
             unreplicated,
             copied: table.in_sync_slots(id).hash_part().len() as u64,
         }
+    }
+}
+
+/// The keys of a node in its own hash slots, and the number of these slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyCount {
+    pub keys: u64,
+    pub slots: u64,
+}
+
+impl KeyCount {
+    /// Whether the change since `announced` is large enough for a new announcement.
+    pub fn has_changed_since(self, announced: Self) -> bool {
+        self.slots != announced.slots
+            || self.keys.abs_diff(announced.keys) > self.keys / ANNOUNCED_CHANGE_DIVISOR
     }
 }
 

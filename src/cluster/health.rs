@@ -1,6 +1,8 @@
 //! Health: one verdict on the whole cluster, with its reason and the next step. The command line, `INFO` and the
 //! metrics all show this one.
 
+use serde::{Deserialize, Serialize};
+
 use super::id::NodeId;
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{Member, SlotTable};
@@ -9,7 +11,8 @@ use crate::cluster::slot_table::{Member, SlotTable};
 const NAMED_MAX: usize = 3;
 
 /// The state of a server or cluster. Later variants are worse.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Verdict {
     /// All slots are served, and have their replicas.
     Ok,
@@ -34,7 +37,7 @@ impl Verdict {
 }
 
 /// A verdict and its explanation. The texts are single lines without a final period.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
     pub verdict: Verdict,
     pub reason: String,
@@ -74,9 +77,11 @@ pub fn assess(seen: &Observations<'_>) -> Health {
     };
     let working = seen.voters.iter().filter(can_vote).count();
     let quorum = seen.voters.len() / 2 + 1;
-    let health = outage(seen, working).or_else(|| weakness(seen)).unwrap_or_else(|| {
-        Health::new(Verdict::Ok, format!("{} nodes serve all slots", seen.table.members.len()), "")
-    });
+    let health =
+        outage(seen, working).or_else(|| weakness(seen)).unwrap_or_else(|| match seen.table.members.len() {
+            1 => Health::new(Verdict::Ok, "1 node serves all slots", ""),
+            nodes => Health::new(Verdict::Ok, format!("{nodes} nodes serve all slots"), ""),
+        });
     let staying = seen
         .voters
         .iter()
@@ -128,10 +133,12 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
     let degraded = |reason: String, next_step: &str| Some(Health::new(Verdict::Degraded, reason, next_step));
     let up = table.members.iter().filter(|member| is_up(seen, member)).count();
     let count = format!("{up} of {} nodes serve", table.members.len());
-    if let Some(names) = names(seen, |member| !is_up(seen, member) && !member.is_restarting()) {
+    let has_failed = |member: &Member| !is_up(seen, member) && !member.is_restarting();
+    if let Some(first) = table.members.iter().find(|member| has_failed(member)) {
+        let drain = format!("larder cluster drain {}", first.name);
         return degraded(
-            format!("{count}; {names} went down"),
-            "start the node or a new one; to shrink the cluster instead, run `larder cluster drain` for it",
+            format!("{count}; {} went down", names(seen, has_failed)?),
+            &format!("start the node or a new one; to shrink the cluster instead, run `{drain}`"),
         );
     }
     if let Some(names) = names(seen, Member::is_restarting) {
@@ -166,10 +173,10 @@ fn is_up(seen: &Observations<'_>, member: &Member) -> bool {
     member.is_present() && !seen.unreachable.contains(&member.id)
 }
 
-/// The labels of the selected members; `None` if there are none.
+/// The names of the selected members; `None` if there are none.
 fn names(seen: &Observations<'_>, is_selected: impl Fn(&Member) -> bool) -> Option<String> {
     let selected: Vec<&Member> = seen.table.members.iter().filter(|member| is_selected(member)).collect();
-    let mut names: Vec<String> = selected.iter().take(NAMED_MAX).map(|member| member.label()).collect();
+    let mut names: Vec<String> = selected.iter().take(NAMED_MAX).map(|member| member.name.clone()).collect();
     if selected.len() > NAMED_MAX {
         names.push(format!("{} more", selected.len() - NAMED_MAX));
     }
@@ -233,7 +240,7 @@ mod tests {
         let mut table = table();
         check(&assess(&seen(&table, &voters)), Verdict::Ok, 1, "3 nodes serve");
         table.members[2].absence = Some(Absence { wait_s: 10, ..Absence::default() });
-        check(&assess(&seen(&table, &voters)), Verdict::Degraded, 0, "2 of 3 nodes serve; cache-3 (");
+        check(&assess(&seen(&table, &voters)), Verdict::Degraded, 0, "2 of 3 nodes serve; cache-3 went down");
         table.members[2].state = MembershipState::Restarting;
         check(&assess(&seen(&table, &voters)), Verdict::Degraded, 0, "stopped for a restart");
         table.members[0].absence = table.members[2].absence.take();

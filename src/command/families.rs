@@ -2,8 +2,8 @@
 
 use crate::command::acl;
 use crate::command::admin::{
-    client, config, connection, debug, flush, info, introspect, latency, memory, monitor, persistence,
-    server, shutdown, slowlog, unsupported,
+    client, config, connection, debug, flush, info, introspect, latency, memory, monitor, overview,
+    persistence, server, shutdown, slowlog, unsupported,
 };
 use crate::command::core::registry::{self, CommandTable};
 use crate::command::core::spec::Spec;
@@ -78,6 +78,7 @@ static FAMILIES: &[&[Spec]] = &[
     cache::prefix::COMMANDS,
     cache::purge::COMMANDS,
     cache::hotkeys::COMMANDS,
+    overview::COMMANDS,
     monitor::COMMANDS,
     pubsub::subscribe::COMMANDS,
     pubsub::publish::COMMANDS,

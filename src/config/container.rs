@@ -1,12 +1,18 @@
-//! CPU and memory limits of this process: cores, cgroup v1 and v2 limits, physical memory.
+//! CPU and memory limits of this process: cores, cgroup v1 and v2 limits, physical memory. Also the name of its
+//! machine.
 //!
 //! A missing or unreadable file means "no limit known", never an error.
 
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Values above this mean "no limit": cgroup v1 expresses that as a huge page-rounded number.
 const UNLIMITED_BYTES: u64 = 1 << 60;
+
+/// The name of the machine, which is that of the pod or the id of the container; empty if it is unknown.
+pub static MACHINE_NAME: LazyLock<String> =
+    LazyLock::new(|| read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned());
 
 /// Cores available to this process by CPU affinity and cgroup quota; at least 1.
 pub fn cores() -> usize {

@@ -13,7 +13,7 @@
 //! - [`secret`], [`tls`]: passwords and certificates, and their files
 //! - [`error`]: invalid values and settings
 //! - [`store`]: the published snapshot, CONFIG GET and SET
-//! - [`container`]: memory limit and cores of this machine or container
+//! - [`container`]: name, memory limit and cores of this machine or container
 
 pub mod choices;
 pub mod container;

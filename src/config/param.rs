@@ -8,6 +8,21 @@ use crate::config::redis_only;
 
 /// Longest name that is compared to find a similar one; bounds the work per unknown name.
 const NAME_COMPARED_MAX: usize = 64;
+/// Ends of the names of addresses, ports and paths, which belong to one node.
+const OWN_ENDINGS: [&str; 8] = ["bind", "port", "-ip", "-host", "-hostname", "file", "filename", "dir"];
+/// Other parameters that describe the machine of a node, or matter only while it joins.
+const OWN_NAMES: [&str; 10] = [
+    "node-name",
+    "unixsocket",
+    "threads",
+    "shards",
+    "maxmemory",
+    "cluster-zone",
+    "cluster-weight",
+    "cluster-seeds",
+    "cluster-bootstrap-expect",
+    "cluster-replicas",
+];
 
 /// Valid values of a parameter, beyond the limits of its Rust type.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -205,6 +220,11 @@ impl Param {
         variable
     }
 
+    /// Whether the nodes of a cluster may well have different values.
+    pub fn is_per_node(&self) -> bool {
+        OWN_NAMES.contains(&self.name) || OWN_ENDINGS.iter().any(|ending| self.name.ends_with(ending))
+    }
+
     /// Whether `name` is its name or an alias, ignoring case.
     pub fn is_named(&self, name: &str) -> bool {
         self.names().any(|own| own.eq_ignore_ascii_case(name))
@@ -258,7 +278,15 @@ fn nearest(name: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::{find, nearest, unknown};
+    use super::{OWN_NAMES, find, nearest, unknown};
+
+    #[test]
+    fn addresses_and_machines_belong_to_one_node() {
+        let is_per_node = |name| find(name).expect("a parameter").is_per_node();
+        assert!(OWN_NAMES.iter().all(|name| find(name).is_some_and(|param| param.name == *name)));
+        assert!(["bind", "cluster-announce-ip", "tls-cert-file", "dir"].into_iter().all(is_per_node));
+        assert!(!["maxmemory-policy", "cluster-announce-replicas", "timeout"].into_iter().any(is_per_node));
+    }
 
     #[test]
     fn names_are_found_in_any_letter_case_and_by_alias() {

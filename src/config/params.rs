@@ -7,7 +7,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::base::format::FormatLevels;
-use crate::base::limits::{CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX};
+use crate::base::limits::{
+    BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX,
+};
 use crate::base::rules::definition::{JITTER_PERCENT_MAX, RuleDefinitions};
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
@@ -18,15 +20,13 @@ use crate::config::param::{Access, Param};
 use crate::config::persistence::{FileName, HostAndPort, SavePoints};
 use crate::config::secret::{Lines, Secret};
 use crate::config::types::{
-    BindAddress, ClientsLimit, FileMode, Fixed, MemoryLimit, OutputLimits, Percentiles, Value,
+    BindAddress, ClientsLimit, FileMode, Fixed, MemoryLimit, NodeName, OutputLimits, Percentiles, Value,
 };
 
 /// Maximum of most integer parameters of Redis.
 const INT_MAX: i64 = i32::MAX as i64;
 /// Maximum of a memory size.
 const SIZE_MAX: u64 = i64::MAX as u64;
-/// Minimum of `client-query-buffer-limit` and `proto-max-bulk-len`: 1 MiB, as in Redis.
-const BULK_LIMIT_MIN: u64 = 1 << 20;
 /// Minimum of `lua-memory-limit`.
 const LUA_LIMIT_MIN: u64 = 1 << 20;
 /// Shards per worker when `shards` is 0; enough to make lock contention rare.
@@ -344,6 +344,9 @@ parameters! {
         sentinel_master_name: String = Param::plain("sentinel-master-name", "mymaster");
     }
     "Logging and metrics" {
+        /// Name of this server in events and in the status, unique in its cluster; empty for the host's name and the
+        /// port.
+        node_name: NodeName = Param::plain("node-name", "");
         /// Log level: lines of this severity and above are written. `trace`, `info`, `warn` and `off` are
         /// synonyms.
         loglevel: LogLevel = Param::plain("loglevel", "notice").mutable();
@@ -468,6 +471,24 @@ impl Config {
     /// The part of `maxmemory-clients` for cached scripts, and again for tracked keys; 0 for no limit.
     pub fn shared_limit_bytes(&self) -> u64 {
         self.clients_limit_bytes().div_ceil(4)
+    }
+
+    /// Whether the cluster and the log name `tls-port`, and not `port`, as the port for clients.
+    pub fn prefers_tls_port(&self) -> bool {
+        self.tls_cluster || self.tls_port != 0 && self.port == 0
+    }
+
+    /// `node-name`, or else the host's name and the port. `bound_port` is the port for clients, if it is bound already.
+    pub fn own_name(&self, bound_port: Option<u16>) -> String {
+        if !self.node_name.0.is_empty() {
+            return self.node_name.0.clone();
+        }
+        let announced = &self.cluster_announce_hostname;
+        let host: &str = if announced.is_empty() { &container::MACHINE_NAME } else { announced };
+        // The first label is short enough for gossip.
+        let label = host.split('.').next().filter(|label| NodeName::is_valid(label)).unwrap_or_default();
+        let configured = if self.prefers_tls_port() { self.tls_port } else { self.port };
+        format!("{label}:{}", bound_port.unwrap_or(configured))
     }
 
     /// Whether any port uses TLS.

@@ -311,7 +311,7 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Vec<ParamChange<'a>>
     Ok(changes)
 }
 
-/// One thread's cached snapshot. [`current`](Self::current) costs one atomic load while nothing changes.
+/// One thread's cached snapshot. [`refresh`](Self::refresh) costs one atomic load while nothing changes.
 #[derive(Debug)]
 pub struct ConfigReader {
     store: Arc<ConfigStore>,
@@ -320,9 +320,9 @@ pub struct ConfigReader {
 }
 
 impl ConfigReader {
-    /// The newest snapshot. Costs one atomic load while the configuration is unchanged.
-    pub fn current(&mut self) -> &Arc<Config> {
-        self.refresh();
+    /// The configuration as of the last [`refresh`](Self::refresh).
+    #[inline]
+    pub fn snapshot(&self) -> &Arc<Config> {
         &self.snapshot
     }
 
@@ -372,8 +372,8 @@ mod tests {
         assert!(!reader.refresh());
         set(&store, &["hz", "50", "MAXMEMORY", "1mb"]).expect("two values");
         assert!(reader.refresh());
-        assert_eq!(reader.current().hz, 50);
-        assert_eq!(reader.current().maxmemory.bytes(), 1 << 20);
+        assert_eq!(reader.snapshot().hz, 50);
+        assert_eq!(reader.snapshot().maxmemory.bytes(), 1 << 20);
         assert!(!reader.refresh());
     }
 

@@ -21,6 +21,8 @@ use crate::config::{Config, file};
 
 /// The clock of a certificate's issuer may be ahead by this much.
 const CLOCK_SKEW_SECONDS: u64 = 60;
+/// The log and the checks warn of a certificate that expires within this time: 14 days.
+pub const EXPIRY_WARNING_MS: u64 = 14 * 24 * 3600 * 1000;
 
 /// The common name of a certificate's subject, if it has one.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
@@ -62,6 +64,18 @@ impl PemFile {
         let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.text.as_bytes()).collect();
         let found = Some(parsed.map_err(|why| self.error(why))?).filter(|found| !found.is_empty());
         found.ok_or_else(|| self.error("the file has no certificate in PEM format"))
+    }
+
+    /// One for each well-formed certificate, in the order of the file.
+    fn expiries(&self) -> Vec<Expiry> {
+        let mut expiries = Vec::new();
+        for certificate in self.certificates().unwrap_or_default() {
+            if let Ok(parsed) = Certificate::from_der(&certificate) {
+                let end = parsed.tbs_certificate().validity().not_after.to_unix_duration();
+                expiries.push(Expiry { parameter: self.parameter, at_ms: end.as_secs() * 1000 });
+            }
+        }
+        expiries
     }
 }
 
@@ -122,9 +136,20 @@ impl std::fmt::Debug for TlsFiles {
     }
 }
 
+/// The end of the validity of a certificate in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The parameter with its file.
+    pub parameter: &'static str,
+    /// Unix time.
+    pub at_ms: u64,
+}
+
 /// The configurations of a server. Each is present only if its parameters ask for it.
 pub struct TlsConfigs {
     pub files: TlsFiles,
+    /// One for each file with certificates.
+    pub expiries: Vec<Expiry>,
     /// For `tls-port`, and with `tls-cluster` for the other client ports.
     pub server: Option<Arc<ServerConfig>>,
     /// For `cluster-external-port`, if that has a certificate of its own.
@@ -153,6 +178,7 @@ impl TlsConfigs {
             server: server(config.tls_port != 0, &files.own, auth)?,
             external: server(!config.tls_external_cert_file.is_empty(), &files.external, auth)?,
             metrics: server(config.tls_metrics, &files.own, probe_auth)?,
+            expiries: files.expiries(),
             files,
         };
         configs.files.check_authorities(now_ms)?;
@@ -189,6 +215,18 @@ impl TlsFiles {
     /// Whether clients must present a certificate.
     pub fn requires_certificate(&self) -> bool {
         self.client_auth == ClientAuth::Yes
+    }
+
+    /// The dates that the next load would check: that of each chain's first certificate, and that of the last CA.
+    fn expiries(&self) -> Vec<Expiry> {
+        let mut expiries = Vec::new();
+        for file in [&self.own.certificate, &self.external.certificate] {
+            expiries.extend(file.expiries().first());
+        }
+        if self.client_auth != ClientAuth::No {
+            expiries.extend(self.authorities.expiries().into_iter().max_by_key(|expiry| expiry.at_ms));
+        }
+        expiries
     }
 
     /// Checks that at least one CA is within its validity period, because rustls ignores these dates.

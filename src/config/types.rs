@@ -584,6 +584,39 @@ impl Value for OutputLimits {
     }
 }
 
+/// The name of a server; empty for the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeName(pub String);
+
+impl NodeName {
+    /// As for one label of a host name in DNS.
+    const MAX_BYTES: usize = 63;
+
+    /// Whether a name is short, and needs no quotes in gossip, in the log and in JSON.
+    pub fn is_valid(text: &str) -> bool {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
+        text.len() <= Self::MAX_BYTES && text.bytes().all(is_plain)
+    }
+}
+
+impl Value for NodeName {
+    fn assign(&mut self, kind: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+        if !Self::is_valid(text) {
+            return Err(InvalidValue::new(format!("argument must be {}", Self::expects(kind))));
+        }
+        self.0 = text.to_owned();
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        self.0.clone()
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        format!("up to {} letters, digits and the characters `-_.:`", Self::MAX_BYTES)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{BindAddress, MemoryLimit, OutputLimits, Value, parse_memory, print_memory};

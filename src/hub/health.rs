@@ -11,7 +11,7 @@ impl Hub {
             true => self.cluster_health(),
             false => Health::new(Verdict::Ok, "the server serves all keys", ""),
         };
-        match self.own_problem() {
+        match self.own_problem(if self.cluster.is_enabled() { "this node" } else { "the server" }) {
             // A node that is loading cannot judge its cluster. Otherwise the cluster's problem matters more.
             Some(own) if own.verdict == Verdict::Down || whole.verdict == Verdict::Ok => {
                 Health { survivable_failures: whole.survivable_failures, ..own }
@@ -32,10 +32,10 @@ impl Hub {
         health
     }
 
-    fn own_problem(&self) -> Option<Health> {
+    /// A problem that only this process knows of. The reason calls it `subject`. It may be public, so it has no path.
+    pub(super) fn own_problem(&self, subject: &str) -> Option<Health> {
         let degraded =
             |reason: String, next_step: &str| Some(Health::new(Verdict::Degraded, reason, next_step));
-        let subject = if self.cluster.is_enabled() { "this node" } else { "the server" };
         if let Some(progress) = self.persistence.load_progress(self.clock.wall_ms()) {
             return Some(Health::new(Verdict::Down, format!("{subject} is {progress}"), "wait"));
         }
@@ -51,14 +51,12 @@ impl Hub {
                 "raise maxmemory, delete keys, or choose a maxmemory-policy that evicts",
             );
         }
-        let status = self.persistence.status();
-        if let Some(error) = &status.save.error {
+        if self.persistence.status().save.error.is_some() {
             return degraded(
-                format!("the last snapshot of {subject} failed: {error}"),
-                "check the space and the permissions of dir, then run BGSAVE",
+                format!("the last snapshot of {subject} failed"),
+                "its log has the cause; check the space and the permissions of dir, then run BGSAVE",
             );
         }
-        drop(status);
         degraded(self.persistence.replication_failure()?, "run REPLICAOF again")
     }
 }

@@ -8,6 +8,8 @@
 //! cluster/         routing, node status and counters of the cluster
 //! security/        users, certificates, ACL LOG and the audit log
 //! stats/           statistics of INFO, SLOWLOG and LATENCY
+//! events/          the log of events for operators
+//! overview/        the state of the server or cluster, for the page and the command line
 //! rules            the prefix rules in effect
 //! health           the verdict on this server or its cluster
 //! process          identity of this process, and its memory headroom
@@ -22,9 +24,11 @@
 
 pub mod clients;
 pub mod cluster;
+pub mod events;
 mod health;
 pub mod import_monitor;
 pub mod memory_headroom;
+pub mod overview;
 pub mod persistence;
 pub mod process;
 pub mod pubsub;
@@ -58,6 +62,7 @@ pub struct Hub {
     pub tracking: tracking::Tracking,
     pub scripting: scripting::Scripting,
     pub purges: purge::PurgeQueue,
+    pub overviews: overview::service::OverviewService,
     /// Empty without cluster support.
     pub cluster: cluster::ClusterHandle,
     pub sentinel: cluster::sentinel::Sentinel,
@@ -65,11 +70,17 @@ pub struct Hub {
     pub persistence: persistence::Persistence,
     pub security: security::Security,
     pub stats: stats::Stats,
+    pub events: events::EventLog,
     pub process: process::ProcessState,
     pub shutdown_signal: shutdown_signal::ShutdownSignal,
 }
 
 impl Hub {
+    /// The name of this server for operators: `node-name`, or else the host's name and the port.
+    pub fn node_name(&self) -> String {
+        self.config.load().own_name(self.process.client_port.get().copied())
+    }
+
     /// Writes an event of a client to the audit log.
     pub fn audit(
         &self,
@@ -96,6 +107,7 @@ impl Hub {
     /// Counts the memory that clients share, adjusts the headroom, and warns if an import causes evictions. Call it from one thread, a few times
     /// per second.
     pub fn check_memory(&self) {
+        self.keyspace.tick_curve(self.stats.reads(), self.clock.wall_ms());
         let share_bytes = self.config.load().shared_limit_bytes();
         self.tracking.set_max_bytes(share_bytes as usize);
         // One large script may exceed the share until the next one arrives. Other clients must not be evicted for it.
@@ -107,15 +119,23 @@ impl Hub {
             cache.interpreter_bytes() + functions.interpreter_bytes() + functions.current().bytes() as u64;
         let evicted =
             self.process.memory_headroom.adjust(&self.keyspace, self.clients.memory.bytes() + lua_bytes);
+        self.record_evictions(evicted);
         if let Some(warning) = self.process.import_monitor.check(evicted, self.clock.wall_ms()) {
             tracing::warn!("{warning}");
         }
     }
 
-    /// Updates a client's share of `maxmemory-clients`, which may evict it or others. Evicts some keys if the clients
-    /// take memory that the data has used. Returns whether the client has a share. The caller holds no lock.
+    /// Updates a client's share of `maxmemory-clients`, which may evict it or others. Returns whether it has a share.
+    pub fn update_client_share(&self, client: &clients::Client, limit_bytes: u64) -> bool {
+        self.clients.count_memory(client, limit_bytes, |evicted, bytes| {
+            self.record_cut_off(evicted, events::action::Cause::ClientsMemory, bytes);
+        })
+    }
+
+    /// As [`Self::update_client_share`], and evicts some keys if the clients take memory that the data has used. The
+    /// caller holds no lock.
     pub fn count_client_memory(&self, client: &clients::Client, limit_bytes: u64) -> bool {
-        let has_share = self.clients.count_memory(client, limit_bytes);
+        let has_share = self.update_client_share(client, limit_bytes);
         let keyspace = &self.keyspace;
         if self.process.memory_headroom.reserve_for_clients(keyspace, self.clients.memory.bytes())
             && keyspace.is_over_limit()

@@ -1,5 +1,6 @@
 //! State of this server process.
 
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 use crate::hub::import_monitor::ImportMonitor;
@@ -11,6 +12,8 @@ pub struct ProcessState {
     pub run_id: String,
     /// Unix time.
     pub started_ms: u64,
+    /// The first port for clients, once it is bound.
+    pub client_port: OnceLock<u16>,
     pub memory_headroom: MemoryHeadroom,
     pub import_monitor: ImportMonitor,
     /// Disables background work such as expiry, for tests (DEBUG PAUSE-CRON).
@@ -23,6 +26,7 @@ impl ProcessState {
         Self {
             run_id,
             started_ms,
+            client_port: OnceLock::new(),
             memory_headroom: MemoryHeadroom::with_current_baseline(),
             import_monitor: Default::default(),
             background_paused: AtomicBool::new(false),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::base::lock::{Mutex, RwLock};
 use crate::base::rules::definition::RuleDefinitions;
@@ -63,7 +63,7 @@ impl Rules {
         read(&self.of_commands.lock())
     }
 
-    /// Edits the rules of PREFIX SET, and logs the differences. The caller holds no shard's lock.
+    /// Edits the rules of PREFIX SET. The caller holds no shard's lock.
     ///
     /// # Errors
     /// That of `edit`. The rules are unchanged.
@@ -72,24 +72,20 @@ impl Rules {
         let mut new = present.clone();
         let result = edit(&mut new)?;
         if new.rules != present.rules {
-            self.log_differences(&present.rules, &new.rules);
+            self.warn_of_overrides(&present.rules, &new.rules);
             self.publish(&new.rules);
         }
         *present = new;
         Ok(result)
     }
 
-    fn log_differences(&self, before: &RuleDefinitions, after: &RuleDefinitions) {
-        for scope in before.keys().filter(|scope| !after.contains_key(scope)) {
-            info!("the rule of PREFIX SET for {scope} is removed");
-        }
+    fn warn_of_overrides(&self, before: &RuleDefinitions, after: &RuleDefinitions) {
         for (scope, options) in after.iter().filter(|(scope, options)| before.get(scope) != Some(options)) {
-            match self.configured.get(scope).filter(|configured| *configured != options) {
-                Some(configured) => warn!(
+            if let Some(configured) = self.configured.get(scope).filter(|configured| *configured != options) {
+                warn!(
                     "PREFIX SET {scope}{options} overrides the configured rule {scope}{configured}; \
                     PREFIX DEL {scope} restores that one"
-                ),
-                None => info!("PREFIX SET {scope}{options} is in effect"),
+                );
             }
         }
     }

@@ -47,6 +47,7 @@ macro_rules! catalog {
 
 catalog! {
     BUILD_INFO = Gauge "larder_build_info" ["version"] "Always 1; the label has the running version.";
+    NODE_INFO = Gauge "larder_node_info" ["node"] "Always 1; the label has the name of this node.";
     START_TIME = Gauge "process_start_time_seconds" [] "Start time of the process since the Unix epoch.";
     READY = Gauge "larder_ready" [] "Whether the server is ready, as /readyz reports: 1 or 0.";
     HEALTH = Gauge "larder_health" ["verdict"]
@@ -102,6 +103,13 @@ catalog! {
     CLIENTS_DISCONNECTED = Counter "larder_clients_disconnected_total" ["reason"]
         "Clients disconnected for exceeding a buffer limit: unread replies (output), unprocessed requests \
          (query) or maxmemory-clients (memory).";
+    FAILED_LOGINS = Counter "larder_failed_logins_total" [] "Logins with a wrong password or an unknown or disabled user.";
+    CERTIFICATE_EXPIRY = Gauge "larder_certificate_expiry_timestamp_seconds" ["parameter"]
+        "Expiry of a certificate in use since the Unix epoch, by the parameter with its file. Of several CAs, the last to \
+         expire.";
+    RELOAD_FAILED = Gauge "larder_reload_failed" ["files"]
+        "Whether the last reload of certificates, passwords, users or cluster_secret has failed, so that the previous \
+         contents are in use: 1 or 0.";
     RECEIVED = Counter "larder_network_received_bytes_total" [] "Bytes read from clients.";
     SENT = Counter "larder_network_sent_bytes_total" [] "Bytes written to clients.";
     ERROR_REPLIES = Counter "larder_error_replies_total" [] "Error replies sent.";
@@ -163,6 +171,9 @@ catalog! {
         "Nodes in the slot table, also those that are down (cluster nodes only, like all metrics below).";
     CLUSTER_MEMBERS_DOWN = Gauge "larder_cluster_members_down" []
         "Nodes that the slot table lists as failed or stopped.";
+    CLUSTER_NODE_DOWN = Gauge "larder_cluster_node_down" ["node"]
+        "1 for the name of each member that is down or unreachable from this node, until it returns, is replaced or is \
+         drained. Other members have no series.";
     CLUSTER_MEMBERS_ALIVE = Gauge "larder_cluster_members_alive" []
         "Nodes that gossip reports as alive, including this one.";
     CLUSTER_LEASE_HELD = Gauge "larder_cluster_lease_held" []
@@ -189,7 +200,7 @@ catalog! {
     CLUSTER_REDIRECTS = Counter "larder_cluster_redirects_total" []
         "Commands answered with a MOVED redirect.";
     CLUSTER_ERRORS = Counter "larder_cluster_errors_total" ["code"]
-        "Commands answered with CROSSSLOT or CLUSTERDOWN.";
+        "Commands of clients answered with CROSSSLOT or CLUSTERDOWN, also by the gateway.";
     CLUSTER_PAUSED = Counter "larder_cluster_commands_paused_total" []
         "Commands delayed by the final pause of a slot migration.";
     CLUSTER_PAUSE = Histogram "larder_cluster_migration_pause_seconds" []
@@ -240,7 +251,7 @@ catalog! {
         "Open gateway connections to other nodes.";
     CLUSTER_PEER_ERRORS = Counter "larder_cluster_peer_errors_total" ["reason"]
         "Connections and messages from other nodes that were rejected, by reason, such as a wrong secret \
-         (secret) or another cluster (other_cluster).";
+         (wrong_secret) or another cluster (wrong_cluster).";
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The Prometheus page, rendered from one [`MetricsSample`] per request.
 //!
 //! Counters and gauges go through a private recorder of `metrics-exporter-prometheus`.
-//! [`text`](crate::metrics::text) appends what that crate cannot express: the workers' histograms, and seconds
-//! with fractions. No recorder is installed globally, and no command calls this module.
+//! [`text`](crate::metrics::text) appends what that crate cannot express: the workers' histograms, seconds
+//! with fractions, and series that can disappear. No recorder is installed globally, and no command calls this module.
 
 use crate::metrics::catalog::{self, Kind, METRICS, Metric};
 use crate::metrics::counters::CounterSample;
@@ -13,6 +13,7 @@ use crate::metrics::text::{TextPage, sorted};
 use crate::metrics::workers::{Totals, WorkerStats};
 use metrics::{Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Metadata that the crate requires per registration and does not use.
@@ -82,6 +83,7 @@ pub struct SnapshotSample {
 /// All numbers of the page at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSample {
+    pub node_name: String,
     /// Seconds since the Unix epoch.
     pub start_time_seconds: f64,
     /// The result of `/readyz`.
@@ -121,12 +123,24 @@ pub struct MetricsSample {
     pub clients_blocked: u64,
     pub clients_evicted: u64,
     pub slowlog_len: u64,
+    pub security: SecuritySample,
     pub scripts: ScriptSample,
     pub snapshots: SnapshotSample,
     pub pubsub: PubSubSample,
     pub tracking: TrackingSample,
     /// `None` without cluster support.
     pub cluster: Option<ClusterSample>,
+}
+
+/// Logins, certificates and reloads at one moment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SecuritySample {
+    /// Since the start.
+    pub failed_logins: u64,
+    /// The parameter of each certificate, and its expiry in seconds since the Unix epoch.
+    pub certificate_expiries: Vec<(&'static str, u64)>,
+    /// Each kind of file, and whether its last reload has failed.
+    pub failed_reloads: Vec<(&'static str, bool)>,
 }
 
 /// Scripts and functions at one moment. [`Totals`] counts the aborted ones.
@@ -170,6 +184,8 @@ pub struct ClusterSample {
     pub members: u64,
     /// Members that are absent.
     pub members_down: u64,
+    /// Names of the members that are absent or unreachable. Two nodes with one name must not give two series.
+    pub down_names: BTreeSet<String>,
     /// Nodes that gossip reports as alive, including this one.
     pub members_alive: u64,
     /// Whether the node holds a lease and serves its slots.
@@ -247,11 +263,14 @@ impl Exporter {
         self.set_traffic(&sample.totals);
         self.set_scripts(sample);
         self.set_pubsub(&sample.pubsub);
+        self.set_security(&sample.security);
         self.set_commands(sample);
         if let Some(cluster) = &sample.cluster {
             self.set_cluster(cluster);
         }
         let mut page = TextPage::after(self.handle.render());
+        append_names(&mut page, sample);
+        append_expiries(&mut page, &sample.security);
         append_seconds(&mut page, sample);
         append_durations(&mut page, sample);
         prefixes::append(&mut page, &sample.prefixes);
@@ -343,6 +362,13 @@ impl Exporter {
         self.counter(&catalog::PUBSUB_DROPPED, &[], pubsub.dropped);
     }
 
+    fn set_security(&self, security: &SecuritySample) {
+        self.counter(&catalog::FAILED_LOGINS, &[], security.failed_logins);
+        for (files, has_failed) in &security.failed_reloads {
+            self.gauge(&catalog::RELOAD_FAILED, &[files], f64::from(u8::from(*has_failed)));
+        }
+    }
+
     fn set_commands(&self, sample: &MetricsSample) {
         for (name, row) in sample.command_names.iter().zip(&sample.totals.commands) {
             if row.is_used() {
@@ -417,6 +443,24 @@ fn key(metric: &Metric, values: &[&str]) -> Key {
     let pairs = metric.labels.iter().zip(values);
     let labels: Vec<Label> = pairs.map(|(label, value)| Label::new(*label, String::from(*value))).collect();
     Key::from_parts(metric.name, labels)
+}
+
+fn append_names(page: &mut TextPage, sample: &MetricsSample) {
+    page.family(&catalog::NODE_INFO);
+    page.number(&catalog::NODE_INFO, &[&sample.node_name], 1.0);
+    if let Some(cluster) = &sample.cluster {
+        page.family(&catalog::CLUSTER_NODE_DOWN);
+        for name in &cluster.down_names {
+            page.number(&catalog::CLUSTER_NODE_DOWN, &[name], 1.0);
+        }
+    }
+}
+
+fn append_expiries(page: &mut TextPage, security: &SecuritySample) {
+    page.family(&catalog::CERTIFICATE_EXPIRY);
+    for (parameter, seconds) in &security.certificate_expiries {
+        page.number(&catalog::CERTIFICATE_EXPIRY, &[parameter], *seconds as f64);
+    }
 }
 
 fn append_seconds(page: &mut TextPage, sample: &MetricsSample) {

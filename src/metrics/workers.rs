@@ -119,6 +119,8 @@ counters! {
     keyspace_hits;
     /// Lookups of keys that do not exist.
     keyspace_misses;
+    /// Reads that got a value from the load of another client, or a stale one, in place of a miss.
+    saved_loads;
     /// Commands executed.
     commands_processed;
     /// Keys changed by commands.

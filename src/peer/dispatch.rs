@@ -17,12 +17,12 @@ use crate::cluster::slot_table::{TableChange, TableVersion};
 use crate::hub::cluster::links::Link;
 use crate::peer::control::bootstrap::{ReceivedBootstrapMessage, sender_identity};
 use crate::peer::control::recovery;
-use crate::peer::pubsub;
 use crate::peer::rpc::message::{self, CopyRequest, LeaseRequest, RpcRequest, RpcResponse, decode_table};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::net::BoxFuture;
 use crate::peer::transport::peer_error::PeerError;
 use crate::peer::transport::pool::RequestHandler;
+use crate::peer::{pubsub, reports};
 
 /// Handles the messages of other nodes; see the module.
 pub struct RpcServer {
@@ -105,6 +105,7 @@ async fn handle_request(
         RpcRequest::RenewLease(request) => return relay_or_grant_lease(node, from, request).await,
         RpcRequest::FetchTable { newer_than } => return newer_table(node, newer_than),
         RpcRequest::TableUpdate => return recovery::handle_announcement(node, from, payload),
+        RpcRequest::GetReport => return reports::answer(node.hub()).await,
         RpcRequest::ShareTable => decode_table(payload).map_or(RpcResponse::Malformed, |table| {
             node.tables().install(Arc::new(table));
             RpcResponse::Done

@@ -21,12 +21,15 @@
 //! - `table_client`: submits slot table changes to the leader, and installs new tables
 //! - `leader_hint`: the last known leader, for nodes without a vote
 //! - `pubsub`, `pubsub_state`: send published messages to other nodes, and receive theirs
+//! - `reports`: fetches the reports of other nodes for the overview
+//! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
 //! - `dispatch`: handles the requests of other nodes
 //! - `start`: creates a node and starts its tasks
 
 pub mod control;
 pub mod dispatch;
+mod events;
 pub mod gossip;
 pub mod leader_hint;
 pub mod lease;
@@ -36,6 +39,7 @@ pub mod pubsub;
 pub mod pubsub_state;
 pub mod raft;
 pub mod replication;
+pub mod reports;
 pub mod rpc;
 pub mod slots;
 pub mod start;

@@ -28,6 +28,7 @@ use crate::peer::control::{
     registration, status,
 };
 use crate::peer::dispatch::RpcServer;
+use crate::peer::events;
 use crate::peer::gossip::membership::{Gossip, GossipConfig};
 use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::gossip::seeds::{Seed, SeedError, Seeds, SystemResolver};
@@ -37,6 +38,7 @@ use crate::peer::pubsub;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::node_identity;
 use crate::peer::replication::{anti_entropy, handover, in_sync, sender};
+use crate::peer::reports;
 use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::RpcRequest;
 use crate::peer::slots::client_notices;
@@ -292,6 +294,9 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(cleanup::purge_dirty_slots(ownership));
     tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
     tokio::spawn(status::publish_status(Arc::clone(node), Arc::clone(&queues)));
+    tokio::spawn(reports::fetch_when_wanted(Arc::clone(node)));
+    tokio::spawn(events::follow_tables(Arc::clone(node)));
+    tokio::spawn(events::follow_state(Arc::clone(node)));
     tokio::spawn(publish_vote_failure(node.consensus().clone(), node.gossip().clone()));
     tokio::spawn(pubsub::forward(Arc::clone(node), queues));
     tokio::spawn(admin::run_requests(Arc::clone(node), requests));

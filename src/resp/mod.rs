@@ -2,18 +2,18 @@
 //!
 //! ```text
 //! request        scanner for requests          inline  inline requests
-//! args           arguments of a request        peek    look-ahead over pipelined requests
+//! args           arguments of a request        ahead   scans several complete requests
 //! reply          writer for RESP2 and RESP3    output  its buffer of copied and shared bytes
 //! error          error replies and their texts
 //! shape          declared reply shapes
 //! reply_framing  finds the end and the elements of a reply without decoding it
 //! ```
 
+pub mod ahead;
 pub mod args;
 pub mod error;
 pub mod inline;
 pub mod output;
-pub mod peek;
 pub mod reply;
 pub mod reply_framing;
 pub mod request;

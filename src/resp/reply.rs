@@ -399,7 +399,8 @@ impl Reply {
 
     #[inline]
     fn header(&mut self, kind: u8, value: i64) {
-        let digit = |unit| b'0' + (value / unit % 10) as u8;
+        // Unsigned divisions of 32 bits take half as many instructions.
+        let digit = |unit: u32| b'0' + (value as u32 / unit % 10) as u8;
         match value {
             0..10 => self.out.extend(&[kind, digit(1), b'\r', b'\n']),
             10..100 => {

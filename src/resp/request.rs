@@ -342,7 +342,7 @@ impl Scanner {
 /// Parses the line at `at` if it consists of `kind`, 1 to 6 digits and CR LF, as nearly all do. Returns the number
 /// and the position behind the line. Returns `None` for any other line, including incomplete and invalid ones.
 #[inline(always)]
-fn short_number(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
+pub(super) fn short_number(buf: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let line: &[u8; 5] = buf.get(at..)?.first_chunk()?;
     let first = line[1].wrapping_sub(b'0');
     if line[0] != kind || first > 9 {

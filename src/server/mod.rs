@@ -64,9 +64,12 @@ impl Server {
     pub fn start(hub: Arc<Hub>, config: &Config, inherited: Vec<TcpListener>) -> anyhow::Result<Self> {
         net::fd_limit::ensure_limit(&hub)?;
         let bound = net::listener::bind(config, inherited)?;
-        let is_tls = config.tls_cluster || config.tls_port != 0 && config.port == 0;
-        let address = if is_tls { BoundListener::tls_address } else { BoundListener::address };
-        let local_addrs = bound.iter().filter_map(address).collect();
+        let address =
+            if config.prefers_tls_port() { BoundListener::tls_address } else { BoundListener::address };
+        let local_addrs: Vec<SocketAddr> = bound.iter().filter_map(address).collect();
+        if let Some(first) = local_addrs.first() {
+            hub.process.client_port.get_or_init(|| first.port());
+        }
         let threads = Arc::new(Threads::new(Arc::clone(&hub)));
         let acceptor = Threads::new(Arc::clone(&hub));
         let server = Self { hub, local_addrs, acceptor, threads, kept_listeners: Arc::default() };

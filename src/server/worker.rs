@@ -166,7 +166,7 @@ impl WorkerContext {
             let may_be_idle =
                 client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK | flag::IMPORT_SOURCE);
             let is_late = auth_ms > 0 && client.has(flag::STRANGER) && now_ms > client.connected_ms + auth_ms;
-            self.hub.clients.count_memory(client, memory_bytes);
+            self.hub.update_client_share(client, memory_bytes);
             if is_late {
                 self.hub.audit(client, AuditEvent::Denial, "did not authenticate within auth-timeout");
             }
@@ -189,6 +189,7 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
         context.enforce_client_limits(context.hub.clock.wall_ms());
         if context.index == 0 {
             context.hub.check_memory();
+            context.hub.record_floods(false);
         }
         context.end_remaining_subscriptions().await;
     }

@@ -17,7 +17,7 @@ use super::attributes::Attributes;
 use super::entry::{self, EntryKind, Metadata, Queue};
 use super::expiry::ExpiryIndex;
 use super::index::cache_tags::TagIndex;
-use super::index::{EntryLocation, Index, KeyHash};
+use super::index::{Index, KeyHash, Version};
 use super::key::{Key, ShardMap};
 use super::local_slot::LocalSlot;
 use super::value::Value;
@@ -32,6 +32,7 @@ use crate::store::memory::sparse_blocks::DefragState;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
 use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::observers::Observers;
+use crate::store::observe::recent_misses::RecentMisses;
 
 /// Leading bytes of an entry that are prefetched; the processor's own prefetcher continues with longer ones.
 const PREFETCH_BYTES: usize = 256;
@@ -40,7 +41,7 @@ const PREFETCH_BYTES: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
     pub(super) handle: Handle,
-    pub(super) place: EntryLocation,
+    version: Version,
 }
 
 /// The expiration of a key whose value is replaced.
@@ -59,6 +60,14 @@ pub struct NewString<'a> {
     pub bytes: &'a [u8],
     /// The string was edited in place, so OBJECT ENCODING reports `raw`.
     pub raw: bool,
+}
+
+/// A stored string.
+#[derive(Clone, Copy, Debug)]
+pub enum StringValue<'a> {
+    Inline(&'a [u8]),
+    /// It can be shared without copying.
+    Shared(&'a Bytes),
 }
 
 /// One logical database in one shard; see the module.
@@ -95,6 +104,8 @@ pub struct Db {
     pub(super) removals: RemovalStats,
     /// Watched keys, blocked clients, migrations and hidden slots; usually none.
     pub(super) observers: Option<Box<Observers>>,
+    /// The misses of commands, which show stampedes.
+    pub recent_misses: RecentMisses,
     /// Buffers that operations reuse.
     pub(super) handle_buffer: Vec<Handle>,
     pub(super) scratch: Vec<u8>,
@@ -125,6 +136,7 @@ impl Db {
             garbage: Vec::new(),
             removals: RemovalStats::default(),
             observers: None,
+            recent_misses: RecentMisses::default(),
             handle_buffer: Vec::new(),
             scratch: Vec::new(),
         }
@@ -147,37 +159,42 @@ impl Db {
     }
 
     /// Finds the key's entry, even an expired one.
-    #[inline]
+    #[inline(always)]
     pub fn peek(&self, key: &Key<'_>) -> Option<Found> {
-        let (place, handle) = self.index.find(key.hashed, |handle| self.key_of(handle) == key.bytes)?;
-        Some(Found { handle, place })
+        // A key has only one entry, and every used cell is in the index.
+        if self.arena.peek(key.probable_entry).is_some_and(|cell| entry::holds_key(cell, key.bytes)) {
+            return Some(self.found(key.probable_entry));
+        }
+        self.search(key)
+    }
+
+    #[inline(never)]
+    fn search(&self, key: &Key<'_>) -> Option<Found> {
+        Some(self.found(self.index.find(key.hashed, |handle| self.key_of(handle) == key.bytes)?))
+    }
+
+    /// The entry in a used cell.
+    #[inline]
+    pub(super) fn found(&self, handle: Handle) -> Found {
+        Found { handle, version: self.index.version() }
     }
 
     /// The arena handle of an entry.
     #[inline]
     pub(super) fn handle(&self, found: Found) -> Handle {
-        debug_assert!(self.index.is_current(found.place), "the entry was found before the database changed");
+        debug_assert!(
+            self.index.version() == found.version,
+            "the entry was found before the database changed"
+        );
         found.handle
-    }
-
-    /// Prefetches the index bucket of the key.
-    #[inline]
-    pub fn prefetch_index(&self, hashed: KeyHash) {
-        self.index.prefetch(hashed);
     }
 
     /// Prefetches the first entry with the key's tag, which is most likely the key's own.
     #[inline]
     pub fn prefetch_entry(&self, hashed: KeyHash) -> Option<Handle> {
-        let (_, handle) = self.index.find(hashed, |_| true)?;
+        let handle = self.index.find(hashed, |_| true)?;
         self.prefetch_entry_bytes(handle, PREFETCH_BYTES);
         Some(handle)
-    }
-
-    /// Prefetches the slot table's line, through which [`Db::prefetch_index`] finds the bucket.
-    #[inline]
-    pub(super) fn prefetch_index_path(&self, hashed: KeyHash) {
-        self.index.prefetch_table(hashed);
     }
 
     /// Prefetches the first `bytes` of an entry.
@@ -222,6 +239,16 @@ impl Db {
         match entry::kind(cell) {
             EntryKind::Inline => entry::payload(cell),
             EntryKind::Object | EntryKind::Packed => self.shared_of(cell).map_or(&[], |bytes| bytes.as_ref()),
+        }
+    }
+
+    /// The string that an entry holds; `None` if the value has another type.
+    #[inline(always)]
+    pub fn string_value(&self, found: Found) -> Option<StringValue<'_>> {
+        let cell = self.arena.cell(self.handle(found));
+        match entry::kind(cell) {
+            EntryKind::Inline => Some(StringValue::Inline(entry::payload(cell))),
+            EntryKind::Object | EntryKind::Packed => self.shared_of(cell).map(StringValue::Shared),
         }
     }
 
@@ -333,7 +360,7 @@ impl Db {
         }
         let bytes = self.footprint(handle);
         self.queues.remove(&mut self.arena, handle, bytes);
-        self.index.remove(hashed, found.place, mode);
+        self.index.remove(hashed, handle, mode);
         let cell = self.arena.cell(handle);
         if entry::kind(cell) == EntryKind::Object {
             let object = self.objects.remove(entry::object_number(cell));
@@ -357,11 +384,15 @@ impl Db {
         self.key_of(self.handle(found))
     }
 
-    /// Finds the index location of an entry by its handle.
+    /// The entry in a used cell, with the hash of its key.
+    pub(super) fn entry_at(&self, handle: Handle) -> (KeyHash, Found) {
+        (self.key_hash(handle), self.found(handle))
+    }
+
+    /// As [`Db::entry_at`], but `None` if the index does not have the cell under its key.
     pub(super) fn find_by_handle(&self, handle: Handle) -> Option<(KeyHash, Found)> {
-        let hashed = self.key_hash(handle);
-        let (place, handle) = self.index.find(hashed, |other| other == handle)?;
-        Some((hashed, Found { handle, place }))
+        let (hashed, found) = self.entry_at(handle);
+        self.index.find(hashed, |other| other == handle).map(|_| (hashed, found))
     }
 
     /// Bytes of cell and object.

@@ -42,6 +42,7 @@ const _: () = assert!(
     crate::store::memory::arena::class_bytes(crate::store::memory::arena::CLASS_COUNT - 1) == CELL_BYTES_MAX
 );
 const _: () = assert!(CELL_BYTES_MAX <= u16::MAX as usize);
+const _: () = assert!(HEADER_BYTES + size_of::<u64>() <= crate::store::memory::arena::class_bytes(0));
 const _: () = assert!(ATTRIBUTES_BYTES_MAX < STALE_MARK as usize);
 
 /// Meaning of the bytes after the key.
@@ -155,11 +156,14 @@ pub fn write(cell: &mut [u8], content: &EntryContent<'_>, origin_ms: u64) {
     let end = payload_at + content.payload.len();
     let raw = if content.metadata.raw { RAW } else { 0 };
     cell[0] = (cell[0] & (0b11 << QUEUE_SHIFT)) | content.kind as u8 | expiry_flags | raw;
-    set_length(cell, end);
     cell[2] = content.key.len() as u8;
-    cell[HEADER_BYTES..key_at].copy_from_slice(&stored.to_le_bytes()[..expiry_size]);
+    // All eight bytes are written at once. Key and value then overwrite the unused ones, or these lie in the slack.
+    if expiry_size != 0 {
+        cell[HEADER_BYTES..][..8].copy_from_slice(&stored.to_le_bytes());
+    }
     cell[key_at..payload_at].copy_from_slice(content.key);
     cell[payload_at..end].copy_from_slice(content.payload);
+    set_length(cell, end);
     if !content.metadata.attributes.is_empty() {
         write_attributes(cell, content.metadata.attributes.as_bytes());
     }
@@ -276,6 +280,12 @@ pub fn key(cell: &[u8]) -> &[u8] {
     &cell[at..at + cell[2] as usize]
 }
 
+/// Whether the entry itself holds this key. False for the empty key, which also stands for one in the object.
+#[inline(always)]
+pub fn holds_key(cell: &[u8], wanted: &[u8]) -> bool {
+    !wanted.is_empty() && key(cell) == wanted
+}
+
 /// The bytes after the key.
 #[inline]
 pub fn payload(cell: &[u8]) -> &[u8] {
@@ -334,15 +344,20 @@ pub fn expires_at_ms(cell: &[u8], origin_ms: u64) -> Option<u64> {
     if form == 0 {
         return None;
     }
-    let mut stored = [0; 8];
-    let bytes = expiry_bytes(form);
-    stored[..bytes].copy_from_slice(&cell[HEADER_BYTES..HEADER_BYTES + bytes]);
-    let stored = u64::from_le_bytes(stored);
+    // Each form reads a constant length, which needs no call of `memcpy`.
+    let stored = &cell[HEADER_BYTES..];
     Some(match form {
-        EXPIRY_NEAR => stored + origin_ms,
-        EXPIRY_FAR => stored + EXPIRY_EPOCH_MS,
-        _ => stored,
+        EXPIRY_NEAR => read_number::<4>(stored) + origin_ms,
+        EXPIRY_FAR => read_number::<5>(stored) + EXPIRY_EPOCH_MS,
+        _ => read_number::<8>(stored),
     })
+}
+
+#[inline(always)]
+fn read_number<const BYTES: usize>(stored: &[u8]) -> u64 {
+    let mut number = [0; 8];
+    number[..BYTES].copy_from_slice(&stored[..BYTES]);
+    u64::from_le_bytes(number)
 }
 
 /// Marks the string as edited in place.
@@ -389,7 +404,10 @@ pub fn touch(cell: &mut [u8], clock: u16) {
     if frequency(cell) < FREQUENCY_MAX {
         cell[1] += 1 << FREQUENCY_SHIFT;
     }
-    cell[3..5].copy_from_slice(&clock.to_le_bytes());
+    // Without a store, the cores that read a hot key can all keep its cache line.
+    if access_clock(cell) != clock {
+        set_access_clock(cell, clock);
+    }
 }
 
 pub fn set_access_clock(cell: &mut [u8], clock: u16) {

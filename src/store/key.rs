@@ -10,6 +10,7 @@ use ahash::RandomState;
 
 use super::index::KeyHash;
 use super::local_slot::LocalSlot;
+use super::memory::arena::Handle;
 use crate::base::limits::DATABASES_MAX;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 
@@ -125,7 +126,7 @@ impl ShardMap {
         let hash = self.hash(bytes);
         if let Some(slot) = self.database_slot {
             let hashed = KeyHash { slot: LocalSlot::FIRST, hash };
-            return Key { bytes, slot, shard: self.shard_of(slot), hashed };
+            return Key { bytes, slot, shard: self.shard_of(slot), hashed, probable_entry: Handle::NONE };
         }
         let slot = slot_of(bytes);
         Key {
@@ -133,6 +134,7 @@ impl ShardMap {
             slot,
             shard: self.shard_of(slot),
             hashed: KeyHash { slot: self.slot_in_shard(slot), hash },
+            probable_entry: Handle::NONE,
         }
     }
 
@@ -184,4 +186,14 @@ pub struct Key<'a> {
     pub shard: usize,
     /// Hash and slot for the shard's index.
     pub hashed: KeyHash,
+    /// The entry that a prefetch has found, without a lock that still holds. So it may be gone, or belong to another key.
+    pub(super) probable_entry: Handle,
+}
+
+impl Key<'_> {
+    /// The same key, with a copy of its bytes.
+    #[inline]
+    pub fn with_bytes<'b>(&self, bytes: &'b [u8]) -> Key<'b> {
+        Key { bytes, ..*self }
+    }
 }

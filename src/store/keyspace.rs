@@ -24,6 +24,7 @@ use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use crate::base::limits::{DATABASES_MAX, SHARDS_MAX};
 use crate::base::lock::{Mutex, MutexGuard};
 use crate::base::slot::Slot;
+use crate::store::curve::Curve;
 use crate::store::eviction::pinned::PinnedTotal;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::rounds::{Rounds, VictimSearch};
@@ -47,6 +48,8 @@ const DROP_QUEUE_MAX: usize = 1024;
 const REUSABLE_SHARE: i64 = 64;
 /// The last part of the limit, in which writers soon need the memory of sparse blocks.
 const PRESSURE_SHARE: i64 = 16;
+/// The multiplier of Fibonacci hashing.
+const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Largest difference between a shard's usage and its share of the totals.
 const UNPUBLISHED_BYTES_MAX: i64 = 1024;
 
@@ -99,6 +102,8 @@ pub struct Keyspace {
     pub(super) rounds: Rounds,
     pub(super) roles: Roles,
     pub(super) pinned: PinnedTotal,
+    /// The simulations of other limits, to which commands report their sampled keys.
+    pub curve: Curve,
     /// Whether expired entries are removed before they are accessed. Only tests turn it off (DEBUG
     /// SET-ACTIVE-EXPIRE).
     active_expire: AtomicBool,
@@ -158,6 +163,7 @@ impl Keyspace {
             evicts: AtomicBool::new(policy != Policy::NoEviction),
             roles: Roles::default(),
             pinned: PinnedTotal::default(),
+            curve: Curve::default(),
             active_expire: AtomicBool::new(true),
             keeps_expired: AtomicBool::new(false),
             dropper: spawn_dropper(Arc::clone(&drops_pending)),
@@ -221,7 +227,7 @@ impl Keyspace {
 
     /// Locks the shards whose bits are set, in ascending order.
     pub fn lock_set(&self, mut mask: u64) -> SmallVec<[ShardGuard<'_>; 4]> {
-        let mut guards = SmallVec::new();
+        let mut guards = SmallVec::with_capacity(mask.count_ones() as usize);
         while mask != 0 {
             guards.push(self.lock(mask.trailing_zeros() as usize));
             mask &= mask - 1;
@@ -417,7 +423,7 @@ impl Keyspace {
         if wanted > limit {
             return Err(OutOfMemory);
         }
-        let mut search = VictimSearch::new(self, shard);
+        let mut search = VictimSearch::new(self, self.fuller_shard(shard));
         let mut slices = slices_for(wanted_bytes);
         while slices > 0 {
             slices -= 1;
@@ -431,6 +437,16 @@ impl Keyspace {
             }
         }
         Ok(())
+    }
+
+    /// A writer's shard, or a random other one if that has fewer free cells. Eviction begins there. So the free cells stay
+    /// evenly spread, and the next writes fill them before defragmentation has to move any entry.
+    fn fuller_shard(&self, own: usize) -> usize {
+        let shards = self.shard_map().hash_shards();
+        let random = self.reusable.load(Ordering::Relaxed).cast_unsigned().wrapping_mul(GOLDEN_RATIO) >> 32;
+        let other = random as usize % shards;
+        let free_bytes = |shard: usize| self.shards[shard].reusable.load(Ordering::Relaxed);
+        if own < shards && free_bytes(other) + UNPUBLISHED_BYTES_MAX < free_bytes(own) { other } else { own }
     }
 
     /// Whether there are more free cells than count as available.
@@ -469,7 +485,9 @@ impl Keyspace {
         // During mass removals, most entries that defragmentation would move are about to be removed.
         let entries = guard.dbs().map(|(_, db)| db.entries()).sum();
         let in_burst = guard.deletion_burst.is_ongoing(entries, now_ms);
-        housekeeping |= !removals && (!in_burst || is_tight) && guard.defrag_if_sparse();
+        // In a full cache, the next writes fill the free cells, as long as these count as available.
+        let is_worthwhile = if is_tight { self.is_fragmented() } else { !in_burst };
+        housekeeping |= !removals && is_worthwhile && guard.defrag_if_sparse();
         self.rounds.report_surplus(&guard);
         drop(guard);
         if may_remove && self.excess_bytes() > self.tolerated_import_bytes() && self.evicts() {
@@ -502,6 +520,13 @@ impl Keyspace {
             .database_shards()
             .map(|shard| self.lock(shard).existing_db_mut(db).map_or(0, |db| db.entries()))
             .sum()
+    }
+
+    /// As [`Self::entries`], but `None` while a long command holds a shard.
+    pub fn entries_unless_busy(&self, db: usize) -> Option<u64> {
+        let shards =
+            self.map_of(db).database_shards().map(|shard| self.try_lock_for(shard, BACKGROUND_LOCK_WAIT));
+        shards.map(|shard| Some(shard?.existing_db_mut(db).map_or(0, |db| db.entries() as u64))).sum()
     }
 
     /// Publishes a shard's change of memory usage. The caller must hold its lock.

@@ -24,6 +24,7 @@
 //! memory/      allocation, defragmentation and maxmemory
 //! expiry/      expirations of keys and hash fields
 //! eviction/    policies and S3-FIFO
+//! curve/       the hit ratio with more or less memory, from simulations of the policy
 //! observe/     WATCH, blocked clients, keyspace events, client-side caching and fill leases
 //! transfer/    copies of slots and the log of their changes, for migration and replication
 //! capture/     snapshots: the keys as RDB records, while clients write
@@ -33,6 +34,7 @@ pub mod attributes;
 pub mod capture;
 pub mod collections;
 mod cpu;
+pub mod curve;
 pub mod db;
 pub mod entry;
 pub mod eviction;

@@ -296,7 +296,7 @@ impl Db {
         if new != old {
             let header = entry::header(self.arena.cell(old));
             entry::copy_access_stats(self.arena.cell_mut(new), &header);
-            self.index.replace(key.hashed, found.place, new);
+            self.index.replace(key.hashed, old, new);
             self.arena.free(old);
         }
         let cell = self.arena.cell_mut(new);

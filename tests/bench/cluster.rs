@@ -290,7 +290,7 @@ fn large(members: usize, blocked: usize, watching: usize) {
         source_peak.saturating_sub(before[0]) >> 20,
         target_peak.saturating_sub(rss(&cluster, 1 - source)) >> 20
     );
-    println!("{} leases expired", cluster.output().matches("lease expired").count());
+    println!("{} leases expired", cluster.output().matches("its lease has expired").count());
 }
 
 /// Writes the long string and the sorted set. Prints their sizes.

@@ -232,10 +232,16 @@ impl ClusterReport {
     }
 }
 
-/// The state of a node with its reason, from the node's CLUSTER INFO.
+/// The state of a node with its reason, from the node's CLUSTER INFO. It completes "the node is".
 pub fn node_state(info: &Fields) -> String {
     let field = |name: &str| info.get(name).map_or("", String::as_str);
-    match (field("cluster_node_state"), field("cluster_node_state_reason")) {
+    let state = match field("cluster_node_state") {
+        "discovering" => "looking for its cluster",
+        "lease_expired" => "without a quorum",
+        "left" => "no longer a member",
+        state => state,
+    };
+    match (state, field("cluster_node_state_reason")) {
         (state, "") => state.to_owned(),
         // A node has no state in the cluster before it has loaded its snapshot.
         ("standalone", progress) => progress.to_owned(),

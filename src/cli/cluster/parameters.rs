@@ -9,21 +9,6 @@ use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use crate::config::params::PARAMS;
 
-/// Ends of the names of addresses, ports and paths, which belong to one node.
-const OWN_ENDINGS: [&str; 8] = ["bind", "port", "-ip", "-host", "-hostname", "file", "filename", "dir"];
-/// Other parameters that describe the machine of a node, or matter only while it joins.
-const OWN_NAMES: [&str; 9] = [
-    "unixsocket",
-    "threads",
-    "shards",
-    "maxmemory",
-    "cluster-zone",
-    "cluster-weight",
-    "cluster-seeds",
-    "cluster-bootstrap-expect",
-    "cluster-replicas",
-];
-
 /// A parameter that has several values in the cluster.
 pub struct Difference<'a> {
     pub name: &'static str,
@@ -34,7 +19,7 @@ pub struct Difference<'a> {
 /// The parameters that differ between the nodes that have answered, except for those that belong to one node.
 pub fn differences(report: &ClusterReport) -> Vec<Difference<'_>> {
     let mut differences = Vec::new();
-    for name in PARAMS.iter().map(|param| param.name).filter(|name| !is_per_node(name)) {
+    for name in PARAMS.iter().filter(|param| !param.is_per_node()).map(|param| param.name) {
         let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (node, node_report) in &report.nodes {
             if let Some(value) = node_report.as_ref().ok().and_then(|known| known.parameters.get(name)) {
@@ -46,10 +31,6 @@ pub fn differences(report: &ClusterReport) -> Vec<Difference<'_>> {
         }
     }
     differences
-}
-
-fn is_per_node(name: &str) -> bool {
-    OWN_NAMES.contains(&name) || OWN_ENDINGS.iter().any(|ending| name.ends_with(ending))
 }
 
 /// Runs CONFIG SET with these names and values at all nodes. Returns the text to print.
@@ -76,17 +57,4 @@ pub fn set(target: &ServerTarget, pairs: &[String]) -> anyhow::Result<String> {
         bail!("changed at {} of {count} nodes, but not at {}", count - failures.len(), failures.join(", "));
     }
     Ok(format!("changed at {count} nodes\n"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{OWN_NAMES, is_per_node};
-    use crate::config::param;
-
-    #[test]
-    fn addresses_and_machines_belong_to_one_node() {
-        assert!(OWN_NAMES.iter().all(|name| param::find(name).is_some_and(|param| param.name == *name)));
-        assert!(["bind", "cluster-announce-ip", "tls-cert-file", "dir"].into_iter().all(is_per_node));
-        assert!(!["maxmemory-policy", "cluster-announce-replicas", "timeout"].into_iter().any(is_per_node));
-    }
 }

@@ -7,6 +7,7 @@ use crate::cli::cluster::databases::{self, DatabaseReport};
 use crate::cli::cluster::parameters::{self, Difference};
 use crate::cli::health::{self, MemberHealth, short};
 use crate::cli::json::{JsonObject, quoted};
+use crate::cli::table::Table;
 use crate::cluster::forecast::Shortfall;
 use std::ops::Range;
 
@@ -197,22 +198,14 @@ fn bytes(bytes: u64) -> String {
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
-/// Left-aligned columns, two spaces apart.
+/// Left-aligned columns. The first row has the titles.
 fn table(rows: &[Vec<String>]) -> String {
-    let mut widths: Vec<usize> = Vec::new();
-    for row in rows {
-        widths.resize(widths.len().max(row.len()), 0);
-        for (cell, width) in row.iter().zip(&mut widths) {
-            *width = (*width).max(cell.chars().count());
-        }
+    let Some((titles, rows)) = rows.split_first() else { return String::new() };
+    let mut table = Table::new(rows);
+    for (column, title) in titles.iter().enumerate() {
+        table = table.left_even_if_empty(title, |row| row.get(column).cloned().unwrap_or_default());
     }
-    let mut text = String::new();
-    for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        text.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
-        text.push('\n');
-    }
-    text
+    table.text()
 }
 
 /// The report as one JSON object in one line.

@@ -169,9 +169,4 @@ impl Member {
     pub fn accepts_slots(&self) -> bool {
         self.is_active() && self.weight > 0
     }
-
-    /// Its name and the start of its id, for messages to operators.
-    pub fn label(&self) -> String {
-        format!("{} ({})", self.name, self.id.short())
-    }
 }

@@ -244,7 +244,7 @@ pub(super) fn end_denied_feeds(hub: &Hub) {
 }
 
 /// The most specific reason among those of all selectors; `None` if one of them allows the request.
-pub(super) fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<Denied> {
+pub fn denial(user: &User, command: &Command, args: Args<'_>) -> Option<Denied> {
     let mut denials = user.all_selectors().map(|selector| selector_denial(selector, command, args));
     denials.try_fold(Denied::COMMAND, |most, denied| Some(most.max(denied?)))
 }

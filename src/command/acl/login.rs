@@ -14,9 +14,9 @@ use crate::hub::security::users::LoginAttempt;
 use crate::resp::error::Error;
 
 /// Wrong passwords of a connection that cost no time.
-const FREE_ATTEMPTS: u8 = 10;
+pub const FREE_ATTEMPTS: u8 = 10;
 /// Time between later attempts. It slows a connection down from a million guesses a second to ten.
-const ATTEMPT_DELAY_MS: u64 = 100;
+pub const ATTEMPT_DELAY_MS: u64 = 100;
 
 /// Makes the session that of the default user, as after a connect. It has authenticated if that needs no password.
 pub fn reset(hub: &Hub, session: &mut Session) {

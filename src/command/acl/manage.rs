@@ -6,6 +6,8 @@ use crate::command::acl::{rules, sources};
 use crate::command::agreed::{self, USERS};
 use crate::command::core::context::Cx;
 use crate::command::core::session::Closing;
+use crate::hub::events::action::{Action, Cause};
+use crate::hub::security::reloads::Reloaded;
 use crate::hub::security::user::{DEFAULT_USER, User};
 use crate::hub::security::users::UserSources;
 use crate::resp::args::Args;
@@ -22,7 +24,10 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map_err(Error::err)?;
         Ok(vec![(name.to_owned(), Some(user))])
     };
-    change(cx, plan)?.inspect(|_| cx.reply.ok());
+    if change(cx, plan)?.is_some() {
+        cx.hub.record_action(&cx.session.client, Action::new(Cause::AclSetUser, 1), || [name]);
+        cx.reply.ok();
+    }
     Ok(())
 }
 
@@ -41,7 +46,11 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             .map(|name| ((*name).to_owned(), None))
             .collect())
     };
-    change(cx, plan)?.inspect(|count| cx.reply.integer(*count as i64));
+    let Some(count) = change(cx, plan)? else { return Ok(()) };
+    if count > 0 {
+        cx.hub.record_action(&cx.session.client, Action::new(Cause::AclDelUser, count), || names);
+    }
+    cx.reply.integer(count as i64);
     Ok(())
 }
 
@@ -102,10 +111,15 @@ fn aclfile(cx: &Cx<'_>) -> Result<String, Error> {
 }
 
 pub(super) fn load(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    aclfile(cx)?;
-    sources::load(cx.hub, cx.session.client.id)
+    let path = aclfile(cx)?;
+    let loaded = sources::load(cx.hub, cx.session.client.id);
+    cx.hub
+        .security
+        .reloads
+        .record(Reloaded::Users, loaded)
         .map_err(|why| Error::err(format_args!("{why}. The users are unchanged")))?;
     notice_change(cx);
+    cx.hub.record_action(&cx.session.client, Action::new(Cause::AclLoad, 1), || [path]);
     cx.reply.ok();
     Ok(())
 }

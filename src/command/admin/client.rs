@@ -16,6 +16,7 @@ use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCR
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::hub::clients::blocked::{UnblockReason, Waiter};
 use crate::hub::clients::{Client, PauseKind, flag};
+use crate::hub::events::action::{Action, Cause};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -380,7 +381,7 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::err(format_args!("No such user '{user}'")));
     }
     let own_id = cx.session.client.id;
-    let mut killed = 0;
+    let mut killed = Vec::new();
     for client in matching_clients(cx, &filter) {
         if client.id != own_id {
             client.kill();
@@ -389,11 +390,15 @@ fn kill(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         } else {
             cx.session.closing = Some(Closing::AfterReply);
         }
-        killed += 1;
+        killed.push(client);
+    }
+    if !killed.is_empty() {
+        let addresses = || killed.iter().map(|client| &client.peer);
+        cx.hub.record_action(&cx.session.client, Action::new(Cause::ClientKill, killed.len()), addresses);
     }
     if !old_form {
-        cx.reply.integer(killed);
-    } else if killed == 0 {
+        cx.reply.integer(killed.len() as i64);
+    } else if killed.is_empty() {
         return Err(Error::NoSuchClient);
     } else {
         cx.reply.ok();

@@ -1,6 +1,6 @@
 //! CONFIG: reads and changes the parameters of [`crate::config::params`] at run time.
 
-use tracing::{error, warn};
+use tracing::{error, info};
 
 use crate::cluster::slot_table::settings::AgreedSettings;
 use crate::command::admin::introspect::help_row;
@@ -16,6 +16,7 @@ use crate::command::dispatch::redact;
 use crate::config::param::{self, Param};
 use crate::config::store::ConfigError;
 use crate::hub::Hub;
+use crate::hub::events::action::{Action, Cause};
 use crate::metrics::workers::Totals;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -116,8 +117,19 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     outcome.map_err(|error| Error::Custom(error.to_string()))?;
     cx.worker.config.refresh();
     cx.data.event_classes = hub.keyspace_events.enabled_classes();
+    let settings =
+        || words.iter().step_by(2).filter_map(|name| find(name)).map(|param| shown_setting(hub, param));
+    hub.record_action(&cx.session.client, Action::new(Cause::ConfigSet, words.len() / 2), settings);
     cx.reply.ok();
     Ok(())
+}
+
+/// The name of a parameter, with its value unless that is a secret.
+fn shown_setting(hub: &Hub, param: &Param) -> String {
+    match param.secret {
+        true => param.name.to_owned(),
+        false => format!("{} {}", param.name, param.print(&hub.config.load())),
+    }
 }
 
 fn find(name: &[u8]) -> Option<&'static Param> {
@@ -154,7 +166,7 @@ pub fn install_agreed(hub: &Hub, agreed: &AgreedSettings) {
         }
         match hub.config.set(&[(name.as_bytes(), value)]) {
             Ok(()) => {
-                warn!("a CONFIG SET in the cluster overrides {name} of this node: {text} instead of {own}")
+                info!("a CONFIG SET in the cluster overrides {name} of this node: {text} instead of {own}")
             }
             Err(why) => error!("this node ignores the cluster's value of {name}: {why}"),
         }

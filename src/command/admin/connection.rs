@@ -320,7 +320,7 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     }
     login::reset(cx.hub, cx.session);
     let db = cx.session.default_database(cx.worker.config());
-    select_database(cx, db);
+    cx.session.select(db);
     switch_protocol(cx, Proto::Resp2);
     cx.reply.simple("RESET");
     Ok(())
@@ -335,14 +335,9 @@ fn select(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if index != cx.session.db && cx.data.keeps_locks && cx.worker.is_cluster_member {
         return Err(Error::SelectOtherNode);
     }
-    select_database(cx, index);
+    cx.session.select(index);
     cx.reply.ok();
     Ok(())
-}
-
-fn select_database(cx: &mut Cx<'_>, index: usize) {
-    cx.session.select(index);
-    cx.worker.lookahead.clear();
 }
 
 fn readonly(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -13,6 +13,7 @@ use crate::command::core::spec::flags::{FAST, WRITE};
 use crate::command::core::spec::rules::{CoverMerge, GatewayRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::command::dispatch::locks;
+use crate::hub::events::Removal;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -21,7 +22,7 @@ use crate::store::db::Db;
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
     flusher("flushdb", flushdb, "Removes all keys from the current database.")
-        .gateway(GatewayRule::AllSlots(CoverMerge::AllOk))
+        .gateway(GatewayRule::AllSlots(CoverMerge::Flushed))
         .whole_database()
         .finish(),
     flusher("flushall", flushall, "Removes all keys from all databases.")
@@ -87,6 +88,8 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
         Some(how) if how.eq_ignore_ascii_case(b"sync") => false,
         Some(_) => return Err(Error::Syntax),
     };
+    let began_ms = cx.hub.clock.wall_ms();
+    let dirty_before = cx.data.dirty;
     let mut detached = Vec::new();
     let mut removed_in_place = 0;
     for number in numbers {
@@ -95,17 +98,17 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
             continue;
         }
         revoke_fill_leases(cx, number);
+        cx.hub.keyspace.curve.flush(number);
         let is_done = number == 0 && cover.as_ref().is_some_and(|cover| flush_some_slots(cx, cover));
         if !is_done {
             detached.append(&mut flush_all_slots(cx, number, &mut removed_in_place));
         }
     }
     cx.data.dirty += removed_in_place as u64;
-    if let Some(cover) = cover {
-        cover.finish(cx);
-    }
+    let covered = cover.map(|cover| cover.finish(cx));
     invalidate_client_caches(cx);
     cx.data.dirty += detached.iter().map(|db| db.entries() as u64).sum::<u64>();
+    let keys = cx.data.dirty - dirty_before;
     // Freeing memory takes long, so a transaction leaves it to the background thread while it holds the locks.
     if !lazily && !cx.data.keeps_locks {
         locks::release(cx, args);
@@ -115,7 +118,14 @@ fn flush(cx: &mut Cx<'_>, args: Args<'_>, numbers: std::ops::Range<usize>) -> Re
             cx.hub.keyspace.drop_db(db);
         }
     }
-    cx.reply.ok();
+    if covered.is_some() {
+        // The gateway records one event with the sum of all nodes, and replies OK.
+        cx.reply.integer(keys as i64);
+    } else {
+        cx.hub
+            .record_removal(&cx.session.client, Removal { request: args, db: cx.session.db, keys, began_ms });
+        cx.reply.ok();
+    }
     Ok(())
 }
 
@@ -211,6 +221,9 @@ fn swapdb(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if first != second {
         let now_ms = cx.now_ms;
         cx.data.for_each_shard(|_, shard| shard.swap_dbs(first as usize, second as usize, now_ms));
+        // The simulations learn the keys of both databases again from their reads.
+        cx.hub.keyspace.curve.flush(first as usize);
+        cx.hub.keyspace.curve.flush(second as usize);
         invalidate_client_caches(cx);
     }
     cx.data.dirty += 1;

@@ -3,7 +3,7 @@
 //! - [`connection`], [`client`]: authentication, connections and clients
 //! - [`tracking`]: client-side caching
 //! - [`config`]: parameters at run time
-//! - [`info`], [`memory`], [`latency`], [`slowlog`], [`monitor`]: statistics and diagnosis
+//! - [`info`], [`memory`], [`latency`], [`slowlog`], [`monitor`], [`overview`]: statistics and diagnosis
 //! - [`introspect`]: COMMAND, and HELP for all containers
 //! - [`server`], [`flush`], [`shutdown`]: the server as a whole
 //! - [`persistence`]: snapshots, upgrades, and replication with Redis
@@ -20,6 +20,7 @@ pub mod introspect;
 pub mod latency;
 pub mod memory;
 pub mod monitor;
+pub mod overview;
 pub mod persistence;
 pub mod server;
 pub mod shutdown;

@@ -1,8 +1,10 @@
 //! SLOWLOG: records and lists slow commands.
 
 use crate::base::num::parse_i64;
+use crate::base::text::printable;
 use crate::command::admin::introspect::help_row;
 use crate::command::core::context::Cx;
+use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, LOADING, SKIP_SLOWLOG, STALE};
@@ -110,15 +112,17 @@ fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 /// Adds a command to the slow log if it took at least `slowlog-log-slower-than`.
 #[inline]
 pub fn record(cx: &mut Cx<'_>, entry: &Command, args: Args<'_>, took_ns: u64) {
-    let slower_than_us = cx.worker.config().slowlog_log_slower_than;
-    if slower_than_us < 0 || took_ns / 1000 < slower_than_us as u64 || entry.spec.has(SKIP_SLOWLOG) {
+    // A negative time, which turns the log off, becomes one that no command reaches.
+    let slower_than_ns = cx.worker.config().slowlog_log_slower_than.cast_unsigned().saturating_mul(1000);
+    if took_ns < slower_than_ns || entry.spec.has(SKIP_SLOWLOG) {
         return;
     }
-    push(cx, entry.spec, args, took_ns / 1000);
+    push(cx, entry, args, took_ns / 1000);
 }
 
 #[cold]
-fn push(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>, took_us: u64) {
+fn push(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, took_us: u64) {
+    let spec = command.spec;
     let shown = args.iter().take(ARGS_MAX).enumerate();
     let mut kept: Vec<Vec<u8>> = shown
         .map(|(at, arg)| if is_secret(spec, args, at) { REDACTED.into() } else { truncate_arg(arg) })
@@ -132,11 +136,20 @@ fn push(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>, took_us: u64) {
         at_seconds: cx.now_ms / 1000,
         took_us,
         args: kept,
+        summary: summary(command, args),
         peer: client.peer.clone(),
         name: client.labels().name,
     };
     let max = cx.worker.config().slowlog_max_len as usize;
     cx.hub.stats.slowlog.push(slow, max);
+}
+
+fn summary(command: &Command, args: Args<'_>) -> String {
+    let name = command.full_name.replace('|', " ").to_ascii_uppercase();
+    match keys::first_routing_arg(command.spec, args).and_then(|at| args.get(at)) {
+        Some(key) => format!("{name} {}", printable(key)),
+        None => name,
+    }
 }
 
 fn truncate_arg(arg: &[u8]) -> Vec<u8> {

@@ -65,7 +65,8 @@ pub fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
 #[inline(always)]
 pub fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
     // A read that goes on waiting is not counted as another miss.
-    if wait::has_waited(cx) && waits_for_key(cx, key)? {
+    let has_waited = wait::has_waited(cx);
+    if has_waited && waits_for_key(cx, key)? {
         return Ok(GuardedRead::Waiting);
     }
     let found = get_string(cx, key)?;
@@ -74,6 +75,8 @@ pub fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
             return Ok(GuardedRead::Waiting);
         }
         record_miss(cx, key);
+    } else if has_waited {
+        cx.worker.stats.saved_loads.add(1);
     }
     Ok(GuardedRead::Entry(found))
 }
@@ -90,6 +93,7 @@ pub fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
     if outcome == FillOutcome::Blocked {
         return Ok(());
     }
+    let misses_before = cx.data.misses;
     cx.reply.array(names.len());
     for name in names.iter() {
         let key = cx.data.key(name);
@@ -104,6 +108,9 @@ pub fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
             }
         };
         write_value(cx.reply, cx.data.db(&key), found);
+    }
+    if cx.data.misses == misses_before && wait::has_waited(cx) {
+        cx.worker.stats.saved_loads.add(1);
     }
     Ok(())
 }

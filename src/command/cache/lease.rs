@@ -141,6 +141,9 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     });
     write_value(cx.reply, db, found);
     if !gets_lease {
+        if found.is_some() && (fresh.is_none() || wait::has_waited(cx)) {
+            cx.worker.stats.saved_loads.add(1);
+        }
         cx.reply.null();
         return Ok(());
     }

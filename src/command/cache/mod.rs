@@ -6,7 +6,7 @@
 //! - `prefix`: PREFIX, which sets and lists the rules for the keys with a prefix.
 //! - `prefix_stats`: PREFIX STATS and RESETSTAT.
 //! - `hotkeys`: HOTKEYS.
-//! - `sample`: samples the keys of requests for both.
+//! - `sample`: samples the keys of requests for both, and for the curve of hit ratios.
 //! - `purge`: PURGE, which removes keys by prefix, pattern or tag.
 //! - `rule_effects`: applies the rules to writes.
 //! - `rule_sources`: keeps the rules of PREFIX SET in `dir` and in the slot table.

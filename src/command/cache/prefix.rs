@@ -8,6 +8,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::hub::events::action::{Action, Cause};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -92,6 +93,9 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::err("DB index is out of range"));
     }
     if rule_sources::change(cx, &scope, Some(options))?.is_some() {
+        cx.hub.record_action(&cx.session.client, Action::new(Cause::PrefixSet, 1), || {
+            [format!("{scope}{options}")]
+        });
         cx.reply.ok();
     }
     Ok(())
@@ -107,6 +111,9 @@ fn del(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::err(format_args!(
             "the rule for {scope} comes from the configuration; remove it there, or override it with PREFIX SET"
         )));
+    }
+    if is_removed {
+        cx.hub.record_action(&cx.session.client, Action::new(Cause::PrefixDel, 1), || [scope.to_string()]);
     }
     cx.reply.integer(is_removed.into());
     Ok(())

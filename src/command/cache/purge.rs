@@ -19,6 +19,7 @@ use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, categ
 use crate::command::data::elements::checked_pattern;
 use crate::command::data::string::set_options::check_tags;
 use crate::command::dispatch::{acks, route};
+use crate::hub::events::Removal;
 use crate::hub::purge::{PURGES_MAX, Purge, PurgeProgress};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -75,15 +76,15 @@ const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
 }
 
 fn prefix(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    purge(cx, || Ok(PurgeTarget::Prefix(args[2].into())))
+    purge(cx, args, || Ok(PurgeTarget::Prefix(args[2].into())))
 }
 
 fn pattern(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    purge(cx, || Ok(PurgeTarget::Pattern(checked_pattern(&args[2])?.into())))
+    purge(cx, args, || Ok(PurgeTarget::Pattern(checked_pattern(&args[2])?.into())))
 }
 
 fn tags(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
-    purge(cx, || {
+    purge(cx, args, || {
         let names = args.from_index(2);
         if names.len() > TAGS_PER_PURGE_MAX {
             return Err(Error::err(format_args!(
@@ -96,14 +97,18 @@ fn tags(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 /// Starts a purge, or continues the one that this request has started before.
-fn purge(cx: &mut Cx<'_>, parse: impl FnOnce() -> Result<PurgeTarget, Error>) -> Result<(), Error> {
+fn purge(
+    cx: &mut Cx<'_>,
+    args: Args<'_>,
+    parse: impl FnOnce() -> Result<PurgeTarget, Error>,
+) -> Result<(), Error> {
     let is_new = cx.session.purge.is_none();
     let running = match cx.session.purge.take() {
         Some(running) => running,
         None => start(cx, parse)?,
     };
     if running.purge.run_slice(cx.hub) == PurgeProgress::Finished {
-        return finish(cx, *running);
+        return finish(cx, args, *running);
     }
     if is_new {
         cx.hub.purges.push(Arc::clone(&running.purge));
@@ -130,12 +135,13 @@ fn start(
     };
     let purge =
         Purge::new(cx.hub, &cx.session.client, cx.session.connection_id(), cx.session.db, slots, target);
-    Ok(Box::new(RunningPurge { purge: Arc::new(purge), table_version }))
+    Ok(Box::new(RunningPurge { purge: Arc::new(purge), table_version, began_ms: cx.now_ms }))
 }
 
 /// Replies with the number of removed keys. It includes those of slots that are not covered, because no other node
 /// will find them.
-fn finish(cx: &mut Cx<'_>, RunningPurge { purge, table_version }: RunningPurge) -> Result<(), Error> {
+fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), Error> {
+    let RunningPurge { purge, table_version, began_ms } = running;
     cx.data.dirty += purge.removed();
     // Another client may have removed a matching key, and a failover must not bring that back either.
     acks::note_all_writes(cx.hub, &mut cx.session.replicated_writes);
@@ -148,6 +154,9 @@ fn finish(cx: &mut Cx<'_>, RunningPurge { purge, table_version }: RunningPurge) 
         // The gateway repeats the purge, and no later request may overtake it.
         route::record_refusal(cx.session, cx.slot);
         return Err(Error::SlotNotServed);
+    } else {
+        let removal = Removal { request: args, db: cx.session.db, keys: purge.removed(), began_ms };
+        cx.hub.record_removal(&cx.session.client, removal);
     }
     cx.reply.integer(purge.removed() as i64);
     Ok(())

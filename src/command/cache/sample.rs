@@ -1,12 +1,14 @@
-//! Samples the keys of requests, for HOTKEYS and PREFIX STATS.
+//! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](crate::store::curve) of hit ratios.
 
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
-use crate::command::core::spec::Spec;
 use crate::command::core::spec::flags::DENYOOM;
-use crate::command::core::spec::key_spec::ACCESS;
+use crate::command::core::spec::key_spec::{ACCESS, DELETE, OW, RO, UPDATE};
+use crate::command::core::spec::{CommandGroup, Spec};
 use crate::hub::stats::usage::KeyUse;
 use crate::resp::args::Args;
+use crate::store::curve::SampledKey;
+use crate::store::key::Key;
 
 /// Of a request with more arguments, only some keys are sampled, with a greater weight.
 const SAMPLED_ARGS_MAX: usize = 32;
@@ -36,8 +38,48 @@ fn record(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>) {
         let key = cx.data.key(bytes);
         // INCR returns the value too, but is no lookup in a cache.
         let is_read = flags & ACCESS != 0 && !spec.has(DENYOOM);
-        let exists = || cx.data.existing_db(&key).is_some_and(|db| db.peek_live(&key, cx.now_ms).is_some());
-        let used = KeyUse { db: cx.data.db, key, weight: weight * stride, is_hit: is_read.then(exists) };
+        let is_hit = is_read.then(|| exists(cx, &key));
+        let weight = weight * stride;
+        // Clients fill a key with SET and its relatives, which overwrite a string.
+        let is_fill = spec.group == CommandGroup::String && flags == OW | UPDATE;
+        let is_repeated_fill = is_fill
+            && exists(cx, &key)
+            && cx.data.db(&key).recent_misses.take_repeats(key.hashed.hash, weight, cx.now_ms);
+        let used = KeyUse { db: cx.data.db, key, weight, is_hit, is_repeated_fill };
         cx.hub.stats.usage.record(used, cx.hub.keyspace.shard_map(), now_ns / 1_000_000);
+    });
+}
+
+fn exists(cx: &Cx<'_>, key: &Key<'_>) -> bool {
+    cx.data.existing_db(key).is_some_and(|db| db.peek_live(key, cx.now_ms).is_some())
+}
+
+/// Reports the sampled keys of a write that has succeeded to the simulations. The write still has its locks.
+#[inline]
+pub fn simulate_write(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) {
+    // Most writes have one key, whose hash is known.
+    if cx.data.only_hash().is_none_or(|hash| cx.hub.keyspace.curve.samples(hash)) {
+        simulate_keys(cx, spec, args);
+    }
+}
+
+#[inline(never)]
+fn simulate_keys(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) {
+    let curve = &cx.hub.keyspace.curve;
+    // The keys of a write that has succeeded are well-formed.
+    let _ = keys::for_each_key(spec, args, |at, flags| {
+        let Some(bytes) = args.get(at).filter(|_| flags & RO == 0) else { return };
+        let hash = cx.data.shard_map().hash(bytes);
+        if !curve.samples(hash) {
+            return;
+        }
+        let key = cx.data.key(bytes);
+        let sampled = SampledKey { db: cx.data.db, hash, now_ms: cx.now_ms };
+        match cx.data.existing_db(&key).and_then(|db| Some((db, db.peek_live(&key, cx.now_ms)?))) {
+            Some((db, found)) => curve.write(sampled, db, found),
+            None if flags & DELETE != 0 => curve.delete(sampled),
+            // A larger cache would have changed its entry, as for EXPIRE of an evicted key, and kept it.
+            None => {}
+        }
     });
 }

@@ -8,8 +8,6 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::rules::lookup::Rule;
@@ -17,6 +15,7 @@ use crate::base::slot::Slot;
 use crate::command::core::pending_wait::PendingWait;
 use crate::command::core::registry::{Command, LastCommand};
 use crate::command::core::session::Session;
+use crate::command::core::shard_guards::ShardGuards;
 use crate::command::dispatch::prefetch::Lookahead;
 use crate::config::Config;
 use crate::config::store::ConfigReader;
@@ -29,7 +28,9 @@ use crate::hub::stats::usage::Sampler;
 use crate::hub::tracking::PendingInvalidations;
 use crate::metrics::workers::WorkerStats;
 use crate::resp::reply::Reply;
+use crate::store::curve::SampledKey;
 use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found};
+use crate::store::index::prefetch::PrefetchTarget;
 use crate::store::key::{Key, ShardMap};
 use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::memory::stats::RemovalStats;
@@ -45,6 +46,7 @@ pub struct WorkerLocal {
     pub hub: Arc<Hub>,
     pub state: WorkerState,
     pub rules: RuleReader,
+    pub lookahead: Lookahead,
 }
 
 /// Hands the clients that wait for this thread to others. If another thread then continues with the worker's
@@ -62,8 +64,6 @@ pub struct WorkerState {
     pub sampler: Sampler,
     /// Cache for the lookup of the next request's command.
     pub last_command: LastCommand,
-    /// Keys of the pipelined requests after the current one.
-    pub lookahead: Lookahead,
     /// Unix ms. All commands of a batch see the same time.
     pub now_ms: u64,
     pub is_cluster_member: bool,
@@ -132,7 +132,6 @@ impl WorkerLocal {
             rng: Rng::from_entropy(),
             sampler: Sampler::default(),
             last_command: LastCommand::default(),
-            lookahead: Lookahead::default(),
             now_ms: clock.wall_ms(),
             is_cluster_member: hub.cluster.is_enabled(),
             is_restricted: false,
@@ -153,7 +152,7 @@ impl WorkerLocal {
             client_release: None,
             clock,
         };
-        Self { hub, state, rules: RuleReader::new(number) }
+        Self { hub, state, rules: RuleReader::new(number), lookahead: Lookahead::default() }
     }
 
     /// Reads the clock and the current configuration. Called once per batch of requests.
@@ -162,6 +161,7 @@ impl WorkerLocal {
         self.state.now_ms = self.state.clock.wall_ms();
         self.state.last_end_ns = self.state.clock.mono_ns();
         self.state.config.refresh();
+        self.lookahead.clear();
         self.state.is_restricted = self.hub.persistence.is_restricted();
         if self.state.is_cluster_member {
             self.state.has_lease = self.is_leased();
@@ -188,12 +188,12 @@ impl WorkerLocal {
 impl WorkerState {
     /// Returns the configuration as of the last refresh.
     #[inline]
-    pub fn config(&mut self) -> &Arc<Config> {
-        self.config.current()
+    pub fn config(&self) -> &Arc<Config> {
+        self.config.snapshot()
     }
 
     /// Time in ms after which a command that still runs must call [`Self::release_clients`].
-    pub fn client_hold_max_ms(&mut self) -> u64 {
+    pub fn client_hold_max_ms(&self) -> u64 {
         match self.config().busy_reply_threshold {
             0 => CLIENT_HOLD_MAX_MS,
             threshold_ms => threshold_ms.min(CLIENT_HOLD_MAX_MS),
@@ -251,19 +251,20 @@ impl Cx<'_> {
 pub enum LockedShards<'a> {
     None,
     One(ShardGuard<'a>),
-    /// In ascending order, so that two commands cannot deadlock.
-    Many(SmallVec<[ShardGuard<'a>; 4]>),
+    Many(ShardGuards<'a>),
 }
 
 /// A command's view of the data: the session's database in the locked shards.
 #[derive(Debug)]
 pub struct Data<'a> {
-    keyspace: &'a Keyspace,
+    pub(in crate::command) keyspace: &'a Keyspace,
     locked: LockedShards<'a>,
     /// Shards reserved by a long script, which then needs no locks between its commands.
     reserved_shards: u64,
     /// The command's only key, hashed before it was locked.
     hashed_key: Option<Key<'a>>,
+    /// The same for a command with several keys.
+    pub(in crate::command) hashed_keys: &'a [PrefetchTarget],
     /// EXEC or a script holds the locks across several commands.
     pub keeps_locks: bool,
     pub db: usize,
@@ -293,6 +294,7 @@ impl<'a> Data<'a> {
             locked: LockedShards::None,
             reserved_shards: 0,
             hashed_key: None,
+            hashed_keys: &[],
             keeps_locks: false,
             db,
             rules: None,
@@ -329,9 +331,7 @@ impl<'a> Data<'a> {
         let guard = match &self.locked {
             LockedShards::None => None,
             LockedShards::One(guard) => Some(guard),
-            LockedShards::Many(guards) => {
-                guards.binary_search_by_key(&key.shard, ShardGuard::number).ok().map(|at| &guards[at])
-            }
+            LockedShards::Many(guards) => guards.get(key.shard),
         };
         guard.filter(|guard| guard.number() == key.shard)?.existing_db(self.db)
     }
@@ -351,7 +351,7 @@ impl<'a> Data<'a> {
 
     /// Locks the shards whose bits are set, in ascending order.
     pub fn lock_shards(&mut self, mask: u64) {
-        self.locked = LockedShards::Many(self.keyspace.lock_set(mask));
+        self.locked = LockedShards::Many(ShardGuards::lock(self.keyspace, mask));
     }
 
     /// Returns a mask of the locked shards.
@@ -359,7 +359,7 @@ impl<'a> Data<'a> {
         match &self.locked {
             LockedShards::None => 0,
             LockedShards::One(guard) => 1 << guard.number(),
-            LockedShards::Many(guards) => guards.iter().fold(0, |mask, guard| mask | 1 << guard.number()),
+            LockedShards::Many(guards) => guards.mask(),
         }
     }
 
@@ -394,13 +394,13 @@ impl<'a> Data<'a> {
         if self.keyspace.reserved_shards() >> shard & 1 != 0 {
             return false;
         }
-        let mut guards = match std::mem::replace(&mut self.locked, LockedShards::None) {
-            LockedShards::None => SmallVec::new(),
-            LockedShards::One(guard) => SmallVec::from_iter([guard]),
-            LockedShards::Many(guards) => guards,
-        };
-        let at = guards.partition_point(|held| held.number() < shard);
-        guards.insert(at, guard);
+        let mut guards = ShardGuards::default();
+        match std::mem::replace(&mut self.locked, LockedShards::None) {
+            LockedShards::None => {}
+            LockedShards::One(held) => guards.insert(held),
+            LockedShards::Many(held) => guards = held,
+        }
+        guards.insert(guard);
         self.locked = LockedShards::Many(guards);
         true
     }
@@ -417,7 +417,7 @@ impl<'a> Data<'a> {
             LockedShards::None => {}
             LockedShards::One(guard) => visit(guard.number(), guard),
             LockedShards::Many(guards) => {
-                for guard in guards.iter_mut() {
+                for guard in guards.all_mut() {
                     visit(guard.number(), guard);
                 }
             }
@@ -444,15 +444,28 @@ impl<'a> Data<'a> {
         self.keyspace.map_of(self.db)
     }
 
-    /// Returns slot, shard and hash of a key.
+    /// Returns the hash of the command's only key; `None` for other commands, and in a transaction or script.
     #[inline]
+    pub fn only_hash(&self) -> Option<u64> {
+        self.hashed_key.as_ref().filter(|_| !self.keeps_locks).map(|key| key.hashed.hash)
+    }
+
+    /// Returns slot, shard and hash of a key.
+    #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         match &self.hashed_key {
+            Some(known) if std::ptr::eq(known.bytes, bytes) => known.with_bytes(bytes),
+            _ => self.other_key(bytes),
+        }
+    }
+
+    #[inline(never)]
+    fn other_key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        match &self.hashed_key {
             // Commands of a script use a copy of the declared key.
-            Some(known) if std::ptr::eq(known.bytes, bytes) || known.bytes == bytes => {
-                Key { bytes, ..*known }
-            }
-            _ => self.shard_map().key(bytes),
+            Some(known) if known.bytes == bytes => known.with_bytes(bytes),
+            _ => PrefetchTarget::find(self.hashed_keys, self.db, bytes)
+                .unwrap_or_else(|| self.shard_map().key(bytes)),
         }
     }
 
@@ -471,10 +484,16 @@ impl<'a> Data<'a> {
     /// As [`Data::db`].
     #[inline(always)]
     pub fn db_by_number(&mut self, key: &Key<'_>, number: usize) -> &mut Db {
+        self.guard(key.shard).expect("a command uses only keys that its spec declares").db(number)
+    }
+
+    /// Returns the guard of a shard, if it is locked.
+    #[inline(always)]
+    fn guard(&mut self, shard: usize) -> Option<&mut ShardGuard<'a>> {
         match &mut self.locked {
-            LockedShards::One(guard) if guard.number() == key.shard => guard.db(number),
-            LockedShards::Many(guards) => guard_of(guards, key.shard).db(number),
-            _ => panic!("a command uses only keys that its spec declares"),
+            LockedShards::One(guard) if guard.number() == shard => Some(guard),
+            LockedShards::Many(guards) => guards.get_mut(shard),
+            _ => None,
         }
     }
 
@@ -494,12 +513,16 @@ impl<'a> Data<'a> {
                 self.hits += 1;
             }
             None => {
+                db.recent_misses.note(key.hashed.hash, now_ms);
                 self.misses += 1;
                 self.notify(EventClass::Miss, "keymiss", key.bytes);
             }
         }
         if let Some(rules) = self.rules {
             rules.count_read(self.db, key.bytes, found.is_some());
+        }
+        if self.keyspace.curve.samples(key.hashed.hash) {
+            self.simulate_read(key, found, counts_access);
         }
         found
     }
@@ -512,7 +535,18 @@ impl<'a> Data<'a> {
             Some(_) => self.hits += 1,
             None => self.misses += 1,
         }
+        if self.keyspace.curve.samples(key.hashed.hash) {
+            self.simulate_read(key, found, false);
+        }
         found
+    }
+
+    /// Reports the read of a sampled key to the [simulations](crate::store::curve).
+    #[cold]
+    fn simulate_read(&mut self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
+        let sampled = SampledKey { db: self.db, hash: key.hashed.hash, now_ms: self.now_ms };
+        let keyspace = self.keyspace;
+        keyspace.curve.read(sampled, self.db(key), found, counts_access);
     }
 
     /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is outdated from now on.
@@ -565,14 +599,7 @@ impl<'a> Data<'a> {
 
     /// Visits one shard, which is locked during the visit unless it is already.
     pub fn with_shard<R>(&mut self, number: usize, visit: impl FnOnce(&mut Shard) -> R) -> R {
-        let held = match &mut self.locked {
-            LockedShards::None => None,
-            LockedShards::One(guard) => Some(guard).filter(|guard| guard.number() == number),
-            LockedShards::Many(guards) => {
-                guards.binary_search_by_key(&number, ShardGuard::number).ok().map(|at| &mut guards[at])
-            }
-        };
-        match held {
+        match self.guard(number) {
             Some(guard) => visit(guard),
             None => {
                 debug_assert!(!self.keeps_locks, "the spec of this command needs .all_shards()");
@@ -580,16 +607,6 @@ impl<'a> Data<'a> {
             }
         }
     }
-}
-
-/// The guard of a shard among sorted guards.
-///
-/// # Panics
-/// As [`Data::db`].
-#[inline(never)]
-fn guard_of<'g, 'a>(guards: &'g mut [ShardGuard<'a>], shard: usize) -> &'g mut ShardGuard<'a> {
-    let at = guards.binary_search_by_key(&shard, ShardGuard::number);
-    &mut guards[at.expect("a command uses only keys that its spec declares")]
 }
 
 #[cfg(test)]

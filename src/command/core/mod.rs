@@ -7,6 +7,7 @@
 //! - `session`: the state of a connection.
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command, with its locked shards.
+//! - `shard_guards`: the locks of several shards.
 //! - `cover`: a node's share of a command on all slots of the cluster.
 //! - `link`: the protocol on a link from a node's gateway, and the state of that link.
 //! - `client_line`: the text that describes a client.
@@ -21,5 +22,6 @@ pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;
 pub mod session;
+mod shard_guards;
 pub mod spec;
 pub mod subscriptions;

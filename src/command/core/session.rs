@@ -137,6 +137,8 @@ pub struct RunningPurge {
     pub purge: Arc<Purge>,
     /// Version of the slot table at the start, if the reply must name the covered slots.
     pub table_version: Option<u64>,
+    /// Unix time.
+    pub began_ms: u64,
 }
 
 /// The user of a session.

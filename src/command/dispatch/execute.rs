@@ -19,6 +19,7 @@ use crate::hub::Hub;
 use crate::hub::clients::PauseKind;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
+use crate::resp::output::OutputMark;
 use crate::resp::reply::Reply;
 
 /// Runs a request and writes its reply.
@@ -28,7 +29,12 @@ pub fn execute(
     reply: &mut Reply,
     args: Args<'_>,
 ) -> CommandOutcome {
-    let outcome = run_with_reply_mode(worker, session, reply, args);
+    let suppressed_from = (session.reply_mode != ReplyMode::On).then(|| begin_suppression(session, reply));
+    let outcome = dispatch(worker, session, reply, args);
+    if let Some(mark) = suppressed_from.filter(|_| outcome == CommandOutcome::Done) {
+        end_suppression(session, reply, mark);
+    }
+    deliver_queued(session, reply, outcome);
     if outcome != CommandOutcome::Retry {
         session.retrying_since_ms = 0;
     }
@@ -38,27 +44,18 @@ pub fn execute(
     outcome
 }
 
-/// Runs a request, and drops its reply if CLIENT REPLY says so.
-#[inline]
-fn run_with_reply_mode(
-    worker: &mut WorkerLocal,
-    session: &mut Session,
-    reply: &mut Reply,
-    args: Args<'_>,
-) -> CommandOutcome {
-    if session.reply_mode == ReplyMode::On {
-        let outcome = dispatch(worker, session, reply, args);
-        deliver_queued(session, reply, outcome);
-        return outcome;
-    }
+/// Prepares a request whose reply CLIENT REPLY may drop. Returns the start of that reply.
+#[cold]
+fn begin_suppression(session: &mut Session, reply: &Reply) -> OutputMark {
     if session.reply_mode == ReplyMode::SkipNext {
         session.reply_mode = ReplyMode::Skip;
     }
-    let mark = reply.mark();
-    let outcome = dispatch(worker, session, reply, args);
-    if outcome != CommandOutcome::Done {
-        return outcome;
-    }
+    reply.mark()
+}
+
+/// Drops the reply that begins at `mark`, unless its request has turned replies on.
+#[cold]
+fn end_suppression(session: &mut Session, reply: &mut Reply, mark: OutputMark) {
     // CLIENT REPLY ON is always answered, and so is RESET if replies were off. All other replies are dropped,
     // including that to a second CLIENT REPLY SKIP.
     match session.reply_mode {
@@ -72,8 +69,6 @@ fn run_with_reply_mode(
     if let Some(pushed) = session.pending_pushes.take() {
         reply.append(*pushed);
     }
-    deliver_queued(session, reply, outcome);
-    outcome
 }
 
 /// Writes messages queued for the client, including those that its own command has caused. They follow the
@@ -116,6 +111,7 @@ pub fn paused_by(worker: &WorkerLocal, session: &Session, args: Args<'_>) -> Opt
     }
 }
 
+#[inline(always)]
 fn dispatch(
     worker: &mut WorkerLocal,
     session: &mut Session,
@@ -160,6 +156,7 @@ fn dispatch(
 }
 
 /// Adds a command to the session's transaction, unless the queue would exceed `max_bytes`.
+#[inline(never)]
 fn queue(
     session: &mut Session,
     command: &'static Command,
@@ -182,6 +179,7 @@ fn queue(
 }
 
 /// Rejects a request before it runs. Inside MULTI, this aborts the transaction.
+#[cold]
 fn reject(
     worker: &mut WorkerLocal,
     session: &mut Session,

@@ -14,7 +14,7 @@ use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, W
 use crate::command::core::spec::rules::{GatewayRule, MultiRule};
 use crate::command::dispatch::acks;
 use crate::command::dispatch::invalidation;
-use crate::command::dispatch::prefetch::Lookahead;
+use crate::command::dispatch::prefetch::{Access, Lookahead};
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::hub::pubsub::keyspace_events::Delivery;
 use crate::resp::args::Args;
@@ -26,27 +26,39 @@ use crate::store::keyspace::Keyspace;
 ///
 /// A migration takes a slot only while it holds the shard's lock, so commands with shard channels lock their
 /// shards too. In a database from 1 to 15, so do scripts and commands without keys.
-#[inline]
+#[inline(always)]
 pub fn lock<'a>(
     data: &mut Data<'a>,
-    lookahead: &mut Lookahead,
+    lookahead: &'a mut Lookahead,
     command: &Command,
     args: Args<'a>,
     slot: Option<Slot>,
 ) {
     let spec = command.spec;
     let only_key = spec.only_key(args);
-    if only_key != 0 {
-        lookahead.hint(prefetch_depth(spec.group), false);
-        let bytes = args.get(only_key).unwrap_or_default();
-        let key = lookahead.key(bytes).unwrap_or_else(|| data.key(bytes));
-        data.lock_key(key);
-        return;
+    if only_key == 0 {
+        return lock_others(data, lookahead, command, args, slot);
     }
+    lookahead.access = Access::Key(prefetch_depth(spec.group));
+    let bytes = args.get(only_key).unwrap_or_default();
+    let key = lookahead.key(data.db, bytes).unwrap_or_else(|| data.key(bytes));
+    data.lock_key(key);
+}
+
+/// As [`lock`], for a command that may have no key or several.
+#[inline(never)]
+fn lock_others<'a>(
+    data: &mut Data<'a>,
+    lookahead: &'a mut Lookahead,
+    command: &Command,
+    args: Args<'a>,
+    slot: Option<Slot>,
+) {
+    let spec = command.spec;
     if spec.script.is_some() {
-        lookahead.hint(PrefetchDepth::Entry, true);
+        lookahead.access = Access::ScriptKey;
         if let Some(bytes) = single_declared_key(command, args) {
-            let key = lookahead.key(bytes).unwrap_or_else(|| data.key(bytes));
+            let key = lookahead.key(data.db, bytes).unwrap_or_else(|| data.key(bytes));
             data.lock_declared(key);
             return;
         }
@@ -54,10 +66,33 @@ pub fn lock<'a>(
     // EXEC and PURGE lock their shards themselves.
     let locks_itself = spec.multi == MultiRule::Exec || spec.gateway == GatewayRule::WholeCluster;
     let slot_mask = slot.filter(|_| !locks_itself).map_or(0, |slot| data.shard_mask(slot));
-    let mask = lock_mask(data, command, args, false) | slot_mask;
+    let mut mask = slot_mask;
+    if spec.has_keys()
+        && spec.script.is_none()
+        && spec.hidden_keys.is_none()
+        && let Some(shards) = hash_keys(data, lookahead, command, args)
+    {
+        data.hashed_keys = lookahead.prefetch_command_keys(data.keyspace);
+        mask |= shards;
+    } else {
+        mask |= lock_mask(data, command, args, false);
+    }
     if mask != 0 {
         data.lock_shards(mask);
     }
+}
+
+/// Hashes the keys of a command into `lookahead`. Returns their shards, or `None` if the request is malformed.
+fn hash_keys(data: &Data<'_>, lookahead: &mut Lookahead, command: &Command, args: Args<'_>) -> Option<u64> {
+    lookahead.begin_command_keys();
+    let shard_map = data.shard_map();
+    let mut shards = 0;
+    let visited = keys::for_each_key(command.spec, args, |at, _| {
+        let key = shard_map.key(&args[at]);
+        shards |= 1 << key.shard;
+        lookahead.add_command_key(data.db, &key);
+    });
+    visited.ok().map(|()| shards)
 }
 
 /// Returns what the commands of a group look up, for the requests that follow in a pipeline.

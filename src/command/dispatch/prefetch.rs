@@ -1,142 +1,144 @@
-//! Prefetch for pipelined requests: hashes their keys and loads index and entries into the CPU cache.
+//! Hashes keys ahead of their command, and loads their index buckets and entries into the CPU cache.
 //!
-//! A batch then waits for memory once, not once per key. The hashes are kept, so hashing ahead costs
-//! nothing.
+//! A pipeline or a command with many keys then waits for memory once, not once per key. The command takes over the hash
+//! and the probable entry, so it repeats none of that work.
 //!
-//! Keys are identified by address, which requires an unchanged input buffer. Call [`Lookahead::clear`] before
-//! using another one, or another database.
+//! Keys are identified by their address, so the input must stay unchanged until [`Lookahead::clear`].
 
 use crate::base::slot::Slot;
-use crate::resp::peek::{self, ArgumentPositions};
-use crate::store::index::prefetch::{PrefetchDepth, PrefetchTarget};
+use crate::resp::args::Args;
+use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
 use crate::store::value::hash_table::element_hash;
 
-/// Requests per batch, about as many as the cache lines that a core can load at once.
-const REQUESTS_MAX: usize = 16;
-/// Position of the key; for scripts, it follows the body and the number of keys.
-const KEY_AT: usize = 1;
-const SCRIPT_KEY_AT: usize = 3;
 /// Position of the element to look up in a collection.
 const MEMBER_AT: usize = 2;
+/// Keys of one command that are prefetched. More would not stay in the cache until their turn.
+const COMMAND_KEYS_MAX: usize = 16 * PREFETCHED_KEYS_MAX;
 
-/// Prefetched keys of the requests that follow.
-#[derive(Debug, Default)]
-pub struct Lookahead {
-    keys: Vec<HashedKey>,
-    targets: Vec<PrefetchTarget>,
-    next_key: usize,
-    depth: PrefetchDepth,
-    is_script: bool,
-    /// The last two requests from other connections, newest first, with their databases.
-    in_flight: [Option<(usize, PrefetchTarget)>; 2],
+/// The data that requests access. Pipelines usually repeat commands, so that of the last one is a good guess.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// The first argument is the only key.
+    Key(PrefetchDepth),
+    /// The only key of a script follows its body and the number of keys.
+    ScriptKey,
+    /// The command prefetches its keys itself.
+    SeveralKeys,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct HashedKey {
-    address: usize,
-    length: usize,
-    slot: Slot,
+/// The prefetched keys of a worker.
+#[derive(Debug)]
+pub struct Lookahead {
+    /// One for each request of a pipeline.
+    request_keys: Vec<PrefetchTarget>,
+    /// The number of the running request.
+    request: usize,
+    /// Those of the running command, if it has several.
+    command_keys: Vec<PrefetchTarget>,
+    pub access: Access,
+}
+
+impl Default for Lookahead {
+    fn default() -> Self {
+        let access = Access::Key(PrefetchDepth::Entry);
+        Self { request_keys: Vec::new(), request: 0, command_keys: Vec::new(), access }
+    }
 }
 
 impl Lookahead {
-    /// Drops all keys; the allocations stay for the next pipeline.
+    /// Drops the keys of the requests.
     #[inline]
     pub fn clear(&mut self) {
-        self.keys.clear();
-        self.targets.clear();
-        self.next_key = 0;
+        self.request_keys.clear();
     }
 
-    /// Guesses from the running command what the next ones access, because pipelines usually repeat commands.
+    /// Hashes the probable key of a request.
+    #[inline(always)]
+    pub fn target(&self, keyspace: &Keyspace, db: usize, args: Args<'_>) -> PrefetchTarget {
+        let key = match self.access {
+            Access::Key(_) => args.get(1),
+            Access::ScriptKey => args.get(3),
+            Access::SeveralKeys => None,
+        };
+        let Some(key) = key else { return PrefetchTarget::NONE };
+        let mut target = PrefetchTarget::new(db, &keyspace.map_of(db).key(key));
+        if self.access == Access::Key(PrefetchDepth::Member) {
+            target.member_hash = element_hash(args.get(MEMBER_AT).unwrap_or_default());
+        }
+        target
+    }
+
+    /// The data beyond the entries that the next requests probably read.
+    pub fn depth(&self) -> PrefetchDepth {
+        match self.access {
+            Access::Key(depth) => depth,
+            Access::ScriptKey | Access::SeveralKeys => PrefetchDepth::Entry,
+        }
+    }
+
+    /// Prefetches for the requests of a pipeline.
     #[inline]
-    pub fn hint(&mut self, depth: PrefetchDepth, is_script: bool) {
-        self.depth = depth;
-        self.is_script = is_script;
-    }
-
-    /// Prefetches for the requests at the start of `input`. Returns the number of bytes parsed, at least 1.
-    pub fn prefetch_batch(&mut self, keyspace: &Keyspace, db: usize, input: &[u8]) -> usize {
+    pub fn prefetch_requests<'a>(
+        &mut self,
+        keyspace: &Keyspace,
+        db: usize,
+        requests: impl Iterator<Item = Args<'a>>,
+    ) {
         self.clear();
-        let wanted = self.argument_positions();
-        let Self { keys, targets, depth, .. } = self;
-        let shard_map = keyspace.map_of(db);
-        let with_member = *depth == PrefetchDepth::Member;
-        let end = peek::peek_arguments(input, REQUESTS_MAX, wanted, |argument, member| {
-            let Key { slot, shard, hashed, .. } = shard_map.key(argument);
-            keys.push(HashedKey { address: argument.as_ptr().addr(), length: argument.len(), slot });
-            targets.push(PrefetchTarget::new(
-                shard,
-                hashed,
-                if with_member { element_hash(member) } else { 0 },
-            ));
-        });
-        keyspace.prefetch_batch(db, targets, *depth);
-        end.max(1)
+        for args in requests {
+            self.request_keys.push(self.target(keyspace, db, args));
+        }
+        let depth = self.depth();
+        keyspace.prefetch_batch(&mut self.request_keys, depth);
     }
 
-    /// Guesses the positions of key and element in the next requests.
+    /// Takes the key of a single request, which was prefetched with those of other connections.
     #[inline]
-    fn argument_positions(&self) -> ArgumentPositions {
-        ArgumentPositions { first: if self.is_script { SCRIPT_KEY_AT } else { KEY_AT }, second: MEMBER_AT }
+    pub fn set_request_key(&mut self, target: PrefetchTarget) {
+        self.clear();
+        self.request_keys.push(target);
     }
 
-    /// Starts the prefetch for a request that runs later, and continues earlier ones. Drops the hash, because
-    /// many requests may run in between.
+    /// Names the request that runs next, by its number in the pipeline.
     #[inline]
-    pub fn prefetch_one(&mut self, keyspace: &Keyspace, db: usize, input: &[u8]) {
-        let mut target = None;
-        peek::peek_arguments(input, 1, self.argument_positions(), |argument, _| {
-            let Key { shard, hashed, .. } = keyspace.map_of(db).key(argument);
-            target = Some((db, PrefetchTarget::new(shard, hashed, 0)));
-        });
-        self.advance(keyspace, target);
+    pub fn select_request(&mut self, number: usize) {
+        self.request = number;
     }
 
-    /// Continues earlier prefetches, if there are any.
+    /// The key of the running request, if it was prefetched.
     #[inline]
-    pub fn continue_prefetch(&mut self, keyspace: &Keyspace) {
-        if self.in_flight.iter().any(Option::is_some) {
-            self.advance(keyspace, None);
+    pub fn key<'a>(&self, db: usize, bytes: &'a [u8]) -> Option<Key<'a>> {
+        self.request_keys.get(self.request)?.key(db, bytes)
+    }
+
+    /// The slot of that key.
+    #[inline]
+    pub fn slot(&self, db: usize, bytes: &[u8]) -> Option<Slot> {
+        self.key(db, bytes).map(|key| key.slot)
+    }
+
+    /// Begins to collect the keys of a command that may have several.
+    pub fn begin_command_keys(&mut self) {
+        self.access = Access::SeveralKeys;
+        self.command_keys.clear();
+    }
+
+    /// Adds the next key of that command.
+    #[inline]
+    pub fn add_command_key(&mut self, db: usize, key: &Key<'_>) {
+        if self.command_keys.len() < COMMAND_KEYS_MAX {
+            self.command_keys.push(PrefetchTarget::new(db, key));
         }
     }
 
-    /// Each step loads the cache line that the next step needs. Other connections are read in between.
-    #[inline]
-    fn advance(&mut self, keyspace: &Keyspace, target: Option<(usize, PrefetchTarget)>) {
-        let [last, before] = self.in_flight;
-        self.in_flight = [target, last];
-        if let Some((db, target)) = target {
-            keyspace.prefetch_index_path(db, target);
+    /// Prefetches the collected keys, and returns them in the order of the arguments.
+    pub fn prefetch_command_keys(&mut self, keyspace: &Keyspace) -> &[PrefetchTarget] {
+        // One key has no other to overlap with.
+        for batch in self.command_keys.chunks_mut(PREFETCHED_KEYS_MAX).filter(|batch| batch.len() > 1) {
+            keyspace.prefetch_batch(batch, PrefetchDepth::Entry);
         }
-        if let Some((db, target)) = last {
-            keyspace.prefetch_index(db, target);
-        }
-        if let Some((db, target)) = before {
-            keyspace.prefetch_entry(db, target);
-        }
-    }
-
-    /// Returns the slot of a prefetched key.
-    #[inline]
-    pub fn slot(&self, bytes: &[u8]) -> Option<Slot> {
-        let upcoming = &self.keys[self.next_key.min(self.keys.len())..];
-        upcoming
-            .iter()
-            .find(|known| known.address == bytes.as_ptr().addr() && known.length == bytes.len())
-            .map(|known| known.slot)
-    }
-
-    /// Returns a prefetched key.
-    #[inline]
-    pub fn key<'a>(&mut self, bytes: &'a [u8]) -> Option<Key<'a>> {
-        let at = self.keys[self.next_key.min(self.keys.len())..]
-            .iter()
-            .position(|known| known.address == bytes.as_ptr().addr() && known.length == bytes.len())?;
-        let known = self.keys.get(self.next_key + at)?;
-        let target = self.targets.get(self.next_key + at)?;
-        self.next_key += at + 1;
-        Some(Key { bytes, slot: known.slot, shard: target.shard, hashed: target.hashed })
+        &self.command_keys
     }
 }

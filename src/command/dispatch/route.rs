@@ -71,7 +71,7 @@ pub fn admit(
         if let Some(slot) = slot.filter(|_| worker.hub.cluster.router.is_stopped()) {
             return Err(not_served_here(&worker.hub, session, slot, worker.state.now_ms));
         }
-        increment(&worker.hub.cluster.counters.clusterdown_errors);
+        count_clusterdown(&worker.hub, session);
         record_refusal(session, slot);
         return Err(Error::ClusterDown.into());
     }
@@ -144,7 +144,7 @@ fn not_served_reason(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64) 
             AdmitError::Rejected(Error::moved(slot.number(), &host, port))
         }
         SlotLocation::Unassigned => {
-            increment(&counters.clusterdown_errors);
+            count_clusterdown(hub, session);
             AdmitError::Rejected(Error::SlotNotServed)
         }
         SlotLocation::Unplaced => {
@@ -189,8 +189,15 @@ pub fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitEr
     if now_ms < session.retrying_since_ms + MIGRATION_PAUSE_MAX_MS {
         return AdmitError::Retry;
     }
-    increment(&counters.clusterdown_errors);
+    count_clusterdown(hub, session);
     AdmitError::Rejected(Error::SlotNotServed)
+}
+
+/// Counts a CLUSTERDOWN reply, unless it goes to another node's gateway, which retries and counts its own reply.
+fn count_clusterdown(hub: &Hub, session: &Session) {
+    if session.link().is_none() {
+        increment(&hub.cluster.counters.clusterdown_errors);
+    }
 }
 
 /// The gateway's error for a command on keys of all nodes within a `script` or `transaction`.
@@ -253,7 +260,9 @@ pub(in crate::command) fn data_scope(
     let only_key = spec.only_key(args);
     if only_key != 0 {
         let bytes = args.get(only_key).unwrap_or_default();
-        return Ok(DataScope::Slot(worker.state.lookahead.slot(bytes).unwrap_or_else(|| slot_of(bytes))));
+        return Ok(DataScope::Slot(
+            worker.lookahead.slot(session.db, bytes).unwrap_or_else(|| slot_of(bytes)),
+        ));
     }
     let mut slots = TouchedSlots::default();
     if spec.multi == MultiRule::Exec {

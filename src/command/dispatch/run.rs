@@ -46,6 +46,7 @@ pub struct AdmittedRequest<'a> {
 }
 
 /// Locks the shards of an admitted request, calls its handler and records the outcome.
+#[inline(always)]
 pub fn run(
     worker: &mut WorkerLocal,
     session: &mut Session,
@@ -53,7 +54,7 @@ pub fn run(
     request: AdmittedRequest<'_>,
 ) -> CommandOutcome {
     let AdmittedRequest { command, args, slot } = request;
-    let WorkerLocal { hub, state, rules } = worker;
+    let WorkerLocal { hub, state, rules, lookahead } = worker;
     let started_ns = state.last_end_ns;
     let now_ms = state.now_ms;
     let data = Data::new(&hub.keyspace, session.db, now_ms, !session.no_touch);
@@ -74,7 +75,7 @@ pub fn run(
     restrict_expiry(&mut cx);
     cx.data.rules = rules.current(&cx.hub.rules);
     cx.data.event_classes = cx.hub.keyspace_events.enabled_classes();
-    locks::lock(&mut cx.data, &mut cx.worker.lookahead, command, args, slot);
+    locks::lock(&mut cx.data, lookahead, command, args, slot);
     // EXEC locks its shards itself, and then checks ownership.
     let admitted = if command.spec.multi == MultiRule::Exec {
         Ok(())
@@ -108,7 +109,7 @@ pub fn run(
     if let Err(error) = &result {
         route::write_error(cx.hub, cx.session, cx.reply, error);
     }
-    finish(&mut cx, command, args, started_ns, result);
+    finish(&mut cx, command, args, started_ns, result.as_ref().err());
     let Data { hits, misses, dirty, .. } = cx.data;
     record_key_stats(&cx.worker.stats, hits, misses, dirty);
     if cx.hub.tracking.any() {
@@ -155,7 +156,7 @@ pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     if let Err(error) = &result {
         cx.reply.error(error);
     }
-    finish(cx, command, args, started_ns, result);
+    finish(cx, command, args, started_ns, result.as_ref().err());
     cx.command = outer;
 }
 
@@ -180,6 +181,9 @@ fn call(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) -> Result<()
     } else {
         (command.handler)(cx, args)
     };
+    if command.spec.has(WRITE) && result.is_ok() {
+        sample::simulate_write(cx, command.spec, args);
+    }
     locks::record_effects(cx, command, args);
     result
 }
@@ -209,10 +213,16 @@ pub fn feed_monitors_forwarded(worker: &mut WorkerLocal, session: &Session, args
 
 /// Sends a command to MONITOR clients. A blocked command is not sent again, because they saw it when it arrived. They
 /// do not see the commands of an internal session, or the parts of a request that the gateway runs in place.
-#[inline]
+#[inline(always)]
 fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
-    if cx.hub.clients.has_monitors()
-        && !command.spec.has(SKIP_MONITOR)
+    if cx.hub.clients.has_monitors() {
+        feed_existing_monitors(cx, command, args);
+    }
+}
+
+#[cold]
+fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+    if !command.spec.has(SKIP_MONITOR)
         && !command.spec.has(ADMIN)
         && cx.session.run_mode != RunMode::Rerun
         && !cx.session.is_internal()
@@ -224,18 +234,18 @@ fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 }
 
 /// Feeds monitors, and updates statistics, SLOWLOG and LATENCY.
-#[inline]
+#[inline(always)]
 fn finish(
     cx: &mut Cx<'_>,
     command: &'static Command,
     args: Args<'_>,
     started_ns: u64,
-    result: Result<(), Error>,
+    error: Option<&Error>,
 ) {
     feed_monitors(cx, command, args);
-    let has_failed = result.is_err();
+    let has_failed = error.is_some();
     audit::record(cx, command, args, has_failed);
-    if let Err(error) = result {
+    if let Some(error) = error {
         cx.hub.stats.errors.count(error.code());
         cx.worker.stats.error_replies.add(1);
     }

@@ -8,8 +8,6 @@
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use tracing::warn;
-
 use crate::base::lock::Mutex;
 use crate::hub::clients::{Client, Clients, flag};
 
@@ -84,18 +82,24 @@ impl Client {
 
 impl Clients {
     /// Updates the client's share of the sum, and evicts clients while the sum exceeds `limit_bytes`; 0 for no limit.
-    /// Returns whether the client has a share. Clients with CLIENT NO-EVICT have none.
-    pub fn count_memory(&self, client: &Client, limit_bytes: u64) -> bool {
+    /// Returns whether the client has a share. Clients with CLIENT NO-EVICT have none. `on_evicted` gets each evicted
+    /// client and its bytes.
+    pub fn count_memory(
+        &self,
+        client: &Client,
+        limit_bytes: u64,
+        on_evicted: impl Fn(&Client, usize),
+    ) -> bool {
         let bytes = if client.has(flag::NO_EVICT) { 0 } else { client.memory_bytes() };
         self.memory.count(client, bytes);
         if self.memory.exceeds(limit_bytes) {
-            self.evict(limit_bytes);
+            self.evict(limit_bytes, on_evicted);
         }
         bytes != 0
     }
 
     #[cold]
-    fn evict(&self, limit_bytes: u64) {
+    fn evict(&self, limit_bytes: u64, on_evicted: impl Fn(&Client, usize)) {
         let Some(_alone) = self.memory.eviction.try_lock() else { return };
         // Killed clients are not listed, and free their memory in a moment.
         self.for_each_killed(|client| _ = self.memory.release(client));
@@ -105,13 +109,13 @@ impl Clients {
             Reverse((client.has(flag::STRANGER), client.counted_bytes.load(Ordering::Relaxed)))
         });
         for client in clients.iter().take_while(|_| self.memory.exceeds(limit_bytes)) {
-            self.evict_client(client, self.memory.release(client));
+            on_evicted(client, self.memory.release(client));
+            self.evict_client(client);
         }
     }
 
-    /// Disconnects a client that holds these bytes, because of `maxmemory-clients`.
-    pub fn evict_client(&self, client: &Client, bytes: usize) {
-        warn!("closing {}: it holds {bytes} bytes, and all clients exceed maxmemory-clients", client.peer);
+    /// Disconnects a client because of `maxmemory-clients`.
+    pub fn evict_client(&self, client: &Client) {
         self.memory.evicted.fetch_add(1, Ordering::Relaxed);
         client.kill();
     }

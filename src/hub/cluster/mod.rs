@@ -92,6 +92,30 @@ pub struct PeerConnectionStatus {
     pub allocated_bytes: u64,
 }
 
+/// The thing that a new process lacks to be ready. As text, it is the reason in `/readyz`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    Slots,
+    Replicas,
+}
+
+impl Awaited {
+    /// The end of a sentence that begins with "It waits for".
+    pub fn subject(self) -> &'static str {
+        match self {
+            Self::Slots => "its share of the slots",
+            Self::Replicas => "the replicas of all slots",
+        }
+    }
+}
+
+impl fmt::Display for Awaited {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verb = if *self == Self::Slots { "receiving" } else { "waiting for" };
+        write!(f, "{verb} {}", self.subject())
+    }
+}
+
 /// Status of this node. Its tasks always replace it as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
@@ -111,8 +135,8 @@ pub struct NodeStatus {
     /// Memory of the nodes that would receive this node's slots if it drained.
     pub drain_targets: Vec<NodeMemory>,
     pub connections: Vec<PeerConnectionStatus>,
-    /// The reason why the node is not ready although it may serve: it lacks its first share of the slots.
-    pub awaited: Option<&'static str>,
+    /// The reason why the node is not ready although it may serve.
+    pub awaited: Option<Awaited>,
     /// The verdict on the whole cluster.
     pub health: Health,
     /// Longest time for which a replica of this node has made no progress although there are changes.

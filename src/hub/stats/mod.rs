@@ -22,6 +22,7 @@ use std::sync::{Arc, OnceLock};
 use crate::base::limits::REPLACED_THREADS_MAX;
 use crate::base::lock::Mutex;
 use crate::metrics::workers::WorkerStats;
+use crate::store::curve::forecast::ReadTotals;
 
 /// All statistics of the server.
 pub struct Stats {
@@ -76,6 +77,14 @@ impl Stats {
     /// Number of changes to keys since the start.
     pub fn changes(&self) -> u64 {
         self.threads().map(|stats| stats.keys_changed.get()).sum()
+    }
+
+    /// Hits and misses since the start.
+    pub fn reads(&self) -> ReadTotals {
+        ReadTotals {
+            hits: self.threads().map(|stats| stats.keyspace_hits.get()).sum(),
+            misses: self.threads().map(|stats| stats.keyspace_misses.get()).sum(),
+        }
     }
 
     /// Counters for a thread that is being replaced, as its worker's counters have one writer only. They are free

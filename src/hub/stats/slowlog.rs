@@ -22,6 +22,8 @@ pub struct SlowlogEntry {
     pub took_us: u64,
     /// Truncated to the module's limits.
     pub args: Vec<Vec<u8>>,
+    /// The command and its first key, without any value, for the overview.
+    pub summary: String,
     pub peer: String,
     /// As set by CLIENT SETNAME; may be empty.
     pub name: String,

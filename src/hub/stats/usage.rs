@@ -85,6 +85,8 @@ pub struct KeyUse<'a> {
     pub weight: u64,
     /// For a read, whether the key exists.
     pub is_hit: Option<bool>,
+    /// Whether it fills a key that several clients have missed, and that another one has filled already.
+    pub is_repeated_fill: bool,
 }
 
 /// Estimated reads of the keys with a prefix.
@@ -92,6 +94,8 @@ pub struct KeyUse<'a> {
 pub struct PrefixReads {
     pub hits: u64,
     pub misses: u64,
+    /// Those misses whose load was needless, because another client filled the key first.
+    pub repeated_misses: u64,
 }
 
 /// A key with its estimated requests per second.
@@ -118,7 +122,7 @@ impl Default for Usage {
 impl Usage {
     /// Adds a sample.
     pub fn record(&self, used: KeyUse<'_>, shard_map: &ShardMap, now_ms: u64) {
-        let KeyUse { db, key, weight, is_hit } = used;
+        let KeyUse { db, key, weight, is_hit, is_repeated_fill } = used;
         if key.bytes.len() <= KEY_MAX_BYTES {
             let mut keys = self.keys.lock();
             keys.age(now_ms);
@@ -131,6 +135,9 @@ impl Usage {
             Some(true) => reads.hits += weight,
             Some(false) => reads.misses += weight,
             None => {}
+        }
+        if is_repeated_fill {
+            reads.repeated_misses += weight;
         }
     }
 

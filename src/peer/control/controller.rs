@@ -5,6 +5,7 @@
 //! next round. Rounds run every `TICK_MS` and after each change of the slot table.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -12,9 +13,8 @@ use tokio::time::timeout;
 use crate::cluster::absences::{Absences, Grace};
 use crate::cluster::id::NodeId;
 use crate::cluster::rebalance;
-use crate::cluster::slot_table::{Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange};
+use crate::cluster::slot_table::{Member, MembershipState, NewAbsence, SlotTable, TableChange};
 use crate::cluster::voters::{self, VoterCandidate};
-use crate::hub::cluster::counters::increment;
 use crate::peer::control::recovery;
 use crate::peer::lease::grantor;
 use crate::peer::node::Node;
@@ -46,7 +46,7 @@ pub async fn run(node: Arc<Node>) {
             && (is_open || recovery::is_newest_generation(&node, &present).await)
         {
             if !was_leader {
-                tracing::info!(
+                tracing::debug!(
                     "this node leads the cluster in term {}, slot table version {}",
                     status.term,
                     present.version
@@ -67,7 +67,7 @@ pub async fn run(node: Arc<Node>) {
                 voters_at_ns = node.clock().boot_ns() + VOTER_CHECK_MS * 1_000_000;
             }
         } else if was_leader {
-            tracing::info!("this node no longer leads the cluster");
+            tracing::debug!("this node no longer leads the cluster");
             was_leader = false;
         }
         // Leases expire without an event, so rounds also run periodically.
@@ -119,18 +119,9 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
         absences.begin(member, configured_grace(node), node.now_ms(), node.clock().wall_ms())
     };
     let begun: Vec<NewAbsence> = expired.iter().map(begin).collect();
-    if begun.is_empty()
-        || !matches!(node.consensus().propose(TableChange::SetAbsent(begun.clone())).await, Ok(Ok(_)))
+    if !begun.is_empty() && matches!(node.consensus().propose(TableChange::SetAbsent(begun)).await, Ok(Ok(_)))
     {
-        return;
-    }
-    for (member, absence) in expired.iter().zip(begun) {
-        increment(&node.hub().cluster.counters.nodes_failed);
-        tracing::warn!(
-            "node {} is down; replicas take its slots over, and slots without one wait {} s for it",
-            member.label(),
-            absence.wait_s
-        );
+        node.hub().cluster.counters.nodes_failed.fetch_add(expired.len() as u64, Ordering::Relaxed);
     }
 }
 
@@ -138,9 +129,7 @@ async fn record_failures(node: &Node, table: &Arc<SlotTable>, absences: &Absence
 fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
     let table = Arc::clone(&node.consensus().table().borrow());
     if !table.is_placed() {
-        let placement = rebalance::place(&table);
-        log_empty_starts(&table, &placement);
-        return Some(TableChange::Place(placement));
+        return Some(TableChange::Place(rebalance::place(&table)));
     }
     if table.common_level() > table.level {
         tracing::info!(
@@ -150,19 +139,6 @@ fn next_change(node: &Node, absences: &Absences) -> Option<TableChange> {
         return Some(TableChange::RaiseLevel(table.common_level()));
     }
     absences.ended_wait(&table, node.now_ms())
-}
-
-/// Logs the hash slots that lose their keys by a placement. The new owner of a database logs its loss.
-fn log_empty_starts(table: &SlotTable, placement: &Placement) {
-    let assigned =
-        placement.owners.iter().flat_map(|owner| (owner.start..=owner.end).map(|slot| (slot, owner.member)));
-    let loses_keys = |(slot, owner): &(u16, u16)| {
-        let range = table.range_containing(*slot).filter(|range| !range.is_database());
-        range.is_some_and(|range| range.epoch != 0 && !range.in_sync.contains(owner))
-    };
-    if let slots @ 1.. = assigned.filter(loses_keys).count() {
-        tracing::warn!("{slots} slots start empty, because no node has their keys any more");
-    }
 }
 
 /// The members as candidates for a vote. A member is eligible if it is active, reachable and able to write
@@ -206,9 +182,9 @@ fn update_voters(node: &Arc<Node>, status: &RaftStatus, table: &SlotTable) {
     tokio::spawn(async move {
         match node.consensus().reconfigure_voters(&wanted).await {
             Ok(ReconfigureOutcome::Unchanged) => {}
-            Ok(ReconfigureOutcome::Changed) => tracing::info!("voters are now {}", short_ids(&wanted)),
+            Ok(ReconfigureOutcome::Changed) => tracing::debug!("voters are now {}", short_ids(&wanted)),
             Ok(ReconfigureOutcome::TransferredLeadership) => {
-                tracing::info!("transferred leadership to another voter")
+                tracing::debug!("transferred leadership to another voter")
             }
             Err(error) => tracing::debug!("cannot change the voters to {} yet: {error}", short_ids(&wanted)),
         }

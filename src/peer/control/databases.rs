@@ -46,7 +46,8 @@ async fn place(node: &Node, slot: Slot, wanted: Option<NodeId>) -> Result<(), Ad
         let owner = new.owner;
         match node.tables().submit(TableChange::PlaceDatabase(new)).await {
             Ok(version) => {
-                tracing::info!("placed database {} on node {}", slot.database(), owner.short());
+                let name = table.member(owner).map_or("", |member| &member.name);
+                tracing::info!("placed database {} on {name}", slot.database());
                 node.tables().wait_for_version(version).await;
             }
             Err(SubmitError::Rejected(_)) => node.tables().refresh().await,

@@ -141,10 +141,6 @@ pub async fn recover(node: &Arc<Node>) -> Result<(), AdminError> {
         .recover((*table).clone())
         .await
         .map_err(|error| AdminError::Recovery(error.to_string()))?;
-    tracing::warn!(
-        "recovered the cluster from this node's slot table, recovery number {}",
-        table.recoveries() + 1
-    );
     Ok(())
 }
 

@@ -43,7 +43,7 @@ pub async fn register(node: Arc<Node>) {
             None => TableChange::Join(member),
         };
         match node.tables().submit(change).await {
-            Ok(version) => tracing::info!("registered this node at slot table version {version}"),
+            Ok(version) => tracing::debug!("registered this node at slot table version {version}"),
             Err(SubmitError::Rejected(ChangeError::NoChange)) => node.tables().refresh().await,
             Err(SubmitError::Rejected(error)) => {
                 local.set_status_reason(format!("join rejected: {error}"));

@@ -16,7 +16,7 @@ use crate::cluster::forecast::NodeMemory;
 use crate::cluster::health::{self, Health, Observations};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableVersion};
-use crate::hub::cluster::{NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
+use crate::hub::cluster::{Awaited, NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use crate::peer::control::bootstrap::no_leader_reason;
 use crate::peer::gossip::membership::MembershipView;
 use crate::peer::gossip::metadata::NodeMetadata;
@@ -47,7 +47,8 @@ pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
             node.local().set_status_reason(String::new());
         }
         if status.state != before {
-            log_state(&status, before, node.ownership().table().version);
+            let version = node.ownership().table().version;
+            tracing::debug!(version, reason = status.reason, "the state is now {}", status.state.name());
             before = status.state;
         }
         announce_status(&node, &status);
@@ -75,7 +76,7 @@ struct FirstShare {
 
 impl FirstShare {
     /// The reason why a node that serves is not ready yet.
-    fn awaited(&mut self, node: &Node, state: NodeState) -> Option<&'static str> {
+    fn awaited(&mut self, node: &Node, state: NodeState) -> Option<Awaited> {
         if self.is_complete {
             return None;
         }
@@ -93,22 +94,9 @@ impl FirstShare {
             state == NodeState::Serving && table.is_placed() && (missing == [0, 0] || is_stalled);
         match missing {
             _ if self.is_complete => None,
-            [0, lacking] if lacking > 0 => Some("waiting for the replicas of all slots"),
-            _ => Some("receiving its share of the slots"),
+            [0, lacking] if lacking > 0 => Some(Awaited::Replicas),
+            _ => Some(Awaited::Slots),
         }
-    }
-}
-
-fn log_state(status: &NodeStatus, before: NodeState, version: u64) {
-    let reason = if status.reason.is_empty() { String::new() } else { format!(": {}", status.reason) };
-    match status.state {
-        NodeState::LeaseExpired if matches!(before, NodeState::Discovering | NodeState::Joining) => {
-            tracing::info!("joined the cluster; waiting for a lease{reason}");
-        }
-        NodeState::LeaseExpired => {
-            tracing::warn!("lease expired; data commands fail until it is renewed{reason}");
-        }
-        state => tracing::info!("{} at slot table version {version}{reason}", state.name()),
     }
 }
 

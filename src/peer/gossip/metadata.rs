@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::base::format::FormatLevels;
 use crate::base::limits::GOSSIP_VALUE_MAX_BYTES;
-use crate::cluster::forecast::NodeMemory;
+use crate::cluster::forecast::{KeyCount, NodeMemory};
 use crate::cluster::id::{ClusterId, NodeId};
 
 /// Metadata of a node, except its id and incarnation.
@@ -42,6 +42,8 @@ pub struct NodeMetadata {
     pub cannot_vote: bool,
     /// Other nodes forecast with it whether their keys will fit.
     pub memory: NodeMemory,
+    /// Other nodes estimate with it the keys that are moved or lost.
+    pub key_count: KeyCount,
 }
 
 /// Keys of the node's identity.
@@ -75,6 +77,7 @@ impl NodeMetadata {
             ),
             flag("voteless", self.cannot_vote),
             text("memory", format!("{}:{}", self.memory.used_bytes, self.memory.limit_bytes)),
+            text("keys", format!("{}:{}", self.key_count.keys, self.key_count.slots)),
             text(INCARNATION, incarnation.to_string()),
             text(ID, id.to_string()),
         ]
@@ -138,6 +141,10 @@ impl NodeMetadata {
             "cluster" if value.is_empty() => self.cluster = ClusterId(0),
             "cluster" => self.cluster = ClusterId(u128::from_str_radix(value, 16).ok()?),
             "voteless" => self.cannot_vote = !value.is_empty(),
+            "keys" => {
+                let (keys, slots) = value.split_once(':')?;
+                self.key_count = KeyCount { keys: keys.parse().ok()?, slots: slots.parse().ok()? };
+            }
             "memory" => {
                 let (used_bytes, limit_bytes) = value.split_once(':')?;
                 self.memory.used_bytes = used_bytes.parse().ok()?;
@@ -178,7 +185,7 @@ impl PeerMetadata {
 mod tests {
     use super::{FormatLevels, MetadataError, NodeMetadata, decode};
     use crate::base::rng::Rng;
-    use crate::cluster::forecast::NodeMemory;
+    use crate::cluster::forecast::{KeyCount, NodeMemory};
     use crate::cluster::id::{ClusterId, NodeId};
 
     fn read(values: &[(String, String)]) -> Result<(NodeId, u64, NodeMetadata), MetadataError> {
@@ -207,6 +214,7 @@ mod tests {
             cluster: ClusterId(5),
             cannot_vote: true,
             memory: NodeMemory { used_bytes: 3, limit_bytes: 1 << 40 },
+            key_count: KeyCount { keys: 9, slots: 4 },
         };
         assert_eq!(read(&member.encode(id, 9)), Ok((id, 9, member)));
         assert_eq!(read(&NodeMetadata::default().encode(id, 9)), Ok((id, 9, NodeMetadata::default())));

@@ -402,7 +402,7 @@ impl Consensus {
         let before = self.generation();
         *shared.core.write() = RaftCore { raft, generation, watcher };
         if generation > before {
-            tracing::warn!("raft restarted after recovery number {}", generation.recoveries());
+            tracing::debug!("raft restarted after recovery number {}", generation.recoveries());
         }
         Ok(())
     }

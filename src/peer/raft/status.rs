@@ -86,14 +86,14 @@ pub(super) fn watch_metrics(
     tokio::spawn(task).abort_handle()
 }
 
-/// Logs the changes that matter to operators.
+/// Logs the changes of the leader, and a failure.
 fn log_changes(before: &RaftStatus, now: &RaftStatus, storage: &RaftStorage) {
     match (before.leader, now.leader) {
         (Some(was), None) if now.is_voter => {
-            tracing::warn!("lost contact with the raft leader, node {}", was.short());
+            tracing::debug!("lost contact with the raft leader, node {}", was.short());
         }
         (was, Some(is)) if was != Some(is) || before.term != now.term => {
-            tracing::info!("node {} is the raft leader in term {}", is.short(), now.term);
+            tracing::debug!("node {} is the raft leader in term {}", is.short(), now.term);
         }
         _ => {}
     }

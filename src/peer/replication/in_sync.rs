@@ -347,7 +347,7 @@ impl InSyncSets {
                 ),
             };
             if lost > 0 {
-                tracing::info!(
+                tracing::debug!(
                     "node {} is no longer in sync with {lost} slots: {reason}",
                     process.id.short()
                 );

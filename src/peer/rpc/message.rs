@@ -146,6 +146,8 @@ pub enum RpcRequest {
     SampleKeys { slot: u16, from: u64 },
     /// Request for the checksums of these keys in the replica's copy of a slot.
     KeyChecksums { slot: u16, names: Vec<Vec<u8>>, seed: u64 },
+    /// Request for the node's [report](crate::hub::overview::report), which is the payload of the response.
+    GetReport,
 }
 
 /// Response to a [`RpcRequest`].

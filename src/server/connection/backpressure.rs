@@ -25,6 +25,7 @@ use crate::base::limits::{
 use crate::command::core::context::WorkerLocal;
 use crate::config::Config;
 use crate::hub::clients::flag;
+use crate::hub::events::action::Cause;
 use crate::resp::error::Error;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::Reply;
@@ -84,7 +85,8 @@ impl Connection {
     /// Closes the connection without any of its replies, because a part of them is missing.
     #[cold]
     pub(super) fn evict_for_reply(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
-        worker.hub.clients.evict_client(&self.guard.client, reply.pending_bytes());
+        worker.hub.record_cut_off(&self.guard.client, Cause::ClientsMemory, reply.pending_bytes());
+        worker.hub.clients.evict_client(&self.guard.client);
         reply.discard();
         if let Some(pipeline) = &mut self.pipeline {
             pipeline.discard_batch();

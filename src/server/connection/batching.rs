@@ -1,8 +1,8 @@
 //! Batching: the worker reads short requests of several connections before it executes the first of them.
 //!
 //! Without pipelining, each request alone would wait for the two or three cache lines that lead to its entry.
-//! So the worker copies each request to a shared buffer and prefetches those lines. It executes the request in
-//! the connection's next poll, when all ready connections have been read. The wait for memory was 1.1 of 7.3 µs
+//! So the worker copies each request to a shared buffer and hashes its key. It executes the request in the connection's
+//! next poll, when all ready connections have been read, and first prefetches for the next ones. The wait for memory was 1.1 of 7.3 µs
 //! per request, with a million keys and 50 connections.
 //!
 //! Bounds: a batch has at most [`BATCHING_BYTES`], with at most [`BATCHING_REQUEST_MAX_BYTES`] for each
@@ -17,12 +17,15 @@ use std::cell::{Cell, Ref, RefCell};
 use crate::base::limits::{
     BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_REQUESTS_MIN, BATCHING_RETRY_READS,
 };
+use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
 
 /// Range of a connection's input in the shared buffer.
 #[derive(Debug)]
 pub struct BatchedInput {
     start: usize,
     end: usize,
+    /// Position of its key in the batch.
+    number: usize,
 }
 
 /// Input of several connections that waits for execution.
@@ -31,6 +34,9 @@ pub struct ReadBatch {
     /// Borrowed while one of the inputs is executed.
     bytes: RefCell<Box<[u8]>>,
     used: Cell<usize>,
+    /// The key of each input's first request, and the number of those that were prefetched.
+    keys: RefCell<Vec<PrefetchTarget>>,
+    prefetched: Cell<usize>,
     pending: Cell<usize>,
     /// The first input of this batch has been executed.
     is_executing: Cell<bool>,
@@ -43,6 +49,8 @@ impl Default for ReadBatch {
         Self {
             bytes: RefCell::new(vec![0; BATCHING_BYTES].into_boxed_slice()),
             used: Cell::new(0),
+            keys: RefCell::default(),
+            prefetched: Cell::new(0),
             pending: Cell::new(0),
             is_executing: Cell::new(false),
             unbatched_reads: Cell::new(0),
@@ -52,9 +60,13 @@ impl Default for ReadBatch {
 
 impl ReadBatch {
     /// Adds a connection's input, or returns `None` if it must be executed at once. [`Self::take`] or
-    /// [`Self::release`] must follow.
+    /// [`Self::release`] must follow. `key_of` finds the key in the copy of the input.
     #[inline]
-    pub(super) fn add(&self, input: &[u8]) -> Option<BatchedInput> {
+    pub(super) fn add(
+        &self,
+        input: &[u8],
+        key_of: impl FnOnce(&[u8]) -> PrefetchTarget,
+    ) -> Option<BatchedInput> {
         if input.len() > BATCHING_REQUEST_MAX_BYTES {
             return None;
         }
@@ -64,10 +76,30 @@ impl ReadBatch {
         }
         let start = self.used.get();
         let end = self.used.get() + input.len();
-        self.bytes.borrow_mut().get_mut(start..end)?.copy_from_slice(input);
+        let mut bytes = self.bytes.borrow_mut();
+        let copy = bytes.get_mut(start..end)?;
+        copy.copy_from_slice(input);
+        let mut keys = self.keys.borrow_mut();
+        keys.push(key_of(copy));
         self.used.set(end);
         self.pending.set(self.pending.get() + 1);
-        Some(BatchedInput { start, end })
+        Some(BatchedInput { start, end, number: keys.len() - 1 })
+    }
+
+    /// Returns the key of an input. If it has not been prefetched, `prefetch` gets it with the following ones.
+    #[inline]
+    pub(super) fn key(
+        &self,
+        batched: &BatchedInput,
+        prefetch: impl FnOnce(&mut [PrefetchTarget]),
+    ) -> PrefetchTarget {
+        let mut keys = self.keys.borrow_mut();
+        if batched.number >= self.prefetched.get() {
+            let end = keys.len().min(batched.number + PREFETCHED_KEYS_MAX);
+            prefetch(&mut keys[batched.number..end]);
+            self.prefetched.set(end);
+        }
+        keys[batched.number]
     }
 
     /// Returns the input for execution. Its bytes are not overwritten before the borrow ends.
@@ -89,6 +121,8 @@ impl ReadBatch {
         self.pending.set(self.pending.get() - 1);
         if self.pending.get() == 0 {
             self.used.set(0);
+            self.keys.borrow_mut().clear();
+            self.prefetched.set(0);
             self.is_executing.set(false);
         }
     }
@@ -96,8 +130,12 @@ impl ReadBatch {
 
 #[cfg(test)]
 mod tests {
-    use super::ReadBatch;
+    use super::{BatchedInput, PrefetchTarget, ReadBatch};
     use crate::base::limits::{BATCHING_BYTES, BATCHING_REQUEST_MAX_BYTES, BATCHING_RETRY_READS};
+
+    fn add(batch: &ReadBatch, input: &[u8]) -> Option<BatchedInput> {
+        batch.add(input, |_| PrefetchTarget::NONE)
+    }
 
     #[test]
     fn inputs_are_unchanged_until_they_are_taken() {
@@ -105,7 +143,7 @@ mod tests {
         for _ in 0..3 {
             let texts: Vec<Vec<u8>> =
                 (0..50_u8).map(|number| vec![number; usize::from(number) + 1]).collect();
-            let joined: Vec<_> = texts.iter().map(|text| batch.add(text).expect("free space")).collect();
+            let joined: Vec<_> = texts.iter().map(|text| add(&batch, text).expect("free space")).collect();
             for (text, batched) in texts.iter().zip(joined) {
                 assert_eq!(*batch.take(batched), *text);
             }
@@ -115,26 +153,26 @@ mod tests {
     #[test]
     fn input_without_room_is_not_batched() {
         let batch = ReadBatch::default();
-        assert!(batch.add(&[1; BATCHING_REQUEST_MAX_BYTES + 1]).is_none());
+        assert!(add(&batch, &[1; BATCHING_REQUEST_MAX_BYTES + 1]).is_none());
         let limit = BATCHING_BYTES / BATCHING_REQUEST_MAX_BYTES;
         for _ in 0..limit {
-            assert!(batch.add(&[1; BATCHING_REQUEST_MAX_BYTES]).is_some());
+            assert!(add(&batch, &[1; BATCHING_REQUEST_MAX_BYTES]).is_some());
         }
-        assert!(batch.add(&[1; BATCHING_REQUEST_MAX_BYTES]).is_none());
+        assert!(add(&batch, &[1; BATCHING_REQUEST_MAX_BYTES]).is_none());
         for _ in 0..limit {
             batch.release();
         }
-        assert!(batch.add(&[1]).is_some(), "the buffer is free again");
+        assert!(add(&batch, &[1]).is_some(), "the buffer is free again");
     }
 
     #[test]
     fn a_small_batch_disables_batching_for_a_while() {
         let batch = ReadBatch::default();
-        let first = batch.add(b"one").expect("free space");
+        let first = add(&batch, b"one").expect("free space");
         assert_eq!(*batch.take(first), *b"one");
         for _ in 0..BATCHING_RETRY_READS {
-            assert!(batch.add(b"next").is_none());
+            assert!(add(&batch, b"next").is_none());
         }
-        assert!(batch.add(b"again").is_some());
+        assert!(add(&batch, b"again").is_some());
     }
 }

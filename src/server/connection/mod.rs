@@ -7,7 +7,7 @@
 //! worker's `Scratch`.
 //!
 //! Bounds:
-//! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, [`YIELD_AFTER_NS`], [`YIELD_AFTER_READS`] reads or
+//! - A poll ends after [`YIELD_AFTER_REQUESTS`] requests, `YIELD_AFTER_NS`, [`YIELD_AFTER_READS`] reads or
 //!   [`YIELD_AFTER_WRITES`] writes. So a long pipeline does not delay the worker's other clients.
 //! - While more than `client-output-high-watermark` bytes of replies are unsent, no request is executed, and at
 //!   most `INPUT_BACKLOG_BYTES` of input are read. `backpressure` relaxes both bounds for a client that sends on
@@ -19,6 +19,7 @@ mod batching;
 mod blocked_request;
 mod blocking;
 mod certificate;
+mod execution;
 mod gateway;
 mod held;
 mod movable;
@@ -33,28 +34,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
 
-use tokio::time::{Sleep, sleep};
-use tracing::{debug, info};
+use tokio::time::Sleep;
+use tracing::debug;
 
-use crate::base::limits::{
-    MIGRATION_PAUSE_RETRY_MS, WRITE_SLICES, YIELD_AFTER_NS, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS,
-    YIELD_AFTER_WRITES,
-};
+use crate::base::limits::{WRITE_SLICES, YIELD_AFTER_READS, YIELD_AFTER_REQUESTS, YIELD_AFTER_WRITES};
 use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl::login;
-use crate::command::cluster::gateway::handle_message;
 use crate::command::core::context::WorkerLocal;
-use crate::command::core::session::{Closing, GatewaySession, Origin, Session};
-use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
+use crate::command::core::session::{GatewaySession, Origin, Session};
 use crate::hub::clients::{flag, signal};
+use crate::hub::events::action::Cause;
 use crate::hub::security::audit::AuditEvent;
-use crate::resp::args::Args;
-use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
-use crate::resp::request::{RequestLimits, Scan};
-use crate::server::gateway::{GatewayContext, Pipeline};
+use crate::server::gateway::Pipeline;
 use crate::server::net::listener::ListenerKind;
 use crate::server::net::stream::ClientStream;
 use crate::server::yield_task::yield_task;
@@ -62,7 +55,7 @@ use crate::server::yield_task::yield_task;
 use crate::server::connection::backpressure::Backpressure;
 use crate::server::connection::batching::BatchedInput;
 use crate::server::connection::gateway::new_pipeline;
-use crate::server::connection::held::{held_bytes, hold};
+use crate::server::connection::held::held_bytes;
 use crate::server::connection::movable::MovableState;
 use crate::server::connection::scratch::{ClientGuard, Scratch, reply_buffer};
 
@@ -350,224 +343,6 @@ impl Connection {
         }
     }
 
-    /// Executes requests from the connection's own buffer.
-    fn execute_buffered(
-        &mut self,
-        cx: &mut Context<'_>,
-        scratch: &mut Scratch,
-        budget: &mut TurnBudget,
-    ) -> NextStep {
-        if budget.requests == 0 {
-            return NextStep::Yield;
-        }
-        let input = mem::take(&mut self.movable.input);
-        self.movable.consumed +=
-            self.execute(&input[self.movable.consumed..], &mut scratch.worker, &mut scratch.output, budget);
-        if self.movable.consumed < input.len() {
-            self.movable.input = input;
-        } else {
-            self.movable.consumed = 0;
-        }
-        self.finish_batch(cx, scratch);
-        NextStep::Continue
-    }
-
-    /// Executes the requests at the start of `input` and returns the number of bytes used. It stops at the end
-    /// of the input, at an incomplete or invalid request, and before a request that must wait. The limits of a
-    /// poll and of the unsent replies stop it, too.
-    fn execute(
-        &mut self,
-        input: &[u8],
-        worker: &mut WorkerLocal,
-        output: &mut Reply,
-        budget: &mut TurnBudget,
-    ) -> usize {
-        worker.refresh_now();
-        let started_ns = worker.state.last_end_ns;
-        let config = worker.state.config();
-        let bulk_max = config.proto_max_bulk_len as usize;
-        let pause_bytes = self.high_watermark(config);
-        let hard_bytes = self.guard.client.output_limit(&config.client_output_buffer_limit).hard_bytes;
-        let limit_bytes = self.reply_limit_bytes(config);
-        self.movable.missing_bytes = 0;
-        self.use_certificate(worker);
-        let mut unsent = self.movable.unsent.take();
-        let start = unsent.as_deref().map(Reply::mark);
-        let reply = reply_buffer(&mut unsent, output, self.movable.protocol);
-        reply.set_limit(limit_bytes);
-        if let Some(pipeline) = &mut self.pipeline {
-            pipeline.begin_batch(&worker.hub, reply, pause_bytes);
-        }
-        // The first request is executed at once. Any further ones are a pipeline, for which prefetching pays.
-        let mut at = 0;
-        let mut prefetched_until = 1;
-        worker.state.lookahead.clear();
-        while at < input.len()
-            && budget.requests > 0
-            && self.movable.state == ConnectionState::Open
-            && self.movable.blocked.is_none()
-            && !reply.is_truncated()
-        {
-            if at >= prefetched_until {
-                if worker.state.last_end_ns - started_ns > YIELD_AFTER_NS {
-                    budget.requests = 0;
-                    break;
-                }
-                let lookahead = &mut worker.state.lookahead;
-                let keyspace = &worker.hub.keyspace;
-                prefetched_until =
-                    at + lookahead.prefetch_batch(keyspace, self.movable.session.db, &input[at..]);
-            }
-            let limits = RequestLimits::new(bulk_max, self.movable.session.authenticated);
-            match self.movable.scanner.scan(&input[at..], &limits) {
-                Scan::Request { consumed_bytes } => {
-                    if !self.execute_one(&input[at..], consumed_bytes, worker, reply) {
-                        break;
-                    }
-                    at += consumed_bytes;
-                }
-                Scan::Nothing { consumed_bytes } => at += consumed_bytes,
-                Scan::Incomplete { wanted_bytes } => {
-                    self.movable.missing_bytes = wanted_bytes;
-                    break;
-                }
-                Scan::Error(error) => {
-                    reply.error(&error.into());
-                    self.movable.state = ConnectionState::Closing;
-                }
-            }
-            budget.requests -= 1;
-            if exceeds(reply.pending_bytes(), pause_bytes) || exceeds(reply.pending_bytes(), hard_bytes) {
-                break;
-            }
-        }
-        self.end_execution(worker, reply, start, hard_bytes);
-        self.movable.unsent = unsent;
-        worker.state.stats.busy_ns.add(worker.state.last_end_ns - started_ns);
-        at
-    }
-
-    /// Ends a batch whose replies begin at `start`.
-    fn end_execution(
-        &mut self,
-        worker: &mut WorkerLocal,
-        reply: &mut Reply,
-        start: Option<OutputMark>,
-        hard_bytes: u64,
-    ) {
-        self.movable.scanner.release_excess();
-        self.movable.protocol = reply.proto();
-        reply.set_limit(0);
-        if reply.is_truncated() {
-            return self.evict_for_reply(worker, reply);
-        }
-        if let Some(pipeline) = &mut self.pipeline {
-            pipeline.finish_batch(&worker.hub, reply);
-        }
-        hold(&mut self.movable.held, &mut self.movable.session, start, reply);
-        self.check_output(worker, reply.pending_bytes(), hard_bytes);
-    }
-
-    /// Checks whether replies may be sent. `reply_bytes` is the size of the unsent ones.
-    fn check_output(&mut self, worker: &mut WorkerLocal, reply_bytes: usize, hard_bytes: u64) {
-        // Like Redis, this closes the connection even if the socket could accept the replies.
-        if hard_bytes != 0 && exceeds(reply_bytes + self.guard.client.outbox_bytes(), hard_bytes) {
-            self.close_over_output_limit(worker);
-        }
-        if !worker.may_send_replies() {
-            info!(
-                "closing {}: the node's lease expired before the replies were sent",
-                self.guard.client.peer
-            );
-            self.movable.state = ConnectionState::Aborted;
-        }
-    }
-
-    /// Executes the request of `length` bytes that the scanner found. Returns false if the request must wait.
-    #[inline]
-    fn execute_one(
-        &mut self,
-        input: &[u8],
-        length: usize,
-        worker: &mut WorkerLocal,
-        reply: &mut Reply,
-    ) -> bool {
-        let args = self.movable.scanner.args(input);
-        if input[0] != b'*' && is_http(args) {
-            info!(
-                "closing {}: it sent an HTTP request (possible cross-protocol attack)",
-                self.guard.client.peer
-            );
-            self.movable.state = ConnectionState::Aborted;
-            return false;
-        }
-        // A client without the password gets its errors at once, so that it cannot fill the input buffer.
-        if let Some((_, deadline_ms)) = worker.hub.clients.paused(worker.state.now_ms)
-            && self.movable.session.authenticated
-            && paused_by(worker, &self.movable.session, args).is_some()
-        {
-            let wait_ms = deadline_ms.saturating_sub(worker.state.now_ms);
-            self.pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
-            worker.hub.clients.set_blocked(&self.guard.client, true);
-            return false;
-        }
-        if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
-            return false;
-        }
-        let link_mark = self.movable.session.link().is_some().then(|| reply.mark());
-        if link_mark.is_some() && handle_message(&worker.hub, &mut self.movable.session, reply, args) {
-            return true;
-        }
-        match (execute(worker, &mut self.movable.session, reply, args), &mut self.pipeline) {
-            (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
-            (CommandOutcome::Blocked, _) => {
-                let args = args.to_owned();
-                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
-                self.block(worker, reply, args);
-                return true;
-            }
-            (CommandOutcome::Offload, _) => {
-                let args = args.to_owned();
-                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
-                self.offload(worker, reply, args);
-                return true;
-            }
-            (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
-            (CommandOutcome::Remote(slot), pipeline) => {
-                let pipeline = pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref()));
-                let raw = (input[0] == b'*').then(|| &input[..length]);
-                let pool = &self.guard.context.upstreams;
-                let mut context =
-                    GatewayContext { upstreams: pool, worker, session: &mut self.movable.session };
-                if !pipeline.submit(&mut context, reply, args, raw, slot) {
-                    return false;
-                }
-            }
-            (CommandOutcome::Retry, pipeline) => {
-                if pipeline.as_mut().is_some_and(|pipeline| pipeline.wait_until_drained()) {
-                    return false;
-                }
-                self.pause = Some(Box::pin(sleep(Duration::from_millis(MIGRATION_PAUSE_RETRY_MS))));
-                worker.hub.clients.set_blocked(&self.guard.client, true);
-                worker.hub.cluster.wake_when_resumed(&self.guard.client);
-                return false;
-            }
-        }
-        self.end_request();
-        true
-    }
-
-    /// Counts an executed request, which may have asked to close the connection.
-    #[inline]
-    fn end_request(&mut self) {
-        self.guard.client.commands.add(1);
-        match self.movable.session.closing {
-            None => {}
-            Some(Closing::AfterReply) => self.movable.state = ConnectionState::Closing,
-            Some(Closing::Now) => self.movable.state = ConnectionState::Aborted,
-        }
-    }
-
     /// Ends a batch: updates CLIENT LIST and writes the replies.
     #[inline]
     fn finish_batch(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) {
@@ -635,7 +410,8 @@ impl Connection {
 
     #[cold]
     fn close_over_output_limit(&mut self, worker: &WorkerLocal) {
-        info!("closing {}: its unsent replies exceed client-output-buffer-limit", self.guard.client.peer);
+        let client = &self.guard.client;
+        worker.hub.record_cut_off(client, Cause::OutputLimit, client.unsent_bytes() as usize);
         worker.state.stats.output_limit_closed.add(1);
         if self.guard.client.has(flag::PUBSUB) {
             worker.hub.pubsub.record_dropped_client();
@@ -678,10 +454,4 @@ fn write(
 /// Whether `bytes` exceeds `bound`. A bound of 0 means no limit.
 fn exceeds(bytes: usize, bound: u64) -> bool {
     bound != 0 && bytes as u64 > bound
-}
-
-/// Whether an inline request is part of an HTTP request. A web page can make a browser send one to any port,
-/// with commands in its body.
-fn is_http(args: Args<'_>) -> bool {
-    args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:")
 }

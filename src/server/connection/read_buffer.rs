@@ -5,15 +5,14 @@
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use tracing::info;
-
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
 use crate::command::core::context::WorkerLocal;
 use crate::hub::clients::Client;
+use crate::hub::events::action::Cause;
 use crate::resp::error::ProtocolError;
-use crate::server::connection::batching::ReadBatch;
-use crate::server::connection::scratch::{Scratch, reply_buffer};
+use crate::server::connection::scratch::{Executor, Scratch, reply_buffer};
+use crate::store::index::prefetch::PrefetchTarget;
 
 impl Connection {
     /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The connection has no
@@ -28,37 +27,34 @@ impl Connection {
             return NextStep::Yield;
         }
         budget.reads -= 1;
-        let Scratch { worker, input, batch, output } = scratch;
+        let Scratch { worker, input, batch, scanned, output } = scratch;
         let length = match self.stream.poll_read(cx, input) {
             Poll::Pending => return self.on_no_input(),
             Poll::Ready(Ok(length)) if length > 0 => length,
             Poll::Ready(end) => return self.on_read_end(end),
         };
         count_read(worker, &self.guard.client, length);
-        if self.add_to_batch(&input[..length], batch, worker) {
-            return NextStep::YieldToReady;
+        if self.movable.unsent.is_none() && self.pipeline.is_none() {
+            self.batched = batch.add(&input[..length], |copy| {
+                if scanned.scan(copy, 1) == 0 {
+                    return PrefetchTarget::NONE;
+                }
+                worker.lookahead.target(
+                    &worker.hub.keyspace,
+                    self.movable.session.db,
+                    scanned.request(0, copy).1,
+                )
+            });
+            if self.batched.is_some() {
+                return NextStep::YieldToReady;
+            }
         }
-        let used = self.execute(&input[..length], worker, output, budget);
+        let used = self.execute(&input[..length], None, Executor { worker, scanned, output }, budget);
         if used < length {
             self.buffer_input(&input[used..length]);
         }
         self.finish_batch(cx, scratch);
         NextStep::Continue
-    }
-
-    /// Adds the input to the worker's batch and prefetches its keys. Returns false if it must be executed at
-    /// once.
-    #[inline]
-    fn add_to_batch(&mut self, input: &[u8], batch: &ReadBatch, worker: &mut WorkerLocal) -> bool {
-        if self.movable.unsent.is_some() || self.pipeline.is_some() {
-            return false;
-        }
-        self.batched = batch.add(input);
-        if self.batched.is_none() {
-            return false;
-        }
-        worker.state.lookahead.prefetch_one(&worker.hub.keyspace, self.movable.session.db, input);
-        true
     }
 
     /// Executes the input that was batched in the previous poll.
@@ -69,12 +65,14 @@ impl Connection {
         budget: &mut TurnBudget,
     ) -> NextStep {
         let Some(batched) = self.batched.take() else { return NextStep::Continue };
-        let Scratch { worker, output, batch, .. } = scratch;
-        worker.state.lookahead.continue_prefetch(&worker.hub.keyspace);
+        let Scratch { worker, batch, scanned, output, .. } = scratch;
+        let key =
+            batch.key(&batched, |keys| worker.hub.keyspace.prefetch_batch(keys, worker.lookahead.depth()));
         let input = batch.take(batched);
         // Messages from other threads may have filled or closed the socket in between.
         let is_ready = self.movable.state == ConnectionState::Open && self.movable.unsent.is_none();
-        let used = if is_ready { self.execute(&input, worker, output, budget) } else { 0 };
+        let executor = Executor { worker, scanned, output };
+        let used = if is_ready { self.execute(&input, Some(key), executor, budget) } else { 0 };
         if used < input.len() {
             self.buffer_input(&input[used..]);
         }
@@ -122,13 +120,11 @@ impl Connection {
     /// Closes the connection if its input exceeds `client-query-buffer-limit`, with an error if no earlier reply
     /// is missing.
     fn check_query_limit(&mut self, cx: &mut Context<'_>, scratch: &mut Scratch) -> NextStep {
-        if !exceeds(
-            self.movable.input.len() - self.movable.consumed,
-            scratch.worker.state.config().client_query_buffer_limit,
-        ) {
+        let input_bytes = self.movable.input.len() - self.movable.consumed;
+        if !exceeds(input_bytes, scratch.worker.state.config().client_query_buffer_limit) {
             return NextStep::Continue;
         }
-        info!("closing {}: its requests exceed client-query-buffer-limit", self.guard.client.peer);
+        scratch.worker.hub.record_cut_off(&self.guard.client, Cause::QueryLimit, input_bytes);
         scratch.worker.state.stats.query_limit_closed.add(1);
         if self.movable.blocked.is_some() || self.awaits_remote_replies() {
             return NextStep::Close;

@@ -15,6 +15,7 @@ use crate::hub::Hub;
 use crate::hub::clients::Client;
 use crate::hub::pubsub::forward::Scope;
 use crate::metrics::workers::WorkerStats;
+use crate::resp::ahead::ScannedRequests;
 use crate::resp::reply::{Proto, Reply};
 use crate::server::connection::batching::ReadBatch;
 use crate::server::connection::transfer::ConnectionSlot;
@@ -60,6 +61,7 @@ impl WorkerContext {
                     worker,
                     input: vec![0; READ_BYTES].into_boxed_slice(),
                     batch: Rc::clone(&batch),
+                    scanned: ScannedRequests::default(),
                     output: Reply::default(),
                 }),
                 hub,
@@ -90,8 +92,17 @@ pub struct Scratch {
     pub input: Box<[u8]>,
     /// Short requests of several connections, to be executed after all are read.
     pub batch: Rc<ReadBatch>,
+    /// The next requests of the input that is being executed.
+    pub scanned: ScannedRequests,
     /// Reply buffer for connections without unsent replies.
     pub output: Reply,
+}
+
+/// The parts of a [`Scratch`] that the execution of requests needs, whose input may lie in another part.
+pub struct Executor<'a> {
+    pub worker: &'a mut WorkerLocal,
+    pub scanned: &'a mut ScannedRequests,
+    pub output: &'a mut Reply,
 }
 
 /// Registration of a connection with its worker and in the client list. Dropping it removes both, unless the

@@ -31,7 +31,6 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
     let mut reply = Reply::new(proto);
     let mut scanner = Scanner::new();
     let limits = RequestLimits::new(REQUEST_MAX_BYTES, true);
-    context.worker.state.lookahead.clear();
     let mut at = 0;
     let mut is_refused = false;
     let mut last = Vec::new();

@@ -12,6 +12,7 @@ use crate::command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedP
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::link::{LinkClient, LinkMessage, PROVISIONAL};
 use crate::hub::Hub;
+use crate::hub::clients::Client;
 use crate::resp::reply::Reply;
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
 use crate::server::gateway::link::Caller;
@@ -199,11 +200,12 @@ impl PendingRequest {
 
     /// Ends a round of a command on all slots, whose parts must be done. Returns whether slots are missing, and the
     /// request has new parts to send for them.
-    pub fn begin_next_round(&mut self, worker: &WorkerLocal) -> bool {
+    pub fn begin_next_round(&mut self, worker: &WorkerLocal, client: &Client) -> bool {
         let Some(coverage) = &mut self.coverage else { return false };
         let view = worker.hub.cluster.router.view();
         let replies = self.parts.iter().filter_map(RequestPart::reply);
         if !coverage.end_round(replies, &view, worker.state.clock.wall_ms()) {
+            coverage.record_removal(&worker.hub, client);
             return false;
         }
         self.parts = coverage.begin_round(&view).into_iter().map(RequestPart::from).collect();

@@ -30,12 +30,11 @@ impl RetryPolicy<'_> {
     /// Decides about a part without an ordinary reply.
     pub fn decide(&self, worker: &WorkerLocal, part: &mut RequestPart, outcome: CallOutcome) -> PartState {
         let now_ms = worker.state.now_ms;
-        let errors = &worker.hub.cluster.gateway.errors;
         match (self.kind, &outcome) {
             // The keys are not watched now, so the next EXEC does nothing.
             (RequestKind::Watch, _) => return PartState::Done(OK.to_vec()),
             (_, CallOutcome::Lost) if self.writes => {
-                increment(errors);
+                increment(&worker.hub.cluster.gateway.errors);
                 return PartState::Done(REPLY_LOST.to_vec());
             }
             (RequestKind::ExecAfterWatch, _) => {
@@ -63,13 +62,17 @@ impl RetryPolicy<'_> {
             part.retry_deadline_ms = now_ms + GATEWAY_RETRY_MAX_MS;
         }
         if now_ms >= part.retry_deadline_ms {
-            increment(errors);
-            return PartState::Done(match outcome {
+            increment(&worker.hub.cluster.gateway.errors);
+            let reply = match outcome {
                 CallOutcome::Refused(refusal) if !matches!(refusal, Refusal::Moved(_)) => {
                     refusal.client_reply()
                 }
                 _ => UNREACHABLE.to_vec(),
-            });
+            };
+            if reply.starts_with(b"-CLUSTERDOWN ") {
+                increment(&worker.hub.cluster.counters.clusterdown_errors);
+            }
+            return PartState::Done(reply);
         }
         PartState::Unsent
     }

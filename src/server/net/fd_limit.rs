@@ -8,7 +8,9 @@ use anyhow::{Context, bail};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-use crate::base::limits::{DESCRIPTORS_PER_WORKER, DESCRIPTORS_RESERVED, GATEWAY_LINKS_MAX};
+use crate::base::limits::{
+    DESCRIPTORS_PER_WORKER, DESCRIPTORS_RESERVED, GATEWAY_LINKS_MAX, HTTP_CONNECTIONS_MAX,
+};
 use crate::config::Config;
 use crate::hub::Hub;
 
@@ -17,9 +19,9 @@ use crate::hub::Hub;
 pub fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
     let reserved = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_WORKER * hub.stats.workers.len() as u64;
     let wanted = hub.config.load().maxclients;
-    // Links come on top of the clients, as far as the system allows.
+    // Links and viewers of the page come on top of the clients, as far as the system allows.
     let links = if hub.cluster.is_enabled() { GATEWAY_LINKS_MAX as u64 } else { 0 };
-    let possible = raise_limit(wanted.saturating_add(links), reserved);
+    let possible = raise_limit(wanted.saturating_add(links + HTTP_CONNECTIONS_MAX as u64), reserved);
     if possible == 0 {
         bail!("the limit of open files is too low for any client; raise it above {reserved} (ulimit -n)");
     }

@@ -1,21 +1,25 @@
-//! HTTP port: `/metrics` for Prometheus, `/healthz` and `/readyz` for probes, and an index page.
+//! HTTP port: the live page with its `/overview.json`, `/metrics` for Prometheus, and `/healthz` and `/readyz` for probes.
 //!
 //! It has a thread of its own, so that a scrape does not delay clients. A second thread renders the metrics, because
 //! that waits for the lock of each shard, and probes must not. One request per connection, few
-//! connections at a time, short headers, no body, and a time limit bound its cost. It is read-only and has no
-//! password, so it listens on loopback by default. With `tls-metrics`, a client certificate can protect `/metrics`.
+//! connections at a time, short headers, no body, and a time limit bound its cost. It is read-only, and needs a
+//! password only for the names in the overview, so it listens on loopback by default. With `tls-metrics`, a client
+//! certificate can protect `/metrics` and the overview.
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use futures_util::future::BoxFuture;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::header::{
+    ALLOW, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -37,9 +41,14 @@ use crate::config::Config;
 use crate::config::tls::TlsConfigs;
 use crate::hub::security::admission::Admission;
 use crate::server::net::listener::{self, BoundListener};
+use crate::server::net::page;
+use crate::server::net::viewer::{Refusal, Viewer};
 
 /// Renders the metrics. Called for each request to `/metrics`, one at a time.
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// Gives the overview in JSON, with the names that the viewer may see. Called for each request to `/overview.json`.
+pub type OverviewSource = Arc<dyn Fn(Viewer) -> BoxFuture<'static, Result<Bytes, Refusal>> + Send + Sync>;
 
 /// The reason why the server accepts no requests, in one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,6 +66,7 @@ pub type TlsSource = Arc<dyn Fn() -> Option<Arc<TlsConfigs>> + Send + Sync>;
 #[derive(Clone)]
 pub struct HttpSources {
     pub metrics: MetricsRenderer,
+    pub overview: OverviewSource,
     pub readiness: ReadinessCheck,
     pub tls: TlsSource,
 }
@@ -64,14 +74,14 @@ pub struct HttpSources {
 /// The thread that renders the metrics ends after this time without a scrape.
 const RENDERER_IDLE_MAX: Duration = Duration::from_secs(600);
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
-const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Content type of the Prometheus text format.
 const EXPOSITION: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-const INDEX: &str = "<!DOCTYPE html>\n<html lang=\"en\"><title>Larder</title><h1>Larder</h1>\n<ul>\
-    <li><a href=\"/metrics\">/metrics</a>: metrics for Prometheus</li>\
-    <li><a href=\"/healthz\">/healthz</a>: 200 while the process is alive</li>\
-    <li><a href=\"/readyz\">/readyz</a>: 200 while the server is ready, otherwise 503</li>\
-    </ul></html>\n";
+/// The page runs no script but its own, and sends nothing to another server, whatever the name of a key may be.
+const PAGE_POLICY: HeaderValue = HeaderValue::from_static(
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
+     base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+);
 
 /// Running HTTP port. Dropping it closes the port and ends its thread.
 #[derive(Debug)]
@@ -184,7 +194,7 @@ pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl F
                 connections.spawn(async move {
                     tokio::select! {
                         biased;
-                        () = connection(stream, pages) => {}
+                        () = connection(stream, from.ip(), pages) => {}
                         _ = displaced => {}
                     }
                 });
@@ -217,19 +227,37 @@ impl Pages {
         });
         match rendered.await {
             Ok(text) => response(StatusCode::OK, EXPOSITION, text),
-            Err(_) => response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "see the server's log\n".to_owned()),
+            Err(_) => response(StatusCode::INTERNAL_SERVER_ERROR, TEXT, "see the server's log\n"),
+        }
+    }
+
+    async fn overview(&self, viewer: Viewer) -> Response<Full<Bytes>> {
+        match (self.sources.overview)(viewer).await {
+            Ok(json) => response(StatusCode::OK, JSON, json),
+            // Without the header WWW-Authenticate, the browser leaves the dialogue to the page.
+            Err(refusal) => response(refusal.status(), TEXT, format!("{refusal}\n")),
         }
     }
 }
 
-async fn connection(stream: TcpStream, pages: Pages) {
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+struct Peer {
+    address: IpAddr,
+    /// It has presented a certificate, or needs none.
+    may_read: bool,
+}
+
+async fn connection(stream: TcpStream, address: IpAddr, pages: Pages) {
     let served = async {
         let tls = (pages.sources.tls)()
             .and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
-        let Some((config, requires_certificate)) = tls else { return respond(stream, &pages, true).await };
+        let Some((config, requires_certificate)) = tls else {
+            return respond(stream, &pages, Peer { address, may_read: true }).await;
+        };
         let stream = TlsAcceptor::from(config).accept(stream).await?;
-        let may_scrape = !requires_certificate || stream.get_ref().1.peer_certificates().is_some();
-        respond(stream, &pages, may_scrape).await
+        let may_read = !requires_certificate || stream.get_ref().1.peer_certificates().is_some();
+        respond(stream, &pages, Peer { address, may_read }).await
     };
     match timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS), served).await {
         Ok(Ok(())) => {}
@@ -238,13 +266,9 @@ async fn connection(stream: TcpStream, pages: Pages) {
     }
 }
 
-async fn respond(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    pages: &Pages,
-    may_scrape: bool,
-) -> io::Result<()> {
+async fn respond(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &Pages, peer: Peer) -> io::Result<()> {
     let service = service_fn(|request: Request<Incoming>| async move {
-        Ok::<_, Infallible>(route(request.method(), request.uri().path(), pages, may_scrape).await)
+        Ok::<_, Infallible>(route(request, pages, peer).await)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -256,35 +280,45 @@ async fn respond(
     connection.await.map_err(io::Error::other)
 }
 
-async fn route(method: &Method, path: &str, pages: &Pages, may_scrape: bool) -> Response<Full<Bytes>> {
-    if method != Method::GET && method != Method::HEAD {
-        let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n".to_owned());
+async fn route(request: Request<Incoming>, pages: &Pages, peer: Peer) -> Response<Full<Bytes>> {
+    if request.method() != Method::GET && request.method() != Method::HEAD {
+        let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n");
         refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refusal;
     }
-    match path {
-        "/metrics" if may_scrape => pages.metrics().await,
-        "/metrics" => response(StatusCode::FORBIDDEN, TEXT, "present a client certificate\n".to_owned()),
-        "/healthz" => response(StatusCode::OK, TEXT, "alive\n".to_owned()),
+    match request.uri().path() {
+        "/metrics" | "/overview.json" if !peer.may_read => {
+            response(StatusCode::FORBIDDEN, TEXT, "present a client certificate\n")
+        }
+        "/metrics" => pages.metrics().await,
+        "/overview.json" => pages.overview(Viewer::of(peer.address, request.headers())).await,
+        "/healthz" => response(StatusCode::OK, TEXT, "alive\n"),
         "/readyz" => match (pages.sources.readiness)() {
-            Ok(()) => response(StatusCode::OK, TEXT, "ready\n".to_owned()),
+            Ok(()) => response(StatusCode::OK, TEXT, "ready\n"),
             Err(reason) => response(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("not ready: {reason}\n")),
         },
-        "/" => response(StatusCode::OK, HTML, INDEX.to_owned()),
-        _ => response(StatusCode::NOT_FOUND, TEXT, "not found; see /\n".to_owned()),
+        path => match page::asset(path) {
+            Some(asset) => response(StatusCode::OK, HeaderValue::from_static(asset.content_type), asset.body),
+            None => response(StatusCode::NOT_FOUND, TEXT, "not found; see /\n"),
+        },
     }
 }
 
-fn response(status: StatusCode, kind: HeaderValue, body: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
+fn response(status: StatusCode, kind: HeaderValue, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, kind);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, kind);
+    headers.insert(CONTENT_SECURITY_POLICY, PAGE_POLICY);
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    // The files of the page change with an upgrade, and the overview may have names.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{HttpServer, HttpSources, MetricsRenderer, NotReady, ReadinessCheck};
+    use super::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource, ReadinessCheck};
     use crate::base::limits::HTTP_CONNECTIONS_MAX;
     use crate::config::types::BindAddress;
     use crate::server::net::listener;
@@ -303,11 +337,12 @@ mod tests {
         let ready: ReadinessCheck = Arc::new(move || {
             if flag.load(Ordering::Relaxed) { Ok(()) } else { Err(NotReady("no lease".to_owned())) }
         });
+        let overview: OverviewSource = Arc::new(|_| Box::pin(async { Ok("{}".into()) }));
         let local = BindAddress::parse("127.0.0.1").expect("an address");
         let bound = listener::bind_one(local, 0, 16).expect("a free port").expect("loopback exists");
         let http = HttpServer::spawn(
             vec![bound],
-            HttpSources { metrics: page, readiness: ready, tls: Arc::new(|| None) },
+            HttpSources { metrics: page, overview, readiness: ready, tls: Arc::new(|| None) },
         )
         .expect("a thread");
         let address = http.local_addrs()[0];
@@ -353,7 +388,8 @@ mod tests {
         );
         ready.store(true, Ordering::Relaxed);
         assert!(get(address, "/readyz").starts_with("HTTP/1.1 200 "));
-        assert!(get(address, "/").contains("href=\"/metrics\""));
+        assert!(get(address, "/").contains("content-type: text/html"));
+        assert!(get(address, "/overview.json").ends_with("\r\n\r\n{}"));
         assert!(get(address, "/etc/passwd").starts_with("HTTP/1.1 404 "));
         let head = exchange(address, "HEAD /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
         assert!(head.starts_with("HTTP/1.1 200 ") && !head.contains("larder_up"), "{head}");

@@ -4,11 +4,13 @@
 //! have exactly the entries that this node may evict, whatever the policy. So they also say whether there are any.
 //!
 //! ```text
-//! policy  the maxmemory policies         fifo    one queue of entries
-//! s3fifo  the algorithm behind most      ghost   fingerprints of evicted keys
-//! rounds  the choice of the shard        pinned  keys with the rule EVICT no
+//! policy     the maxmemory policies        fifo    one queue of entries
+//! s3fifo     the algorithm behind most     ghost   fingerprints of evicted keys
+//! decisions  its choices, without queues   pinned  keys with the rule EVICT no
+//! rounds     the choice of the shard
 //! ```
 
+pub(super) mod decisions;
 pub(super) mod fifo;
 pub mod ghost;
 pub mod pinned;
@@ -41,7 +43,7 @@ impl Db {
         let handle = if self.spares_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
         let queue = entry::queue(self.arena.cell(handle));
         let bytes = self.footprint(handle);
-        let (hashed, found) = self.find_by_handle(handle)?;
+        let (hashed, found) = self.entry_at(handle);
         if self.is_paused(hashed.slot) {
             if queue != Queue::None {
                 self.queues.remove(&mut self.arena, handle, bytes);

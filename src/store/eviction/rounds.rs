@@ -17,8 +17,9 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use crate::store::eviction::decisions::{MAIN, SMALL};
 use crate::store::eviction::policy::Policy;
-use crate::store::eviction::s3fifo::{EvictionSlice, MAIN, SMALL, Stop};
+use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::store::keyspace::{Keyspace, ShardGuard};
 use crate::store::shard::Shard;
 

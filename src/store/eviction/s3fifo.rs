@@ -11,24 +11,16 @@
 //! or 1 to 3 % in shards of fewer than a hundred entries. `tests/bench/policy.rs` compares this code with the
 //! simulation behind these figures. `rounds` keeps the queues of all shards in step.
 
+use super::decisions::{Candidate, Decisions, MAIN, SMALL};
 use super::fifo::Fifo;
-use super::ghost::GhostQueue;
 use crate::store::entry::{self, Queue};
 use crate::store::memory::arena::{Arena, Handle};
 
-const SHARE_MIN: f64 = 0.01;
-const SHARE_MAX: f64 = 0.90;
-const SHARE_START: f64 = 0.10;
 /// Entries that one slice of eviction examines at most, for all its victims together.
 pub(in crate::store) const CANDIDATES_MAX: usize = 1024;
 
 /// Estimated bytes of a pinned entry in the index and the expiry index.
 const PINNED_INDEX_BYTES: usize = 12;
-
-/// Index of the small queue in arrays with a value for each queue.
-pub(super) const SMALL: usize = 0;
-/// Index of the main queue.
-pub(super) const MAIN: usize = 1;
 
 /// Bounds and progress of one slice of eviction, under one hold of a shard's lock. By default, only the number of
 /// examined entries is bounded.
@@ -111,12 +103,7 @@ impl SizedFifo {
 pub struct S3Fifo {
     small: SizedFifo,
     main: SizedFifo,
-    small_ghost: GhostQueue,
-    main_ghost: GhostQueue,
-    /// Target share of the small queue, in bytes.
-    small_share: f64,
-    /// Plain S3-FIFO for the LFU policies: the share is fixed, and new entries need a second access to stay.
-    is_share_fixed: bool,
+    decisions: Decisions,
     /// Memory of the entries in [`Queue::Pinned`].
     pinned_bytes: usize,
 }
@@ -127,20 +114,14 @@ impl S3Fifo {
         Self {
             small: SizedFifo::new(Queue::Small),
             main: SizedFifo::new(Queue::Main),
-            small_ghost: GhostQueue::default(),
-            main_ghost: GhostQueue::default(),
-            small_share: SHARE_START,
-            is_share_fixed,
+            decisions: Decisions::new(is_share_fixed),
             pinned_bytes: 0,
         }
     }
 
     /// Switches between the adaptive and the fixed share.
     pub fn set_share_fixed(&mut self, fixed: bool) {
-        self.is_share_fixed = fixed;
-        if fixed {
-            self.small_share = SHARE_START;
-        }
+        self.decisions.set_share_fixed(fixed);
     }
 
     /// Number of entries in both queues.
@@ -160,26 +141,18 @@ impl S3Fifo {
 
     /// Bytes by which the small queue exceeds its target share; negative if it is below.
     pub(super) fn small_surplus_bytes(&self) -> f64 {
-        self.small.bytes as f64 - self.small_share * (self.small.bytes + self.main.bytes) as f64
+        self.decisions.small_surplus_bytes(self.queued_bytes())
     }
 
     /// Heap memory of queues and ghosts in bytes.
     pub fn bytes(&self) -> usize {
         let queues = self.small.fifo.bytes() + self.main.fifo.bytes();
-        queues + self.small_ghost.bytes() + self.main_ghost.bytes()
+        queues + self.decisions.bytes()
     }
 
     /// Adds a new entry of `bytes`: to the main queue if a ghost remembers its key, else to the small one.
     pub fn admit(&mut self, arena: &mut Arena, handle: Handle, hash: u64, bytes: usize) {
-        let queue = if self.small_ghost.take(hash) {
-            self.adapt_small_share(self.main_ghost.entries(), self.small_ghost.entries(), 1.0);
-            Queue::Main
-        } else if self.main_ghost.take(hash) {
-            self.adapt_small_share(self.small_ghost.entries(), self.main_ghost.entries(), -1.0);
-            Queue::Main
-        } else {
-            Queue::Small
-        };
+        let queue = self.decisions.admit(hash, self.entries());
         self.push(arena, queue, handle, bytes);
     }
 
@@ -232,10 +205,7 @@ impl S3Fifo {
             }
             let from_small = match slice.queue {
                 Some(queue) => queue == SMALL,
-                None => {
-                    self.small.fifo.entries() > 0
-                        && (self.main.fifo.entries() == 0 || self.small_surplus_bytes() >= 0.0)
-                }
+                None => self.decisions.examines_small(self.queued_bytes()),
             };
             let index = if from_small { SMALL } else { MAIN };
             let queue = if from_small { &mut self.small } else { &mut self.main };
@@ -246,13 +216,11 @@ impl S3Fifo {
             let handle = queue.fifo.oldest(arena)?;
             let bytes = footprint(arena, handle);
             slice.quota_bytes[index] -= bytes as i64;
-            let needed = self.hits_required(bytes, mean, from_small);
             let frequency = entry::frequency(arena.cell(handle));
-            if frequency < needed || !slice.count_examined() {
-                return Some(handle);
-            }
+            let candidate = Candidate { is_in_small: from_small, frequency, bytes };
+            let kept = self.decisions.kept_frequency(candidate, mean);
+            let Some(kept) = kept.filter(|_| slice.count_examined()) else { return Some(handle) };
             self.remove(arena, handle, bytes);
-            let kept = if from_small { 0 } else { frequency - needed };
             entry::set_frequency(arena.cell_mut(handle), kept);
             self.push(arena, Queue::Main, handle, bytes);
         }
@@ -260,14 +228,7 @@ impl S3Fifo {
 
     /// Adds an evicted key to the ghosts of its former queue.
     pub fn remember_evicted(&mut self, queue: Queue, hash: u64) {
-        let resident = self.entries();
-        let (ghost, entries) = match queue {
-            Queue::Small => (&mut self.small_ghost, resident * 3 / 4),
-            Queue::Main => (&mut self.main_ghost, resident / 4),
-            Queue::None | Queue::Pinned => return,
-        };
-        ghost.resize(entries);
-        ghost.insert(hash);
+        self.decisions.remember_evicted(queue, hash, self.entries());
     }
 
     /// Appends an entry that is in no queue.
@@ -279,27 +240,6 @@ impl S3Fifo {
         let Some(queue) = self.queue_mut(queue) else { return };
         queue.bytes += bytes;
         queue.fifo.push(arena, handle);
-    }
-
-    /// Accesses that an entry needs to stay: more for entries above the mean size, and two for new entries in
-    /// plain S3-FIFO.
-    fn hits_required(&self, bytes: usize, mean: usize, from_small: bool) -> u8 {
-        let by_size = if bytes <= 2 * mean {
-            1
-        } else if bytes <= 8 * mean {
-            2
-        } else {
-            3
-        };
-        if self.is_share_fixed && from_small { by_size.max(2) } else { by_size }
-    }
-
-    fn adapt_small_share(&mut self, other: usize, own: usize, sign: f64) {
-        if self.is_share_fixed {
-            return;
-        }
-        let step = (other as f64 / own.max(1) as f64).max(1.0) / self.entries().max(1) as f64;
-        self.small_share = (self.small_share + sign * step).clamp(SHARE_MIN, SHARE_MAX);
     }
 
     fn queue_mut(&mut self, queue: Queue) -> Option<&mut SizedFifo> {

@@ -24,6 +24,10 @@ const MARK_ONE: u8 = 1;
 const MARK_BRANCH: u8 = 2;
 /// Entries from which a bucket is allocated with spare capacity.
 const SPARE_ROOM_MIN: usize = 16;
+/// After removals a bucket keeps room for this part of its entries, up to the maximum. In a full cache each write
+/// removes one key and adds another, and would otherwise move both their buckets.
+const CHURN_DIVISOR: usize = 4;
+const CHURN_MAX: usize = 3;
 
 /// The place in the index that refers to a bucket.
 #[derive(Clone, Copy)]
@@ -263,8 +267,9 @@ impl Bucket {
         cell.copy_within(head + 2 * last..head + 2 * last + 2, head + 2 * at);
         cell.copy_within(handles + 4 * last..handles + 4 * last + 4, handles + 4 * at);
         self.len -= 1;
+        let churn = (last / CHURN_DIVISOR).min(CHURN_MAX);
         let kept = match mode {
-            ShrinkMode::Eager => 3 * spare_capacity(last) + 1,
+            ShrinkMode::Eager => 3 * spare_capacity(last) + 1 + churn,
             ShrinkMode::Lazy => last + 1,
         };
         if self.len == 0 {
@@ -272,7 +277,7 @@ impl Bucket {
             *self = Self::EMPTY;
         } else if capacity - last > kept {
             // If the arena is full, the larger bucket remains in use.
-            let _ = self.resize(arena, owner, last + spare_capacity(last));
+            let _ = self.resize(arena, owner, last + spare_capacity(last) + churn / 2);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A sample of the entries, from which the number and the size of the keys with a prefix are estimated.
 
 use crate::base::rng::Rng;
-use crate::store::db::Db;
+use crate::store::db::{Db, Found};
 use crate::store::index::ScanPosition;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
@@ -16,6 +16,7 @@ pub struct SampledEntry<'a> {
     pub key: &'a [u8],
     /// As for MEMORY USAGE.
     pub bytes: u64,
+    pub has_ttl: bool,
     /// The number of entries for which it stands; 1 if the sample has all entries.
     pub weight: u64,
 }
@@ -29,8 +30,14 @@ impl Keyspace {
         let stride = entries.div_ceil(SAMPLED_ENTRIES).max(1);
         for shard in 0..self.shards() {
             for (number, db) in self.lock(shard).dbs() {
-                db.sample_entries(stride, rng, |key, bytes| {
-                    visit(SampledEntry { db: number, key, bytes: bytes as u64, weight: stride as u64 });
+                db.sample_entries(stride, rng, |found| {
+                    visit(SampledEntry {
+                        db: number,
+                        key: db.key(found),
+                        bytes: db.entry_bytes(found) as u64,
+                        has_ttl: db.expires_at_ms(found).is_some(),
+                        weight: stride as u64,
+                    });
                 });
             }
         }
@@ -39,9 +46,9 @@ impl Keyspace {
 }
 
 impl Db {
-    /// Visits key and size of one in `stride` entries. Each slot contributes in proportion to its entries, because the
+    /// Visits one in `stride` entries. Each slot contributes in proportion to its entries, because the
     /// keys of one hash tag may be most of the database.
-    fn sample_entries(&self, stride: usize, rng: &mut Rng, mut visit: impl FnMut(&[u8], usize)) {
+    fn sample_entries(&self, stride: usize, rng: &mut Rng, mut visit: impl FnMut(Found)) {
         let mut passed = rng.below(stride as u64) as usize;
         let mut handles = Vec::new();
         let mut from = LocalSlot::FIRST;
@@ -57,7 +64,7 @@ impl Db {
         }
         self.prefetch_keys(&handles);
         for (_, found) in handles.into_iter().filter_map(|handle| self.find_by_handle(handle)) {
-            visit(self.key(found), self.entry_bytes(found));
+            visit(found);
         }
     }
 }

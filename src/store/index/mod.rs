@@ -67,16 +67,17 @@ impl KeyHash {
 }
 
 /// The location of an entry, valid until the index next changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryLocation {
+#[derive(Clone, Copy, Debug)]
+struct EntryLocation {
     branch: u32,
-    at: u32,
-    version: Version,
+    bucket: Bucket,
+    at: usize,
 }
 
-/// A change counter, with which debug builds detect stale [`EntryLocation`]s. Zero-sized in release builds.
+/// A change counter, with which debug builds detect the use of an entry that was found before a change. Zero-sized in
+/// release builds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Version(#[cfg(debug_assertions)] u64);
+pub(super) struct Version(#[cfg(debug_assertions)] u64);
 
 impl Version {
     #[inline]
@@ -342,18 +343,18 @@ impl Index {
 
     /// The entry with this hash for which `is_it` returns true.
     #[inline]
-    pub fn find(&self, key: KeyHash, is_it: impl FnMut(Handle) -> bool) -> Option<(EntryLocation, Handle)> {
-        let (branch, bucket) = self.bucket_of(key);
-        let (at, handle) = bucket.find(&self.arena, key.tag(), is_it)?;
-        Some((EntryLocation { branch, at: at as u32, version: self.version }, handle))
+    pub fn find(&self, key: KeyHash, is_it: impl FnMut(Handle) -> bool) -> Option<Handle> {
+        let (_, handle) = self.bucket_of(key).1.find(&self.arena, key.tag(), is_it)?;
+        Some(handle)
     }
 
-    /// Prefetches the table entry that [`Index::prefetch`] reads.
+    /// The location of an entry, which must be in the index.
     #[inline]
-    pub(super) fn prefetch_table(&self, key: KeyHash) {
-        if let Some(table) = self.tables.get(key.slot.index()) {
-            cpu::prefetch_start(table);
-        }
+    fn locate(&self, key: KeyHash, handle: Handle) -> EntryLocation {
+        let (branch, bucket) = self.bucket_of(key);
+        let found = bucket.find(&self.arena, key.tag(), |other| other == handle);
+        let (at, _) = found.expect("an entry is in the index under the hash of its key");
+        EntryLocation { branch, bucket, at }
     }
 
     /// Prefetches the bucket that [`Index::find`] reads.
@@ -375,43 +376,26 @@ impl Index {
         }
     }
 
-    /// Prefetches what [`Index::guess_location`] and [`Index::remove`] read, except the entry's own handle.
+    /// Prefetches what [`Index::remove`] reads, except the entry's own handle.
     #[inline]
     pub(super) fn prefetch_tags(&self, key: KeyHash) {
         let (branch, bucket) = self.bucket_of(key);
         bucket.prefetch_tags(&self.arena, branch);
     }
 
-    /// The probable location of the key's entry: the first with its tag. Prefetches the handle there.
+    /// Prefetches the handle that is probably the key's: the first with its tag.
     #[inline]
-    pub(super) fn guess_location(&self, key: KeyHash) -> Option<EntryLocation> {
-        let (branch, bucket) = self.bucket_of(key);
-        let (at, _) = bucket.find(&self.arena, key.tag(), |_| true)?;
-        bucket.prefetch_handle(&self.arena, at);
-        Some(EntryLocation { branch, at: at as u32, version: self.version })
+    pub(super) fn prefetch_handle(&self, key: KeyHash) {
+        let (_, bucket) = self.bucket_of(key);
+        if let Some((at, _)) = bucket.find(&self.arena, key.tag(), |_| true) {
+            bucket.prefetch_handle(&self.arena, at);
+        }
     }
 
-    /// The location of an entry, which is probably still `expected`, a location from before some changes.
+    /// Changes whenever the index does.
     #[inline]
-    pub(super) fn locate(
-        &self,
-        key: KeyHash,
-        handle: Handle,
-        expected: Option<EntryLocation>,
-    ) -> Option<EntryLocation> {
-        let (branch, bucket) = self.bucket_of(key);
-        let stands = |place: &EntryLocation| {
-            let at = place.at as usize;
-            place.branch == branch && at < bucket.len() && bucket.handle(&self.arena, at) == handle
-        };
-        let expected = expected.filter(stands).map(|place| EntryLocation { version: self.version, ..place });
-        expected.or_else(|| self.find(key, |other| other == handle).map(|(place, _)| place))
-    }
-
-    /// Whether the index is unchanged since the location was found. Always true in release builds.
-    #[inline]
-    pub fn is_current(&self, place: EntryLocation) -> bool {
-        place.version == self.version
+    pub(super) fn version(&self) -> Version {
+        self.version
     }
 
     /// Blocks that the arena can still add.
@@ -478,21 +462,16 @@ impl Index {
         Ok(())
     }
 
-    /// Replaces the handle of the entry at `place`.
-    pub fn replace(&mut self, key: KeyHash, place: EntryLocation, handle: Handle) {
-        debug_assert!(self.is_current(place));
+    /// Replaces the handle of an entry.
+    pub fn replace(&mut self, key: KeyHash, old: Handle, new: Handle) {
+        let place = self.locate(key, old);
         self.version.advance();
-        let table = self.tables[key.slot.index()];
-        let bucket = match table.directory() {
-            None => table.bucket,
-            Some(number) => self.directories[number].branches[place.branch as usize].bucket,
-        };
-        bucket.set(&mut self.arena, place.at as usize, key.tag(), handle);
+        place.bucket.set(&mut self.arena, place.at, key.tag(), new);
     }
 
-    /// Removes the entry at `place`.
-    pub(super) fn remove(&mut self, key: KeyHash, place: EntryLocation, mode: ShrinkMode) {
-        debug_assert!(self.is_current(place));
+    /// Removes an entry.
+    pub(super) fn remove(&mut self, key: KeyHash, handle: Handle, mode: ShrinkMode) {
+        let place = self.locate(key, handle);
         self.version.advance();
         self.entries -= 1;
         let Self { arena, tables, directories, .. } = self;
@@ -500,14 +479,14 @@ impl Index {
         let owner = BucketOwner { slot: key.slot, branch: place.branch };
         let emptied = match table.directory() {
             None => {
-                table.bucket.swap_remove(arena, owner, place.at as usize, mode);
+                table.bucket.swap_remove(arena, owner, place.at, mode);
                 table.bucket.len == 0
             }
             Some(number) => {
                 let directory = &mut directories[number];
                 directory.entries -= 1;
                 let bucket = &mut directory.branches[place.branch as usize].bucket;
-                bucket.swap_remove(arena, owner, place.at as usize, mode);
+                bucket.swap_remove(arena, owner, place.at, mode);
                 if bucket.len() <= MERGE_MAX / 2 {
                     directory.merge(arena, key);
                 }

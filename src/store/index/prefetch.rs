@@ -8,13 +8,26 @@
 //!
 //! Prefetching never waits: it skips locked shards, and entries that were removed between two steps.
 
+use smallvec::SmallVec;
+
+use crate::base::slot::Slot;
 use crate::store::db::Db;
 use crate::store::entry::{self, EntryKind};
 use crate::store::index::KeyHash;
+use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
+use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::value::Value;
 
+/// Keys in a batch, about as many as the cache lines that a core can load at once.
+pub const PREFETCHED_KEYS_MAX: usize = 16;
+/// Entries that are removed together. More would not stay in the cache between the steps.
+pub(in crate::store) const REMOVALS_MAX: usize = 64;
+/// Prefetched bytes of such an entry: header, expiration and most keys.
+const REMOVED_PREFETCH_BYTES: usize = 64;
+/// Steps of [`crate::store::index::Index::prefetch_path`].
+const INDEX_PATH_STEPS: usize = 3;
 /// Most steps from an object to the data that a command reads: those of a member of a large set.
 const VALUE_STEPS_MAX: usize = 5;
 
@@ -33,109 +46,101 @@ pub enum PrefetchDepth {
 /// The data that one command is about to read.
 #[derive(Clone, Copy, Debug)]
 pub struct PrefetchTarget {
-    pub shard: usize,
-    pub hashed: KeyHash,
-    /// Hash of the member to look up.
-    member_hash: u64,
+    /// Address and length of the key's bytes, which identify it.
+    address: usize,
+    length: usize,
+    db: usize,
+    slot: Slot,
+    shard: usize,
+    hashed: KeyHash,
+    /// Hash of the member to look up, for [`PrefetchDepth::Member`].
+    pub member_hash: u64,
     /// The key's probable entry, once the index was read.
     entry: Handle,
 }
 
 impl PrefetchTarget {
-    /// A key, and a member of its value. `member_hash` matters only for [`PrefetchDepth::Member`].
+    /// Stands for a request without a key.
+    pub const NONE: Self = Self {
+        address: 0,
+        length: 0,
+        db: 0,
+        slot: Slot::FIRST,
+        shard: usize::MAX,
+        hashed: KeyHash { slot: LocalSlot::FIRST, hash: 0 },
+        member_hash: 0,
+        entry: Handle::NONE,
+    };
+
+    /// A key of a database.
     #[inline]
-    pub fn new(shard: usize, hashed: KeyHash, member_hash: u64) -> Self {
-        Self { shard, hashed, member_hash, entry: Handle::NONE }
+    pub fn new(db: usize, key: &Key<'_>) -> Self {
+        let Key { bytes, slot, shard, hashed, .. } = *key;
+        Self { address: bytes.as_ptr().addr(), length: bytes.len(), db, slot, shard, hashed, ..Self::NONE }
+    }
+
+    /// The key with its probable entry, if these are the very bytes that the target was made for.
+    #[inline]
+    pub fn key<'a>(&self, db: usize, bytes: &'a [u8]) -> Option<Key<'a>> {
+        let is_same = self.address == bytes.as_ptr().addr() && self.length == bytes.len() && self.db == db;
+        let Self { slot, shard, hashed, entry, .. } = *self;
+        is_same.then_some(Key { bytes, slot, shard, hashed, probable_entry: entry })
+    }
+
+    /// Finds a key among the targets of one request, which must be in the order of their arguments.
+    #[inline]
+    pub fn find<'a>(targets: &[Self], db: usize, bytes: &'a [u8]) -> Option<Key<'a>> {
+        let at = targets.partition_point(|target| target.address < bytes.as_ptr().addr());
+        targets.get(at)?.key(db, bytes)
     }
 }
 
 impl Keyspace {
     /// Prefetches the cache lines that the commands of a batch will read.
-    pub fn prefetch_batch(&self, db: usize, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
-        self.try_peek(db, targets, |db, target, _| {
-            db.prefetch_index(target.hashed);
+    pub fn prefetch_batch(&self, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
+        self.try_peek(targets, |db, target| {
+            db.index.prefetch(target.hashed);
             db.prefetch_log(target.hashed.slot);
             true
         });
-        self.try_peek(db, targets, |db, target, previous| {
-            target.entry = match previous {
-                Some(previous) if previous.hashed == target.hashed => previous.entry,
-                _ => db.prefetch_entry(target.hashed).unwrap_or(Handle::NONE),
-            };
+        self.try_peek(targets, |db, target| {
+            target.entry = db.prefetch_entry(target.hashed).unwrap_or(Handle::NONE);
             true
         });
-        if depth == PrefetchDepth::Entry {
-            return;
+        if depth != PrefetchDepth::Entry {
+            self.prefetch_values(targets, depth);
         }
-        let any = self.try_peek(db, targets, |db, target, _| {
-            let is_object = db.prefetch_object(target.entry);
-            if !is_object {
-                target.entry = Handle::NONE;
-            }
-            is_object
-        });
-        let mut more = any;
+    }
+
+    #[inline(never)]
+    fn prefetch_values(&self, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
+        let mut more = self.try_peek(targets, |db, target| db.prefetch_object(target.entry));
         for step in 0..VALUE_STEPS_MAX {
             if !more {
                 break;
             }
-            more = self.try_peek(db, targets, |db, target, _| {
-                let value = if target.entry == Handle::NONE { None } else { db.object_at(target.entry) };
-                match (value, depth) {
-                    (Some(Value::List(list)), PrefetchDepth::ListEnds) => list.prefetch_ends(step),
-                    (Some(Value::Set(set)), PrefetchDepth::Member) => set.prefetch(target.member_hash, step),
-                    _ => false,
-                }
+            more = self.try_peek(targets, |db, target| match (db.object_at(target.entry), depth) {
+                (Some(Value::List(list)), PrefetchDepth::ListEnds) => list.prefetch_ends(step),
+                (Some(Value::Set(set)), PrefetchDepth::Member) => set.prefetch(target.member_hash, step),
+                _ => false,
             });
         }
     }
 
-    /// Prefetches the path to the index bucket that a command will read.
-    #[inline]
-    pub fn prefetch_index_path(&self, db: usize, mut target: PrefetchTarget) {
-        self.try_peek(db, std::slice::from_mut(&mut target), |db, target, _| {
-            db.prefetch_index_path(target.hashed);
-            true
-        });
-    }
-
-    /// Prefetches the index bucket that a command will read.
-    #[inline]
-    pub fn prefetch_index(&self, db: usize, mut target: PrefetchTarget) {
-        self.try_peek(db, std::slice::from_mut(&mut target), |db, target, _| {
-            db.prefetch_index(target.hashed);
-            true
-        });
-    }
-
-    /// Prefetches the entry that a command will read. The index bucket should already be in the cache.
-    #[inline]
-    pub fn prefetch_entry(&self, db: usize, mut target: PrefetchTarget) {
-        self.try_peek(db, std::slice::from_mut(&mut target), |db, target, _| {
-            db.prefetch_entry(target.hashed).is_some()
-        });
-    }
-
-    /// Calls `look` for each target whose shard is not locked, without changing the database. `look` also receives
-    /// the previous target if it is in the same shard. Returns whether any call returned true.
-    #[inline]
+    /// Calls `look` for each target whose shard is not locked, without changing the database. Returns whether any call
+    /// returned true.
+    #[inline(always)]
     fn try_peek(
         &self,
-        db: usize,
         targets: &mut [PrefetchTarget],
-        mut look: impl FnMut(&Db, &mut PrefetchTarget, Option<PrefetchTarget>) -> bool,
+        mut look: impl FnMut(&Db, &mut PrefetchTarget) -> bool,
     ) -> bool {
         let mut any = false;
-        for run in targets.chunk_by_mut(|one, next| one.shard == next.shard) {
-            let shared = run.first().and_then(|target| self.shards.get(target.shard));
-            if let Some(shard) = shared.and_then(|shared| shared.shard.try_lock())
-                && let Some(db) = shard.existing_db(db)
+        for target in targets {
+            if let Some(shard) = self.shards.get(target.shard).and_then(|shared| shared.shard.try_lock())
+                && let Some(db) = shard.existing_db(target.db)
             {
-                let mut previous = None;
-                for target in run {
-                    any |= look(db, target, previous);
-                    previous = Some(*target);
-                }
+                any |= look(db, target);
             }
         }
         any
@@ -143,6 +148,35 @@ impl Keyspace {
 }
 
 impl Db {
+    /// Prefetches what the removal of up to [`REMOVALS_MAX`] entries reads, and returns them with the hashes of their
+    /// keys. The steps are the entries, the path to their index buckets, the tags there, and the handles.
+    pub(in crate::store) fn prepare_removals(
+        &self,
+        handles: &[Handle],
+    ) -> SmallVec<[(Handle, KeyHash); REMOVALS_MAX]> {
+        for &handle in handles {
+            self.prefetch_entry_bytes(handle, REMOVED_PREFETCH_BYTES);
+        }
+        let mut entries: SmallVec<[(Handle, KeyHash); REMOVALS_MAX]> = SmallVec::new();
+        for &handle in handles {
+            let hashed = self.key_hash(handle);
+            self.index.prefetch_path(hashed, 0);
+            entries.push((handle, hashed));
+        }
+        for step in 1..INDEX_PATH_STEPS {
+            for (_, hashed) in &entries {
+                self.index.prefetch_path(*hashed, step);
+            }
+        }
+        for (_, hashed) in &entries {
+            self.index.prefetch_tags(*hashed);
+        }
+        for (_, hashed) in &entries {
+            self.index.prefetch_handle(*hashed);
+        }
+        entries
+    }
+
     /// Prefetches the place of an entry's object in its table; false if the entry has no object.
     #[inline]
     fn prefetch_object(&self, handle: Handle) -> bool {

@@ -5,7 +5,7 @@
 
 use crate::base::glob;
 use crate::store::attributes::CacheTag;
-use crate::store::db::{Db, Found};
+use crate::store::db::Db;
 use crate::store::index::KeyHash;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
@@ -148,8 +148,10 @@ impl Db {
     ) {
         let key = self.key_of(handle);
         let hashed = KeyHash { slot, hash: self.shard_map.hash(key) };
-        let Some((place, _)) = self.index.find(hashed, |other| other == handle) else { return };
-        let found = Found { handle, place };
+        if self.index.find(hashed, |other| other == handle).is_none() {
+            return;
+        }
+        let found = self.found(handle);
         if self.is_fresh(found, now_ms) {
             on_removed(key);
         }

@@ -206,16 +206,21 @@ impl Classes {
     }
 
     /// A size class, created on first use.
-    #[inline]
+    #[inline(always)]
     fn get_mut(&mut self, class: usize) -> &mut Class {
-        if self.index_by_class.is_empty() {
-            self.index_by_class = vec![NO_CLASS; CLASS_COUNT];
-        }
-        if self.index_by_class[class] == NO_CLASS {
-            self.index_by_class[class] = self.used.len() as u16;
-            self.used.push(Class::default());
-        }
-        &mut self.used[self.index_by_class[class] as usize]
+        let index = match self.index_by_class.get(class) {
+            Some(&index) if index != NO_CLASS => index,
+            _ => self.add(class),
+        };
+        &mut self.used[usize::from(index)]
+    }
+
+    #[cold]
+    fn add(&mut self, class: usize) -> u16 {
+        self.index_by_class.resize(CLASS_COUNT, NO_CLASS);
+        self.index_by_class[class] = self.used.len() as u16;
+        self.used.push(Class::default());
+        self.index_by_class[class]
     }
 }
 
@@ -391,11 +396,16 @@ impl Arena {
         self.blocks.len()
     }
 
-    /// Finds the sparsest of up to `looked_at` blocks of a class, starting at a position given by `turn`. Returns
+    /// Number of the size classes that ever had a block.
+    pub fn used_classes(&self) -> usize {
+        self.classes.used.len()
+    }
+
+    /// Finds the sparsest of up to `looked_at` blocks of the nth used class, starting at a position given by `turn`. Returns
     /// its number, its used cells and its ever used cells. Considers only blocks whose entries fit into free cells
     /// elsewhere, and blocks so sparse that smaller new ones would save memory.
-    pub fn sparsest(&self, class: usize, turn: usize, looked_at: usize) -> Option<(usize, usize, usize)> {
-        let class = self.classes.get(class).filter(|class| class.free > 0)?;
+    pub fn sparsest(&self, nth: usize, turn: usize, looked_at: usize) -> Option<(usize, usize, usize)> {
+        let class = self.classes.used.get(nth).filter(|class| class.free > 0)?;
         (0..looked_at.min(class.partial.len()))
             .map(|step| class.partial[(turn + step) % class.partial.len()] as usize)
             .filter(|&number| self.can_be_emptied(&self.blocks[number]))

@@ -29,7 +29,7 @@ impl Db {
 
     /// Moves an entry to another cell; false if no cell is free.
     fn relocate(&mut self, old: Handle) -> bool {
-        let Some((hashed, found)) = self.find_by_handle(old) else { return false };
+        let hashed = self.key_hash(old);
         let bytes = entry::size(self.arena.cell(old));
         let length = entry::length(self.arena.cell(old));
         let Ok(new) = self.arena.allocate(bytes) else { return false };
@@ -48,7 +48,7 @@ impl Db {
         self.unlink_attributes(hashed.slot, old);
         self.link_attributes(hashed.slot, new);
         self.reindex_fields(old, fields_ms, new);
-        self.index.replace(hashed, found.place, new);
+        self.index.replace(hashed, old, new);
         let footprint = self.footprint(new);
         self.queues.relocated(&self.arena, new, footprint_before, footprint);
         // A queue rebuild may already have passed the entry's new block.

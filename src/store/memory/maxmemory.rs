@@ -7,6 +7,8 @@
 use std::sync::atomic::Ordering;
 
 use crate::base::slot::Slot;
+use crate::store::curve::RealCache;
+use crate::store::curve::forecast::ReadTotals;
 use crate::store::keyspace::Keyspace;
 
 impl Keyspace {
@@ -40,6 +42,15 @@ impl Keyspace {
     /// Bytes of the limit that entries may not use.
     pub fn reserved_bytes(&self) -> u64 {
         self.limit_bytes().saturating_sub(self.effective_limit.load(Ordering::Relaxed))
+    }
+
+    /// Tells the [simulations](crate::store::curve) the present limit, policy and reads. Call it a few times per
+    /// second.
+    pub fn tick_curve(&self, reads: ReadTotals, now_ms: u64) {
+        // With another limit, the reserve and the copies would take about the same share.
+        let room_bytes = self.effective_limit.load(Ordering::Relaxed) as f64 * self.roles.own_share();
+        let real = RealCache { limit_bytes: self.limit_bytes(), policy: self.policy(), room_bytes, reads };
+        self.curve.tick(real, now_ms);
     }
 
     /// Reserves bytes of the limit if the policy may evict any key. Does nothing if the limit is no longer

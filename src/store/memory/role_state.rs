@@ -18,6 +18,8 @@ pub(in crate::store) struct Roles {
     pub(super) spares_own: AtomicBool,
     /// Whether the node has enough keys of its own to make room for the changes of its primaries.
     pub(super) has_own_keys: AtomicBool,
+    /// The part of all entries that followed slots have, in thousandths.
+    pub(super) copied_permille: AtomicU64,
     /// Whether no key was evicted since the slots of the cluster last changed.
     pub(super) is_rebalanced: AtomicBool,
     /// See `Keyspace::begin_restore`.
@@ -43,6 +45,12 @@ impl Roles {
     /// Whether this node follows slots.
     pub(super) fn has_copies(&self) -> bool {
         self.shards_with_copies.load(Ordering::Relaxed) != 0
+    }
+
+    /// The part of all entries that the node's own slots have, from 0 to 1.
+    pub(super) fn own_share(&self) -> f64 {
+        let copied = if self.has_copies() { self.copied_permille.load(Ordering::Relaxed) } else { 0 };
+        1.0 - copied as f64 / 1e3
     }
 
     /// Notes that a locked shard has followed slots. Returns the delay of their expiry.

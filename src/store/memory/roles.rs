@@ -75,8 +75,14 @@ impl Keyspace {
         }
         let mut own = Fill::default();
         let mut copies = Fill::default();
+        let mut all_entries = 0;
+        let mut copied_entries = 0;
         for number in 0..self.shards() {
             let shard = self.lock(number);
+            for (_, db) in shard.dbs() {
+                all_entries += db.index.entries() as u64;
+                copied_entries += db.hidden_counts().0 as u64;
+            }
             match shard.existing_db(MIGRATION_DB).filter(|db| db.follows_any()) {
                 Some(db) if number < self.shard_map().hash_shards() => {
                     let followed = db.followed_slots();
@@ -89,6 +95,7 @@ impl Keyspace {
                 }
             }
         }
+        self.roles.copied_permille.store(copied_entries * 1000 / all_entries.max(1), Ordering::Relaxed);
         let has_own_keys = own.entries > copies.entries / OWN_SHARE_MIN;
         // The last few own keys have a slot each. That looks fuller than copies with fewer keys than slots.
         let is_displaced = !has_own_keys && copies.entries > 0 && self.all_databases_bytes() > 0;

@@ -1,7 +1,7 @@
 //! Defragmentation: selects the cells to move out of sparse blocks, so that their memory is released or serves
 //! another size class. The arena's owner moves them, because it knows all references.
 
-use super::arena::{Arena, CLASS_COUNT, Handle};
+use super::arena::{Arena, Handle};
 
 /// Size classes of which one search considers a block, and the blocks that it examines in each.
 const CLASSES_SAMPLED: usize = 8;
@@ -37,7 +37,7 @@ impl DeletionBurst {
 /// The progress of one arena's defragmentation.
 #[derive(Debug, Default)]
 pub struct DefragState {
-    /// Size class at which the next search begins.
+    /// The used size class after which the next search begins.
     class: usize,
     /// Block at which the search within a class begins.
     first_block: usize,
@@ -80,8 +80,8 @@ impl DefragState {
     fn choose_block(&mut self, arena: &mut Arena) -> bool {
         let mut best: Option<(usize, usize, usize)> = None;
         let mut examined = 0;
-        for _ in 0..CLASS_COUNT {
-            self.class = (self.class + 1) % CLASS_COUNT;
+        for _ in 0..arena.used_classes() {
+            self.class = (self.class + 1) % arena.used_classes();
             let sparsest = arena.sparsest(self.class, self.first_block, BLOCKS_SAMPLED);
             let Some((block, live, cells)) = sparsest else { continue };
             if best.is_none_or(|(_, least, of)| live * of < least * cells) {

@@ -13,6 +13,7 @@
 //! invalidation  names of modified keys, for client-side caching
 //! fill_leases   the clients that load missing keys; a change ends their leases
 //! fill_registry opens, revokes and forgets these leases
+//! recent_misses the keys that were missed lately, which show stampedes
 //! delivery      hands events and modified keys to commands and background tasks
 //! ```
 
@@ -24,4 +25,5 @@ pub mod fill_registry;
 pub mod invalidation;
 mod notify;
 pub(super) mod observers;
+pub mod recent_misses;
 mod registry;

@@ -3,6 +3,8 @@
 //!
 //! A field name must not contain the name of a Redis field (see the parent module).
 
+use std::sync::atomic::Ordering;
+
 use crate::command::admin::info::{InfoContext, InfoText};
 use crate::command::core::registry;
 
@@ -42,6 +44,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
         );
     });
     text.field("drops_pending", hub.keyspace.drops_pending());
+    text.field("overview_reports", hub.overviews.reports_made.load(Ordering::Relaxed));
     for (entry, row) in registry::table().all().iter().zip(&context.totals.commands) {
         if row.calls > 0 {
             let longest_us = row.longest_ns.div_ceil(1000);

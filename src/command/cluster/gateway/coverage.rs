@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, take_element};
+use super::merge::{MergeRule, UNEXPECTED_REPLY, read_bulk, read_integer, take_element};
 use super::plan::{PartTarget, PlannedPart, part};
 use crate::base::limits::{GATEWAY_RETRY_MAX_MS, MIGRATION_PAUSE_MAX_MS};
 use crate::base::rng::Rng;
@@ -19,6 +19,9 @@ use crate::cluster::routing::RoutingView;
 use crate::cluster::slot_set::SlotSet;
 use crate::command::core::cover::{format_ranges, parse_ranges};
 use crate::command::core::link::LinkMessage;
+use crate::hub::Hub;
+use crate::hub::clients::Client;
+use crate::hub::events::Removal;
 use crate::resp::args::{Args, OwnedArgs};
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -36,6 +39,8 @@ pub struct Coverage {
     failure: Option<Vec<u8>>,
     /// Unix time at the end of the first round, or of the last one that has covered slots.
     progress_ms: Option<u64>,
+    /// Unix time of the first round. The sender sets it, and [`Self::record_removal`] takes it.
+    pub began_ms: Option<u64>,
 }
 
 impl Coverage {
@@ -48,6 +53,7 @@ impl Coverage {
             results: Vec::new(),
             failure: None,
             progress_ms: None,
+            began_ms: None,
         }
     }
 
@@ -96,6 +102,13 @@ impl Coverage {
         let has_owners = self.missing.iter().all(|slot| view.owner(slot).is_some());
         let patience_ms = if has_owners { MIGRATION_PAUSE_MAX_MS } else { GATEWAY_RETRY_MAX_MS };
         !self.missing.is_empty() && now_ms < *self.progress_ms.get_or_insert(now_ms) + patience_ms
+    }
+
+    /// Records one event for a flush or a purge that has ended, unless no node has done its part.
+    pub fn record_removal(&mut self, hub: &Hub, client: &Client) {
+        let Some(began_ms) = self.began_ms.take().filter(|_| !self.results.is_empty()) else { return };
+        let keys = self.results.iter().filter_map(|result| read_integer(result)).map(i64::unsigned_abs).sum();
+        hub.record_removal(client, Removal { request: self.request.as_args(), db: 0, keys, began_ms });
     }
 
     /// The missing slots of databases that were never used.

@@ -26,6 +26,8 @@ pub enum MergeRule {
     FewestReplicas,
     /// Replies OK if all parts did.
     AllOk,
+    /// Replies OK to a flush, whose parts are numbers of keys.
+    Flushed,
     /// Replies OK if one part did. Any other error takes precedence over NOTBUSY.
     AnyOk,
     /// Takes array elements in this order of parts.
@@ -75,6 +77,7 @@ impl MergeRule {
     fn try_write(&self, parts: &[&[u8]], rng: &mut Rng, reply: &mut Reply) -> Option<()> {
         match self {
             Self::AsIs | Self::Scan | Self::AllOk | Self::AnyOk => reply.raw(parts.first()?),
+            Self::Flushed => reply.ok(),
             Self::Sum => reply.integer(read_integers(parts)?.iter().sum()),
             Self::FewestReplicas => reply.integer(read_integers(parts)?.into_iter().min()?),
             Self::Reorder(order) => {
@@ -211,7 +214,8 @@ fn read_integers(parts: &[&[u8]]) -> Option<Vec<i64>> {
     parts.iter().map(|part| read_integer(part)).collect()
 }
 
-fn read_integer(reply: &[u8]) -> Option<i64> {
+/// Returns the number of an integer reply.
+pub fn read_integer(reply: &[u8]) -> Option<i64> {
     parse_i64(reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?)
 }
 

@@ -146,11 +146,11 @@ pub fn plan(
         (None, GatewayRule::AllNodes(merge)) => plan_all_nodes(view, merge, args, writes),
         (None, GatewayRule::AllDatabases) => {
             let coverage = Box::new(Coverage::new(args, SlotSet::all()));
-            GatewayPlan::Cover { coverage, merge_rule: MergeRule::AllOk, writes, is_long: false }
+            GatewayPlan::Cover { coverage, merge_rule: MergeRule::Flushed, writes, is_long: false }
         }
         (None, GatewayRule::AllSlots(merge)) => {
             let merge_rule = match merge {
-                CoverMerge::AllOk => MergeRule::AllOk,
+                CoverMerge::Flushed => MergeRule::Flushed,
                 CoverMerge::Sum => MergeRule::Sum,
                 CoverMerge::Concat => MergeRule::Concat,
             };
@@ -361,7 +361,7 @@ mod tests {
                 GatewayRule::AllNodes(NodeMerge::FewestReplicas) => "agg_min",
                 GatewayRule::AllNodes(NodeMerge::AnyOk) => "one_succeeded",
                 GatewayRule::EachSlot(SlotMerge::AllOk | SlotMerge::AllSet)
-                | GatewayRule::AllSlots(CoverMerge::AllOk)
+                | GatewayRule::AllSlots(CoverMerge::Flushed)
                 | GatewayRule::AllDatabases
                 | GatewayRule::AllNodes(NodeMerge::AllOk) => "all_succeeded",
                 _ => "special",

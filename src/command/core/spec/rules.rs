@@ -69,7 +69,8 @@ pub enum SlotMerge {
 /// Rule that merges the results for the sets of slots that nodes have covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoverMerge {
-    AllOk,
+    /// The results are numbers of removed keys, and the reply is OK.
+    Flushed,
     Sum,
     Concat,
 }

@@ -2,13 +2,13 @@
 
 use smallvec::SmallVec;
 
-use crate::base::geohash;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, WRITE};
 use crate::command::core::spec::key_spec::{RW, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
+use crate::command::data::geo::geohash;
 use crate::command::data::geo::parse_point;
 use crate::command::data::zset::add::add_members;
 use crate::resp::args::Args;

@@ -3,16 +3,18 @@
 //! - [`add`] (GEOADD)
 //! - [`read`]: GEODIST, GEOHASH, GEOPOS
 //! - [`search`]: GEOSEARCH, GEOSEARCHSTORE and the GEORADIUS family
+//! - [`geohash`]: the arithmetic
 //!
-//! [`crate::base::geohash`] has the arithmetic. Lengths are in metres, except in requests and replies.
+//! Lengths are in metres, except in requests and replies.
 
-use crate::base::geohash::{self, GeoPoint};
 use crate::command::core::spec::arg::Arg;
+use crate::command::data::geo::geohash::GeoPoint;
 use crate::command::data::zset::parse_number;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 
 pub mod add;
+pub mod geohash;
 pub mod read;
 pub mod search;
 

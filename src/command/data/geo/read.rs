@@ -1,12 +1,12 @@
 //! GEODIST, GEOHASH and GEOPOS: distances and coordinates of members.
 
-use crate::base::geohash;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::READONLY;
 use crate::command::core::spec::key_spec::{ACCESS, RO};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
+use crate::command::data::geo::geohash;
 use crate::command::data::geo::{UNITS, parse_unit, point_of, write_length, write_point};
 use crate::resp::args::Args;
 use crate::resp::error::Error;

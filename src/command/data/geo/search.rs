@@ -6,7 +6,6 @@
 
 use std::cmp::Ordering;
 
-use crate::base::geohash::{self, GeoPoint};
 use crate::base::num::parse_i64;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
@@ -15,6 +14,7 @@ use crate::command::core::spec::key_spec::{ACCESS, KeyFlags, KeySpec, OW, RO, UP
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
 use crate::command::data::elements::write_element;
+use crate::command::data::geo::geohash::{self, GeoPoint};
 use crate::command::data::geo::{
     UNIT, hash_of, parse_point, parse_unit, point_of, write_length, write_point,
 };

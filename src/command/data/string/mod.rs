@@ -17,7 +17,7 @@ use crate::command::core::context::Cx;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
-use crate::store::db::{Db, ExpiryUpdate, Found, NewString};
+use crate::store::db::{Db, ExpiryUpdate, Found, NewString, StringValue};
 use crate::store::key::Key;
 use crate::store::value::ValueType;
 
@@ -57,15 +57,21 @@ pub(in crate::command) fn find_string(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<
     require_string(cx, key, found)
 }
 
-/// Writes an entry's string, or null without an entry.
+/// Writes an entry's string, or null without an entry and for another type.
 #[inline(always)]
 pub(in crate::command) fn write_value(reply: &mut Reply, db: &Db, found: Option<Found>) {
-    let Some(found) = found else {
-        return reply.null();
-    };
-    match db.shared_string(found) {
-        Some(value) => reply.bulk_shared(value.clone()),
-        None => reply.bulk(db.string(found)),
+    match found.and_then(|found| db.string_value(found)) {
+        Some(value) => write_string(reply, value),
+        None => reply.null(),
+    }
+}
+
+/// Writes a stored string.
+#[inline(always)]
+fn write_string(reply: &mut Reply, value: StringValue<'_>) {
+    match value {
+        StringValue::Inline(bytes) => reply.bulk(bytes),
+        StringValue::Shared(bytes) => reply.bulk_shared(bytes.clone()),
     }
 }
 

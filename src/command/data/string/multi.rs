@@ -10,7 +10,7 @@ use crate::command::core::spec::rules::{AckRule, GatewayRule, SlotMerge};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::string::set::{SET_EXPIRATION, set_key};
 use crate::command::data::string::set_options::{SetCondition, SetOptions};
-use crate::command::data::string::{get_string, write_value};
+use crate::command::data::string::write_value;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -85,8 +85,7 @@ fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.array(args.len() - 1);
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        // A value of another type counts as missing.
-        let found = get_string(cx, &key).unwrap_or(None);
+        let found = cx.data.get(&key);
         write_value(cx.reply, cx.data.db(&key), found);
     }
     Ok(())

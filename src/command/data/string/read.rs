@@ -10,7 +10,7 @@ use crate::command::core::spec::flags::{FAST, READONLY};
 use crate::command::core::spec::key_spec::{ACCESS, RO};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
-use crate::command::data::string::{get_string, write_value};
+use crate::command::data::string::{get_string, write_string};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -73,8 +73,10 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.data.rules.is_some() {
         return guard::get(cx, &key);
     }
-    let found = get_string(cx, &key)?;
-    write_value(cx.reply, cx.data.db(&key), found);
+    match cx.data.get(&key) {
+        Some(found) => write_string(cx.reply, cx.data.db(&key).string_value(found).ok_or(Error::WrongType)?),
+        None => cx.reply.null(),
+    }
     Ok(())
 }
 

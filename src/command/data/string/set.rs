@@ -157,6 +157,11 @@ pub(super) const SET_EXPIRATION: &[Arg] = &[
 ];
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    // The usual write of a cache is SETEX by another name.
+    if args.len() == 5 && args[3].eq_ignore_ascii_case(b"ex") {
+        let expires_at_ms = parse_expires_at_ms(ExpiryUnit::Seconds, &args[4], cx.now_ms, "set")?;
+        return set_until(cx, &args[1], &args[2], expires_at_ms);
+    }
     if args.len() > 3 || cx.data.rules.is_some() {
         return set_with_options(cx, args);
     }
@@ -167,6 +172,7 @@ fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+#[inline(never)]
 fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = SetOptions::parse(args.from_index(3))?;
     let expiry = options.expiry(cx.now_ms, "set")?;
@@ -258,8 +264,12 @@ fn set_with_ttl(
     command: &'static str,
 ) -> Result<(), Error> {
     let expires_at_ms = parse_expires_at_ms(unit, &args[2], cx.now_ms, command)?;
-    let key = cx.data.key(&args[1]);
-    set_key(cx, &key, &args[3], ExpiryUpdate::At(expires_at_ms), &SetOptions::default())?;
+    set_until(cx, &args[1], &args[3], expires_at_ms)
+}
+
+fn set_until(cx: &mut Cx<'_>, name: &[u8], value: &[u8], expires_at_ms: u64) -> Result<(), Error> {
+    let key = cx.data.key(name);
+    set_key(cx, &key, value, ExpiryUpdate::At(expires_at_ms), &SetOptions::default())?;
     cx.reply.ok();
     Ok(())
 }

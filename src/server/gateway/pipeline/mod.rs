@@ -62,6 +62,7 @@ use crate::hub::clients::Client;
 use crate::hub::cluster::counters::increment;
 use crate::hub::rules::RuleReader;
 use crate::resp::args::Args;
+use crate::resp::error::Error;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
 use crate::server::gateway::call::ReplyNotifier;
@@ -305,8 +306,12 @@ impl Pipeline {
         let is_exclusive = plan.is_exclusive();
         match plan {
             GatewayPlan::Forward { slot, writes, is_script, fill_wait_ms } => {
-                let part =
+                let mut part =
                     RequestPart::new(PartTarget::Slot(slot), raw.map_or_else(|| encode(args), Box::from), 1);
+                // The owner of a database records who has flushed it.
+                if !slot.is_hash_slot() && args[0].eq_ignore_ascii_case(b"flushdb") {
+                    part.caller = Some(Caller::of(context.session, &mut self.caller));
+                }
                 let request = PendingRequest::single(request_kind(is_script), part, writes);
                 self.send_request(context, reply, PendingRequest { fill_wait_ms, ..request });
                 self.barrier |= fill_wait_ms.is_some();
@@ -327,6 +332,7 @@ impl Pipeline {
                 true
             }
             GatewayPlan::Cover { mut coverage, merge_rule, writes, is_long } => {
+                coverage.began_ms = Some(context.worker.state.now_ms);
                 let parts = coverage.begin_round(&self.current_view(&context.worker.hub));
                 let parts = parts.into_iter().map(RequestPart::from).collect();
                 let request = PendingRequest::new(request_kind(is_long), parts, merge_rule, writes);
@@ -362,6 +368,9 @@ impl Pipeline {
             GatewayPlan::Refused(error) => {
                 context.worker.hub.stats.errors.count(error.code());
                 context.worker.state.stats.error_replies.add(1);
+                if error.code() == Error::ClusterDown.code() {
+                    increment(&context.worker.hub.cluster.counters.clusterdown_errors);
+                }
                 reply.error(&error);
                 true
             }
@@ -432,7 +441,9 @@ impl Pipeline {
         for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
             part.client = client;
             part.is_cached = self.caches_keys;
-            if request.kind == RequestKind::Script || part.slot().is_none() {
+            // A transaction may flush the database that it runs in.
+            let may_be_logged = part.slot().is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);
+            if request.kind == RequestKind::Script || may_be_logged {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
             }
             sent &= self.send_part(context, &view, proto, &mut request.kind, part);
@@ -576,7 +587,7 @@ impl Pipeline {
             if !front.collect_replies() {
                 break;
             }
-            if front.begin_next_round(context.worker) {
+            if front.begin_next_round(context.worker, &context.session.client) {
                 self.schedule_retry();
                 break;
             }

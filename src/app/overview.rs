@@ -1,0 +1,137 @@
+//! The thread that records the history of this node, and makes its reports and the overview when a viewer asks.
+
+use std::cell::RefCell;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use futures_util::future::join3;
+use tokio::runtime::Builder;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+use crate::base::rng::Rng;
+use crate::hub::Hub;
+use crate::hub::cluster::counters::increment;
+use crate::hub::overview::history::{History, RECENT};
+use crate::hub::overview::keys::{KeyExaminer, KeyUsage};
+use crate::hub::overview::merge::{OwnView, Reports};
+use crate::hub::overview::model::Connect;
+use crate::hub::overview::report::{Report, Reporter};
+use crate::hub::overview::service::{RenderedOverview, TimedReport};
+use crate::peer::reports::REPORT_TIMEOUT;
+
+/// Longest wait of a report for the examination of the keys. After it, the report has the previous result.
+const EXAMINATION_WAIT: Duration = Duration::from_millis(200);
+
+/// Starts the thread, which ends with the process. `addresses` are those of the client port.
+pub fn start(hub: &Arc<Hub>, addresses: &[SocketAddr]) -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_time().thread_name("larder-keys").build()?;
+    let hub = Arc::clone(hub);
+    let address = addresses.first().copied();
+    let run = move || {
+        let history = RefCell::new(History::new(hub.clock.wall_ms()));
+        let tasks = join3(
+            record_history(&hub, &history),
+            make_reports(&hub, &history),
+            make_overviews(&hub, address),
+        );
+        runtime.block_on(tasks);
+    };
+    thread::Builder::new().name("larder-overview".to_owned()).spawn(run).map(drop)
+}
+
+async fn record_history(hub: &Hub, history: &RefCell<History>) {
+    loop {
+        sleep(Duration::from_millis(RECENT.step_ms - hub.clock.wall_ms() % RECENT.step_ms)).await;
+        history.borrow_mut().record(hub);
+    }
+}
+
+async fn make_reports(hub: &Arc<Hub>, history: &RefCell<History>) {
+    let mut reporter = Reporter::default();
+    let mut examination = Examination::default();
+    loop {
+        hub.overviews.own_report.wanted().await;
+        let begun_ns = hub.clock.mono_ns();
+        let usage = examination.latest(hub).await;
+        let health = hub.health();
+        let report = Arc::new(reporter.report(hub, &history.borrow(), usage));
+        increment(&hub.overviews.reports_made);
+        hub.overviews.own_report.publish(TimedReport { report, begun_ns, health });
+    }
+}
+
+/// Examines the keys on another thread, because a script may hold a shard for minutes. The overview matters most then.
+#[derive(Default)]
+struct Examination {
+    /// `None` before the first examination, and while one runs.
+    examiner: Option<KeyExaminer>,
+    running: Option<JoinHandle<(KeyExaminer, KeyUsage)>>,
+    usage: KeyUsage,
+}
+
+impl Examination {
+    async fn latest(&mut self, hub: &Arc<Hub>) -> KeyUsage {
+        let running = self.running.get_or_insert_with(|| {
+            let hub = Arc::clone(hub);
+            let mut examiner = self.examiner.take().unwrap_or_else(|| KeyExaminer::new(Rng::from_entropy()));
+            spawn_blocking(move || {
+                let usage = examiner.examine(&hub);
+                (examiner, usage)
+            })
+        });
+        if let Ok(ended) = timeout(EXAMINATION_WAIT, running).await {
+            self.running = None;
+            // A panic was already reported by its thread.
+            if let Ok((examiner, usage)) = ended {
+                self.examiner = Some(examiner);
+                self.usage = usage;
+            }
+        }
+        self.usage.clone()
+    }
+}
+
+async fn make_overviews(hub: &Hub, address: Option<SocketAddr>) {
+    let mut reports = Reports::default();
+    loop {
+        hub.overviews.overview.wanted().await;
+        let begun_ns = hub.clock.mono_ns();
+        let others = other_reports(hub).await;
+        reports.update(hub.own_report().await, &others);
+        // The state is read first, so the overview counts as outdated if the table changes in between.
+        let state = hub.cluster_state();
+        let view = hub.cluster.router.view();
+        let overview = reports.merge(OwnView {
+            health: state.health.clone(),
+            connect: connect(hub),
+            address: address.map(|address| address.to_string()).unwrap_or_default(),
+            table: hub.cluster.is_enabled().then_some(&view.table),
+            leader: hub.cluster.status().leader,
+            now_ms: hub.clock.wall_ms(),
+        });
+        hub.overviews.overview.publish(RenderedOverview::new(hub, &overview, state, begun_ns));
+        hub.cluster.wake_waiting_clients();
+    }
+}
+
+async fn other_reports(hub: &Hub) -> Arc<Vec<Arc<Report>>> {
+    // The node's tasks, which fetch the reports, may not run before it has a table.
+    if hub.cluster.router.view().table.members.is_empty() {
+        return Arc::default();
+    }
+    timeout(2 * REPORT_TIMEOUT, hub.overviews.other_reports.get(|_| false)).await.unwrap_or_default()
+}
+
+fn connect(hub: &Hub) -> Connect {
+    let config = hub.config.load();
+    Connect {
+        port: config.port,
+        tls_port: config.tls_port,
+        gateway_port: config.gateway_port,
+        needs_password: !hub.security.users.default_user().is_open(),
+    }
+}

@@ -1,0 +1,49 @@
+//! `larder advise`: the worth of more or less memory in words and as a chart, and the suggested rules.
+
+use std::fmt::Write;
+
+use crate::base::text::size;
+use crate::cli::watch::fetch;
+use crate::client::connection::ServerConnection;
+use crate::client::endpoint::ServerTarget;
+use crate::hub::overview::model::{Advice, CurvePoint};
+
+/// The note below suggested rules.
+pub const RULES_NOTE: &str =
+    "A rule inherits nothing. Add the options that PREFIX LIST shows for these keys now.";
+/// Columns of the bar for a hit ratio of 100 %.
+const BAR_COLUMNS: usize = 40;
+
+/// Returns the text to print. The error is one line for the user.
+pub fn run(target: &ServerTarget, json: bool) -> anyhow::Result<String> {
+    let advice = fetch(&mut ServerConnection::open(target)?)?.advice;
+    Ok(if json { serde_json::to_string(&advice)? + "\n" } else { render(&advice) })
+}
+
+fn render(advice: &Advice) -> String {
+    let mut text = advice.sentences.join("\n") + "\n";
+    if let Some(present) = advice.curve.iter().find(|point| point.factor >= 1.0) {
+        text.push('\n');
+        for point in &advice.curve {
+            text += &chart_line(point, present);
+        }
+    }
+    for rule in &advice.rules {
+        let _ = writeln!(text, "\n{}\n  redis-cli {}", rule.reason, rule.command);
+    }
+    if !advice.rules.is_empty() {
+        let _ = writeln!(text, "\n{RULES_NOTE}");
+    }
+    text
+}
+
+fn chart_line(point: &CurvePoint, present: &CurvePoint) -> String {
+    let filled = ((point.hit_ratio * BAR_COLUMNS as f64).round() as usize).min(BAR_COLUMNS);
+    let bar = "█".repeat(filled) + &"·".repeat(BAR_COLUMNS - filled);
+    let change = if point == present {
+        "now".into()
+    } else {
+        format!("{:+.1}", (point.hit_ratio - present.hit_ratio) * 100.0)
+    };
+    format!("{:>8}  {bar}  {:>5.1} %  {change:>5}\n", size(point.limit_bytes), point.hit_ratio * 100.0)
+}

@@ -1,0 +1,77 @@
+//! `larder events`: prints the events of a server or of its cluster, and with `--follow` each new one.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Args;
+
+use crate::base::text::time_of_day;
+use crate::cli::watch::ask;
+use crate::client::endpoint::ServerTarget;
+use crate::hub::events::Event;
+
+const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// Ids of printed events that are remembered. An overview has far fewer, but the events of a node that could not be
+/// reached return with it.
+const PRINTED_IDS_MAX: usize = 4096;
+
+/// The flags of `larder events`.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct EventsArgs {
+    /// Keep running, and print each new event
+    #[arg(short, long)]
+    pub follow: bool,
+    /// Print one JSON object for each event
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Prints events until the last one, or with `--follow` until the reader of the output has gone. `notify` gets a line
+/// when the server stops answering, and when it answers again.
+///
+/// # Errors
+/// The first request fails, or the output cannot be written. The text is one line for the user.
+pub fn run(target: &ServerTarget, args: EventsArgs, notify: &dyn Fn(&str)) -> anyhow::Result<()> {
+    let mut connection = None;
+    let mut events = ask(target, &mut connection)?.events;
+    let mut printed = VecDeque::new();
+    loop {
+        let mut text = String::new();
+        for event in events {
+            // The ids that still occur move to the back, so that only those of past events are forgotten.
+            match printed.iter().position(|id| *id == event.id) {
+                Some(position) => drop(printed.remove(position)),
+                None if args.json => text += &(serde_json::to_string(&event)? + "\n"),
+                None => text += &line(&event),
+            }
+            printed.push_back(event.id);
+        }
+        printed.drain(..printed.len().saturating_sub(PRINTED_IDS_MAX));
+        match io::stdout().write_all(text.as_bytes()) {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+            written => written.context("cannot print")?,
+        }
+        if !args.follow {
+            return Ok(());
+        }
+        thread::sleep(POLL_PERIOD);
+        let had_answered = connection.is_some();
+        events = ask(target, &mut connection).map(|overview| overview.events).unwrap_or_else(|why| {
+            if had_answered {
+                notify(&format!("{why:#}; trying again each second"));
+            }
+            Vec::new()
+        });
+        if !had_answered && connection.is_some() {
+            notify("the server answers again");
+        }
+    }
+}
+
+fn line(event: &Event) -> String {
+    let mark = if event.is_warning { "WARN" } else { "" };
+    format!("{} {mark:4} {event}\n", time_of_day(event.at_ms))
+}

@@ -1,0 +1,46 @@
+//! OVERVIEW: the state of this server or of its whole cluster, in JSON. [`crate::hub::overview`] makes it.
+
+use crate::command::acl::check::denial;
+use crate::command::core::context::Cx;
+use crate::command::core::registry;
+use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
+use crate::command::core::spec::rules::GatewayRule;
+use crate::command::core::spec::{CommandGroup, Spec};
+use crate::hub::security::user::User;
+use crate::resp::args::{Args, OwnedArgs};
+use crate::resp::error::Error;
+use crate::resp::shape::Shape;
+
+const NAME: &str = "overview";
+
+/// Rows of the command table.
+pub const COMMANDS: &[Spec] = &[Spec::new(NAME, overview)
+    .arity(1)
+    .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE | ALLOW_BUSY)
+    .tips(&["nondeterministic_output"])
+    .group(CommandGroup::Server)
+    .since("7.4.0")
+    .runs_while_joining()
+    .gateway(GatewayRule::ThisNode)
+    .complexity("O(N) where N is the number of nodes, at most once per second.")
+    .summary("Returns the state of the server or of its whole cluster as JSON.")
+    .reply(Shape::Bulk)
+    .finish()];
+
+/// Whether a user may see the names of keys, clients and users in the overview.
+pub fn may_see_names(user: &User) -> bool {
+    let request = OwnedArgs::from_slices(&[NAME]);
+    let command = registry::table().find(NAME.as_bytes());
+    user.reads_all_keys() && command.is_some_and(|command| denial(user, command, request.as_args()).is_none())
+}
+
+fn overview(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    match cx.hub.try_overview() {
+        Some(overview) => {
+            let has_names = cx.session.login.user.as_deref().is_none_or(may_see_names);
+            cx.reply.bulk(&overview.json(has_names));
+        }
+        None => cx.must_retry = true,
+    }
+    Ok(())
+}

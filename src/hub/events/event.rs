@@ -1,0 +1,142 @@
+//! An event, and the merge of the logs of several nodes.
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Events about nodes and their slots that a log keeps.
+const NODE_EVENTS_MAX: usize = 100;
+/// Events of each other kind that a log keeps. So no client can push the failure of a node out of the log.
+const EVENTS_PER_KIND_MAX: usize = 25;
+
+/// The kind of an event. The JSON form is in snake case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EventKind {
+    /// A process has started.
+    Started,
+    Joined,
+    Left,
+    /// A node has stopped for a restart.
+    Stopped,
+    Failed,
+    /// A node is a member again, as a new process or as the same one.
+    Restarted,
+    RebalanceBegan,
+    RebalanceEnded,
+    KeysLost,
+    QuorumLost,
+    QuorumBack,
+    /// An operator has recovered the cluster.
+    Recovered,
+    Flushed,
+    Purged,
+    /// A parameter, a rule or a user has changed.
+    Changed,
+    /// The begin or the end of such a time.
+    EvictingYoungKeys,
+    ClientCutOff,
+}
+
+impl EventKind {
+    /// Whether clients or a bad network can cause many of them.
+    fn may_be_frequent(self) -> bool {
+        matches!(
+            self,
+            Self::QuorumLost
+                | Self::QuorumBack
+                | Self::Flushed
+                | Self::Purged
+                | Self::Changed
+                | Self::EvictingYoungKeys
+                | Self::ClientCutOff
+        )
+    }
+}
+
+/// One line of the event log. Its `Display` text has the details.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// Identifies the event in the whole cluster: all nodes that record the same event give it the same id.
+    pub id: String,
+    /// Unix time.
+    pub at_ms: u64,
+    pub kind: EventKind,
+    /// Whether it needs attention. Routine work never does.
+    pub is_warning: bool,
+    /// Name of the node that it is about; empty for the whole cluster.
+    pub node: String,
+    /// One line without a final period, which includes the name of the node. It names no key, client or user.
+    pub text: String,
+    /// The names of keys, clients and users that belong to it; may be empty. Viewers show it after the text.
+    pub details: String,
+}
+
+impl Event {
+    /// An event of the whole cluster that is no warning, and has no details.
+    pub fn new(id: String, at_ms: u64, kind: EventKind, text: String) -> Self {
+        Self { id, at_ms, kind, is_warning: false, node: String::new(), text, details: String::new() }
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.details.as_str() {
+            "" => out.write_str(&self.text),
+            details => write!(out, "{} ({details})", self.text),
+        }
+    }
+}
+
+/// One bounded log from the events of several: each id once, the oldest first.
+pub fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
+    let mut events: Vec<(usize, &Event)> = events.enumerate().collect();
+    // A node that has missed a slot table knows less, so the longest text of an id stays.
+    events.sort_by_key(|(_, event)| (Reverse(event.text.len()), event.at_ms));
+    let mut ids = HashSet::new();
+    events.retain(|&(_, event)| ids.insert(&event.id));
+    events.sort_by_key(|&(position, event)| Reverse((event.at_ms, position)));
+    let mut kept: HashMap<Option<EventKind>, usize> = HashMap::new();
+    let mut merged = Vec::new();
+    for (_, event) in events {
+        let kind = Some(event.kind).filter(|kind| kind.may_be_frequent());
+        let count = kept.entry(kind).or_default();
+        if *count < kind.map_or(NODE_EVENTS_MAX, |_| EVENTS_PER_KIND_MAX) {
+            *count += 1;
+            merged.push(event.clone());
+        }
+    }
+    merged.reverse();
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{EVENTS_PER_KIND_MAX, Event, EventKind, NODE_EVENTS_MAX, merge};
+
+    #[test]
+    fn each_id_stays_once_with_its_longest_text() {
+        let event = |id: &str, at_ms, text: &str| Event::new(id.into(), at_ms, EventKind::Left, text.into());
+        let logs = [event("b", 5, "b"), event("c", 7, "c"), event("b", 7, "b later"), event("a", 1, "a")];
+        let texts: Vec<String> = merge(logs.iter()).into_iter().map(|event| event.text).collect();
+        assert_eq!(texts, ["a", "c", "b later"]);
+    }
+
+    #[test]
+    fn frequent_events_displace_only_their_own_kind() {
+        let kind = |number| match number {
+            0..200 => EventKind::Failed,
+            200 => EventKind::Flushed,
+            _ => EventKind::Purged,
+        };
+        let event = |number: u64| Event::new(number.to_string(), number, kind(number), String::new());
+        let merged = merge((0..1000).map(event).collect::<Vec<_>>().iter());
+        assert_eq!(merged.len(), NODE_EVENTS_MAX + 1 + EVENTS_PER_KIND_MAX);
+        assert_eq!(
+            [merged[0].at_ms, merged[NODE_EVENTS_MAX].at_ms, merged[merged.len() - 1].at_ms],
+            [100, 200, 999]
+        );
+    }
+}

@@ -1,0 +1,382 @@
+//! Checks of the setup: settings that differ between nodes, snapshots, certificates, and copies that share a zone.
+//!
+//! The results may be public. They contain no secret, no path and no prefix of a key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::base::text::{counted, duration, printable};
+use crate::cluster::slot_table::SlotTable;
+use crate::config::Config;
+use crate::config::params::PARAMS;
+use crate::config::tls::EXPIRY_WARNING_MS;
+use crate::hub::Hub;
+use crate::hub::overview::model::Check;
+
+/// Nodes, zones or parameters that a finding names in one list. It counts the others.
+const LISTED_MAX: usize = 3;
+/// Parameters with the name of another server or its user. Only a single server uses them.
+const PRIMARY_PARAMETERS: [&str; 2] = ["replicaof", "masteruser"];
+/// The parameter with prefixes of keys. Nodes compare a checksum of its value.
+const RULES_PARAMETER: &str = "prefix-rule";
+
+/// One node's part of the checks.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Setup {
+    /// The parameters that should be equal on all nodes, by their name.
+    settings: BTreeMap<String, String>,
+    /// `None` without `dir`.
+    snapshot: Option<Snapshot>,
+    /// The certificate that expires first; `None` without TLS.
+    certificate: Option<Certificate>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+struct Snapshot {
+    /// Unix time; `None` if this process has saved none.
+    saved_ms: Option<u64>,
+    /// Whether the last attempt has failed.
+    has_failed: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Certificate {
+    /// The parameter with its file.
+    parameter: String,
+    /// Unix time.
+    expires_ms: u64,
+}
+
+impl Setup {
+    /// The present setup of this node.
+    pub fn of(hub: &Hub) -> Self {
+        let config = hub.config.load();
+        let snapshot = (!config.dir.is_empty()).then(|| {
+            let save = &hub.persistence.status().save;
+            let saved_ms = (save.succeeded_ms != 0).then_some(save.succeeded_ms);
+            Snapshot { saved_ms, has_failed: save.error.is_some() }
+        });
+        let first_expiry = hub.security.certificate_expiries().into_iter().min_by_key(|expiry| expiry.at_ms);
+        let certificate = first_expiry
+            .map(|expiry| Certificate { parameter: expiry.parameter.to_owned(), expires_ms: expiry.at_ms });
+        Self { settings: shared_settings(&config), snapshot, certificate }
+    }
+}
+
+fn shared_settings(config: &Config) -> BTreeMap<String, String> {
+    let mut settings = BTreeMap::new();
+    for param in PARAMS {
+        if param.secret || !param.effective || param.is_per_node() || PRIMARY_PARAMETERS.contains(&param.name)
+        {
+            continue;
+        }
+        let text = param.print(config);
+        let value = if text.is_empty() {
+            "empty".to_owned()
+        } else if param.name == RULES_PARAMETER {
+            format!("a list with the checksum {:08x}", xxh3_64(text.as_bytes()) as u32)
+        } else {
+            printable(text.as_bytes())
+        };
+        settings.insert(param.name.to_owned(), value);
+    }
+    settings
+}
+
+/// A node that has answered.
+#[derive(Clone, Copy, Debug)]
+pub struct CheckedNode<'a> {
+    pub name: &'a str,
+    pub setup: &'a Setup,
+}
+
+/// Runs the checks that apply, and returns the failed ones first. A single server has no `table`.
+pub fn run(nodes: &[CheckedNode<'_>], table: Option<&SlotTable>, now_ms: u64) -> Vec<Check> {
+    let results = [
+        check_settings(nodes),
+        check_snapshots(nodes, now_ms),
+        check_certificates(nodes, now_ms),
+        table.and_then(check_zones),
+    ];
+    let mut checks: Vec<Check> = results.into_iter().flatten().collect();
+    checks.sort_by_key(|check| check.is_ok);
+    checks
+}
+
+fn passed(subject: &str, finding: String) -> Check {
+    Check { subject: subject.to_owned(), is_ok: true, finding, next_step: String::new() }
+}
+
+fn failed(subject: &str, finding: String, next_step: String) -> Check {
+    Check { subject: subject.to_owned(), is_ok: false, finding, next_step }
+}
+
+/// The first items and the number of the others, as in `a, b, c and 2 more`.
+fn list(items: &[&str]) -> String {
+    match items {
+        [] | [_] => items.concat(),
+        [first @ .., last] if items.len() <= LISTED_MAX => format!("{} and {last}", first.join(", ")),
+        _ => format!("{} and {} more", items[..LISTED_MAX].join(", "), items.len() - LISTED_MAX),
+    }
+}
+
+/// Shows the values of the first parameter that differs, and the names of the others.
+fn check_settings(nodes: &[CheckedNode<'_>]) -> Option<Check> {
+    if nodes.len() < 2 {
+        return None;
+    }
+    // A parameter that the release of a node lacks is no difference.
+    let mut parameters: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = BTreeMap::new();
+    for node in nodes {
+        for (name, value) in &node.setup.settings {
+            parameters.entry(name).or_default().entry(value).or_default().push(node.name);
+        }
+    }
+    parameters.retain(|_, values| values.len() > 1);
+    let Some((name, values)) = parameters.pop_first() else {
+        return Some(passed("Settings", format!("The {} nodes have the same settings", nodes.len())));
+    };
+    let mut values: Vec<(&str, Vec<&str>)> = values.into_iter().collect();
+    // The rarest value is the likely mistake.
+    values.sort_by_key(|(_, names)| names.len());
+    let shown: Vec<String> =
+        values.iter().map(|(value, names)| format!("{value} on {}", list(names))).collect();
+    let mut finding = format!("{name} is {}", shown[..shown.len().min(LISTED_MAX)].join(", but "));
+    if !parameters.is_empty() {
+        let others: Vec<&str> = parameters.into_keys().collect();
+        finding += &format!("; the nodes also differ in {}", list(&others));
+    }
+    let next_step = if PARAMS.iter().any(|param| param.name == name && param.mutable) {
+        format!("Give all nodes one value with `larder cluster config set {name} VALUE`")
+    } else {
+        format!("Give {name} one value in the configuration of all nodes, and restart those that change")
+    };
+    Some(failed("Settings", finding, next_step))
+}
+
+fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
+    let snapshots = || nodes.iter().filter_map(|node| Some((node.name, node.setup.snapshot?)));
+    let failing: Vec<&str> = snapshots().filter(|(_, last)| last.has_failed).map(|(name, _)| name).collect();
+    if !failing.is_empty() {
+        let finding = format!("The last snapshot has failed on {}", list(&failing));
+        let next_step = "Remove the cause that the log names, then run `redis-cli BGSAVE` there";
+        return Some(failed("Snapshot", finding, next_step.to_owned()));
+    }
+    let (name, oldest) = snapshots().min_by_key(|(_, last)| last.saved_ms)?;
+    let age = oldest.saved_ms.map(|saved_ms| duration(now_ms.saturating_sub(saved_ms)));
+    let finding = match age {
+        Some(age) if nodes.len() == 1 => format!("The snapshot is {age} old"),
+        Some(age) => format!("The oldest snapshot is {age} old, on {name}"),
+        None => {
+            let unsaved: Vec<&str> =
+                snapshots().filter(|(_, last)| last.saved_ms.is_none()).map(|(name, _)| name).collect();
+            format!("No snapshot was saved since the start of {}", list(&unsaved))
+        }
+    };
+    Some(passed("Snapshot", finding))
+}
+
+fn check_certificates(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
+    let certificates = || nodes.iter().filter_map(|node| Some((node.name, node.setup.certificate.as_ref()?)));
+    let (_, first) = certificates().min_by_key(|(_, certificate)| certificate.expires_ms)?;
+    let names: Vec<&str> =
+        certificates().filter(|(_, certificate)| *certificate == first).map(|(name, _)| name).collect();
+    let when = match first.expires_ms.checked_sub(now_ms) {
+        Some(left_ms) => format!("expires in {}", duration(left_ms)),
+        None => format!("has expired {} ago", duration(now_ms - first.expires_ms)),
+    };
+    let finding = format!("The certificate of {} {when} on {}", first.parameter, list(&names));
+    if first.expires_ms >= now_ms + EXPIRY_WARNING_MS {
+        return Some(passed("Certificate", finding));
+    }
+    let next_step = "Renew it and replace the file, which takes effect within a second";
+    Some(failed("Certificate", finding, next_step.to_owned()))
+}
+
+/// Finds the slots that the failure of one zone would lose although they have replicas. Those without an in-sync
+/// replica are a matter of the cluster's health.
+fn check_zones(table: &SlotTable) -> Option<Check> {
+    if table.replicas == 0 || table.members.iter().all(|member| member.zone.is_empty()) {
+        return None;
+    }
+    let member_at = |index: &u16| table.members.get(usize::from(*index));
+    let mut slots = 0;
+    let mut zones = BTreeSet::new();
+    for range in &table.ranges {
+        let Some(owner) = member_at(&range.owner) else { continue };
+        let mut replicas = range.in_sync.iter().filter_map(member_at).peekable();
+        if replicas.peek().is_some() && replicas.all(|replica| replica.zone == owner.zone) {
+            slots += range.numbers().count() as u64;
+            zones.insert(if owner.zone.is_empty() { "none" } else { owner.zone.as_str() });
+        }
+    }
+    if slots == 0 {
+        return Some(passed("Zones", "No slot has its replicas only in the zone of its primary".to_owned()));
+    }
+    let zones: Vec<&str> = zones.into_iter().collect();
+    let finding = format!("All copies of {} share a zone: {}", counted(slots, "slot"), list(&zones));
+    let next_step = "Run nodes in at least two zones, and set cluster-zone on each";
+    Some(failed("Zones", finding, next_step.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Certificate, CheckedNode, Setup, Snapshot, list, run, shared_settings};
+    use crate::base::limits::REPLICAS_MAX;
+    use crate::cluster::id::NodeProcess;
+    use crate::cluster::placement::NO_OWNER;
+    use crate::cluster::slot_table::{Member, SlotRange, SlotTable};
+    use crate::config::{Config, param};
+    use crate::hub::overview::model::Check;
+
+    const DAY_MS: u64 = 86_400_000;
+    const NOW_MS: u64 = 1000 * DAY_MS;
+
+    fn configured(pairs: &[(&str, &str)]) -> Setup {
+        let mut config = Config::default();
+        for (name, value) in pairs {
+            param::find(name).unwrap().assign(&mut config, value).unwrap();
+        }
+        Setup { settings: shared_settings(&config), ..Setup::default() }
+    }
+
+    /// The checks of nodes with the names `a`, `b` and `c`.
+    fn checks(setups: &[Setup]) -> Vec<Check> {
+        let nodes: Vec<CheckedNode<'_>> = ["a", "b", "c"]
+            .into_iter()
+            .zip(setups)
+            .map(|(name, setup)| CheckedNode { name, setup })
+            .collect();
+        run(&nodes, None, NOW_MS)
+    }
+
+    fn result(checks: &[Check], subject: &str) -> (bool, String) {
+        let check = checks.iter().find(|check| check.subject == subject).unwrap();
+        assert_eq!(check.is_ok, check.next_step.is_empty());
+        (check.is_ok, check.finding.clone())
+    }
+
+    #[test]
+    fn a_plain_server_has_nothing_to_check() {
+        assert_eq!(checks(&[configured(&[])]), []);
+    }
+
+    #[test]
+    fn a_setting_that_differs_is_shown_with_its_nodes() {
+        let odd = configured(&[("maxmemory-policy", "noeviction"), ("timeout", "5")]);
+        let found = checks(&[configured(&[]), odd, configured(&[])]);
+        let finding = "maxmemory-policy is noeviction on b, but allkeys-lru on a and c; the nodes also differ in timeout";
+        assert_eq!(result(&found, "Settings"), (false, finding.to_owned()));
+        assert!(found[0].next_step.contains("`larder cluster config set maxmemory-policy VALUE`"));
+        let found = checks(&[configured(&[]), configured(&[("guard", "yes")])]);
+        assert!(found[0].next_step.contains("restart"));
+    }
+
+    #[test]
+    fn secrets_paths_and_the_settings_of_one_node_leave_no_trace() {
+        let own = configured(&[
+            ("requirepass", "hidden"),
+            ("cluster-secret", "hidden"),
+            ("user", "hidden on"),
+            ("masteruser", "hidden"),
+            ("dir", "/hidden"),
+            ("aclfile", "/hidden"),
+            ("unixsocket", "/hidden"),
+            ("port", "7000"),
+            ("maxmemory", "1gb"),
+        ]);
+        assert_eq!(own, configured(&[]));
+    }
+
+    #[test]
+    fn rules_are_compared_without_their_prefixes() {
+        let rules = |prefix: &str| configured(&[("prefix-rule", &format!("{prefix} GUARD yes"))]);
+        let (is_ok, finding) = result(&checks(&[rules("hidden:"), rules("hidden2:")]), "Settings");
+        assert!(!is_ok && finding.starts_with("prefix-rule is") && !finding.contains("hidden"), "{finding}");
+    }
+
+    #[test]
+    fn a_parameter_that_an_older_release_lacks_is_no_difference() {
+        let mut older = configured(&[]);
+        older.settings.remove("timeout").unwrap();
+        assert!(result(&checks(&[configured(&[]), older]), "Settings").0);
+    }
+
+    #[test]
+    fn the_oldest_snapshot_is_shown_and_a_failed_one_comes_first() {
+        let saved = |age_ms: Option<u64>, has_failed| Setup {
+            snapshot: Some(Snapshot { saved_ms: age_ms.map(|age_ms| NOW_MS - age_ms), has_failed }),
+            ..Setup::default()
+        };
+        let beside = |other| checks(&[saved(Some(1000), false), other]);
+        let old = result(&beside(saved(Some(300_000), false)), "Snapshot");
+        assert_eq!(old, (true, "The oldest snapshot is 5 min old, on b".to_owned()));
+        let none = result(&beside(saved(None, false)), "Snapshot");
+        assert_eq!(none, (true, "No snapshot was saved since the start of b".to_owned()));
+        let failed = result(&beside(saved(Some(0), true))[..1], "Snapshot");
+        assert_eq!(failed, (false, "The last snapshot has failed on b".to_owned()));
+    }
+
+    #[test]
+    fn a_certificate_fails_in_its_last_two_weeks() {
+        let until = |expires_ms| Setup {
+            certificate: Some(Certificate { parameter: "tls-cert-file".to_owned(), expires_ms }),
+            ..Setup::default()
+        };
+        for (expires_ms, is_ok, when) in [
+            (NOW_MS + 14 * DAY_MS, true, "expires in 14 days"),
+            (NOW_MS + 13 * DAY_MS, false, "expires in 13 days"),
+            (NOW_MS - 3 * DAY_MS, false, "has expired 3 days ago"),
+        ] {
+            let found = checks(&[until(NOW_MS + 90 * DAY_MS), until(expires_ms), until(expires_ms)]);
+            let finding = format!("The certificate of tls-cert-file {when} on b and c");
+            assert_eq!(result(&found, "Certificate"), (is_ok, finding));
+        }
+    }
+
+    /// Three members, each with 100 slots and the next member as their replica.
+    fn zone_checks(zones: [&str; 3]) -> Vec<Check> {
+        let member = |zone: &str| Member {
+            zone: zone.to_owned(),
+            ..Member::new(NodeProcess::default(), ([127, 0, 0, 1], 1).into())
+        };
+        let range = |owner: u16| {
+            let mut in_sync = [NO_OWNER; REPLICAS_MAX];
+            in_sync[0] = (owner + 1) % 3;
+            let start = owner * 100;
+            SlotRange {
+                start,
+                end: start + 99,
+                owner,
+                target: owner,
+                epoch: 1,
+                continues: 0,
+                in_sync,
+                decided_at: 1,
+            }
+        };
+        let table = SlotTable {
+            members: zones.map(member).into(),
+            ranges: (0..3).map(range).collect(),
+            replicas: 1,
+            ..SlotTable::default()
+        };
+        run(&[], Some(&table), NOW_MS)
+    }
+
+    #[test]
+    fn copies_that_share_a_zone_are_counted() {
+        assert_eq!(zone_checks(["", "", ""]), []);
+        assert!(result(&zone_checks(["east", "west", "north"]), "Zones").0);
+        let shared = result(&zone_checks(["east", "east", "west"]), "Zones");
+        assert_eq!(shared, (false, "All copies of 100 slots share a zone: east".to_owned()));
+    }
+
+    #[test]
+    fn long_lists_are_cut() {
+        assert_eq!(list(&["a", "b", "c"]), "a, b and c");
+        assert_eq!(list(&["a", "b", "c", "d", "e"]), "a, b, c and 2 more");
+    }
+}

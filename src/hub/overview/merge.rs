@@ -1,0 +1,211 @@
+//! Merges the reports of all nodes into the overview.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::text::counted;
+use crate::cluster::health::{Health, Verdict};
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_table::SlotTable;
+use crate::hub::events;
+use crate::hub::overview::advice::advise;
+use crate::hub::overview::checks::{self, CheckedNode};
+use crate::hub::overview::history::{HOUR, RECENT};
+use crate::hub::overview::keys::{ROWS_MAX, main_prefixes};
+use crate::hub::overview::model::{Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series};
+use crate::hub::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
+use crate::hub::overview::report::Report;
+
+/// Processes that have ended or do not answer, whose last report is kept for its history and events.
+const FORMER_REPORTS_MAX: usize = 32;
+
+/// The things that the collecting node knows without the reports.
+pub struct OwnView<'a> {
+    pub health: Health,
+    pub connect: Connect,
+    /// Host and port for clients.
+    pub address: String,
+    /// `None` for a single server.
+    pub table: Option<&'a SlotTable>,
+    pub leader: Option<NodeId>,
+    /// Unix time.
+    pub now_ms: u64,
+}
+
+/// The latest report of each process that this node has asked.
+#[derive(Debug, Default)]
+pub struct Reports {
+    /// Those of the last round. The first one is that of this node.
+    current: Vec<Arc<Report>>,
+    /// The oldest first.
+    former: Vec<Arc<Report>>,
+}
+
+impl Reports {
+    /// Takes the reports of a new round: that of this node, and those of the other nodes that have answered.
+    pub fn update(&mut self, own: Arc<Report>, others: &[Arc<Report>]) {
+        self.former.append(&mut self.current);
+        self.current.push(own);
+        self.current.extend_from_slice(others);
+        self.former.retain(|former| self.current.iter().all(|report| report.run_id != former.run_id));
+        self.former.drain(..self.former.len().saturating_sub(FORMER_REPORTS_MAX));
+    }
+
+    /// The overview of the last round, with all names.
+    pub fn merge(&self, view: OwnView<'_>) -> Overview {
+        let current: Vec<&Report> = self.current.iter().map(Arc::as_ref).collect();
+        let former: Vec<&Report> = self.former.iter().map(Arc::as_ref).collect();
+        let sum_series = |resolution, series_of: fn(&Report) -> &Series| {
+            let current: Vec<&Series> = current.iter().copied().map(series_of).collect();
+            let former: Vec<&Series> = former.iter().copied().map(series_of).collect();
+            Series::sum(resolution, &current, &former)
+        };
+        let nodes = node_rows(&view, &current, &former);
+        let layout = view.table.map(|table| Layout::new(table, &nodes));
+        let prefixes = merge_prefixes(&current);
+        let checked: Vec<CheckedNode<'_>> =
+            current.iter().map(|report| CheckedNode { name: &report.name, setup: &report.setup }).collect();
+        let health = worst_health(&view.health, &current);
+        let mut overview = Overview {
+            at_ms: view.now_ms,
+            source: current.first().map(|own| own.name.clone()).unwrap_or_default(),
+            is_cluster: view.table.is_some(),
+            health: health.verdict,
+            reason: health.reason.clone(),
+            next_step: health.next_step.clone(),
+            survivable_failures: view.health.survivable_failures,
+            stop_obstacle: None,
+            connect: view.connect,
+            has_names: true,
+            total: total_load(&current),
+            saved_loads: current.iter().map(|report| report.saved_loads).fold(0, u64::saturating_add),
+            recent: sum_series(RECENT, |report| &report.recent),
+            hour: sum_series(HOUR, |report| &report.hour),
+            events: events::merge(current.iter().chain(&former).flat_map(|report| &report.events)),
+            slots: layout.as_ref().map(Layout::slot_runs).unwrap_or_default(),
+            databases: layout.as_ref().map(Layout::databases).unwrap_or_default(),
+            nodes,
+            hot_keys: greatest(&current, |report| &report.usage.hot_keys, |key| key.per_second),
+            largest_keys: greatest(&current, |report| &report.usage.largest_keys, |key| key.bytes),
+            slow_commands: greatest(&current, |report| &report.slow_commands, |command| command.at_ms),
+            clients: greatest(&current, |report| &report.clients, |client| client.per_second),
+            checks: checks::run(&checked, view.table, view.now_ms),
+            advice: advise(current.iter().map(|report| &report.usage.curve), &prefixes),
+            prefixes,
+        };
+        overview.stop_obstacle = stop_obstacle(&overview, view.table);
+        overview
+    }
+}
+
+/// The verdict of this node, unless that is ok and another serving node has a problem of its own.
+fn worst_health<'a>(own: &'a Health, reports: &[&'a Report]) -> &'a Health {
+    let mut others = reports.iter().skip(1).filter(|report| report.condition == Condition::Up);
+    let problem = others.find_map(|report| report.problem.as_ref());
+    problem.filter(|_| own.verdict == Verdict::Ok).unwrap_or(own)
+}
+
+fn node_rows(view: &OwnView<'_>, current: &[&Report], former: &[&Report]) -> Vec<NodeRow> {
+    let mut rows = Vec::new();
+    if let Some(table) = view.table {
+        let sources = ClusterSources { table, leader: view.leader, current, former, now_ms: view.now_ms };
+        rows.extend(table.members.iter().map(|member| member_row(member, &sources)));
+    }
+    // A single server has no table, and a node is not in it before it has joined.
+    if let Some(own) = current.first()
+        && view.table.is_none_or(|table| table.member(own.id).is_none())
+    {
+        let id = view.table.map(|_| own.id.to_string()).unwrap_or_default();
+        rows.push(NodeRow { id, address: view.address.clone(), ..reported_row(own) });
+    }
+    // The length comes first, so that `cache-10` follows `cache-9`.
+    rows.sort_by_cached_key(|row| (row.name.len(), row.name.clone(), row.id.clone()));
+    rows
+}
+
+fn total_load(reports: &[&Report]) -> Load {
+    let mut total = Load::default();
+    for load in reports.iter().map(|report| &report.load) {
+        total.requests += load.requests;
+        total.hits += load.hits;
+        total.misses += load.misses;
+        total.evictions += load.evictions;
+        total.errors += load.errors;
+        total.p99_us = total.p99_us.max(load.p99_us);
+        total.keys = total.keys.saturating_add(load.keys);
+        total.clients = total.clients.saturating_add(load.clients);
+        total.used_bytes = total.used_bytes.saturating_add(load.used_bytes);
+        total.limit_bytes = total.limit_bytes.saturating_add(load.limit_bytes);
+    }
+    if reports.iter().any(|report| report.load.limit_bytes == 0) {
+        total.limit_bytes = 0;
+    }
+    total
+}
+
+/// The rows of all nodes with the greatest value, the greatest first.
+fn greatest<T: Clone>(reports: &[&Report], rows_of: fn(&Report) -> &Vec<T>, value: fn(&T) -> u64) -> Vec<T> {
+    let mut rows: Vec<&T> = reports.iter().copied().flat_map(rows_of).collect();
+    rows.sort_by_key(|row| Reverse(value(row)));
+    rows.into_iter().take(ROWS_MAX).cloned().collect()
+}
+
+fn merge_prefixes(reports: &[&Report]) -> Vec<PrefixRow> {
+    let mut sums: BTreeMap<(usize, &str), PrefixRow> = BTreeMap::new();
+    for row in reports.iter().flat_map(|report| &report.usage.prefixes) {
+        let empty = || PrefixRow { prefix: row.prefix.clone(), db: row.db, ..PrefixRow::default() };
+        let sum = sums.entry((row.db, &row.prefix)).or_insert_with(empty);
+        sum.keys = sum.keys.saturating_add(row.keys);
+        sum.keys_without_ttl = sum.keys_without_ttl.saturating_add(row.keys_without_ttl);
+        sum.bytes = sum.bytes.saturating_add(row.bytes);
+        sum.hits = sum.hits.saturating_add(row.hits);
+        sum.misses = sum.misses.saturating_add(row.misses);
+        sum.repeated_misses = sum.repeated_misses.saturating_add(row.repeated_misses);
+        sum.is_guarded |= row.is_guarded;
+    }
+    main_prefixes(sums.into_values().collect())
+}
+
+/// The reason why no node should be stopped now, if there is one.
+fn stop_obstacle(overview: &Overview, table: Option<&SlotTable>) -> Option<String> {
+    if overview.health != Verdict::Ok {
+        return Some(overview.reason.clone());
+    }
+    if overview.nodes.len() < 2 {
+        return Some("no other node can serve the keys".to_owned());
+    }
+    // A node without `dir` migrates its slots before it stops.
+    if table.is_some_and(|table| table.replicas == 0 && table.members.iter().any(|member| member.has_dir)) {
+        return Some("without replicas, the slots of a node are not served while it restarts".to_owned());
+    }
+    if let Some(node) = overview.nodes.iter().find(|node| !node.waits_for.is_empty()) {
+        return Some(format!("{} waits for {}", node.name, node.waits_for));
+    }
+    if let Some(node) = overview.nodes.iter().find(|node| node.condition != Condition::Up) {
+        return Some(format!("{} is {}", node.name, node.condition.name()));
+    }
+    let moving = overview.slots.iter().filter(|run| run.target.is_some());
+    let slots: u64 = moving.map(|run| u64::from(run.end - run.start) + 1).sum();
+    (slots > 0).then(|| format!("a migration of {} is in progress", counted(slots, "slot")))
+}
+
+impl Overview {
+    /// The overview for a viewer who may not see the names of keys, clients and users.
+    pub fn without_names(&self) -> Self {
+        let mut public = Self {
+            has_names: false,
+            hot_keys: Vec::new(),
+            prefixes: Vec::new(),
+            largest_keys: Vec::new(),
+            slow_commands: Vec::new(),
+            clients: Vec::new(),
+            ..self.clone()
+        };
+        public.advice.rules.clear();
+        for event in &mut public.events {
+            event.details.clear();
+        }
+        public
+    }
+}

@@ -1,0 +1,122 @@
+//! The way from a viewer to the overview. Each step keeps its result for almost a second, so the work of the nodes does
+//! not grow with the number of viewers. Without a viewer, no step runs.
+//!
+//! ```text
+//! viewer ── overview ──┬── own_report                                       made by app/overview.rs
+//!                      └── other_reports ── own_report of each other node   fetched by peer/reports.rs
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+
+use crate::cluster::health::Health;
+use crate::cluster::slot_table::TableVersion;
+use crate::hub::Hub;
+use crate::hub::overview::model::Overview;
+use crate::hub::overview::on_demand::OnDemand;
+use crate::hub::overview::report::Report;
+use crate::hub::persistence::Restriction;
+
+/// Time for which a result is reused. It is less than a second, so a viewer that asks each second always gets a new one.
+const FRESH_NS: u64 = 900_000_000;
+/// Time for which an overview is reused although the text of the verdict has changed, or its collection has taken long.
+const FRESH_MIN_NS: u64 = 100_000_000;
+
+/// The steps; see the module.
+#[derive(Debug, Default)]
+pub struct OverviewService {
+    pub overview: OnDemand<RenderedOverview>,
+    pub own_report: OnDemand<TimedReport>,
+    /// The reports of the other members that have answered in time.
+    pub other_reports: OnDemand<Vec<Arc<Report>>>,
+    /// Number of the reports that this node has made, for INFO.
+    pub reports_made: AtomicU64,
+}
+
+/// A report of this node.
+#[derive(Debug)]
+pub struct TimedReport {
+    pub report: Arc<Report>,
+    /// Time of the monotonic clock at which it was begun.
+    pub begun_ns: u64,
+    /// The node's verdict at that time. A report must not contradict a later one.
+    pub health: Health,
+}
+
+/// The state of the cluster on which scripts act. An overview is outdated as soon as it changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterState {
+    pub health: Health,
+    pub table: TableVersion,
+}
+
+/// An overview in JSON.
+#[derive(Debug)]
+pub struct RenderedOverview {
+    with_names: Bytes,
+    without_names: Bytes,
+    state: ClusterState,
+    /// Times of the monotonic clock.
+    begun_ns: u64,
+    ended_ns: u64,
+}
+
+impl RenderedOverview {
+    /// Renders an overview of this state, whose collection has begun at `begun_ns` of the monotonic clock.
+    pub fn new(hub: &Hub, overview: &Overview, state: ClusterState, begun_ns: u64) -> Self {
+        // Types without maps always have a JSON form.
+        let json = |overview: &Overview| Bytes::from(serde_json::to_vec(overview).unwrap_or_default());
+        let without_names = json(&overview.without_names());
+        // Before its first lease a node may have outdated users, so it cannot tell who may see names.
+        let is_joining = hub.persistence.has(Restriction::Joining);
+        Self {
+            with_names: if is_joining { without_names.clone() } else { json(overview) },
+            without_names,
+            state,
+            begun_ns,
+            ended_ns: hub.clock.mono_ns(),
+        }
+    }
+
+    /// The text for a viewer who may or may not see the names of keys, clients and users.
+    pub fn json(&self, has_names: bool) -> Bytes {
+        if has_names { self.with_names.clone() } else { self.without_names.clone() }
+    }
+
+    fn is_fresh(&self, hub: &Hub) -> bool {
+        let now_ns = hub.clock.mono_ns();
+        let state = hub.cluster_state();
+        // However young it is, it must not tell a rollout to stop the next node after one has stopped.
+        if self.state.table != state.table || self.state.health.verdict != state.health.verdict {
+            return false;
+        }
+        now_ns < self.ended_ns + FRESH_MIN_NS || now_ns < self.begun_ns + FRESH_NS && self.state == state
+    }
+}
+
+impl Hub {
+    /// The overview. It waits for a new one if necessary.
+    pub async fn overview(&self) -> Arc<RenderedOverview> {
+        self.overviews.overview.get(|rendered| rendered.is_fresh(self)).await
+    }
+
+    /// The overview; `None` if a new one is being collected, and the caller must try again.
+    pub fn try_overview(&self) -> Option<Arc<RenderedOverview>> {
+        self.overviews.overview.try_get(|rendered| rendered.is_fresh(self))
+    }
+
+    /// The report of this node. It waits for a new one if necessary.
+    pub async fn own_report(&self) -> Arc<Report> {
+        let is_fresh = |timed: &TimedReport| {
+            self.clock.mono_ns() < timed.begun_ns + FRESH_NS && timed.health == self.health()
+        };
+        Arc::clone(&self.overviews.own_report.get(is_fresh).await.report)
+    }
+
+    /// The present state of the cluster, or of this server.
+    pub fn cluster_state(&self) -> ClusterState {
+        ClusterState { health: self.health(), table: self.cluster.router.view().table.full_version() }
+    }
+}

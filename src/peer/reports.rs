@@ -1,0 +1,43 @@
+//! Fetches the reports of the other members for the [overview](crate::hub::overview), and answers their requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::cluster::id::NodeId;
+use crate::hub::Hub;
+use crate::hub::overview::report::Report;
+use crate::peer::node::Node;
+use crate::peer::rpc::message::{RpcRequest, RpcResponse};
+
+/// A node that has not answered after this time is shown as unreachable.
+pub const REPORT_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// Fetches the reports whenever they are wanted.
+pub(super) async fn fetch_when_wanted(node: Arc<Node>) {
+    let reports = &node.hub().overviews.other_reports;
+    loop {
+        reports.wanted().await;
+        let table = node.ownership().table();
+        let others = table.members.iter().filter(|member| member.id != node.id());
+        let fetched = join_all(others.map(|member| fetch(&node, member.id))).await;
+        reports.publish(fetched.into_iter().flatten().collect());
+    }
+}
+
+/// The report of a node; `None` if it does not answer, or if its release has another form of the report.
+async fn fetch(node: &Node, from: NodeId) -> Option<Arc<Report>> {
+    let reply = node.rpc().call(from, &RpcRequest::GetReport, &[], REPORT_TIMEOUT).await.ok()?;
+    let report: Report = postcard::from_bytes(&reply.payload).ok()?;
+    Some(Arc::new(Report { id: from, ..report }))
+}
+
+/// Answers [`RpcRequest::GetReport`].
+pub(super) async fn answer(hub: &Hub) -> (RpcResponse, Vec<u8>) {
+    match timeout(REPORT_TIMEOUT, hub.own_report()).await {
+        Ok(report) => (RpcResponse::Done, postcard::to_allocvec(&*report).unwrap_or_default()),
+        Err(_) => (RpcResponse::Refused("the report is not ready".to_owned()), Vec::new()),
+    }
+}

@@ -1,0 +1,293 @@
+//! Executes the requests in a connection's input, until one must wait or a bound of the connection is reached.
+
+use std::mem;
+use std::task::Context;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::info;
+
+use super::{Connection, ConnectionState, NextStep, TurnBudget, backpressure, exceeds};
+use crate::base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
+use crate::command::cluster::gateway::handle_message;
+use crate::command::core::context::WorkerLocal;
+use crate::command::core::session::Closing;
+use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
+use crate::resp::ahead::ScannedRequests;
+use crate::resp::args::Args;
+use crate::resp::output::OutputMark;
+use crate::resp::reply::Reply;
+use crate::resp::request::{RequestLimits, Scan};
+use crate::server::connection::gateway::new_pipeline;
+use crate::server::connection::held::hold;
+use crate::server::connection::scratch::{Executor, Scratch, reply_buffer};
+use crate::server::gateway::GatewayContext;
+use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
+
+impl Connection {
+    /// Executes requests from the connection's own buffer.
+    pub(super) fn execute_buffered(
+        &mut self,
+        cx: &mut Context<'_>,
+        scratch: &mut Scratch,
+        budget: &mut TurnBudget,
+    ) -> NextStep {
+        if budget.requests == 0 {
+            return NextStep::Yield;
+        }
+        let input = mem::take(&mut self.movable.input);
+        let Scratch { worker, scanned, output, .. } = scratch;
+        let executor = Executor { worker, scanned, output };
+        self.movable.consumed += self.execute(&input[self.movable.consumed..], None, executor, budget);
+        if self.movable.consumed < input.len() {
+            self.movable.input = input;
+        } else {
+            self.movable.consumed = 0;
+        }
+        self.finish_batch(cx, scratch);
+        NextStep::Continue
+    }
+
+    /// Executes the requests at the start of `input` and returns the number of bytes used. It stops at the end
+    /// of the input, at an incomplete or invalid request, and before a request that must wait. The limits of a
+    /// poll and of the unsent replies stop it, too. `first_key` is that of the first request, if it was prefetched.
+    pub(super) fn execute(
+        &mut self,
+        input: &[u8],
+        first_key: Option<PrefetchTarget>,
+        executor: Executor<'_>,
+        budget: &mut TurnBudget,
+    ) -> usize {
+        let Executor { worker, scanned, output } = executor;
+        worker.refresh_now();
+        if let Some(key) = first_key {
+            worker.lookahead.set_request_key(key);
+        }
+        let started_ns = worker.state.last_end_ns;
+        let config = worker.state.config();
+        let pause_bytes = self.high_watermark(config);
+        let hard_bytes = self.guard.client.output_limit(&config.client_output_buffer_limit).hard_bytes;
+        let limit_bytes = self.reply_limit_bytes(config);
+        self.movable.missing_bytes = 0;
+        self.use_certificate(worker);
+        let mut unsent = self.movable.unsent.take();
+        let start = unsent.as_deref().map(Reply::mark);
+        let reply = reply_buffer(&mut unsent, output, self.movable.protocol);
+        reply.set_limit(limit_bytes);
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.begin_batch(&worker.hub, reply, pause_bytes);
+        }
+        // No limit wraps around to the largest one.
+        let reply_bytes_max = pause_bytes.wrapping_sub(1).min(hard_bytes.wrapping_sub(1)).saturating_add(1);
+        let mut rest = input;
+        // The numbers of the scanned requests that have not run yet.
+        let mut ahead = 0..0;
+        while !rest.is_empty()
+            && budget.requests > 0
+            && self.movable.state == ConnectionState::Open
+            && self.movable.blocked.is_none()
+            && !reply.is_truncated()
+        {
+            if ahead.is_empty() || !self.movable.session.authenticated {
+                if worker.state.last_end_ns - started_ns > YIELD_AFTER_NS {
+                    budget.requests = 0;
+                    break;
+                }
+                ahead = 0..self.scan_ahead(rest, scanned, worker);
+            }
+            let (length, args) = match ahead.next() {
+                Some(number) => {
+                    worker.lookahead.select_request(number);
+                    let (length, args) = scanned.request(number, rest);
+                    (length, Some(args))
+                }
+                None => match self.scan_unusual(&mut rest, worker, reply) {
+                    Some(length) => (length, None),
+                    None if self.movable.missing_bytes > 0 => break,
+                    None => {
+                        budget.requests -= 1;
+                        continue;
+                    }
+                },
+            };
+            if !self.execute_one(&rest[..length], args, worker, reply) {
+                break;
+            }
+            rest = &rest[length..];
+            budget.requests -= 1;
+            if reply.pending_bytes() as u64 > reply_bytes_max {
+                break;
+            }
+        }
+        self.end_execution(worker, reply, start, hard_bytes);
+        self.movable.unsent = unsent;
+        worker.state.stats.busy_ns.add(worker.state.last_end_ns - started_ns);
+        input.len() - rest.len()
+    }
+
+    /// Scans the next ordinary requests, and prefetches their keys if there are several. Returns their number.
+    #[inline]
+    fn scan_ahead(&self, input: &[u8], scanned: &mut ScannedRequests, worker: &mut WorkerLocal) -> usize {
+        if !self.movable.session.authenticated || self.movable.scanner.is_inside_request() {
+            return 0;
+        }
+        let count = scanned.scan(input, PREFETCHED_KEYS_MAX);
+        if count > 1 {
+            worker.lookahead.prefetch_requests(
+                &worker.hub.keyspace,
+                self.movable.session.db,
+                scanned.all(input),
+            );
+        }
+        count
+    }
+
+    /// Scans any other input. Returns the length of a request, whose arguments the scanner then has. Otherwise it skips
+    /// an empty request, notes the missing bytes, or closes the connection with an error.
+    #[inline(never)]
+    fn scan_unusual(&mut self, input: &mut &[u8], worker: &WorkerLocal, reply: &mut Reply) -> Option<usize> {
+        let bulk_max = worker.state.config().proto_max_bulk_len as usize;
+        match self
+            .movable
+            .scanner
+            .scan(input, &RequestLimits::new(bulk_max, self.movable.session.authenticated))
+        {
+            Scan::Request { consumed_bytes } => return Some(consumed_bytes),
+            Scan::Nothing { consumed_bytes } => *input = &input[consumed_bytes..],
+            Scan::Incomplete { wanted_bytes } => self.movable.missing_bytes = wanted_bytes,
+            Scan::Error(error) => {
+                reply.error(&error.into());
+                self.movable.state = ConnectionState::Closing;
+            }
+        }
+        None
+    }
+
+    /// Ends a batch whose replies begin at `start`.
+    fn end_execution(
+        &mut self,
+        worker: &mut WorkerLocal,
+        reply: &mut Reply,
+        start: Option<OutputMark>,
+        hard_bytes: u64,
+    ) {
+        self.movable.scanner.release_excess();
+        self.movable.protocol = reply.proto();
+        reply.set_limit(0);
+        if reply.is_truncated() {
+            return self.evict_for_reply(worker, reply);
+        }
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.finish_batch(&worker.hub, reply);
+        }
+        hold(&mut self.movable.held, &mut self.movable.session, start, reply);
+        self.check_output(worker, reply.pending_bytes(), hard_bytes);
+    }
+
+    /// Checks whether replies may be sent. `reply_bytes` is the size of the unsent ones.
+    pub(super) fn check_output(&mut self, worker: &mut WorkerLocal, reply_bytes: usize, hard_bytes: u64) {
+        // Like Redis, this closes the connection even if the socket could accept the replies.
+        if hard_bytes != 0 && exceeds(reply_bytes + self.guard.client.outbox_bytes(), hard_bytes) {
+            self.close_over_output_limit(worker);
+        }
+        if !worker.may_send_replies() {
+            info!(
+                "closing {}: the node's lease expired before the replies were sent",
+                self.guard.client.peer
+            );
+            self.movable.state = ConnectionState::Aborted;
+        }
+    }
+
+    /// Executes the request that `input` consists of. Without `args`, the scanner has them. Returns false if the request
+    /// must wait.
+    #[inline]
+    fn execute_one(
+        &mut self,
+        input: &[u8],
+        args: Option<Args<'_>>,
+        worker: &mut WorkerLocal,
+        reply: &mut Reply,
+    ) -> bool {
+        let args = args.unwrap_or_else(|| self.movable.scanner.args(input));
+        if input[0] != b'*' && is_http(args) {
+            info!(
+                "closing {}: it sent an HTTP request (possible cross-protocol attack)",
+                self.guard.client.peer
+            );
+            self.movable.state = ConnectionState::Aborted;
+            return false;
+        }
+        // A client without the password gets its errors at once, so that it cannot fill the input buffer.
+        if let Some((_, deadline_ms)) = worker.hub.clients.paused(worker.state.now_ms)
+            && self.movable.session.authenticated
+            && paused_by(worker, &self.movable.session, args).is_some()
+        {
+            let wait_ms = deadline_ms.saturating_sub(worker.state.now_ms);
+            self.pause = Some(Box::pin(sleep(Duration::from_millis(wait_ms))));
+            worker.hub.clients.set_blocked(&self.guard.client, true);
+            return false;
+        }
+        if self.pipeline.as_mut().is_some_and(|pipeline| pipeline.must_wait()) {
+            return false;
+        }
+        let link_mark = self.movable.session.link().is_some().then(|| reply.mark());
+        if link_mark.is_some() && handle_message(&worker.hub, &mut self.movable.session, reply, args) {
+            return true;
+        }
+        match (execute(worker, &mut self.movable.session, reply, args), &mut self.pipeline) {
+            (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
+            (CommandOutcome::Blocked, _) => {
+                let args = args.to_owned();
+                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
+                self.block(worker, reply, args);
+                return true;
+            }
+            (CommandOutcome::Offload, _) => {
+                let args = args.to_owned();
+                hold(&mut self.movable.held, &mut self.movable.session, None, reply);
+                self.offload(worker, reply, args);
+                return true;
+            }
+            (CommandOutcome::Done, Some(pipeline)) => pipeline.record_local(&self.movable.session),
+            (CommandOutcome::Remote(slot), pipeline) => {
+                let pipeline = pipeline.get_or_insert_with(|| new_pipeline(self.waker.as_ref()));
+                let raw = (input[0] == b'*').then_some(input);
+                let pool = &self.guard.context.upstreams;
+                let mut context =
+                    GatewayContext { upstreams: pool, worker, session: &mut self.movable.session };
+                if !pipeline.submit(&mut context, reply, args, raw, slot) {
+                    return false;
+                }
+            }
+            (CommandOutcome::Retry, pipeline) => {
+                if pipeline.as_mut().is_some_and(|pipeline| pipeline.wait_until_drained()) {
+                    return false;
+                }
+                self.pause = Some(Box::pin(sleep(Duration::from_millis(MIGRATION_PAUSE_RETRY_MS))));
+                worker.hub.clients.set_blocked(&self.guard.client, true);
+                worker.hub.cluster.wake_when_resumed(&self.guard.client);
+                return false;
+            }
+        }
+        self.end_request();
+        true
+    }
+
+    /// Counts an executed request, which may have asked to close the connection.
+    #[inline]
+    pub(super) fn end_request(&mut self) {
+        self.guard.client.commands.add(1);
+        match self.movable.session.closing {
+            None => {}
+            Some(Closing::AfterReply) => self.movable.state = ConnectionState::Closing,
+            Some(Closing::Now) => self.movable.state = ConnectionState::Aborted,
+        }
+    }
+}
+
+/// Whether an inline request is part of an HTTP request. A web page can make a browser send one to any port,
+/// with commands in its body.
+fn is_http(args: Args<'_>) -> bool {
+    args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:")
+}

@@ -1,0 +1,122 @@
+// The state in words: the verdict, the events and the checks.
+
+import { byId, element, render, renderPanel } from "./dom.js";
+import { count, counted, elapsed, timeOfDay, timeOrDate } from "./format.js";
+import { heading, nextStep, quiet, withCommands } from "./parts.js";
+
+const VERDICTS = {
+  ok: { word: "OK", tone: "good" },
+  degraded: { word: "Degraded", tone: "warning" },
+  down: { word: "Down", tone: "bad" },
+};
+const SILENCE = { word: "No answer", tone: "bad" };
+
+export function showVerdict(overview) {
+  const sentence = withCommands(overview.reason);
+  showBanner(
+    VERDICTS[overview.health],
+    sentence,
+    [nextStep(overview.next_step), notes(overview)],
+    totals(overview),
+  );
+  render(byId("source"), element("span.dot"), `live from ${overview.source}`);
+}
+
+// Replaces the verdict while there is no overview. `last` is null if there has never been one.
+export function showSilence(reason, last) {
+  const name = last?.overview.source ?? "The server";
+  const sentence = reason ? `${name} gives no overview: ${reason}` : `${name} does not answer`;
+  const others = last?.overview.nodes.filter((node) => node.name !== name && node.condition === "up") ?? [];
+  const step =
+    others.length > 0
+      ? `open the page of another node, such as ${others[0].name}`
+      : "check that the server runs";
+  const age =
+    last &&
+    `The figures below are from ${timeOfDay(last.arrivalMs)}, ${elapsed(last.arrivalMs, Date.now())} ago. `;
+  showBanner(SILENCE, sentence, [nextStep(step), quiet([age, "This page keeps trying."])]);
+  render(byId("source"), element("span.dot"), "not live");
+}
+
+// The banner never pauses for a selection, because an old verdict would mislead.
+function showBanner({ word, tone }, sentence, details, figures) {
+  document.title = `${word} · Larder`;
+  byId("verdict").className = `card ${tone}`;
+  const headline = element(
+    "p.headline",
+    { role: "status" },
+    element("span.badge", {}, word),
+    element("span", {}, sentence),
+  );
+  render(byId("verdict"), element("div", {}, headline, details), figures);
+}
+
+function notes({ is_cluster, health, survivable_failures, stop_obstacle, checks }) {
+  const sentences = [];
+  if (is_cluster && health !== "down") {
+    const failures =
+      survivable_failures > 0 ? counted(survivable_failures, "more failure") : "no further failure";
+    sentences.push(`The cluster survives ${failures}. `);
+    // Unless the cluster is healthy, the headline has the reason already.
+    const reason = health === "ok" ? `: ${stop_obstacle}` : "";
+    sentences.push(stop_obstacle ? `Do not stop a node now${reason}. ` : "A node may stop for a rollout. ");
+  }
+  const failed = checks.filter((check) => !check.is_ok).length;
+  if (failed > 0) sentences.push(element("a", { href: "#checks" }, `${counted(failed, "check")} failed.`));
+  return sentences.length > 0 && quiet(sentences);
+}
+
+function totals({ total, saved_loads }) {
+  const figure = (label, number) =>
+    element("div", {}, element("dt", {}, label), element("dd", {}, count(number)));
+  return element(
+    "dl",
+    {},
+    figure("Keys", total.keys),
+    figure("Clients", total.clients),
+    figure("Loads saved by GUARD", saved_loads),
+  );
+}
+
+export function showEvents({ events, at_ms }) {
+  const item = (event) =>
+    element(
+      "li",
+      { class: event.is_warning && "warning" },
+      element("time", { title: new Date(event.at_ms).toISOString() }, timeOrDate(event.at_ms, at_ms)),
+      element("span.dot"),
+      element("p", {}, event.text, event.details && element("small", {}, event.details)),
+    );
+  const list = element("ol", { tabindex: 0, "aria-label": "Events" }, events.map(item).reverse());
+  renderPanel(
+    "events",
+    heading("Events", "the newest first"),
+    events.length > 0 ? list : quiet("No events so far."),
+  );
+}
+
+export function showChecks({ checks }) {
+  const item = (check) =>
+    element(
+      "li",
+      { class: check.is_ok ? "good" : "warning" },
+      element(
+        "span.sign",
+        { role: "img", "aria-label": check.is_ok ? "passed" : "failed" },
+        check.is_ok ? "✓" : "!",
+      ),
+      element(
+        "div",
+        {},
+        element("h3", {}, check.subject),
+        quiet(withCommands(check.finding)),
+        nextStep(check.next_step),
+      ),
+    );
+  const list = element("ul", {}, checks.map(item));
+  renderPanel(
+    "checks",
+    heading("Checks"),
+    checks.length > 0 ? list : quiet("This setup has no snapshot, certificate or cluster to check."),
+  );
+}

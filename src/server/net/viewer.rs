@@ -1,0 +1,66 @@
+//! The facts about a viewer of the page that an HTTP request gives.
+
+use std::net::IpAddr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::header::{AUTHORIZATION, HOST};
+use hyper::http::uri::Authority;
+use hyper::{HeaderMap, StatusCode};
+
+/// The sender of a request.
+pub struct Viewer {
+    pub address: IpAddr,
+    /// The request names this server by a name other than `localhost`, and not by an IP address.
+    pub uses_dns_name: bool,
+    pub login: Option<Login>,
+}
+
+/// The credentials of HTTP's basic authentication.
+pub struct Login {
+    pub user: String,
+    pub password: Vec<u8>,
+}
+
+/// The reason why a request with credentials is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error("invalid username-password pair or user is disabled")]
+    WrongPassword,
+    #[error("this user needs the permission to run OVERVIEW and to read all keys")]
+    NoPermission,
+    #[error("too many wrong passwords; wait a few seconds")]
+    TooManyAttempts,
+}
+
+impl Refusal {
+    /// The status of the response.
+    pub fn status(self) -> StatusCode {
+        match self {
+            Self::WrongPassword | Self::NoPermission => StatusCode::UNAUTHORIZED,
+            Self::TooManyAttempts => StatusCode::TOO_MANY_REQUESTS,
+        }
+    }
+}
+
+impl Viewer {
+    /// Reads the headers of a request from this address. Credentials of another scheme, such as a proxy's, are ignored.
+    pub fn of(address: IpAddr, headers: &HeaderMap) -> Self {
+        let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let is_literal = host.is_some_and(|host| {
+            let name = host.host().trim_matches(['[', ']']);
+            name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
+        });
+        Self { address, uses_dns_name: !is_literal, login: login(headers) }
+    }
+}
+
+fn login(headers: &HeaderMap) -> Option<Login> {
+    let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let pair = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let colon = memchr::memchr(b':', &pair)?;
+    Some(Login {
+        user: String::from_utf8_lossy(&pair[..colon]).into_owned(),
+        password: pair[colon + 1..].to_vec(),
+    })
+}

@@ -1,0 +1,214 @@
+//! One simulated cache: the eviction policy on a sample of the keys, with the same share of the memory.
+//!
+//! The sample has the keys whose hash is below a bound. A full table lowers the bound, as in SHARDS (Waldspurger et al.,
+//! FAST 2015). So a larger simulated cache samples fewer of its keys, and all are about equally exact.
+
+use super::table::{KeyId, Place, TABLE_BYTES_PER_KEY, Table};
+use crate::store::entry::{FREQUENCY_MAX, Queue};
+use crate::store::eviction::decisions::{Candidate, Decisions, MAIN, SMALL};
+use crate::store::eviction::policy::Policy;
+
+/// Most memory for each key of the table's capacity. Ghosts take up to 4.5 bytes while they are resized.
+pub(super) const BYTES_PER_KEY: usize = TABLE_BYTES_PER_KEY + 5;
+/// At most one key in 32 is sampled, which bounds the mean cost of a request.
+const HASH_BOUND_MAX: u64 = u64::MAX / 32;
+/// A full table loses this part of its sample.
+const SHRINK_DIVISOR: u64 = 16;
+/// A sample is needlessly small if it takes less than this part of the table.
+const SPARSE_DIVISOR: usize = 8;
+/// An entry counts with at most this part of the memory. The real cache is far larger, and not emptied by one entry.
+const ENTRY_SHARE_DIVISOR: usize = 16;
+/// Places that one call of [`Simulation::expire`] examines.
+const EXPIRED_PER_TICK: usize = 1024;
+
+/// A key's entry in the real cache.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stored {
+    pub bytes: usize,
+    /// Unix time; `u64::MAX` without a TTL.
+    pub expires_at_ms: u64,
+    /// The TTL that a fill of the key gives.
+    pub ttl_seconds: u16,
+    pub is_evictable: bool,
+}
+
+/// The circumstances of a read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Read {
+    pub now_ms: u64,
+    pub is_real_hit: bool,
+    pub counts_access: bool,
+}
+
+/// The simulated cache; see the module.
+#[derive(Debug)]
+pub(super) struct Simulation {
+    table: Table,
+    decisions: Decisions,
+    hash_bound: u64,
+    /// The memory for the entries of all keys, sampled or not.
+    pub room_bytes: f64,
+    /// The number of keys at the last eviction; `None` before the first.
+    pub keys_when_full: Option<usize>,
+    /// The place at which [`Self::expire`] continues.
+    next_expired: usize,
+}
+
+impl Simulation {
+    /// Creates an empty cache that samples up to `keys` keys.
+    pub fn new(keys: usize, policy: Policy) -> Self {
+        Self {
+            table: Table::new(keys),
+            decisions: Decisions::new(policy.is_lfu()),
+            hash_bound: HASH_BOUND_MAX,
+            room_bytes: 0.0,
+            keys_when_full: None,
+            next_expired: 0,
+        }
+    }
+
+    /// The keys with a lower hash are sampled.
+    #[inline]
+    pub fn hash_bound(&self) -> u64 {
+        self.hash_bound
+    }
+
+    /// The number of keys for which a sampled one stands.
+    pub fn weight(&self) -> f64 {
+        u64::MAX as f64 / self.hash_bound.max(1) as f64
+    }
+
+    fn keys(&self) -> usize {
+        self.table.keys()
+    }
+
+    /// Whether the table could hold a far larger sample, because keys have become fewer since it was full.
+    pub fn is_sparse(&self) -> bool {
+        self.hash_bound < HASH_BOUND_MAX && self.keys() < self.table.capacity() / SPARSE_DIVISOR
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.table.heap_bytes() + self.decisions.bytes()
+    }
+
+    /// The TTL of a key's last write; `None` if the key is unknown.
+    pub fn ttl_seconds(&mut self, id: KeyId) -> Option<u16> {
+        self.table.find(id).map(|place| self.table.entry(place).ttl_seconds)
+    }
+
+    /// Reads a key, and returns whether it was found.
+    #[inline]
+    pub fn read(&mut self, id: KeyId, read: Read) -> bool {
+        let Some(place) = self.find(id, read.now_ms) else { return false };
+        let entry = self.table.entry(place);
+        entry.frequency = (entry.frequency + u8::from(read.counts_access)).min(FREQUENCY_MAX);
+        // The key may be gone in a way that no simulation sees, such as PURGE. So only the first real miss counts
+        // as a hit.
+        let was_missed = std::mem::replace(&mut entry.awaits_fill, !read.is_real_hit);
+        read.is_real_hit || !was_missed
+    }
+
+    /// Writes a key as the real cache has it now.
+    pub fn write(&mut self, id: KeyId, stored: Stored, now_ms: u64) {
+        let Some(place) = self.find(id, now_ms) else { return self.insert(id, stored) };
+        let entry = self.table.entry(place);
+        if std::mem::take(&mut entry.awaits_fill) {
+            return;
+        }
+        entry.frequency = (entry.frequency + 1).min(FREQUENCY_MAX);
+        if stored.is_evictable == (entry.queue() == Queue::Pinned) {
+            self.table.requeue(place, if stored.is_evictable { Queue::Small } else { Queue::Pinned });
+        }
+        self.update(place, stored);
+    }
+
+    /// Adds a key that this cache does not have.
+    pub fn insert(&mut self, id: KeyId, stored: Stored) {
+        while id.hash < self.hash_bound && self.keys() == self.table.capacity() {
+            self.hash_bound = self.hash_bound / SHRINK_DIVISOR * (SHRINK_DIVISOR - 1);
+            let bound = self.hash_bound;
+            self.table.remove_matching(0..usize::MAX, |entry| entry.id().hash >= bound);
+        }
+        if id.hash >= self.hash_bound {
+            return;
+        }
+        let queue = if stored.is_evictable {
+            self.decisions.admit(id.hash, self.table.queued_keys())
+        } else {
+            Queue::Pinned
+        };
+        let place = self.table.insert(id, queue);
+        self.update(place, stored);
+    }
+
+    pub fn remove(&mut self, id: KeyId) {
+        if let Some(place) = self.table.find(id) {
+            self.table.remove(place);
+        }
+    }
+
+    pub fn remove_database(&mut self, db: u8) {
+        self.table.remove_matching(0..usize::MAX, |entry| entry.id().db == db);
+    }
+
+    /// Removes some of the expired keys, as active expiry does.
+    pub fn expire(&mut self, now_ms: u64) {
+        let end = self.next_expired + EXPIRED_PER_TICK;
+        self.table.remove_matching(self.next_expired..end, |entry| entry.expires_at_ms <= now_ms);
+        self.next_expired = if end < self.table.capacity() { end } else { 0 };
+    }
+
+    /// Finds a key, and removes it if it has expired.
+    #[inline]
+    fn find(&mut self, id: KeyId, now_ms: u64) -> Option<Place> {
+        let place = self.table.find(id)?;
+        if self.table.entry(place).expires_at_ms > now_ms {
+            return Some(place);
+        }
+        self.table.remove(place);
+        None
+    }
+
+    /// Sets the TTL and the size of an entry, and evicts for it.
+    fn update(&mut self, place: Place, stored: Stored) {
+        let entry = self.table.entry(place);
+        entry.expires_at_ms = stored.expires_at_ms;
+        entry.ttl_seconds = stored.ttl_seconds;
+        if entry.bytes() == stored.bytes {
+            return;
+        }
+        let room_bytes = (self.room_bytes / self.weight()) as usize;
+        self.table.resize(place, stored.bytes.min(room_bytes / ENTRY_SHARE_DIVISOR).max(1));
+        while self.table.entry_bytes() > room_bytes {
+            self.keys_when_full = Some(self.keys());
+            if !self.evict() {
+                // The real cache would refuse the write.
+                if self.table.entry(place).queue() == Queue::Pinned {
+                    self.table.remove(place);
+                }
+                return;
+            }
+        }
+    }
+
+    /// Evicts one entry; false if there is none to evict. Each entry that stays loses frequency, so this ends.
+    fn evict(&mut self) -> bool {
+        let bytes = self.table.queued_bytes();
+        let mean_bytes = (bytes[SMALL] + bytes[MAIN]) / self.table.queued_keys().max(1);
+        loop {
+            let is_in_small = self.decisions.examines_small(self.table.queued_bytes());
+            let queue = if is_in_small { Queue::Small } else { Queue::Main };
+            let Some(place) = self.table.oldest(queue) else { return false };
+            let entry = self.table.entry(place);
+            let candidate = Candidate { is_in_small, frequency: entry.frequency, bytes: entry.bytes() };
+            let Some(kept) = self.decisions.kept_frequency(candidate, mean_bytes) else {
+                let hash = entry.id().hash;
+                self.table.remove(place);
+                self.decisions.remember_evicted(queue, hash, self.table.queued_keys());
+                return true;
+            };
+            entry.frequency = kept;
+            self.table.requeue(place, Queue::Main);
+        }
+    }
+}
