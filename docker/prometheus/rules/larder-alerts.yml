@@ -1,12 +1,14 @@
-# What somebody should be told of. `critical`: clients see errors, or keys are being lost. `warning`: it will come to
-# that, or something is not as it was meant.
+# The alerts. `critical`: a node is down, or clients get errors. `warning`: something needs attention before that.
 #
-# Every alert says what is the matter (summary) and what to do next (description); the table in docker/README.md is
-# made of the summaries. Durations are whole minutes: tests/ops/monitoring runs the same rules 60 times faster against
-# real clusters, and causes every condition there. Thresholds that depend on what you cache say so.
+# One failure gives one alert. The first group names causes; while one of its alerts fires, those for the effects are
+# silent (job:larder_failure:firing). An alert on a counter waits for longer than the window of its rate, so a single
+# error or a short burst never fires it. An alert about one node has the label `node`, with the name of that node.
+#
+# The summary says what is wrong, and the description what to do next. The table in docker/README.md is made of the
+# summaries. Durations are whole minutes: tests/ops/monitoring runs the same rules 60 times faster with real clusters.
 
 groups:
-  - name: larder-nodes
+  - name: larder-failures
     rules:
       - alert: LarderNoTargets
         expr: absent(up{job=~"larder.*"})
@@ -16,188 +18,9 @@ groups:
         annotations:
           summary: Prometheus knows of no node at all.
           description: >-
-            The name in dns_sd_configs has no addresses, or the job's name does not begin with larder. Look up the name from where
-            Prometheus runs; see whether any container of the cluster runs.
+            The name in dns_sd_configs has no addresses, or the job's name does not begin with larder. Look up the name
+            from where Prometheus runs, and check that a container of the cluster runs.
 
-      - alert: LarderNodeDown
-        expr: up{job=~"larder.*"} == 0
-        for: 1m
-        labels:
-          severity: critical
-        annotations:
-          summary: A node does not answer Prometheus.
-          description: >-
-            {{ $labels.instance }} is gone or hangs. Its log says why, if it ended; the others serve its slots, without
-            the keys that it held (LarderNodeFailed). Start it again, or one in its place: it joins by itself. If it
-            answers clients, see metrics-bind and what stands between it and Prometheus.
-
-      - alert: LarderNotReady
-        expr: larder_ready == 0
-        for: 5m
-        labels:
-          severity: critical
-        annotations:
-          summary: A node runs but does not serve.
-          description: >-
-            GET /readyz of {{ $labels.instance }} says why: it looks for the cluster (cluster-seeds, cluster-name,
-            cluster-secret), waits for enough nodes to create one (cluster-bootstrap-expect), has no lease (see LarderLeaderMissing),
-            is still receiving its share of the keys (see LarderMigrationStuck), or migrates its slots to others before it stops.
-
-      - alert: LarderLatencyHigh
-        expr: instance:larder_command_duration_seconds:p99_rate5m > 0.01
-        for: 10m
-        labels:
-          severity: warning
-        annotations:
-          summary: One command in a hundred takes longer than 10 ms to execute.
-          description: >-
-            p99 of {{ $labels.instance }} is {{ $value | humanizeDuration }}, without the network. SLOWLOG GET names the
-            commands; KEYS, and commands on very many keys at once, are the usual ones.
-
-      - alert: LarderWorkerBusy
-        expr: instance:larder_worker_busy:max_rate5m > 0.9
-        for: 10m
-        labels:
-          severity: warning
-        annotations:
-          summary: A worker thread has hardly any time left.
-          description: >-
-            The busiest worker of {{ $labels.instance }} works {{ $value | humanizePercentage }} of the time. If all of
-            them do, add nodes (or cores, with `threads`); if one does, see which clients or commands it serves (CLIENT
-            LIST, SLOWLOG GET).
-
-      - alert: LarderScriptLate
-        expr: larder_scripts_over_threshold > 0
-        for: 1m
-        labels:
-          severity: warning
-        annotations:
-          summary: A script or function runs for longer than busy-reply-threshold.
-          description: >-
-            On {{ $labels.instance }}, {{ $value }} of them; meanwhile clients that need its keys, and all commands without
-            keys, are answered BUSY. FUNCTION STATS and CLIENT LIST show what runs. SCRIPT KILL or FUNCTION KILL ends one
-            that has not written yet; one that has must be waited for, or SHUTDOWN NOSAVE ends the node with its keys.
-
-  - name: larder-memory
-    rules:
-      - alert: LarderMemoryAboveLimit
-        expr: instance:larder_memory_used:ratio > 1.02
-        for: 5m
-        labels:
-          severity: critical
-        annotations:
-          summary: More memory is used than maxmemory allows.
-          description: >-
-            {{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit and cannot evict: maxmemory-policy
-            is noeviction, or volatile with too few keys that have a time to live, or clients' buffers take it (INFO
-            memory, CLIENT LIST). Writes are refused by -OOM meanwhile. Raise maxmemory or change the policy.
-
-      - alert: LarderDatabasesLarge
-        expr: larder_memory_databases_bytes / (larder_memory_max_bytes > 0) > 0.4
-        for: 1m
-        labels:
-          severity: warning
-        annotations:
-          summary: The databases 1 to 15 are about to outgrow a node.
-          description: >-
-            The databases and their copies on {{ $labels.instance }} use {{ $value | humanizePercentage }} of maxmemory.
-            Above half, they lose keys or refuse writes by -OOM once the node or a replica is nearly full. More nodes do
-            not make one database smaller. See the sizes with larder cluster status, then empty a queue that has grown,
-            move a database to another node, or raise maxmemory.
-
-      - alert: LarderMemoryResident
-        expr: process_resident_memory_bytes > 1.3 * (larder_memory_max_bytes > 0) + 64 * 1024 * 1024
-        for: 10m
-        labels:
-          severity: warning
-        annotations:
-          summary: The process holds far more memory than maxmemory.
-          description: >-
-            {{ $labels.instance }} has {{ $value | humanize1024 }}B resident; the kernel may end it when the container's
-            limit is reached. If LarderMemoryAboveLimit fires too, begin there. Else compare INFO memory
-            (allocator_active, allocator_resident), and lower maxmemory until there is room.
-
-      - alert: LarderEvictionsLowerHitRatio
-        expr: >-
-          instance:larder_evicted_keys:rate5m > 0
-          and on (job, instance)
-          instance:larder_keyspace_hit_ratio:rate5m
-          < 0.9 * avg_over_time(instance:larder_keyspace_hit_ratio:rate5m[60m] offset 5m)
-        for: 10m
-        labels:
-          severity: warning
-        annotations:
-          summary: Keys are evicted, and fewer reads hit than an hour ago.
-          description: >-
-            {{ $labels.instance }} evicts {{ $value | humanize }} keys a second and loses more than a tenth of its hits.
-            What is needed no longer fits: add nodes or memory, or see who began to write so much (the dashboard's
-            commands by name; redis-cli --bigkeys).
-
-      - alert: LarderHitRatioLow
-        expr: >-
-          instance:larder_keyspace_hit_ratio:rate5m < 0.5
-          and instance:larder_keyspace_reads:rate5m > 10
-        for: 15m
-        labels:
-          severity: warning
-        annotations:
-          summary: Less than half of the reads hit.
-          description: >-
-            {{ $labels.instance }} answers {{ $value | humanizePercentage }} of its reads with a value. After a loss of
-            keys (LarderNodeFailed, FLUSHALL) it rises by itself. Else keys expire or are evicted too soon, or are never
-            there; where that is as it should be, change this threshold.
-
-  - name: larder-clients
-    rules:
-      - alert: LarderConnectionsRejected
-        expr: increase(larder_connections_rejected_total[5m]) > 0
-        for: 1m
-        labels:
-          severity: critical
-        annotations:
-          summary: Connections of clients are refused.
-          description: >-
-            {{ $labels.instance }} refused {{ $value | humanize }} in five minutes: too many at once (maxclients, or the
-            process's limit of open files), or protected-mode forbids clients of other machines. They are told which.
-
-      - alert: LarderClientsNearLimit
-        expr: instance:larder_connected_clients:ratio > 0.9
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: Connections come near maxclients.
-          description: >-
-            {{ $labels.instance }} has {{ $value | humanizePercentage }} of the connections it allows. CLIENT LIST shows
-            whose they are; a pool without a bound, or one that never closes, is the usual reason. Raise maxclients if
-            they are wanted, set `timeout` if they are idle.
-
-      - alert: LarderClientsClosed
-        expr: sum by (job, instance, reason) (increase(larder_clients_disconnected_total[15m])) > 0
-        for: 0m
-        labels:
-          severity: warning
-        annotations:
-          summary: Clients were disconnected because a buffer of theirs exceeded its limit.
-          description: >-
-            {{ $labels.instance }} disconnected {{ $value | humanize }} of them in 15 minutes. `output`: a client asks for more
-            than it reads (client-output-buffer-limit). `query`: one sends a request without end
-            (client-query-buffer-limit). Here: {{ $labels.reason }}. The log names the client.
-
-      - alert: LarderGatewayErrors
-        expr: increase(larder_gateway_errors_total[5m]) > 0
-        for: 1m
-        labels:
-          severity: warning
-        annotations:
-          summary: The gateway had to give requests up.
-          description: >-
-            {{ $labels.instance }} gave {{ $value | humanize }} up in five minutes, because no node could be reached or a
-            link broke with a write under way. While a node fails that is expected; if it lasts, look for what separates
-            this node from others (larder cluster status).
-
-  - name: larder-cluster
-    rules:
       - alert: LarderHealthDown
         # A node that is starting or cut off says "down" while the others serve; LarderNotReady reports that.
         expr: min by (job) (larder_health{verdict="down"}) == 1
@@ -207,44 +30,40 @@ groups:
         annotations:
           summary: The verdict of all nodes is "down", so commands on some or all keys fail.
           description: >-
-            `larder status` at any node of {{ $labels.job }} gives the reason and the next step, and names the nodes that
-            are down. `larder cluster status` adds the state of each node.
+            Run `larder status` at any node of {{ $labels.job }} for the reason and the next step. Usually most voters
+            are down, and must be started again. Nodes that are down:
+            {{- range printf `node:larder_down:info{job="%s"}`
+            $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.
 
-      - alert: LarderHealthDegraded
-        expr: max by (job) (larder_health{verdict="degraded"}) == 1
-        for: 10m
-        labels:
-          severity: warning
-        annotations:
-          summary: The verdict is "degraded", so all keys are served, but something needs attention.
-          description: >-
-            `larder status` gives the reason, the next step, and the number of failures that {{ $labels.job }} still
-            survives. Ask a node whose larder_health says "degraded". A failed node keeps this alert firing until it
-            returns, is replaced or is drained.
-
-      - alert: LarderSlotsUnserved
-        expr: job:larder_cluster_slots_served:sum < 16384
-        for: 1m
+      - alert: LarderNodeDown
+        expr: >-
+          node:larder_down:info
+          unless on (job) ALERTS{alertname="LarderHealthDown", alertstate="firing"}
+        for: 2m
         labels:
           severity: critical
         annotations:
-          summary: There are slots that no node answers for.
+          summary: A node is down.
           description: >-
-            {{ $value }} of 16384 slots are served; clients get CLUSTERDOWN for the rest. Slots of a dead node find a new
-            owner within seconds, unless there is no leader (LarderLeaderMissing). `larder cluster status` shows which
-            nodes lack.
+            {{ $labels.node }} has ended or hangs; its log or the kernel's says why. In a cluster, its replicas serve
+            its slots, and only keys without a replica are lost. Start it again or start a new node; to shrink the
+            cluster instead, run `larder cluster drain` for it. If it answers clients, check metrics-bind and the
+            network to Prometheus.
 
-      - alert: LarderLeaderMissing
-        expr: sum by (job) (larder_cluster_is_leader) == 0
-        for: 1m
+      - alert: LarderNotReady
+        expr: >-
+          (larder_ready == 0)
+          * on (job, instance) group_left (node) instance:larder_node:info
+          unless on (job) ALERTS{alertname="LarderHealthDown", alertstate="firing"}
+        for: 5m
         labels:
           severity: critical
         annotations:
-          summary: The cluster has no leader.
+          summary: A node runs, but is not ready.
           description: >-
-            Without one nodes lose their leases and stop answering, and slots find no new owner. Most of those who vote
-            must run and reach each other: start them again (`larder cluster status` names them). Only if they are lost
-            for good: `larder cluster recover --force` at one of the nodes that are left.
+            GET /readyz of {{ $labels.node }} at {{ $labels.instance }} says why. It may look for its cluster
+            (cluster-seeds, cluster-name, cluster-secret, cluster-bootstrap-expect), be cut off from the leader, load
+            its snapshot, wait for its share of the slots, or give them away before it stops.
 
       - alert: LarderClusterSplit
         expr: sum by (job) (larder_cluster_is_leader) > 1
@@ -252,115 +71,55 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: More than one leader, hence more than one cluster.
+          summary: There is more than one leader, and so more than one cluster.
           description: >-
-            {{ $value }} nodes lead. Some node founded a cluster of its own instead of joining: its cluster-secret or
-            cluster-name differs, or it could not reach the seeds and its cluster-bootstrap-expect is too small. `larder cluster
-            status` on each shows who belongs to whom; correct it and start the stray ones again.
+            A node has created a cluster of its own instead of joining: its cluster-secret or cluster-name differs, or
+            it could not reach the seeds and its cluster-bootstrap-expect is too small. Compare `larder cluster status`
+            of the leaders, then correct the stray nodes and restart them. Leaders:
+            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) larder_cluster_is_leader == 1`
+            $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.
 
-      - alert: LarderMembersMissing
-        expr: max by (job) (larder_cluster_members - larder_cluster_members_down - larder_cluster_members_alive) > 0
-        for: 2m
-        labels:
-          severity: critical
-        annotations:
-          summary: Members of the cluster are not heard of by others.
-          description: >-
-            {{ $value }} of them, as one node sees it. A dead member counts as down within seconds, so either most voters
-            are gone (LarderLeaderMissing) or nodes reach each other one way only: compare `larder cluster status` of several
-            nodes and see whether cluster-port is open in both directions.
-
-      - alert: LarderMembershipMismatch
+  - name: larder-cluster
+    rules:
+      - alert: LarderCommandsFailing
         expr: >-
-          max by (job) (larder_cluster_members - larder_cluster_members_down)
-          != count by (job) (larder_cluster_members)
+          sum by (job) (instance:larder_failed_commands:rate2m and on (job, instance) larder_ready == 1) > 0.1
+          unless on (job) job:larder_failure:firing
         for: 5m
         labels:
-          severity: warning
-        annotations:
-          summary: The number of cluster members that are up differs from the number of scraped nodes.
-          description: >-
-            {{ $value }} members are up. Fewer than are scraped: a node runs and does not join (LarderNotReady,
-            LarderPeerConnectionsRejected, LarderClusterSplit). More: members are missing in DNS, or down (LarderNodeDown).
-
-      - alert: LarderSlotTableStale
-        expr: >-
-          max by (job) (larder_cluster_table_version offset 2m)
-          - on (job) group_right () (larder_cluster_table_version > 0) > 0
-        for: 3m
-        labels:
-          severity: warning
-        annotations:
-          summary: The slot table of a node is out of date.
-          description: >-
-            {{ $labels.instance }} lacks {{ $value }} versions that others had two minutes ago, so it sends clients to
-            the wrong nodes. It does not hear from the leader: see LarderPeerConnectionsRejected and its log; start it again if
-            nothing else helps.
-
-      - alert: LarderLeaderUnstable
-        expr: sum by (job) (increase(larder_cluster_leader_elections_won_total[15m])) > 3
-        for: 1m
-        labels:
-          severity: warning
-        annotations:
-          summary: The leader changes again and again.
-          description: >-
-            {{ $value | humanize }} times in 15 minutes. Voters lose each other: look for full cores, pauses of the
-            machine, or packet loss between nodes, and raise cluster-node-timeout if the network is that slow.
-
-      - alert: LarderNodeFailed
-        expr: sum by (job) (increase(larder_cluster_nodes_failed_total[15m])) > 0
-        for: 0m
-        labels:
-          severity: warning
-        annotations:
-          summary: A node failed. Its slots were reassigned, and its keys without a replica are lost.
-          description: >-
-            {{ $value | humanize }} in 15 minutes. Without replicas, expect misses for a while. The leader's log names
-            the node; that node's own log, or the kernel's (out of memory), says why. A node that is stopped by SIGTERM
-            migrates its keys first and does not count here.
-
-      - alert: LarderLeaseExpired
-        expr: increase(larder_cluster_lease_expirations_total[15m]) > 0
-        for: 0m
-        labels:
-          severity: warning
-        annotations:
-          summary: The lease of a node expired, so it stopped serving for a while.
-          description: >-
-            {{ $labels.instance }}, {{ $value | humanize }} times in 15 minutes: it was cut off from the leader, or stood
-            still (a paused container, a machine without time for it) for longer than cluster-node-timeout.
-
-      - alert: LarderLeaseRenewalFailing
-        expr: >-
-          rate(larder_cluster_lease_renewals_total{result="refused"}[5m])
-          > on (job, instance) rate(larder_cluster_lease_renewals_total{result="granted"}[5m])
-        for: 2m
-        labels:
           severity: critical
         annotations:
-          summary: A node cannot renew its lease.
+          summary: Clients keep getting CLUSTERDOWN or errors of the gateway, although no node is down.
           description: >-
-            {{ $labels.instance }} is refused {{ $value | humanize }} times a second. There is no leader
-            (LarderLeaderMissing), it cannot reach one, or it was declared dead and has to rejoin; GET /readyz says which.
+            {{ $value | humanize }} commands fail each second. Usually two nodes cannot reach each other: compare
+            `larder cluster status` of several nodes, and check that cluster-port is open in both directions. Nodes that
+            return the errors:
+            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) instance:larder_failed_commands:rate2m`
+            $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.
 
-      - alert: LarderClusterdownReplies
-        expr: rate(larder_cluster_errors_total{code="CLUSTERDOWN"}[5m]) > 0
-        for: 2m
+      - alert: LarderHealthDegraded
+        expr: >-
+          max by (job) (larder_health{verdict="degraded"}) == 1
+          unless on (job) ALERTS{alertname=~"LarderMemoryAboveLimit|LarderMigrationStuck", alertstate="firing"}
+          unless on (job) job:larder_failure:firing
+        for: 15m
         labels:
-          severity: critical
+          severity: warning
         annotations:
-          summary: Clients get CLUSTERDOWN.
+          summary: 'The verdict is "degraded": slots lack replicas, a snapshot has failed, or a node is full.'
           description: >-
-            {{ $labels.instance }} answers {{ $value | humanize }} commands a second that way: it holds no lease, or the
-            slot has no owner. See LarderLeaderMissing and LarderSlotsUnserved.
+            All keys are served. `larder status` gives the reason and the next step; run it at one of the nodes with
+            this verdict:
+            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) larder_health{verdict="degraded"} == 1`
+            $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.
 
       - alert: LarderMigrationStuck
         expr: >-
-          max by (job) (min_over_time(larder_cluster_migrations_active[10m])) > 0
-          and on (job) sum by (job) (increase(larder_cluster_migrated_bytes_total[10m])) == 0
-          and on (job) sum by (job) (increase(larder_cluster_migrations_total[10m])) == 0
-        for: 5m
+          max by (job) (larder_cluster_migrations_active) > 0
+          and on (job) sum by (job) (increase(larder_cluster_migrated_bytes_total[2m])) == 0
+          and on (job) sum by (job) (increase(larder_cluster_migrations_total[2m])) == 0
+          unless on (job) job:larder_failure:firing
+        for: 10m
         labels:
           severity: warning
         annotations:
@@ -370,47 +129,263 @@ groups:
             reach each other and that the target has memory left. No key is lost: the source serves its slots until the
             migration is complete.
 
-      - alert: LarderReplicasMissing
-        expr: max by (job) (larder_cluster_slots_under_replicated) > 0
-        for: 15m
-        labels:
-          severity: warning
-        annotations:
-          summary: Slots have fewer replicas than the cluster should keep.
-          description: >-
-            {{ $value }} slots would lose keys if their node crashed now. `larder cluster status` shows how many copies each
-            node has. Full nodes make room after five minutes, except under noeviction: add nodes or memory, or lower the
-            number with `larder cluster replicas`.
-
-      - alert: LarderPeerConnectionsRejected
+      - alert: LarderLeaderUnstable
+        # Each start of a process, at an old or a new address, explains one election.
         expr: >-
-          sum by (job, instance, reason) (
-            increase(larder_cluster_peer_errors_total{reason!~"unresponsive|self_connection|replaced|handshake_timeout|truncated|old_stream|missing_blocks|foreign_slot"}[5m])
-          ) > 0
-        for: 2m
-        labels:
-          severity: warning
-        annotations:
-          summary: Connections or messages of other nodes are rejected, for instance for another cluster-secret.
-          description: >-
-            {{ $labels.instance }} rejected {{ $value | humanize }} in five minutes; reason: {{ $labels.reason }}.
-            `wrong_secret`, `wrong_cluster_name`, `wrong_cluster`: a node with other settings has this one among its seeds.
-            `wrong_version`: nodes of different releases. `unknown_protocol`, `malformed`, `tampered`, `oversized`: something
-            else connects to cluster-port; close it to others. The log has the address.
-
-      - alert: LarderMessagesDropped
-        expr: >-
-          sum by (job, instance) (
-            increase(larder_cluster_pubsub_forwarded_messages_total{outcome="dropped"}[5m])
-          ) > 0
+          sum by (job) (increase(larder_cluster_leader_elections_won_total[15m]))
+          - sum by (job) (
+            changes(process_start_time_seconds[15m]) + 1 unless process_start_time_seconds offset 15m
+            or changes(process_start_time_seconds[15m])
+          ) > 3
+          and on (job) sum by (job) (increase(larder_cluster_leader_elections_won_total[5m])) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: Messages that clients publish do not reach the subscribers of another node.
+          summary: The leader changes again and again, although the nodes keep running.
           description: >-
-            {{ $labels.instance }} dropped {{ $value | humanize }} in five minutes, because a node was out of reach or takes
-            them too slowly; subscribers there have missed them for good. While a node fails that is expected
-            (LarderNodeDown, LarderNodeFailed). Else look at send-buffer-used in CLUSTER LINKS for the node that lags: its
-            processor is full (LarderWorkerBusy), or the network between the two. Publish less to all nodes: shard channels
-            (SPUBLISH) go to one.
+            {{ $value | humanize }} elections in 15 minutes were not caused by a restart. Voters lose each other: look
+            for busy cores, pauses of a machine, or packet loss between nodes, and raise cluster-node-timeout if the
+            network is that slow.
+
+      - alert: LarderNodeUnstable
+        expr: >-
+          (
+            changes(process_start_time_seconds[15m]) > 3 and changes(process_start_time_seconds[5m]) > 0
+            or increase(larder_cluster_lease_expirations_total[15m]) > 3.5 and increase(larder_cluster_lease_expirations_total[5m]) > 0
+          )
+          * on (job, instance) group_left (node) instance:larder_node:info
+          unless on (job) ALERTS{alertname="LarderLeaderUnstable"}
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node restarts or loses its lease again and again.
+          description: >-
+            {{ $labels.node }} has failed {{ $value | humanize }} times in 15 minutes, each time too briefly for
+            LarderNodeDown. `larder events` lists the failures. For restarts, read its log and the kernel's (out of
+            memory). For leases, look for pauses of its machine, or packet loss, that last longer than
+            cluster-node-timeout.
+
+      - alert: LarderPeerConnectionsRejected
+        expr: >-
+          sum by (job, reason) (
+            increase(larder_cluster_peer_errors_total{reason!~"unresponsive|self_connection|replaced|handshake_timeout|truncated|old_stream|missing_blocks|foreign_slot"}[2m])
+          ) > 0
+          unless on (job) job:larder_failure:firing
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Connections to cluster-port keep being rejected, for instance for another cluster-secret.
+          description: >-
+            The reason is {{ $labels.reason }}, and the log has the address. `wrong_secret`, `wrong_cluster_name`,
+            `wrong_cluster`: a node with other settings has this cluster among its seeds. `wrong_version`: a node of
+            another release. `unknown_protocol`, `malformed`, `tampered`, `oversized`: another program connects to
+            cluster-port; close the port to others.
+
+      - alert: LarderMessagesDropped
+        expr: >-
+          sum by (job) (rate(larder_cluster_pubsub_forwarded_messages_total{outcome="dropped"}[2m])) > 0
+          unless on (job) job:larder_failure:firing
+        for: 7m
+        labels:
+          severity: warning
+        annotations:
+          summary: Published messages keep failing to reach the subscribers of another node.
+          description: >-
+            {{ $value | humanize }} messages are lost each second, because a node is unreachable or reads them too
+            slowly. In CLUSTER LINKS, send-buffer-used shows the node that lags; check its cores and its network. Shard
+            channels (SPUBLISH) need only one node.
+
+  - name: larder-load
+    rules:
+      - alert: LarderWorkerBusy
+        expr: >-
+          (instance:larder_worker_busy:max_rate5m > 0.9)
+          * on (job, instance) group_left (node) instance:larder_node:info
+          unless on (job, instance) ALERTS{alertname="LarderScriptLate", alertstate="firing"}
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A worker thread has hardly any time left.
+          description: >-
+            The busiest worker of {{ $labels.node }} works {{ $value | humanizePercentage }} of the time. If all workers
+            do, add nodes, or cores and `threads`. If one does, `larder top` shows the busiest clients, hot keys and
+            slow commands.
+
+      - alert: LarderLatencyHigh
+        expr: >-
+          (instance:larder_command_duration_seconds:p99_rate5m > 0.01)
+          * on (job, instance) group_left (node) instance:larder_node:info
+          unless on (job, instance) ALERTS{alertname="LarderWorkerBusy"}
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: One command in a hundred takes longer than 10 ms to execute.
+          description: >-
+            p99 of {{ $labels.node }} is {{ $value | humanizeDuration }}, without the network. SLOWLOG GET names the
+            commands; KEYS, and commands on very many keys at once, are the usual ones.
+
+      - alert: LarderScriptLate
+        expr: >-
+          (larder_scripts_over_threshold > 0)
+          * on (job, instance) group_left (node) instance:larder_node:info
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A script or function runs for longer than busy-reply-threshold.
+          description: >-
+            On {{ $labels.node }}, clients that need its keys, and all commands without keys, get BUSY. FUNCTION STATS
+            and CLIENT LIST show what runs. SCRIPT KILL or FUNCTION KILL ends one that has not written yet. Wait for one
+            that has, or end the node with SHUTDOWN NOSAVE.
+
+  - name: larder-memory
+    rules:
+      - alert: LarderMemoryAboveLimit
+        expr: >-
+          (instance:larder_memory_used:ratio > 1.02)
+          * on (job, instance) group_left (node) instance:larder_node:info
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: More memory is used than maxmemory allows.
+          description: >-
+            {{ $labels.node }} is at {{ $value | humanizePercentage }} of its limit and cannot evict, so writes fail
+            with OOM. maxmemory-policy is noeviction, or volatile with too few keys that have a TTL, or the buffers of
+            clients take the memory (INFO memory, CLIENT LIST). Raise maxmemory or change the policy.
+
+      - alert: LarderDatabasesLarge
+        expr: >-
+          (larder_memory_databases_bytes / (larder_memory_max_bytes > 0) > 0.4)
+          * on (job, instance) group_left (node) instance:larder_node:info
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The databases 1 to 15 are about to outgrow a node.
+          description: >-
+            The databases and their copies on {{ $labels.node }} use {{ $value | humanizePercentage }} of maxmemory.
+            Above half, they lose keys or refuse writes with OOM once the node or a replica is nearly full. More nodes
+            do not make one database smaller. See the sizes with `larder cluster status`, then empty a queue that has
+            grown, move a database to another node, or raise maxmemory.
+
+      - alert: LarderMemoryResident
+        expr: >-
+          (process_resident_memory_bytes > 1.3 * (larder_memory_max_bytes > 0) + 64 * 1024 * 1024)
+          * on (job, instance) group_left (node) instance:larder_node:info
+          unless on (job, instance) ALERTS{alertname="LarderMemoryAboveLimit", alertstate="firing"}
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The process holds far more memory than maxmemory.
+          description: >-
+            {{ $labels.node }} has {{ $value | humanize1024 }}B resident; the kernel may end it at the container's
+            limit. Compare allocator_active and allocator_resident in INFO memory, and lower maxmemory until there is
+            room.
+
+      - alert: LarderEvictionsLowerHitRatio
+        expr: >-
+          job:larder_keyspace_hit_ratio:rate5m < 0.9 * avg_over_time(job:larder_keyspace_hit_ratio:rate5m[60m] offset 5m)
+          and on (job) sum by (job) (rate(larder_evicted_keys_total[5m])) > 0
+          unless on (job) job:larder_failure:firing
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Keys are evicted, and fewer reads hit than in the last hour.
+          description: >-
+            The hit ratio of {{ $labels.job }} has fallen by more than a tenth, to {{ $value | humanizePercentage }}.
+            The keys in use no longer fit. `larder advise` says what more memory would gain, and `larder top` shows the
+            prefixes that take it.
+
+  - name: larder-clients
+    rules:
+      - alert: LarderConnectionsRejected
+        expr: >-
+          (rate(larder_connections_rejected_total[2m]) > 0)
+          * on (job, instance) group_left (node) instance:larder_node:info
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: Connections of clients keep being refused.
+          description: >-
+            {{ $labels.node }} refuses {{ $value | humanize }} each second. It has too many (maxclients, or the limit of
+            open files), or protected-mode forbids clients of other machines. The error that the clients get says which.
+
+      - alert: LarderClientsNearLimit
+        expr: >-
+          (instance:larder_connected_clients:ratio > 0.9)
+          * on (job, instance) group_left (node) instance:larder_node:info
+          unless on (job, instance) ALERTS{alertname="LarderConnectionsRejected"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The connections come near maxclients.
+          description: >-
+            {{ $labels.node }} has {{ $value | humanizePercentage }} of the connections that it allows. CLIENT LIST
+            shows their owners; a pool without a bound is the usual reason. Raise maxclients if they are needed, and set
+            `timeout` if they are idle.
+
+      - alert: LarderClientsClosed
+        expr: >-
+          (rate(larder_clients_disconnected_total[5m]) > 0)
+          * on (job, instance) group_left (node) instance:larder_node:info
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Clients keep being disconnected because their buffers exceed a limit.
+          description: >-
+            The reason on {{ $labels.node }} is {{ $labels.reason }}. `output`: a client asks for more than it reads
+            (client-output-buffer-limit). `query`: its request is too large (client-query-buffer-limit). `memory`: all
+            clients together exceed maxmemory-clients. `larder events` names the clients.
+
+  - name: larder-security
+    rules:
+      - alert: LarderCertificateExpiring
+        # Lower the threshold if your certificates are issued for less than a month.
+        expr: min by (job, parameter) (larder_certificate_expiry_timestamp_seconds - time()) < 14 * 24 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate expires within 14 days.
+          description: >-
+            The certificate of {{ $labels.parameter }} has {{ $value | humanizeDuration }} left. Renew it and replace
+            the file, which takes effect within a second. Nodes with such a certificate:
+            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) larder_certificate_expiry_timestamp_seconds - time() < 14 * 24 * 3600`
+            $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.
+
+      - alert: LarderReloadFailed
+        expr: max by (job, files) (larder_reload_failed) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A changed file with certificates, passwords, users or the cluster secret cannot be loaded.
+          description: >-
+            The reload of {{ $labels.files }} has failed. The previous contents stay in use, but the next start may
+            fail. Correct the file that the log names; for users, then send SIGHUP. Nodes with a failed reload:
+            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) larder_reload_failed == 1`
+            $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.
+
+      - alert: LarderLoginsFailing
+        expr: sum by (job) (rate(larder_failed_logins_total[2m])) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Logins keep failing.
+          description: >-
+            {{ $value | humanize }} logins to {{ $labels.job }} fail each second. A client has an old password, or an
+            attacker tries to guess one. ACL LOG shows the users and addresses at these nodes:
+            {{- range printf `instance:larder_node:info{job="%s"} and on (job, instance) rate(larder_failed_logins_total[2m]) > 0`
+            $labels.job | query | sortByLabel "node" }} {{ .Labels.node }}{{ end }}.

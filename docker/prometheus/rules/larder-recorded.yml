@@ -1,4 +1,4 @@
-# What alerts and dashboards have in common, computed once: rates over five minutes, ratios and sums.
+# The series that alerts and the dashboard share, computed once: names of nodes, rates, ratios and sums.
 #
 # Names are `labels that are left:metric:what was done`. A ratio has no value where nothing was counted (no reads, no
 # limit), rather than a NaN. Durations are whole minutes: tests/ops/monitoring runs the same rules 60 times faster.
@@ -6,6 +6,34 @@
 groups:
   - name: larder-recorded
     rules:
+      # One series with the label `node` for each target. A target that stops answering keeps its last name, and one that
+      # has never answered is named by its address.
+      - record: instance:larder_node:info
+        expr: >-
+          topk by (job, instance) (1, max by (job, instance, node) (larder_node_info))
+          or on (job, instance) (instance:larder_node:info and on (job, instance) up)
+          or on (job, instance) label_replace(group by (job, instance) (up{job=~"larder.*"}), "node", "$1", "instance", "(.*)")
+
+      # Nodes that do not answer Prometheus. DNS drops a dead container at once, so only the other nodes still know it.
+      - record: node:larder_down:info
+        expr: >-
+          group by (job, node) (
+            (instance:larder_node:info and on (job, instance) up == 0)
+            or (larder_cluster_node_down unless on (job, node) larder_node_info)
+          )
+
+      # Clusters with an alert that names the cause of a failure. The alerts for its effects stay silent.
+      - record: job:larder_failure:firing
+        expr: >-
+          group by (job) (
+            ALERTS{alertname=~"LarderHealthDown|LarderNodeDown|LarderNotReady|LarderClusterSplit", alertstate="firing"}
+          )
+
+      - record: instance:larder_failed_commands:rate2m
+        expr: >-
+          rate(larder_gateway_errors_total[2m]) > 0
+          or on (job, instance) rate(larder_cluster_errors_total{code="CLUSTERDOWN"}[2m]) > 0
+
       - record: instance_command:larder_commands:rate5m
         expr: sum by (job, instance, command) (rate(larder_commands_total[5m]))
 
@@ -19,9 +47,6 @@ groups:
         expr: >-
           sum by (job) (rate(larder_keyspace_hits_total[5m]))
           / (sum by (job) (instance:larder_keyspace_reads:rate5m) > 0)
-
-      - record: instance:larder_evicted_keys:rate5m
-        expr: sum by (job, instance) (rate(larder_evicted_keys_total[5m]))
 
       - record: instance:larder_command_duration_seconds:p99_rate5m
         expr: >-

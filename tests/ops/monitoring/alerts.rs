@@ -4,12 +4,15 @@
 use super::prometheus::{self, METRICS_PORT, Prometheus};
 use super::support::client::{Client, encode};
 use super::support::cluster::{Cluster, ClusterClient, SECRET, SHORT_TIMEOUT};
-use super::support::http;
+use super::support::{http, tool};
+use std::fs;
 use std::net::{IpAddr, SocketAddr};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 /// The gateway port of all nodes.
 const GATEWAY_PORT: u16 = 6380;
@@ -17,55 +20,66 @@ const GATEWAY_PORT: u16 = 6380;
 const PACE: Duration = Duration::from_millis(4);
 /// Number of permanent keys, so that a migration has data to transfer.
 const KEYS: usize = 3000;
+/// Flags of nodes that keep their leases and slots during a test, although they are overloaded or dead.
+const LONG_TIMEOUT: &[&str] = &["--cluster-node-timeout", "60000"];
 
+/// The alert for a cache that has become too small.
+const EVICTING: &[&str] = &["LarderEvictionsLowerHitRatio"];
 /// Alerts for overloaded nodes.
-const UNDER_PRESSURE: &[&str] = &[
-    "LarderClientsClosed",
-    "LarderClientsNearLimit",
-    "LarderClusterSplit",
-    "LarderConnectionsRejected",
-    "LarderEvictionsLowerHitRatio",
-    "LarderHitRatioLow",
-    "LarderLatencyHigh",
-    "LarderMembershipMismatch",
-    "LarderMemoryAboveLimit",
-    "LarderMemoryResident",
-    "LarderPeerConnectionsRejected",
-    "LarderSlotTableStale",
-    "LarderWorkerBusy",
-];
+const UNDER_PRESSURE: &[&str] =
+    &["LarderClientsClosed", "LarderConnectionsRejected", "LarderMemoryAboveLimit", "LarderWorkerBusy"];
+/// Alerts for the lesser symptoms of the same nodes.
+const PRESSURE_EFFECTS: &[&str] = &["LarderClientsNearLimit", "LarderLatencyHigh", "LarderMemoryResident"];
+/// Alerts for nodes that do not join.
+const STRAY: &[&str] = &["LarderClusterSplit", "LarderNotReady"];
+const STRAY_EFFECTS: &[&str] = &["LarderPeerConnectionsRejected"];
 /// The alert for a script that does not end.
 const LATE: &[&str] = &["LarderScriptLate"];
-/// Alerts for a node that is suspended for longer than its lease, while clients of another node publish.
-const PAUSED: &[&str] = &["LarderLeaseExpired", "LarderMessagesDropped", "LarderNodeFailed"];
-/// Alerts after the loss of most voters during a migration.
-const WITHOUT_MAJORITY: &[&str] = &[
-    "LarderClusterdownReplies",
-    "LarderGatewayErrors",
-    "LarderHealthDown",
-    "LarderLeaderMissing",
-    "LarderLeaseRenewalFailing",
-    "LarderMembersMissing",
-    "LarderMigrationStuck",
-    "LarderNodeDown",
-    "LarderNotReady",
-    "LarderSlotsUnserved",
-];
+/// The alert for a node that has crashed or is suspended.
+const NODE_DOWN: &[&str] = &["LarderNodeDown"];
+const SUSPENSION_EFFECTS: &[&str] = &["LarderMessagesDropped"];
+const CRASH_EFFECTS: &[&str] = &["LarderCommandsFailing"];
+/// The alert after the loss of most voters during a migration.
+const WITHOUT_MAJORITY: &[&str] = &["LarderHealthDown"];
+const MAJORITY_EFFECTS: &[&str] = &["LarderMigrationStuck"];
 /// The alert for frequent leader changes.
 const UNSTABLE: &[&str] = &["LarderLeaderUnstable"];
-/// Alerts for slots without enough replicas.
-const UNREPLICATED: &[&str] = &["LarderHealthDegraded", "LarderReplicasMissing"];
+/// The alert for a node that loses its lease again and again.
+const FLAPPING: &[&str] = &["LarderNodeUnstable"];
+/// The alert for slots without enough replicas.
+const UNREPLICATED: &[&str] = &["LarderHealthDegraded"];
 /// The alert for a database that fills its node.
 const OUTGROWN: &[&str] = &["LarderDatabasesLarge"];
+/// Alerts for certificates, files and logins.
+const INSECURE: &[&str] = &["LarderCertificateExpiring", "LarderLoginsFailing", "LarderReloadFailed"];
 /// The alert for missing targets, which the dashboard's test causes.
 pub const ALONE: &[&str] = &["LarderNoTargets"];
-/// Alerts whose condition is caused in a real cluster.
-pub const CAUSED: [&[&str]; 8] =
-    [UNDER_PRESSURE, LATE, PAUSED, WITHOUT_MAJORITY, UNSTABLE, UNREPLICATED, OUTGROWN, ALONE];
+/// Alerts whose condition is caused in a real cluster. The alerts for effects are silenced by that for their cause.
+pub const CAUSED: &[&[&str]] = &[
+    EVICTING,
+    UNDER_PRESSURE,
+    PRESSURE_EFFECTS,
+    STRAY,
+    STRAY_EFFECTS,
+    LATE,
+    NODE_DOWN,
+    SUSPENSION_EFFECTS,
+    CRASH_EFFECTS,
+    WITHOUT_MAJORITY,
+    MAJORITY_EFFECTS,
+    UNSTABLE,
+    FLAPPING,
+    UNREPLICATED,
+    OUTGROWN,
+    INSECURE,
+    ALONE,
+];
 
 /// Flags of all nodes. The rules assume the product's node timeout.
 pub fn flags() -> Vec<&'static str> {
     let common = [
+        "--node-name",
+        "node-{ip}",
         "--metrics-bind",
         "{ip}",
         "--metrics-port",
@@ -265,12 +279,9 @@ fn alerts_for_overloaded_nodes_fire() {
     }
     // Equal weights: the shares of slots would follow `maxmemory`, which the load below changes, and the slots of
     // an overloaded node would migrate away. No replicas: the keys of one overloaded node would fill another one.
-    let mut cluster =
-        Cluster::start(3, &[&flags()[..], &["--cluster-weight", "1", "--cluster-replicas", "0"]].concat());
+    let steady = ["--cluster-weight", "1", "--cluster-replicas", "0"];
+    let mut cluster = Cluster::start(3, &[&flags()[..], &steady, LONG_TIMEOUT].concat());
     let prometheus = Prometheus::start(cluster.address(0).ip());
-    cluster.wait_ok();
-    // A further node joins, so that this slot table is newer than that of the second cluster below.
-    cluster.join();
     cluster.wait_ok();
     // The load below needs slots that stay on their nodes.
     cluster.wait("rebalancing ends", || {
@@ -286,14 +297,19 @@ fn alerts_for_overloaded_nodes_fire() {
     assert!(runner.receive().is_error());
     let mut background = Background::default();
     flood(&cluster, 1, &mut background);
+    // This comes before `fill`, whose policy applies to all nodes.
+    prometheus.wait_for_alerts(EVICTING);
     send_endless_request(&cluster, 1, &mut background);
     fill(&cluster, 0);
     let clients = connect_many(&cluster, 2, &mut background);
+    prometheus.wait_for_alerts(UNDER_PRESSURE);
+    prometheus.wait_for_silenced(PRESSURE_EFFECTS);
     // A joining node with another secret, and a node without seeds that creates its own cluster.
     cluster.join_with(&["--cluster-secret", "two"]);
     let stray = Cluster::start(1, &flags());
     prometheus.watch(&[ips(&cluster), ips(&stray)].concat());
-    prometheus.wait_for_alerts(UNDER_PRESSURE);
+    prometheus.wait_for_alerts(STRAY);
+    prometheus.wait_for_silenced(STRAY_EFFECTS);
     drop(background);
     drop(clients);
 }
@@ -364,10 +380,10 @@ fn alerts_for_failed_nodes_fire() {
     let mut publishing = Background::default();
     let mut publisher = cluster.connect(leading);
     publishing.repeat(move || drop(publisher.cmd(&["PUBLISH", "news", "a message"])));
-    prometheus.wait_for_alerts(&["LarderMessagesDropped", "LarderNodeFailed"]);
+    prometheus.wait_for_alerts(NODE_DOWN);
+    prometheus.wait_for_silenced(SUSPENSION_EFFECTS);
     drop(publishing);
     cluster.signal(paused, "CONT");
-    prometheus.wait_for_alerts(PAUSED);
     cluster.wait_ok();
 
     let load = Load::start(&cluster);
@@ -379,7 +395,8 @@ fn alerts_for_failed_nodes_fire() {
     for victim in victims {
         cluster.kill(victim);
     }
-    prometheus.wait_for_alerts(WITHOUT_MAJORITY);
+    prometheus.wait_for_only(WITHOUT_MAJORITY);
+    prometheus.wait_for_silenced(MAJORITY_EFFECTS);
     drop(load);
 }
 
@@ -403,6 +420,133 @@ fn the_alert_for_frequent_elections_fires() {
         let firing = prometheus.firing();
         if firing.contains(UNSTABLE[0]) { Ok(()) } else { Err(format!("{firing:?}")) }
     });
+}
+
+#[test]
+#[ignore = "nightly: slow; rules.rs tests each alert with promtool"]
+fn the_alert_for_a_node_that_keeps_losing_its_lease_fires() {
+    if !prometheus::is_installed() {
+        return;
+    }
+    // A short timeout, so that four failures take less than fifteen seconds.
+    let cluster = Cluster::start(3, &[&flags()[..], &["--cluster-node-timeout", "1000"]].concat());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    prometheus.watch(&ips(&cluster));
+    prometheus.wait_up(&ips(&cluster));
+    let witness = leader(&cluster, &[0, 1, 2]);
+    let victim = (witness + 1) % 3;
+    prometheus.wait(FLAPPING[0], |prometheus| {
+        cluster.signal(victim, "STOP");
+        cluster.wait("the node is absent", || cluster.present_count(witness) == 2);
+        cluster.signal(victim, "CONT");
+        cluster.wait("the node is back", || cluster.present_count(witness) == 3);
+        let firing = prometheus.firing();
+        if firing.contains(FLAPPING[0]) { Ok(()) } else { Err(format!("{firing:?}")) }
+    });
+}
+
+#[test]
+fn a_crash_gives_one_alert_with_the_name_of_the_node_until_it_returns() {
+    if !prometheus::is_installed() {
+        return;
+    }
+    let mut cluster = Cluster::start(3, &[&flags()[..], &["--dir", "{dir}"]].concat());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    let all = ips(&cluster);
+    prometheus.watch(&all);
+    let load = Load::start(&cluster);
+    prometheus.wait_up(&all);
+    let victim = leader(&cluster, &[0, 1, 2]);
+    let alert = format!("LarderNodeDown node-{}", all[victim]);
+    cluster.kill(victim);
+    prometheus.wait_for_only(&[&alert]);
+    // DNS drops the address of a dead container, and then only the other nodes know its name.
+    prometheus.watch(&ips(&cluster));
+    prometheus.wait_up(&ips(&cluster));
+    prometheus.wait_for_value("count(instance:larder_node:info)", 2.0);
+    prometheus.wait_for_only(&[&alert]);
+    cluster.run(victim, 3);
+    prometheus.watch(&all);
+    prometheus.wait_up(&all);
+    prometheus.wait_for_only(&[]);
+    drop(load);
+}
+
+#[test]
+fn the_clusterdown_replies_of_a_gateway_are_counted() {
+    if !prometheus::is_installed() {
+        return;
+    }
+    let mut cluster = Cluster::start(3, &[&flags()[..], LONG_TIMEOUT].concat());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    prometheus.watch(&ips(&cluster));
+    prometheus.wait_up(&ips(&cluster));
+    let survivor = leader(&cluster, &[0, 1, 2]);
+    let victim = (survivor + 1) % 3;
+    let key = tag_of(&cluster, victim);
+    cluster.kill(victim);
+    let mut client =
+        Client::connect(SocketAddr::new(cluster.address(survivor).ip(), GATEWAY_PORT)).expect("a gateway");
+    let reply = client.cmd(&["GET", &key]).to_string();
+    assert!(reply.contains("CLUSTERDOWN The gateway cannot reach"), "{reply}");
+    prometheus.wait_for_value("sum(larder_cluster_errors_total{code=\"CLUSTERDOWN\"})", 1.0);
+    let mut background = Background::default();
+    background.repeat(move || drop(client.cmd(&["GET", &key])));
+    prometheus.wait_for_silenced(CRASH_EFFECTS);
+}
+
+#[test]
+fn alerts_for_certificates_files_and_logins_fire() {
+    if !prometheus::is_installed() || !tool::is_installed("openssl", &["version"]) {
+        return;
+    }
+    let folder = TempDir::new().expect("a folder");
+    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node -days 3 \
+        -keyout tls-key-file -out tls-cert-file";
+    let made = tool::run(Command::new("openssl").args(request.split(' ')).current_dir(&folder), b"");
+    assert!(made.status.success(), "{}", made.all());
+    let path = |parameter: &str| folder.path().join(parameter);
+    let files = [
+        ("tls-cert-file", fs::read_to_string(path("tls-cert-file")).expect("a certificate")),
+        ("masterauth-file", "a password".to_owned()),
+        ("cluster-secret-accepted-file", "another secret".to_owned()),
+        ("aclfile", "user default on nopass ~* &* +@all".to_owned()),
+    ];
+    let mut line =
+        format!("--tls-port 6390 --tls-auth-clients no --tls-key-file {}", path("tls-key-file").display());
+    for (parameter, text) in &files {
+        fs::write(path(parameter), text).expect("written");
+        line += &format!(" --{parameter} {}", path(parameter).display());
+    }
+    let cluster = Cluster::start(1, &[flags(), line.split(' ').collect()].concat());
+    let prometheus = Prometheus::start(cluster.address(0).ip());
+    cluster.wait_ok();
+    prometheus.watch(&ips(&cluster));
+    assert!(
+        cluster.output().contains("the certificate of tls-cert-file expires in "),
+        "{}",
+        cluster.output()
+    );
+
+    for (parameter, _) in &files {
+        fs::remove_file(path(parameter)).expect("removed");
+    }
+    cluster.signal(0, "HUP");
+    let mut background = Background::default();
+    let mut guesser = cluster.connect(0);
+    background.repeat(move || drop(guesser.cmd(&["AUTH", "admin", "guess"])));
+    prometheus.wait_for_alerts(INSECURE);
+    prometheus.wait_for_value("sum(larder_reload_failed)", 4.0);
+
+    drop(background);
+    for (parameter, text) in &files {
+        fs::write(path(parameter), text).expect("written");
+    }
+    cluster.signal(0, "HUP");
+    prometheus.wait_for_only(&["LarderCertificateExpiring"]);
 }
 
 #[test]

@@ -11,6 +11,10 @@ use std::collections::BTreeSet;
 const DASHBOARD: &str = "grafana/dashboards/larder.json";
 /// Number of columns in Grafana's grid.
 const COLUMNS: u64 = 24;
+/// Panels that are visible when the dashboard opens.
+const FIRST_SCREEN_PANELS_MAX: usize = 12;
+/// Their height in Grafana's grid, whose units have 38 pixels.
+const FIRST_SCREEN_HEIGHT_MAX: u64 = 20;
 
 /// Panels that show numbers above 0 under the load of [`every_panel_has_data`].
 const MOVING: &[&str] = &[
@@ -50,9 +54,33 @@ const MOVING: &[&str] = &[
 /// Panels that show data only during a migration.
 const MOVED: &[&str] = &["Migrated keys", "Migrated bytes"];
 
-/// All panels except headings.
+/// All panels except headings. A folded row contains its panels.
 fn panels(dashboard: &Value) -> Vec<&Value> {
-    list(dashboard, "/panels").iter().filter(|panel| panel["type"] != "row").collect()
+    let mut panels = Vec::new();
+    for panel in list(dashboard, "/panels") {
+        if panel["type"] == "row" {
+            panels.extend(list(panel, "/panels"));
+        } else {
+            panels.push(panel);
+        }
+    }
+    panels
+}
+
+/// Checks that panels which are visible together fit into the grid. Returns the height of the lowest edge.
+fn check_layout(panels: &[Value]) -> u64 {
+    let mut cells = BTreeSet::new();
+    for panel in panels {
+        let title = string(panel, "/title");
+        let at = |field: &str| panel["gridPos"][field].as_u64().unwrap_or_else(|| panic!("{title}: {field}"));
+        assert!(at("x") + at("w") <= COLUMNS && at("w") > 0 && at("h") > 0, "{title}: outside");
+        for x in at("x")..at("x") + at("w") {
+            for y in at("y")..at("y") + at("h") {
+                assert!(cells.insert((y, x)), "{title}: over another panel");
+            }
+        }
+    }
+    cells.last().map_or(0, |(y, _)| y + 1)
 }
 
 /// The queries of a panel with Grafana's variables replaced. Minutes become seconds, as in the rules.
@@ -77,18 +105,15 @@ fn the_dashboard_is_valid() {
     let dashboard = deployed::document(DASHBOARD);
     let mut ids = BTreeSet::new();
     let mut titles = BTreeSet::new();
-    let mut cells = BTreeSet::new();
-    for panel in list(&dashboard, "/panels") {
+    let rows = list(&dashboard, "/panels").iter().filter(|panel| panel["type"] == "row");
+    check_layout(list(&dashboard, "/panels"));
+    for row in rows.clone() {
+        check_layout(list(row, "/panels"));
+    }
+    for panel in rows.chain(panels(&dashboard)) {
         let title = string(panel, "/title");
         assert!(!title.is_empty() && titles.insert(title), "{title:?}: missing or twice");
         assert!(ids.insert(panel["id"].as_u64().expect("an id")), "{title}: the id is already used");
-        let at = |field: &str| panel["gridPos"][field].as_u64().unwrap_or_else(|| panic!("{title}: {field}"));
-        assert!(at("x") + at("w") <= COLUMNS && at("w") > 0 && at("h") > 0, "{title}: outside");
-        for (x, y) in
-            (at("x")..at("x") + at("w")).flat_map(|x| (at("y")..at("y") + at("h")).map(move |y| (x, y)))
-        {
-            assert!(cells.insert((x, y)), "{title}: over another panel");
-        }
     }
     for panel in panels(&dashboard) {
         let title = string(panel, "/title");
@@ -105,6 +130,18 @@ fn the_dashboard_is_valid() {
     let variables: Vec<&str> =
         list(&dashboard, "/templating/list").iter().map(|one| string(one, "/name")).collect();
     assert_eq!(variables, ["datasource", "job", "instance"]);
+}
+
+#[test]
+fn the_first_screen_has_few_panels_and_the_rest_is_folded() {
+    let dashboard = deployed::document(DASHBOARD);
+    let all = list(&dashboard, "/panels");
+    let (open, rest) = all.split_at(all.iter().position(|panel| panel["type"] == "row").expect("a row"));
+    assert!((1..=FIRST_SCREEN_PANELS_MAX).contains(&open.len()), "{} panels", open.len());
+    assert!(check_layout(open) <= FIRST_SCREEN_HEIGHT_MAX);
+    for row in rest {
+        assert!(row["type"] == "row" && row["collapsed"] == true, "{} is not folded", row["title"]);
+    }
 }
 
 #[test]

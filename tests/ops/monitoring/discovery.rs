@@ -1,5 +1,5 @@
 //! The unmodified Prometheus configuration with the shipped compose file. Prometheus finds containers by DNS,
-//! drops removed ones and fires the alert for a failed node.
+//! drops removed ones and begins the alert for a failed node.
 //!
 //! Debian's Prometheus replaces the image of the compose file, which cannot be pulled everywhere. It runs in
 //! the network of one of the cluster's containers and uses Docker's name server.
@@ -56,14 +56,11 @@ fn containers_are_discovered_and_failures_raise_an_alert() {
         let nodes = running(&project);
         assert_eq!(nodes.len(), 3);
         prometheus.wait_up(&nodes);
-        // A rate needs an earlier value.
-        prometheus.wait("the cluster serves", |prometheus| {
-            let served = prometheus.query("job:larder_cluster_slots_served:sum");
-            if served == [16384.0] { Ok(()) } else { Err(format!("{served:?}")) }
-        });
+        prometheus.wait_for_value("job:larder_cluster_slots_served:sum", 16384.0);
         engine.docker(&["kill", &project.containers()[2].name]);
         prometheus.wait_up(&running(&project));
-        prometheus.wait_for_alerts(&["LarderNodeFailed"]);
+        // The alert fires two minutes after it is pending.
+        prometheus.wait_for_value("count(ALERTS{alertname=\"LarderNodeDown\", node!=\"\"})", 1.0);
         drop(prometheus);
         engine.docker(&["kill", &beside]);
     });

@@ -1,6 +1,7 @@
 //! A Prometheus process for one test, with its own address. It ends when the value is dropped. A failed query
 //! fails the test.
 
+use super::support::deployed;
 use super::support::http;
 use super::support::server::wait_until;
 use super::support::tool;
@@ -107,11 +108,16 @@ impl Prometheus {
         numbers.filter(|number: &f64| !number.is_nan()).collect()
     }
 
+    /// The alerts that fire or are pending.
+    #[track_caller]
+    fn alerts(&self) -> Vec<Value> {
+        self.ask("/api/v1/alerts")["alerts"].as_array().cloned().unwrap_or_default()
+    }
+
     /// The names of all firing alerts.
     #[track_caller]
     pub fn firing(&self) -> BTreeSet<String> {
-        let data = self.ask("/api/v1/alerts");
-        let alerts = data["alerts"].as_array().cloned().unwrap_or_default();
+        let alerts = self.alerts();
         let firing = alerts.iter().filter(|alert| alert["state"] == "firing");
         firing.map(|alert| alert["labels"]["alertname"].as_str().unwrap_or_default().to_owned()).collect()
     }
@@ -129,6 +135,42 @@ impl Prometheus {
                 }
             }
             if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} do not; {firing:?} do")) }
+        });
+    }
+
+    /// Waits until exactly these alerts fire, and no other one is pending. An alert about a node is given as its name,
+    /// a space and the name of the node.
+    #[track_caller]
+    pub fn wait_for_only(&self, expected: &[&str]) {
+        let describe = |alert: &Value| {
+            let state = Some(&alert["state"]).filter(|state| *state != "firing");
+            let parts = [&alert["labels"]["alertname"], &alert["labels"]["node"]].into_iter().chain(state);
+            parts.filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+        };
+        self.wait(&format!("only {expected:?} fire"), |prometheus| {
+            let found: Vec<String> = prometheus.alerts().iter().map(describe).collect();
+            if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
+        });
+    }
+
+    /// Waits until the condition of each of these alerts holds, while another alert silences it.
+    #[track_caller]
+    pub fn wait_for_silenced(&self, names: &[&str]) {
+        let rules = deployed::alerts();
+        for name in names {
+            let rule = rules.iter().find(|rule| rule["alert"] == *name).expect("the alert exists");
+            let whole = test_config::with_seconds(deployed::string(rule, "/expr"));
+            let (condition, _) = whole.split_once("unless on").expect("the alert can be silenced");
+            self.wait_for_value(&format!("group({condition}) unless on () ({whole})"), 1.0);
+        }
+    }
+
+    /// Waits until an expression has this one value.
+    #[track_caller]
+    pub fn wait_for_value(&self, expression: &str, expected: f64) {
+        self.wait(&format!("{expression} is {expected}"), |prometheus| {
+            let found = prometheus.query(expression);
+            if found == [expected] { Ok(()) } else { Err(format!("{found:?}")) }
         });
     }
 

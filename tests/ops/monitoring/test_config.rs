@@ -54,7 +54,7 @@ fn faster(shipped: &Value) -> Value {
 }
 
 /// `text` with `s` instead of `m` after each whole number.
-fn with_seconds(text: &str) -> String {
+pub fn with_seconds(text: &str) -> String {
     let mut copy = String::new();
     let mut number = false;
     let mut word = false;
