@@ -172,6 +172,30 @@ fn a_cluster_redirects_and_forwards_with_tls() {
 }
 
 #[test]
+fn subcommands_have_the_tls_flags_of_redis_cli() {
+    let Some(own) = Authority::new() else { return };
+    let (server, address) = start(&own);
+    server.connect().check("CONFIG SET tls-auth-clients yes", "OK");
+    let top = |flags: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
+        tool::run(
+            command.args(["top", "--once", "--tls", "-p", &address.port().to_string()]).args(flags),
+            b"",
+        )
+    };
+    let [ca, cert, key] = &own.files;
+    let accepted = top(&["--cacert", ca, "--cert", cert, "--key", key]);
+    assert!(accepted.status.success() && accepted.stdout.starts_with("health   ok"), "{}", accepted.all());
+    let untrusted = top(&["--cert", cert, "--key", key]);
+    assert!(
+        untrusted.status.code() == Some(1) && untrusted.stderr.contains("--cacert"),
+        "{}",
+        untrusted.all()
+    );
+    assert_eq!(top(&["--cacert", ca]).status.code(), Some(1));
+}
+
+#[test]
 fn a_certificate_names_the_user() {
     let Some(own) = Authority::new() else { return };
     let (server, address) = start(&own);

@@ -33,7 +33,7 @@ fn other_value(param: &Param) -> String {
         "cluster-write-acks" => "all",
         "cluster-seeds" => "10.0.0.1:17000 larder.cache.svc",
         "cluster-name" | "cluster-secret" | "cluster-zone" => "one of ours",
-        "sentinel-master-name" => "cache",
+        "sentinel-master-name" | "node-name" => "cache",
         "cluster-announce-ip" => "10.0.0.1",
         "cluster-announce-hostname" => "cache-0.cache",
         "cluster-announce-external-host" => "cache.example.net",

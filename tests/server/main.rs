@@ -1,11 +1,14 @@
 //! One server process: protocol, connections, configuration, memory limit, metrics, shutdown and client
 //! libraries.
 
+mod advice;
 mod clients;
 mod config;
 mod connections;
+mod events;
 mod memory_limit;
 mod metrics;
+mod overview;
 mod pipelines;
 mod protocol;
 mod shutdown;

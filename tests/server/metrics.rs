@@ -9,8 +9,8 @@ use larder::hub::pubsub::forward::ForwardCounts;
 use larder::metrics::catalog::METRICS;
 use larder::metrics::counters::CounterSample;
 use larder::metrics::exporter::{
-    ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, TrackingSample,
-    WorkerSample,
+    ClusterSample, DatabaseSample, Exporter, MetricsSample, PubSubSample, ScriptSample, SecuritySample,
+    TrackingSample, WorkerSample,
 };
 use larder::metrics::prefixes::PrefixSample;
 use larder::metrics::process::CpuSeconds;
@@ -37,6 +37,12 @@ fn sample() -> MetricsSample {
     worker.command(2).expect("a row").reject();
     MetricsSample {
         snapshots: Default::default(),
+        node_name: "cache-1".to_owned(),
+        security: SecuritySample {
+            failed_logins: 13,
+            certificate_expiries: vec![("tls-cert-file", 1_900_000_000)],
+            failed_reloads: vec![("users", true)],
+        },
         start_time_seconds: 12.5,
         ready: true,
         verdicts: vec![("ok", false), ("degraded", true)],
@@ -82,6 +88,7 @@ fn sample() -> MetricsSample {
         cluster: Some(ClusterSample {
             members: 3,
             members_down: 1,
+            down_names: ["cache-2".to_owned()].into(),
             members_alive: 2,
             serving: true,
             is_leader: true,
@@ -170,6 +177,11 @@ fn samples_appear_as_values() {
         ("larder_command_duration_seconds_bucket{command=\"get\",le=\"0.000032\"}", 2.0),
         ("process_start_time_seconds", 12.5),
         ("larder_ready", 1.0),
+        ("larder_node_info{node=\"cache-1\"}", 1.0),
+        ("larder_cluster_node_down{node=\"cache-2\"}", 1.0),
+        ("larder_failed_logins_total", 13.0),
+        ("larder_certificate_expiry_timestamp_seconds{parameter=\"tls-cert-file\"}", 1.9e9),
+        ("larder_reload_failed{files=\"users\"}", 1.0),
         ("process_cpu_seconds_total", 1.75),
         ("process_open_fds", 17.0),
         ("process_max_fds", 1024.0),

@@ -239,19 +239,18 @@ fn the_log_names_the_node_and_the_reason_for_shutdown() {
     for format in ["text", "json"] {
         let peers = crate::support::server::reserve_port().to_string();
         let cluster = ["--cluster-enabled", "yes", "--cluster-port", &peers, "--dir", "not/there"];
-        let flags = [&cluster[..], &["--logformat", format]].concat();
+        let flags = [&cluster[..], &["--logformat", format, "--node-name", "cache-1"]].concat();
         let mut server = Server::start(&flags);
         wait_until("the node has started", || server.output().contains("ready to serve"));
         wait_until("it runs administrative commands", || !server.connect().line("ACL USERS").is_error());
         server.connect().send(&["SHUTDOWN"]);
         assert!(server.wait_exit().success());
         let output = server.output();
-        let address = server.address();
         let node = match format {
-            "text" => format!("Z node={address} "),
-            _ => format!("{{\"node\":\"{address}\",\"timestamp\""),
+            "text" => "Z node=cache-1 ",
+            _ => "{\"node\":\"cache-1\",\"timestamp\"",
         };
-        assert!(output.lines().all(|line| line.contains(&node)), "{output}");
+        assert!(output.lines().all(|line| line.contains(node)), "{output}");
         let count = |part: &str| output.lines().filter(|line| line.contains(part)).count();
         assert_eq!(count("snapshots go to not/there/dump.rdb"), 1, "{output}");
         assert_eq!(count("created data directory not/there"), 1, "{output}");

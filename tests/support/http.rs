@@ -9,10 +9,15 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// The status line and the body of the reply to a GET. HTTP 1.0, so that the body ends with the connection.
 pub fn get(address: SocketAddr, path: &str) -> Result<(String, String)> {
+    get_with_headers(address, path, &format!("Host: {address}\r\n"))
+}
+
+/// As [`get`], with these header lines, each of which ends with CR LF.
+pub fn get_with_headers(address: SocketAddr, path: &str, headers: &str) -> Result<(String, String)> {
     let mut stream = TcpStream::connect_timeout(&address, LIMIT)?;
     stream.set_read_timeout(Some(LIMIT))?;
     stream.set_write_timeout(Some(LIMIT))?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes())?;
     let mut reply = String::new();
     stream.read_to_string(&mut reply)?;
     let (head, body) = reply

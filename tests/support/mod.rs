@@ -11,6 +11,7 @@
 // Each test program compiles this module and uses only a part of it.
 #![allow(dead_code)]
 
+pub mod browser;
 pub mod client;
 pub mod cluster;
 mod cluster_client;
@@ -22,6 +23,7 @@ pub mod http;
 pub mod line;
 pub mod namespaces;
 pub mod nightly;
+pub mod overview;
 pub mod pages;
 pub mod port;
 pub mod server;

@@ -26,6 +26,8 @@ const INSTALL: &[(&str, &str)] = &[
     ("import glide", "pip install valkey-glide"),
     ("import kubernetes_validate", "pip install kubernetes-validate"),
     ("ioredis", "npm install redis ioredis, and set NODE_PATH"),
+    ("playwright-core", "npm install playwright-core, and set NODE_PATH"),
+    ("chromium", "apt-get install chromium"),
     ("RedisCluster", "apt-get install php-cli php-redis"),
     ("frameworks/run", "tests/bench/frameworks/run --install"),
     ("job-queue", "tests/suites/job-queue --install"),
@@ -39,6 +41,7 @@ const INSTALL: &[(&str, &str)] = &[
     ("prom", "apt-get install prometheus"),
     ("python3", "apt-get install python3"),
     ("stunnel", "apt-get install stunnel4"),
+    ("tmux", "apt-get install tmux"),
     ("unshare", "apt-get install util-linux, and run the test as root"),
     ("valgrind", "apt-get install valgrind"),
 ];

@@ -3,11 +3,14 @@
 mod acks;
 mod clock_skew;
 mod crashes_during_migration;
+mod events;
 mod gateway;
 mod health;
 mod large_slots;
 mod leader_pauses;
 mod lifecycle;
+mod overview;
+mod page;
 mod pauses;
 mod placed_databases;
 mod pubsub;
@@ -19,5 +22,6 @@ mod slot_loss_notices;
 mod status_reasons;
 #[path = "../../support/mod.rs"]
 mod support;
+mod top;
 mod tracking;
 mod voter_loss;

@@ -28,7 +28,7 @@ fn a_node_without_a_lease_names_the_missing_voters() {
         why == "1 of 3 voters are reachable, too few for a leader"
     });
     assert_eq!(cluster.info(0, "cluster_node_state"), "lease_expired");
-    assert!(!cluster.output().contains("until it is renewed: 3 of 3"), "{}", cluster.output());
+    assert!(!cluster.output().contains("has expired: 3 of 3"), "{}", cluster.output());
     for other in &[1, 2] {
         cluster.signal(*other, "CONT");
     }

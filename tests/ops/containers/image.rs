@@ -4,8 +4,9 @@ use super::nodes::ask;
 use super::support::docker::{Engine, IMAGE, with_engine};
 use std::net::SocketAddr;
 
-/// Largest size of the image in bytes, with the binary of the tests. The published one is smaller.
-const IMAGE_BYTES_MAX: u64 = 30_000_000;
+/// Largest size of the image in bytes. The usual binary of the tests has debug assertions and little optimisation, so
+/// it is a third larger than a release build.
+const IMAGE_BYTES_MAX: u64 = if cfg!(debug_assertions) { 36_000_000 } else { 30_000_000 };
 
 /// A container on its own network. Both are removed with this value.
 struct IsolatedContainer<'e> {
