@@ -171,6 +171,18 @@ fn links_have_targets() {
     assert!(!has_target(FRONT_PAGE, "no/such/file") && !has_target(FRONT_PAGE, "#no-such-heading"));
 }
 
+/// The help of the subcommands whose flags the pages name on their own.
+fn subcommand_help() -> String {
+    let mut help = String::new();
+    for subcommand in ["top", "events"] {
+        let words = ["larder", subcommand, "--help"].into_iter().map(OsString::from);
+        if let Ok(cli::Invocation::Print(text)) = cli::parse(words, iter::empty()) {
+            help += &text;
+        }
+    }
+    help
+}
+
 /// The kind of a name that the program does not have; `None` for other texts.
 fn unknown(span: &str) -> Option<&'static str> {
     let is_name =
@@ -182,6 +194,10 @@ fn unknown(span: &str) -> Option<&'static str> {
     }
     if !span.bytes().all(is_name) || span.ends_with('-') {
         return None;
+    }
+    if span.starts_with('-') {
+        let is_known = subcommand_help().split([' ', ',', '\n']).any(|word| word == span);
+        return (!is_known).then_some("no flag");
     }
     if span.starts_with("larder_") {
         let is_known = METRICS.iter().any(|metric| metric.name == span);
@@ -202,8 +218,8 @@ fn names_in_the_text_are_those_of_the_program() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
     assert_eq!(
-        ["cluster-seed", "larder_hits", "LARDER_PORTS"].map(|name| unknown(name).is_some()),
-        [true; 3]
+        ["cluster-seed", "larder_hits", "LARDER_PORTS", "--tsl"].map(|name| unknown(name).is_some()),
+        [true; 4]
     );
 }
 

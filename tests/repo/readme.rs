@@ -15,8 +15,9 @@ use support::server::Server;
 use support::tool;
 
 /// Pages whose commands need one server.
-const ON_A_SERVER: [&str; 5] = [
+const ON_A_SERVER: [&str; 6] = [
     "config/README.md",
+    "config/observing/README.md",
     "config/security/README.md",
     "src/command/README.md",
     "src/command/cache/README.md",
