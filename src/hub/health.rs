@@ -1,8 +1,10 @@
 //! The verdict on a single server, or on the cluster of a node. INFO, the metrics and the command line show this one.
 
-use crate::cluster::health::{Health, Verdict};
+use crate::cluster::health::{self, Health, Observations, Verdict};
+use crate::cluster::id::NodeId;
 use crate::config::choices::EvictionPolicy;
 use crate::hub::Hub;
+use crate::hub::cluster::NodeState;
 
 impl Hub {
     /// The worst problem of this process and of its cluster, if it has one. The caller may hold shard locks.
@@ -20,16 +22,29 @@ impl Hub {
         }
     }
 
+    /// Slot table and lease are read now, so the verdict never contradicts a report that shows them beside it.
     fn cluster_health(&self) -> Health {
-        let health = self.cluster.status().health.clone();
-        if health.reason.is_empty() {
+        let status = self.cluster.status();
+        if status.incarnation == 0 {
             return Health::new(Verdict::Down, "this node is starting", "wait");
         }
-        // The published verdict may be older than the end of the lease, for example after a pause of the process.
-        if health.verdict != Verdict::Down && !self.cluster.router.is_leased(self.clock.boot_ns()) {
-            return Health::new(Verdict::Down, "this node has no lease", "ask another node");
-        }
-        health
+        let view = self.cluster.router.view();
+        let missing_lease = match status.state(self.cluster.router.is_leased(self.clock.boot_ns())) {
+            (NodeState::Serving | NodeState::Draining, _) => None,
+            (NodeState::LeaseExpired, "") => Some("its lease has expired"),
+            (state, "") => Some(state.name()),
+            (_, reason) => Some(reason),
+        };
+        let members = view.table.members.iter().map(|member| member.id);
+        let unreachable: Vec<NodeId> =
+            members.filter(|id| *id != status.node_id && !status.reachable.contains(id)).collect();
+        health::assess(&Observations {
+            table: &view.table,
+            voters: &status.voters,
+            unreachable: &unreachable,
+            unable_to_vote: &status.unable_to_vote,
+            missing_lease,
+        })
     }
 
     /// A problem that only this process knows of. The reason calls it `subject`. It may be public, so it has no path.

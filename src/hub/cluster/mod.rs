@@ -18,7 +18,6 @@ use crate::base::limits::ADMIN_REQUESTS_MAX;
 use crate::base::lock::{Mutex, RwLock};
 use crate::base::slot::Slot;
 use crate::cluster::forecast::NodeMemory;
-use crate::cluster::health::Health;
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::cluster::routing::{RoutingView, SlotRouter};
 use crate::cluster::slot_set::SlotSet;
@@ -137,8 +136,10 @@ pub struct NodeStatus {
     pub connections: Vec<PeerConnectionStatus>,
     /// The reason why the node is not ready although it may serve.
     pub awaited: Option<Awaited>,
-    /// The verdict on the whole cluster.
-    pub health: Health,
+    /// The other nodes that this one hears.
+    pub reachable: Vec<NodeId>,
+    /// The live nodes, this one included, that cannot write their state file.
+    pub unable_to_vote: Vec<NodeId>,
     /// Longest time for which a replica of this node has made no progress although there are changes.
     pub replica_lag_ms: u64,
     /// Rejected connections and messages of other nodes, by reason; the list of reasons is constant.

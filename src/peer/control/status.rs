@@ -13,13 +13,11 @@ use tokio::time::sleep;
 
 use crate::base::limits::GOSSIP_FULL_NODES;
 use crate::cluster::forecast::NodeMemory;
-use crate::cluster::health::{self, Health, Observations};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::{Member, MembershipState, SlotTable, TableVersion};
 use crate::hub::cluster::{Awaited, NodeState, NodeStatus, PeerConnectionStatus, PeerStatus, node_memory};
 use crate::peer::control::bootstrap::no_leader_reason;
 use crate::peer::gossip::membership::MembershipView;
-use crate::peer::gossip::metadata::NodeMetadata;
 use crate::peer::node::Node;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::RaftStatus;
@@ -157,7 +155,15 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         last_heard_ms: if peer.alive { now_ms } else { 0 },
         table_version: peer.metadata.table_version,
     });
-    let status = NodeStatus {
+    let connections = connection_status(node, queues);
+    // In a small cluster each node gossips with all others. A lost connection shows a crash seconds before gossip does.
+    let is_connected = |id: &NodeId| {
+        table.members.len() as u64 > GOSSIP_FULL_NODES
+            || connections.iter().any(|connection| connection.node == *id)
+    };
+    let reachable =
+        view.alive().map(|peer| peer.id).filter(|id| *id != node.id()).filter(is_connected).collect();
+    NodeStatus {
         node_id: node.id(),
         incarnation: node.incarnation(),
         cluster_id: table.cluster,
@@ -168,35 +174,13 @@ fn node_status(node: &Arc<Node>, queues: &PeerQueues) -> NodeStatus {
         term: raft.term.0,
         peers: peers.collect(),
         drain_targets: drain_targets(node.id(), &table, &view),
-        connections: connection_status(node, queues),
+        connections,
+        reachable,
         replica_lag_ms: node.streams().lag_ns() / 1_000_000,
         dropped: peer_error_counts(node),
-        ..NodeStatus::default()
-    };
-    NodeStatus { health: assess(node, &table, &status, &view), ..status }
-}
-
-/// The verdict on the cluster, from what this node sees.
-fn assess(node: &Node, table: &SlotTable, status: &NodeStatus, view: &MembershipView) -> Health {
-    // In a small cluster each node gossips with all others. A lost connection shows a crash seconds before gossip does.
-    let is_connected = |id: NodeId| {
-        table.members.len() as u64 > GOSSIP_FULL_NODES
-            || status.connections.iter().any(|connection| connection.node == id)
-    };
-    let is_heard = |id: NodeId| view.peers.get(&id).is_some_and(|peer| peer.alive) && is_connected(id);
-    let members = table.members.iter().map(|member| member.id);
-    let unreachable: Vec<NodeId> = members.filter(|id| *id != node.id() && !is_heard(*id)).collect();
-    let announcing = |has_problem: fn(&NodeMetadata) -> bool| -> Vec<NodeId> {
-        view.alive().filter(|peer| has_problem(&peer.metadata)).map(|peer| peer.id).collect()
-    };
-    let reason = if status.reason.is_empty() { status.state.name() } else { &status.reason };
-    health::assess(&Observations {
-        table,
-        voters: &status.voters,
-        unreachable: &unreachable,
-        unable_to_vote: &announcing(|metadata| metadata.cannot_vote),
-        missing_lease: (!matches!(status.state, NodeState::Serving | NodeState::Draining)).then_some(reason),
-    })
+        unable_to_vote: view.alive().filter(|peer| peer.metadata.cannot_vote).map(|peer| peer.id).collect(),
+        awaited: None,
+    }
 }
 
 /// Memory of the members that would receive the slots of `leaving`.

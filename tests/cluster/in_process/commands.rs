@@ -1,12 +1,13 @@
 //! Replies of CLUSTER and related commands.
 
 use larder::base::slot::slot_of;
+use larder::cluster::routing::RoutingView;
 use larder::cluster::slot_table::SlotTable;
 use larder::hub::cluster::{AdminRequest, NodeState, PeerConnectionStatus, PeerStatus};
 use std::sync::Arc;
 
 use crate::nodes::{
-    Node, add_replica, bootstrapped_table, cluster, id, member, migrate, set_target, start_node,
+    Node, add_replica, bootstrapped_table, cluster, declare_dead, id, member, migrate, set_target, start_node,
 };
 use crate::support::client::Client;
 use crate::support::frame::Frame;
@@ -166,6 +167,19 @@ fn unreachable_nodes_are_marked_and_their_slots_counted() {
     );
     nodes[0].set_node_status(&table, |_| {});
     assert_eq!(text(&mut client, "CLUSTER NODES"), before);
+}
+
+#[test]
+fn the_verdict_follows_the_slot_table_without_a_new_status() {
+    let (nodes, table) = cluster(3);
+    let mut client = nodes[0].connect(true);
+    assert_eq!(field(&text(&mut client, "INFO health"), "health_verdict"), "ok");
+    let mut later = SlotTable::clone(&table);
+    declare_dead(&mut later, id(2), 10);
+    nodes[0].hub.cluster.router.install_view(Arc::new(RoutingView::new(Arc::new(later), id(0))));
+    let info = text(&mut client, "INFO health");
+    assert_eq!(field(&info, "health_verdict"), "down", "{info}");
+    assert!(field(&info, "health_reason").contains("slots are not served"), "{info}");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Nodes in this process whose slot table comes from the test.
 
 use larder::app;
-use larder::cluster::health::{Health, Verdict};
 use larder::cluster::id::{ClusterId, NodeId, NodeProcess};
 use larder::cluster::rebalance;
 use larder::cluster::routing::RoutingView;
@@ -80,7 +79,7 @@ impl Node {
             leader: table.members.first().map(|member| member.id),
             voters: table.members.iter().map(|member| member.id).collect(),
             term: 3,
-            health: Health::new(Verdict::Ok, "the test says so", ""),
+            reachable: others.clone().map(|member| member.id).collect(),
             peers: others
                 .map(|member| PeerStatus {
                     id: member.id,
