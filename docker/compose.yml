@@ -31,6 +31,8 @@ services:
       LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
       # Password for clients. An empty value serves every client that reaches the network.
       LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
+      # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
+      LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-2000}
       # For clients that know no clusters: any node serves every key there.
       LARDER_GATEWAY_PORT: 6380
       # Seconds in which a node that is stopped gives its keys to the others, see stop_grace_period.

@@ -41,7 +41,7 @@ pub const SECRET: &str = "3f9c1e7a5b2d8064c7e1a9f3b5d70286e4c0a8f1d3b597624e8c0a
 /// Metrics port on the loopback address of every network namespace.
 const METRICS_PORT: &str = "9121";
 /// The `cluster-node-timeout` of a test that does not ask for another.
-const PATIENT_TIMEOUT_MS: &str = "30000";
+pub const PATIENT_TIMEOUT_MS: &str = "30000";
 /// Flags for the product's node timeout, for a test that waits until a failure is detected.
 pub const SHORT_TIMEOUT: &[&str] = &["--cluster-node-timeout", "2000"];
 /// Flags for the product's linger, for a test whose clients must stay served while a node leaves.

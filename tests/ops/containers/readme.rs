@@ -1,5 +1,6 @@
 //! The commands of docker/README.md, unchanged and in order.
 
+use super::support::cluster::PATIENT_TIMEOUT_MS;
 use super::support::docker::{Engine, IMAGE, build_options, compose_program, path, with_engine};
 use super::support::pages;
 use super::support::tool::{self, Finished};
@@ -15,7 +16,7 @@ fn run(engine: &Engine, block: &str) -> Finished {
     let compose = compose_program().expect("it was there before").join(" ");
     let mut command = Command::new("bash");
     command.args(["-exc", &block.replace("docker compose", &compose)]).current_dir(path(""));
-    command.env("LARDER_IMAGE", IMAGE);
+    command.env("LARDER_IMAGE", IMAGE).env("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS);
     command.env("COMPOSE_PROJECT_NAME", format!("larder-test-{}", std::process::id()));
     let mut command = engine.at(command);
     // A shell would keep these from the first block.

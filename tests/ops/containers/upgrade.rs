@@ -2,7 +2,7 @@
 
 use super::callers::under_load;
 use super::nodes::{addresses, ask, form_one_cluster};
-use super::support::cluster::ClusterClient;
+use super::support::cluster::{ClusterClient, PATIENT_TIMEOUT_MS};
 use super::support::docker::{Engine, IMAGE, Project, path, with_engine};
 use super::support::pages;
 use super::support::server::steady;
@@ -16,12 +16,14 @@ use std::time::Duration;
 const UPGRADE_LIMIT: Duration = Duration::from_secs(300);
 /// Line of the compose file before which the test adds `maxmemory`, so that few keys fill a node.
 const SEEDS: &str = "      LARDER_CLUSTER_SEEDS: larder\n";
+/// No node fails in these tests, so a pause of the machine must not count as a failure.
+const PATIENT: (&str, &str) = ("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS);
 
 /// Runs the script. New nodes have this much memory.
 fn upgrade(project: &Project<'_>, file: &Path, maxmemory: &str) -> Finished {
     let mut command = Command::new(path("docker/upgrade"));
     command.env("COMPOSE_FILE", file).env("COMPOSE_PROJECT_NAME", &project.name);
-    command.env("LARDER_IMAGE", IMAGE).env("MAXMEMORY", maxmemory);
+    command.env("LARDER_IMAGE", IMAGE).env("MAXMEMORY", maxmemory).envs([PATIENT]);
     let finished = tool::run_for(&mut project.engine.at(command), b"", UPGRADE_LIMIT);
     finished.unwrap_or_else(|partial| panic!("docker/upgrade takes too long: {partial}"))
 }
@@ -43,7 +45,7 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
     );
     fs::write(file, text).expect("written");
 
-    let project = Project::new(engine, &file.display().to_string(), &[("MAXMEMORY", "16mb")]);
+    let project = Project::new(engine, &file.display().to_string(), &[("MAXMEMORY", "16mb"), PATIENT]);
     project.scale(3);
     let first = addresses(&project);
     project.wait("three nodes form one cluster", || form_one_cluster(&first));
