@@ -136,6 +136,22 @@ fn old_reads_fade_and_a_new_limit_begins_again() {
     }
 }
 
+#[test]
+fn a_moment_without_room_does_not_end_the_predictions() {
+    let limit_bytes = 1 << 30;
+    let mut simulated = Simulated::new(limit_bytes);
+    for (reserved_bytes, hash) in [(limit_bytes, 1), (0, 2)] {
+        simulated.keyspace.reserve_bytes(limit_bytes, reserved_bytes);
+        simulated.advance(0);
+        simulated.write(hash);
+    }
+    for _ in 0..3000 {
+        simulated.read(2, true);
+    }
+    simulated.advance(0);
+    assert_eq!(simulated.keyspace.curve.predict().err(), None);
+}
+
 fn advise(server: &Server, flags: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
     let finished = tool::run(command.args(["advise", "-p", &server.port()]).args(flags), b"");

@@ -196,7 +196,7 @@ impl Forecast {
             self.simulations = self.setup.simulations();
         }
         for (simulation, factor) in self.simulations.iter_mut().zip(FACTORS) {
-            simulation.room_bytes = room_bytes * factor;
+            simulation.set_room(room_bytes * factor);
             simulation.expire(now_ms);
         }
         self.real.hits += totals.hits.saturating_sub(self.ticked.hits);
@@ -230,7 +230,7 @@ impl Forecast {
         if let Some(obstacle) = self.setup.obstacle() {
             return Err(obstacle);
         }
-        let keys = self.simulations.iter().filter_map(|simulation| simulation.keys_when_full);
+        let keys = self.simulations.iter().filter_map(Simulation::keys_when_full);
         let fewest_keys = keys.min().unwrap_or(usize::MAX);
         if fewest_keys < KEYS_MIN {
             return Err(Obstacle::LargeValues);

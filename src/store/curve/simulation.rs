@@ -47,9 +47,9 @@ pub(super) struct Simulation {
     decisions: Decisions,
     hash_bound: u64,
     /// The memory for the entries of all keys, sampled or not.
-    pub room_bytes: f64,
-    /// The number of keys at the last eviction; `None` before the first.
-    pub keys_when_full: Option<usize>,
+    room_bytes: f64,
+    /// The number of keys at the last eviction, and the room at that time; `None` before the first.
+    when_full: Option<(usize, f64)>,
     /// The place at which [`Self::expire`] continues.
     next_expired: usize,
 }
@@ -62,7 +62,7 @@ impl Simulation {
             decisions: Decisions::new(policy.is_lfu()),
             hash_bound: HASH_BOUND_MAX,
             room_bytes: 0.0,
-            keys_when_full: None,
+            when_full: None,
             next_expired: 0,
         }
     }
@@ -71,6 +71,18 @@ impl Simulation {
     #[inline]
     pub fn hash_bound(&self) -> u64 {
         self.hash_bound
+    }
+
+    /// Sets the memory for the entries of all keys, sampled or not.
+    pub fn set_room(&mut self, bytes: f64) {
+        self.room_bytes = bytes;
+        // A node that has only copies, as one that joins, has no room. Its evictions say nothing about the size of keys.
+        self.when_full.take_if(|(_, room_bytes)| bytes > 2.0 * *room_bytes);
+    }
+
+    /// The number of keys that fit into about the present room; `None` if it has not been full.
+    pub fn keys_when_full(&self) -> Option<usize> {
+        self.when_full.map(|(keys, _)| keys)
     }
 
     /// The number of keys for which a sampled one stands.
@@ -180,7 +192,7 @@ impl Simulation {
         let room_bytes = (self.room_bytes / self.weight()) as usize;
         self.table.resize(place, stored.bytes.min(room_bytes / ENTRY_SHARE_DIVISOR).max(1));
         while self.table.entry_bytes() > room_bytes {
-            self.keys_when_full = Some(self.keys());
+            self.when_full = Some((self.keys(), self.room_bytes));
             if !self.evict() {
                 // The real cache would refuse the write.
                 if self.table.entry(place).queue() == Queue::Pinned {
