@@ -8,7 +8,7 @@
 //! invalid address causes no fault.
 //!
 //! *Comparison of sixteen tags.* It takes less than 20 instructions, and a compiled loop some 70. Safety: SSE2 is
-//! part of every x86-64 processor, and the operands are values, not addresses.
+//! part of every x86-64 processor and NEON of every ARMv8 one, and the operands are values, not addresses.
 
 /// Tags in one comparison.
 pub(super) const TAGS_PER_MATCH: usize = 16;
@@ -18,8 +18,10 @@ const LINE_BYTES: usize = 64;
 /// Prefetches the cache lines of `bytes`. If `bytes` is not aligned to a line, the last line may be missing.
 #[inline(always)]
 pub(super) fn prefetch(bytes: &[u8]) {
-    for line in bytes.chunks(LINE_BYTES) {
-        prefetch_line(line.as_ptr());
+    let mut at = 0;
+    while at < bytes.len() {
+        prefetch_line(bytes.as_ptr().wrapping_add(at));
+        at += LINE_BYTES;
     }
 }
 
@@ -53,7 +55,12 @@ fn prefetch_line(line: *const u8) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(line.cast());
     }
-    #[cfg(not(target_arch = "x86_64"))]
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: a prefetch has no observable effect, whatever the address; `prfm` is part of every ARMv8 processor.
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) line, options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     let _ = line;
 }
 
@@ -78,7 +85,25 @@ pub(super) fn matches(tags: &[u8; 2 * TAGS_PER_MATCH], tag: u16) -> u32 {
 }
 
 /// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is equal.
-#[cfg(not(target_arch = "x86_64"))]
+#[cfg(all(target_arch = "aarch64", target_endian = "little"))]
+#[inline(always)]
+#[allow(unsafe_code)]
+pub(super) fn matches(tags: &[u8; 2 * TAGS_PER_MATCH], tag: u16) -> u32 {
+    use std::arch::aarch64::{vaddvq_u16, vandq_u16, vceqq_u16, vcombine_u16, vcreate_u16, vdupq_n_u16};
+    let (words, _) = tags.as_chunks();
+    let [a, b, c, d] = [0, 1, 2, 3].map(|at| u64::from_le_bytes(words[at]));
+    // SAFETY: the instructions are NEON, a part of ARMv8, and their operands are values.
+    unsafe {
+        let vector = |low, high| vcombine_u16(vcreate_u16(low), vcreate_u16(high));
+        // NEON cannot gather one bit of each lane. So each equal lane keeps its own bit, and the lanes are added.
+        let bits = vector(0x0008_0004_0002_0001, 0x0080_0040_0020_0010);
+        let equal = |tags| u32::from(vaddvq_u16(vandq_u16(vceqq_u16(tags, vdupq_n_u16(tag)), bits)));
+        equal(vector(a, b)) | equal(vector(c, d)) << 8
+    }
+}
+
+/// Compares sixteen tags (two bytes each, little-endian) with `tag`: bit `n` is set if tag `n` is equal.
+#[cfg(not(any(target_arch = "x86_64", all(target_arch = "aarch64", target_endian = "little"))))]
 #[inline]
 pub(super) fn matches(tags: &[u8; 2 * TAGS_PER_MATCH], tag: u16) -> u32 {
     let (pairs, _) = tags.as_chunks();
