@@ -12,7 +12,6 @@
 //! cell that is reused within the same segment may have a *duplicate* handle, which ages its entry once. A
 //! segment's stale handles number at most half of its entries, plus [`STALE_MIN`] and its duplicates.
 
-use crate::store::cpu;
 use crate::store::entry::{self, Queue};
 use crate::store::memory::arena::{Arena, Handle};
 
@@ -25,7 +24,7 @@ const SEGMENTS_MAX: usize = 250;
 const NO_SEGMENT: u8 = u8::MAX;
 /// Stale handles that a segment may always have.
 const STALE_MIN: usize = 32;
-/// How many handles ahead entries are prefetched while a segment is pruned.
+/// How many handles ahead entries are prefetched while a segment is read.
 const PREFETCH_DISTANCE: usize = 16;
 
 const _: () = assert!(SEGMENTS_MAX <= NO_SEGMENT as usize);
@@ -81,7 +80,7 @@ impl FifoSegment {
             let from = self.consumed;
             for at in from..self.handles.len() {
                 if let Some(&ahead) = self.handles.get(at + PREFETCH_DISTANCE) {
-                    arena.peek(ahead).inspect(|cell| cpu::prefetch(&cell[..entry::HEADER_BYTES]));
+                    arena.prefetch(ahead);
                 }
                 let handle = self.handles[at];
                 if arena.peek(handle).is_some_and(&holds) {
@@ -195,6 +194,9 @@ impl Fifo {
         let segment_id = self.oldest;
         let segment = self.segments.get_mut(segment_id as usize)?;
         while let Some(&handle) = segment.handles.get(segment.consumed) {
+            if let Some(&ahead) = segment.handles.get(segment.consumed + PREFETCH_DISTANCE) {
+                arena.prefetch(ahead);
+            }
             segment.consumed += 1;
             if arena.peek(handle).is_some_and(|cell| belongs_to(cell, queue, segment_id)) {
                 return Some(handle);

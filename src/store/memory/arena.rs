@@ -1,7 +1,7 @@
-//! Slab allocator for entries: blocks of 4 to 128 KiB, each divided into cells of one size class.
+//! Slab allocator for entries: blocks of 4 to 256 KiB, each divided into cells of one size class.
 //!
 //! The general allocator's size classes lie up to 25 % apart, which would waste more on entries of 50–400 bytes
-//! than all other overhead. Classes here are one byte apart up to 512 bytes, at most 1.6 % up to 4 KiB, and 6.3 %
+//! than all other overhead. Classes here are one byte apart up to 512 bytes, at most 0.8 % up to 4 KiB, and 6.3 %
 //! above. A cell is named by a [`Handle`] of four bytes (block and cell number). Index, queues and expiry index
 //! therefore pay four bytes for a reference, and all code is bounds-checked and safe.
 //!
@@ -17,10 +17,11 @@
 //! (it contains the entry's kind bits).
 
 use crate::base::rng::Rng;
+use crate::store::cpu;
 
-/// Size of the largest block. Smaller blocks cost 0.7 bytes an entry of 350, in the allocator's tables and in
+/// Size of the largest block. Blocks of half this size cost 3 bytes an entry of 1 KB, in the allocator's tables and in
 /// their unusable ends.
-pub const BLOCK_BYTES: usize = 128 * 1024;
+pub const BLOCK_BYTES: usize = 256 * 1024;
 /// Size of the smallest block, and the least number of cells in a block.
 const BLOCK_BYTES_MIN: usize = 4096;
 const CELLS_MIN: usize = 4;
@@ -50,7 +51,7 @@ const NOT_PARTIAL: u32 = u32::MAX;
 const _: () = assert!(CELLS_MIN * CELL_BYTES_MAX <= BLOCK_BYTES);
 const _: () = assert!(CLASS_COUNT == class_of(CELL_BYTES_MAX) + 1);
 
-pub const CLASS_COUNT: usize = 721;
+pub const CLASS_COUNT: usize = 1041;
 
 /// The address of an arena cell: block number and cell number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,16 +91,14 @@ pub const fn class_of(bytes: usize) -> usize {
         0
     } else if bytes <= 512 {
         bytes - CELL_BYTES_MIN
-    } else if bytes <= 1024 {
-        496 + (bytes - 512).div_ceil(8)
     } else if bytes <= 2048 {
-        560 + (bytes - 1024).div_ceil(16)
+        496 + (bytes - 512).div_ceil(4)
     } else if bytes <= 4096 {
-        624 + (bytes - 2048).div_ceil(32)
+        880 + (bytes - 2048).div_ceil(16)
     } else if bytes <= 8192 {
-        688 + (bytes - 4096).div_ceil(256)
+        1008 + (bytes - 4096).div_ceil(256)
     } else {
-        704 + (bytes - 8192).div_ceil(512)
+        1024 + (bytes - 8192).div_ceil(512)
     }
 }
 
@@ -107,16 +106,14 @@ pub const fn class_of(bytes: usize) -> usize {
 pub const fn class_bytes(class: usize) -> usize {
     if class <= 496 {
         CELL_BYTES_MIN + class
-    } else if class <= 560 {
-        512 + (class - 496) * 8
-    } else if class <= 624 {
-        1024 + (class - 560) * 16
-    } else if class <= 688 {
-        2048 + (class - 624) * 32
-    } else if class <= 704 {
-        4096 + (class - 688) * 256
+    } else if class <= 880 {
+        512 + (class - 496) * 4
+    } else if class <= 1008 {
+        2048 + (class - 880) * 16
+    } else if class <= 1024 {
+        4096 + (class - 1008) * 256
     } else {
-        8192 + (class - 704) * 512
+        8192 + (class - 1024) * 512
     }
 }
 
@@ -376,6 +373,15 @@ impl Arena {
         block.data.get(at..at + cell_bytes).filter(|cell| cell[0] != 0)
     }
 
+    /// Prefetches the start of a cell whose handle may be stale. Unlike [`Arena::peek`], it does not wait for the cell.
+    #[inline]
+    pub fn prefetch(&self, handle: Handle) {
+        let start = |block: &Block| handle.cell() * block.cell_bytes as usize;
+        if let Some(first) = self.blocks.get(handle.block()).and_then(|block| block.data.get(start(block))) {
+            cpu::prefetch_start(first);
+        }
+    }
+
     /// The bytes of a used cell, for writing.
     #[inline]
     pub fn cell_mut(&mut self, handle: Handle) -> &mut [u8] {
@@ -585,7 +591,7 @@ mod tests {
             let class = class_of(bytes);
             assert!(class < CLASS_COUNT);
             let slack = class_bytes(class) - bytes;
-            let share = if bytes > 4096 { 16 } else { 60 };
+            let share = if bytes > 4096 { 16 } else { 128 };
             assert!(bytes <= 16 || slack == 0 || slack * share <= bytes, "{bytes} wastes {slack}");
             assert!(class == 0 || class_bytes(class - 1) < bytes, "{bytes} would fit a smaller class");
         }

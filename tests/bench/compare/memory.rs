@@ -17,13 +17,14 @@ use crate::{
 };
 
 /// Value sizes and time to live of the plain rows, and the most bytes that an entry may cost beyond key and value.
-const SHAPES: [(usize, Expiry, f64); 6] = [
+const SHAPES: [(usize, Expiry, f64); 7] = [
     (8, Expiry::Never, 24.0),
     (32, Expiry::Never, 24.0),
     (100, Expiry::Never, 24.0),
     (32, Expiry::Seconds(3600), 30.0),
     (100, Expiry::Seconds(3600), 30.0),
     (300, Expiry::Seconds(3600), 30.0),
+    (1000, Expiry::Seconds(3600), 32.0),
 ];
 /// Smallest and largest value of the churn rows, time to live, goal.
 const CHURN: [(u64, u64, Expiry, f64); 2] =
