@@ -41,6 +41,8 @@ pub struct ExpiryIndex {
     sets: BTreeMap<Bound, HandleSet>,
     /// Bound of the last set, so that appending needs no search.
     last: Bound,
+    /// Bound of the second set, or [`NO_BOUND`]. Eviction mostly removes the oldest entries, which so need no search either.
+    second: Bound,
     /// No entry expires before this time, so that looking for expired entries usually reads none.
     earliest_ms: u64,
     /// No entry expires after this time.
@@ -54,6 +56,7 @@ pub struct ExpiryIndex {
 }
 
 const FIRST: Bound = (0, Handle::from_bits(0));
+const NO_BOUND: Bound = (u64::MAX, Handle::NONE);
 
 impl Default for ExpiryIndex {
     fn default() -> Self {
@@ -61,6 +64,7 @@ impl Default for ExpiryIndex {
         Self {
             sets,
             last: FIRST,
+            second: NO_BOUND,
             earliest_ms: u64::MAX,
             latest_ms: 0,
             latest_count: 0,
@@ -129,7 +133,12 @@ impl ExpiryIndex {
 
     /// Removes an entry. `expires_at_ms` must be the expiration with which it was inserted.
     pub fn remove(&mut self, expires_at_ms: u64, handle: Handle) {
-        let found = self.sets.range_mut(..=(expires_at_ms, handle)).next_back();
+        let key = (expires_at_ms, handle);
+        let found = if key < self.second {
+            self.sets.first_entry().map(|first| (&FIRST, first.into_mut()))
+        } else {
+            self.sets.range_mut(..=key).next_back()
+        };
         let (&bound, set) = found.expect("the first set has the lowest bound");
         if !set.remove(handle) {
             debug_assert!(false, "an entry is not at the position of its expiration");
@@ -246,6 +255,7 @@ impl ExpiryIndex {
     /// A random entry, roughly uniform over the range of expirations.
     pub fn sample(&self, random: u64) -> Option<Handle> {
         let (&(first_ms, _), _) = self.sets.iter().find(|(_, set)| !set.is_empty())?;
+        let first_ms = first_ms.max(self.earliest_ms);
         let span_ms = self.last.0.saturating_sub(first_ms).max(1);
         let from = (first_ms + random % span_ms, Handle::from_bits((random >> 32) as u32));
         let mut around = self.sets.range(..=from).rev().chain(self.sets.range(from..));
@@ -262,36 +272,49 @@ impl ExpiryIndex {
         self.set_bytes += set.heap_bytes();
         self.sets.insert(bound, set);
         self.last = self.last.max(bound);
+        self.second = self.second.min(bound);
     }
 
     /// Releases unused capacity of a sparse set. Merges it into the previous set if both are small.
     fn shrink(&mut self, bound: Bound) {
+        let Some(set) = self.sets.get_mut(&bound) else { return };
+        self.set_bytes -= set.heap_bytes();
+        set.shrink_to_fit();
+        self.set_bytes += set.heap_bytes();
+        let len = set.len();
+        // The first set cannot go, so it takes over the second one once it is empty.
         if bound == FIRST {
-            if let Some(set) = self.sets.get_mut(&FIRST) {
-                self.set_bytes -= set.heap_bytes();
-                set.shrink_to_fit();
-                self.set_bytes += set.heap_bytes();
+            if len == 0 {
+                self.merge_into(FIRST, self.second);
             }
             return;
         }
-        let Some(mut set) = self.sets.remove(&bound) else { return };
-        self.set_bytes -= set.heap_bytes();
-        let before = self.bound_of(bound);
-        match self.sets.get_mut(&before) {
-            // The previous set takes over the range of an empty one.
-            Some(earlier) if set.is_empty() || earlier.len() + set.len() <= MERGE_MAX => {
-                for handle in set.iter() {
-                    self.set_bytes += earlier.push(handle);
-                }
-                if self.last == bound {
-                    self.last = before;
-                }
+        let Some((&before, earlier)) = self.sets.range(..bound).next_back() else { return };
+        if len == 0 || earlier.len() + len <= MERGE_MAX {
+            self.merge_into(before, bound);
+        }
+    }
+
+    /// Gives the range and the handles of a set to the one before it.
+    fn merge_into(&mut self, before: Bound, bound: Bound) {
+        let Some(set) = self.sets.remove(&bound) else { return };
+        let earlier = self.sets.get_mut(&before).expect("the bound is that of a set");
+        if earlier.is_empty() {
+            if before == FIRST {
+                self.earliest_ms = self.earliest_ms.max(bound.0);
             }
-            _ => {
-                set.shrink_to_fit();
-                self.set_bytes += set.heap_bytes();
-                self.sets.insert(bound, set);
+            self.set_bytes -= std::mem::replace(earlier, set).heap_bytes();
+        } else {
+            self.set_bytes -= set.heap_bytes();
+            for handle in set.iter() {
+                self.set_bytes += earlier.push(handle);
             }
+        }
+        if self.last == bound {
+            self.last = before;
+        }
+        if self.second == bound {
+            self.second = self.sets.keys().nth(1).copied().unwrap_or(NO_BOUND);
         }
     }
 
@@ -300,6 +323,7 @@ impl ExpiryIndex {
     pub fn validate(&self, expiry_of: impl Fn(Handle) -> u64) {
         let bounds: Vec<Bound> = self.sets.keys().copied().collect();
         assert_eq!(bounds.last(), Some(&self.last));
+        assert_eq!(bounds.get(1).unwrap_or(&NO_BOUND), &self.second);
         let mut len = 0;
         for (at, (bound, set)) in self.sets.iter().enumerate() {
             len += set.len();
