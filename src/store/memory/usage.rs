@@ -3,13 +3,19 @@
 use crate::store::db::Db;
 use crate::store::local_slot::LocalSlot;
 
+/// Free cells of an index that count as used. They are spread over its size classes, where no defragmentation recovers
+/// them. In a small shard they would take the whole allowance for free cells, and each write would move an entry.
+const INDEX_SLACK_BYTES: usize = 64 * 1024;
+
 impl Db {
     /// Resident memory of this database in bytes, including free cells.
+    #[inline]
     pub fn used_bytes(&self) -> usize {
         self.arena.touched_bytes() + self.overhead_bytes() + self.objects.bytes()
     }
 
     /// Bytes of the indexes, eviction queues and observers: everything except entries and objects.
+    #[inline]
     pub fn overhead_bytes(&self) -> usize {
         let indexes = self.index.bytes() + self.expiry_index_bytes() + self.tags.bytes();
         indexes + self.queues.bytes() + self.observers_bytes()
@@ -27,7 +33,8 @@ impl Db {
 
     /// Bytes of free cells: resident memory that new entries fill first.
     pub fn reusable_bytes(&self) -> usize {
-        self.index.reusable_bytes() + self.arena.touched_bytes().saturating_sub(self.arena.live_bytes())
+        let in_index = self.index.reusable_bytes().saturating_sub(INDEX_SLACK_BYTES);
+        in_index + self.arena.touched_bytes().saturating_sub(self.arena.live_bytes())
     }
 
     /// Memory of a slot in bytes, estimated from the mean entry.
