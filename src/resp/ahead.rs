@@ -12,11 +12,17 @@ const SCANNED_BYTES_MAX: usize = 256 * 1024;
 const _: () = assert!(SCANNED_BYTES_MAX as u64 <= BULK_LIMIT_MIN);
 
 /// The requests of the last scan. They are valid for an authenticated client only, as others have lower limits.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ScannedRequests {
     requests: Vec<Extent>,
     /// The arguments of all requests, each relative to the start of its request.
-    ranges: Vec<Range32>,
+    ranges: Box<[Range32; ARGS_RETAINED_MAX]>,
+}
+
+impl Default for ScannedRequests {
+    fn default() -> Self {
+        Self { requests: Vec::new(), ranges: Box::new([Range32::default(); ARGS_RETAINED_MAX]) }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -31,13 +37,16 @@ impl ScannedRequests {
     #[inline]
     pub fn scan(&mut self, input: &[u8], max: usize) -> usize {
         self.requests.clear();
-        self.ranges.clear();
         let mut rest = &input[..input.len().min(SCANNED_BYTES_MAX)];
+        let mut first_range = 0;
         while self.requests.len() < max {
-            let first_range = self.ranges.len();
-            let Some(bytes) = scan_one(rest, &mut self.ranges) else { break };
-            self.requests.push(Extent { bytes, first_range, end_range: self.ranges.len() });
-            rest = &rest[bytes..];
+            let Some((count, arguments)) = line(rest, b'*').filter(|(count, _)| *count > 0) else { break };
+            let end_range = first_range + count;
+            let Some(ranges) = self.ranges.get_mut(first_range..end_range) else { break };
+            let Some(after) = scan_arguments(arguments, rest.len(), ranges) else { break };
+            self.requests.push(Extent { bytes: rest.len() - after.len(), first_range, end_range });
+            rest = after;
+            first_range = end_range;
         }
         self.requests.len()
     }
@@ -60,22 +69,41 @@ impl ScannedRequests {
     }
 }
 
-/// Appends the arguments of the request at the start of `input`, and returns its length.
+/// Fills `ranges` with the arguments at the start of `rest`, and returns the input behind them. The request begins
+/// `request_bytes` before the end of the input.
 #[inline(always)]
-fn scan_one(input: &[u8], ranges: &mut Vec<Range32>) -> Option<usize> {
-    let (count, mut at) = short_number(input, 0, b'*')?;
-    if count == 0 || ranges.len() + count > ARGS_RETAINED_MAX {
+fn scan_arguments<'a>(mut rest: &'a [u8], request_bytes: usize, ranges: &mut [Range32]) -> Option<&'a [u8]> {
+    for range in ranges {
+        let (length, argument) = line(rest, b'$')?;
+        *range = Range32 { start: (request_bytes - argument.len()) as u32, len: length as u32 };
+        rest = argument.get(length..)?.strip_prefix(b"\r\n")?;
+    }
+    Some(rest)
+}
+
+/// As [`short_number`], but returns the input behind the line. At least two more bytes must follow it.
+#[inline(always)]
+fn line(input: &[u8], kind: u8) -> Option<(usize, &[u8])> {
+    let head: &[u8; 6] = input.first_chunk()?;
+    let digit = |at: usize| usize::from(head[at]).wrapping_sub(usize::from(b'0'));
+    let ends_at = |at: usize| head[at..at + 2] == *b"\r\n";
+    if head[0] != kind || digit(1) > 9 {
         return None;
     }
-    for _ in 0..count {
-        let (length, start) = short_number(input, at, b'$')?;
-        at = start + length + 2;
-        if input.get(at - 2..at)? != b"\r\n" {
-            return None;
-        }
-        ranges.push(Range32 { start: start as u32, len: length as u32 });
+    if ends_at(2) {
+        return Some((digit(1), &input[4..]));
     }
-    Some(at)
+    if digit(1) == 0 || digit(2) > 9 {
+        return None;
+    }
+    let number = digit(1) * 10 + digit(2);
+    if ends_at(3) {
+        return Some((number, &input[5..]));
+    }
+    if ends_at(4) && digit(3) <= 9 {
+        return Some((number * 10 + digit(3), &input[6..]));
+    }
+    short_number(input, 0, kind).map(|(number, end)| (number, &input[end..]))
 }
 
 #[cfg(test)]
