@@ -40,6 +40,7 @@
 //! - `maxmemory-clients`: `hub/clients/memory.rs`
 //! - TLS: `config/tls.rs`, `server/net/tls.rs`
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`
+//! - reads of a hot key do not exclude each other: `command/dispatch/locks/hot_reads.rs`
 //! - MOVED, CROSSSLOT and CLUSTERDOWN: `command/dispatch/route.rs` decides with `cluster/routing.rs`
 //! - replies that wait for replicas: `command/dispatch/acks.rs` and the rule in a command's row, then
 //!   `server/connection/held.rs`
@@ -123,6 +124,7 @@
 //! - **hand-over**: a primary makes a replica the owner of slots, without a copy.
 //! - **hash slot**: one of 16,384 parts of the key space, by the CRC16 of the key or its hash tag.
 //! - **hidden slot**: a slot whose keys are in the store, but not visible to clients: it arrives, leaves or is followed.
+//! - **hot key**: a key that is read so often that most of its reads change nothing in its entry.
 //! - **hub**: the services that all connections of a process share.
 //! - **import**: in `store/transfer` and `peer`, the target's side of a copy. In `cli` and `persistence`, the copy of a
 //!   Redis's keys by `larder import` or REPLICAOF.

@@ -13,8 +13,8 @@ pub const ARGS_MAX: usize = i32::MAX as usize;
 pub const ARGS_MAX_UNAUTHENTICATED: usize = 10;
 /// Longest bulk string before authentication, as in Redis.
 pub const BULK_MAX_UNAUTHENTICATED: usize = 16_384;
-/// Most shards: a lock set is a 64-bit mask.
-pub const SHARDS_MAX: usize = 64;
+/// Most shards: replication names a shard by one byte.
+pub const SHARDS_MAX: usize = 256;
 /// Most shards for the hash slots of a cluster node, which has another shard for each of the databases 1 to 15.
 pub const CLUSTER_HASH_SHARDS_MAX: usize = SHARDS_MAX / 2;
 /// Logical databases: Redis's default.
@@ -42,7 +42,8 @@ pub const HANDOFF_MAX: usize = 1024;
 /// Shortest and longest pause after `accept` failed for lack of descriptors or memory.
 pub const ACCEPT_BACKOFF_MS: std::ops::RangeInclusive<u64> = 5..=1000;
 /// Size of a read. A connection without an unfinished request reads into its worker's shared buffer of this size.
-pub const READ_BYTES: usize = 64 * 1024;
+/// A request that has arrived in it as a whole is not copied before it runs.
+pub const READ_BYTES: usize = 128 * 1024;
 /// A connection's own input buffer grows if less than this is free before a read.
 pub const READ_MIN_BYTES: usize = 4 * 1024;
 /// Least growth of a connection's own input buffer.

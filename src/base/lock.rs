@@ -8,5 +8,9 @@ pub type Mutex<T> = parking_lot::Mutex<T>;
 pub type MutexGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
 /// A condition variable for a [`Mutex`].
 pub type Condvar = parking_lot::Condvar;
-/// A readers-writer lock without poisoning, for data that is read often and replaced rarely.
+/// A readers-writer lock without poisoning, for data that is read more often than changed.
 pub type RwLock<T> = parking_lot::RwLock<T>;
+/// The shared guard of an [`RwLock`].
+pub type RwLockReadGuard<'a, T> = parking_lot::RwLockReadGuard<'a, T>;
+/// The exclusive guard of an [`RwLock`].
+pub type RwLockWriteGuard<'a, T> = parking_lot::RwLockWriteGuard<'a, T>;

@@ -49,10 +49,13 @@ impl Slot {
 
 /// The part of `key` that is hashed: the bytes between the first `{` and the next `}`, or the whole key if there
 /// are none.
+#[inline(always)]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    if !has_brace(key) {
-        return key;
-    }
+    if has_brace(key) { between_braces(key) } else { key }
+}
+
+#[inline(never)]
+fn between_braces(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
@@ -62,7 +65,7 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
 
 /// Whether the key may contain a `{`. A false positive needs a preceding `{` and costs only a search. The test
 /// covers eight bytes a step and is inlined: calling `memchr` takes twice as long as the checksum of a short key.
-#[inline]
+#[inline(always)]
 fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::MAX / 255;
     const HIGHS: u64 = ONES << 7;
@@ -81,13 +84,14 @@ pub fn slot_in(db: usize, key: &[u8]) -> Slot {
 }
 
 /// The hash slot of `key`. In a cluster, this is its slot only if it is in database 0.
-#[inline]
+#[inline(always)]
 pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc16(hash_tag(key)) & (SLOT_COUNT as u16 - 1))
 }
 
 /// CRC16/XMODEM (polynomial 0x1021, initial value 0), four bytes a step. The crate `crc` needs 60 to 85 % more
 /// instructions for keys of 8 to 15 bytes.
+#[inline(always)]
 fn crc16(bytes: &[u8]) -> u16 {
     let mut crc = 0u16;
     let mut words = bytes.chunks_exact(4);

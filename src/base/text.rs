@@ -84,6 +84,24 @@ fn rounded(value: f64) -> String {
     text.strip_suffix(".0").map_or_else(|| text.clone(), str::to_owned)
 }
 
+/// Whether two keys or names are equal. Most are so short that a call of `memcmp` costs more than the comparison.
+#[inline(always)]
+pub fn same_bytes(left: &[u8], right: &[u8]) -> bool {
+    /// Compares the first and the last `N` bytes, which overlap or meet.
+    #[inline(always)]
+    fn same_ends<const N: usize>(left: &[u8], right: &[u8]) -> bool {
+        left.first_chunk::<N>() == right.first_chunk() && left.last_chunk::<N>() == right.last_chunk()
+    }
+    left.len() == right.len()
+        && match left.len() {
+            8..=16 => same_ends::<8>(left, right),
+            17..=32 => same_ends::<16>(left, right),
+            2..4 => same_ends::<2>(left, right),
+            4..8 => same_ends::<4>(left, right),
+            _ => left == right,
+        }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{count, counted, duration, printable, size, time_of_day};
@@ -103,5 +121,19 @@ mod tests {
         assert_eq!([counted(1, "key"), counted(1200, "key")], ["1 key", "1,200 keys"]);
         assert_eq!([40, 3200, 300_000, 864_000_000].map(duration), ["40 ms", "3.2 s", "5 min", "10 days"]);
         assert_eq!(time_of_day(34_867_000), "09:41:07");
+    }
+
+    #[test]
+    fn each_byte_counts_in_a_comparison() {
+        for length in 0..40 {
+            let text: Vec<u8> = (0..length).collect();
+            assert!(super::same_bytes(&text, &text.clone()));
+            assert!(!super::same_bytes(&text, &[&text[..], &[0]].concat()));
+            for at in 0..text.len() {
+                let mut other = text.clone();
+                other[at] ^= 0x80;
+                assert!(!super::same_bytes(&text, &other), "byte {at} of {length}");
+            }
+        }
     }
 }

@@ -154,16 +154,14 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
         return Err(transaction.rejection.map_or(Error::ExecAbort, |error| Error::exec_aborted_by(&error)));
     }
     check_memory(cx, &transaction).map_err(|error| Error::exec_aborted_by(&error))?;
-    let mut mask = cx.slot.map_or(0, |slot| cx.data.shard_mask(slot));
+    let mut shards = cx.data.shards_of(cx.slot);
     for (command, args) in &transaction.queue {
-        mask |= locks::lock_mask(&cx.data, command, args.as_args(), true);
+        shards |= locks::needed_shards(&cx.data, command, args.as_args(), true);
     }
     for watched in &cx.session.watched {
-        mask |= 1 << cx.hub.keyspace.map_of(watched.db).key(&watched.key).shard;
+        shards.insert(cx.hub.keyspace.map_of(watched.db).key(&watched.key).shard);
     }
-    if mask != 0 {
-        cx.data.lock_shards(mask);
-    }
+    cx.data.lock_shards(shards);
     let changes_all_keys =
         transaction.queue.iter().any(|(command, _)| route::changes_all_slots(command, cx.session.db));
     let result = locks::recheck_ownership(cx, changes_all_keys).and_then(|()| run_commands(cx, &transaction));

@@ -130,7 +130,7 @@ parameters! {
         /// Worker threads; 0 for one per available core (CPU affinity and container quota).
         threads: u64 = Param::integer("threads", 0, 1024, "0");
         /// Partitions of the store, each with its own lock, rounded up to a power of two; 0 for eight per thread.
-        /// A cluster node has at most 32.
+        /// A cluster node has at most 128.
         shards: u64 = Param::integer("shards", 0, SHARDS_MAX as i64, "0");
         /// Number of logical databases for SELECT. A cluster has 16, with 1 to 15 at `gateway-port` only.
         databases: u64 = Param::integer("databases", 1, DATABASES_MAX as i64, "16");

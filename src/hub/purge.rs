@@ -133,7 +133,7 @@ impl Purge {
         let Some(mut cursor) = self.cursors[index].try_lock() else { return false };
         let Some(from) = *cursor else { return false };
         let Some(mut shard) = hub.keyspace.try_lock_for(number, BACKGROUND_LOCK_WAIT) else { return false };
-        if hub.keyspace.reserved_shards() >> number & 1 != 0 {
+        if hub.keyspace.is_reserved(number) {
             return false;
         }
         let has_listeners = hub.keyspace_events.enabled_classes() & EventClass::Generic as u32 != 0;

@@ -44,7 +44,7 @@ pub struct CommandStats {
 
 impl CommandStats {
     /// Records a call that took `ns`. `tracked` is the parameter `latency-tracking`.
-    #[inline]
+    #[inline(always)]
     pub fn record(&self, ns: u64, tracked: bool) {
         self.calls.add(1);
         self.busy_ns.add(ns);

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use crate::base::cpu_yield::yield_cpu;
 use crate::store::keyspace::Keyspace;
+use crate::store::shard::set::ShardSet;
 
 /// Longest wait for the lock of a shard. A command may hold it for longer than a lease.
 pub const LOCK_WAIT: Duration = Duration::from_millis(1);
@@ -17,9 +18,9 @@ pub async fn yield_to_others() {
     tokio::task::yield_now().await;
 }
 
-/// Waits while long commands hold the locks of these shards, given as bits, without blocking the thread.
-pub async fn wait_for_shards(keyspace: &Keyspace, shards: u64) {
-    for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
+/// Waits while long commands hold the locks of these shards, without blocking the thread.
+pub async fn wait_for_shards(keyspace: &Keyspace, shards: ShardSet) {
+    for shard in shards {
         while keyspace.try_lock_for(shard, LOCK_WAIT).is_none() {
             sleep(LOCK_WAIT).await;
         }

@@ -79,6 +79,14 @@ impl<'a> Args<'a> {
         self.ranges.iter().map(|range| range.len as usize).sum()
     }
 
+    /// Bytes from the first argument to the end of the last one: [`Args::total_bytes`] and the few between them, without
+    /// a loop.
+    #[inline]
+    pub fn span_bytes(self) -> usize {
+        let (Some(first), Some(last)) = (self.ranges.first(), self.ranges.last()) else { return 0 };
+        (last.start as usize + last.len as usize).saturating_sub(first.start as usize)
+    }
+
     /// Encodes the arguments as a RESP request.
     pub fn encode_into(self, out: &mut Vec<u8>) {
         let mut number = IntegerText::new();

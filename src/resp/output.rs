@@ -130,6 +130,12 @@ impl Output {
         self.copied.capacity() + self.shared_pending
     }
 
+    /// All pending output, if it has no shared value.
+    #[inline]
+    pub fn contiguous(&self) -> Option<&[u8]> {
+        self.shared.is_empty().then(|| &self.copied[self.head..])
+    }
+
     /// Fills `slices` with pending output in order, without empty slices. Returns the number of slices filled.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         self.slices_within(usize::MAX, slices)

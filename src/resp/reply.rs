@@ -374,6 +374,12 @@ impl Reply {
         self.out.slices(slices)
     }
 
+    /// See [`Output::contiguous`].
+    #[inline]
+    pub fn contiguous(&self) -> Option<&[u8]> {
+        self.out.contiguous()
+    }
+
     /// See [`Output::slices_within`].
     pub fn slices_within<'a>(&'a self, max_bytes: usize, slices: &mut [IoSlice<'a>]) -> usize {
         self.out.slices_within(max_bytes, slices)
@@ -397,7 +403,7 @@ impl Reply {
         self.out.release();
     }
 
-    #[inline]
+    #[inline(always)]
     fn header(&mut self, kind: u8, value: i64) {
         // Unsigned divisions of 32 bits take half as many instructions.
         let digit = |unit: u32| b'0' + (value as u32 / unit % 10) as u8;
@@ -411,11 +417,13 @@ impl Reply {
                 let header = [kind, digit(100), digit(10), digit(1), b'\r', b'\n'];
                 self.out.extend(&header);
             }
-            _ => {
-                let header = Header::new(kind, value);
-                self.out.extend(header.as_bytes());
-            }
+            _ => self.long_header(kind, value),
         }
+    }
+
+    #[inline(never)]
+    fn long_header(&mut self, kind: u8, value: i64) {
+        self.out.extend(Header::new(kind, value).as_bytes());
     }
 
     fn map_header(&self, pairs: usize) -> Header {

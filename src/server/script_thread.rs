@@ -21,6 +21,7 @@ use crate::command::dispatch::blocking::{self, ParkedCommand};
 use crate::command::dispatch::execute::{self, CommandOutcome};
 use crate::hub::Hub;
 use crate::hub::clients::blocked::Waiter;
+use crate::store::shard::set::ShardSet;
 
 /// Runs the scripts from `requests` until all senders are gone.
 pub fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {
@@ -43,7 +44,7 @@ pub fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {
 /// Replies BUSY to all waiting requests.
 fn reject_queued_requests(hub: &Hub, requests: &Receiver<Arc<Waiter>>) {
     // `busy-reply-threshold` may be 0, for no such error.
-    let Some(busy) = hub.scripting.running.busy_error(u64::MAX) else { return };
+    let Some(busy) = hub.scripting.running.busy_error(ShardSet::ALL) else { return };
     while let Ok(waiter) = requests.try_recv() {
         let Some(mut parked) = take_request(&waiter) else { continue };
         hub.stats.errors.count(busy.code());

@@ -192,7 +192,7 @@ pub fn wait_for_threads(hub: &Hub, threads: &Threads, drained_since_ns: u64) {
     }
     let keyspace = &hub.keyspace;
     let is_locked = |shard| keyspace.try_lock_for(shard, HELD_LOCK_WAIT).is_none();
-    if (0..keyspace.shards()).any(is_locked) || keyspace.reserved_shards() != 0 {
+    if (0..keyspace.shards()).any(is_locked) || keyspace.has_reservations() {
         error!(
             "a command on thread {running} still holds keys after shutdown-timeout; exiting without a snapshot"
         );

@@ -34,9 +34,6 @@ use crate::store::observe::change::{Change, Edit, KeyState};
 use crate::store::observe::observers::Observers;
 use crate::store::observe::recent_misses::RecentMisses;
 
-/// Leading bytes of an entry that are prefetched; the processor's own prefetcher continues with longer ones.
-const PREFETCH_BYTES: usize = 256;
-
 /// A key's entry, valid until the index next changes. Debug builds check this at every use.
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
@@ -68,6 +65,24 @@ pub enum StringValue<'a> {
     Inline(&'a [u8]),
     /// It can be shared without copying.
     Shared(&'a Bytes),
+}
+
+/// A fresh entry that a read has found.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadEntry<'a> {
+    pub found: Found,
+    /// The read has found the highest frequency and the present access clock, and so has changed nothing.
+    pub is_hot: bool,
+    cell: &'a [u8],
+    objects: &'a ObjectTable,
+}
+
+impl<'a> ReadEntry<'a> {
+    /// The entry's string; `None` if the value has another type.
+    #[inline(always)]
+    pub fn string(self) -> Option<StringValue<'a>> {
+        string_in(self.cell, self.objects)
+    }
 }
 
 /// One logical database in one shard; see the module.
@@ -189,14 +204,6 @@ impl Db {
         found.handle
     }
 
-    /// Prefetches the first entry with the key's tag, which is most likely the key's own.
-    #[inline]
-    pub fn prefetch_entry(&self, hashed: KeyHash) -> Option<Handle> {
-        let handle = self.index.find(hashed, |_| true)?;
-        self.prefetch_entry_bytes(handle, PREFETCH_BYTES);
-        Some(handle)
-    }
-
     /// Prefetches the first `bytes` of an entry.
     #[inline]
     pub(super) fn prefetch_entry_bytes(&self, handle: Handle, bytes: usize) {
@@ -215,16 +222,44 @@ impl Db {
         None
     }
 
+    /// Finds the key's entry if it is fresh, and if [`Db::touch`] would change nothing.
+    pub fn peek_touched(&self, key: &Key<'_>, now_ms: u64) -> Option<Found> {
+        let is_touched =
+            |found: &Found| entry::is_touched(self.arena.cell(found.handle), access_clock(now_ms));
+        self.peek(key).filter(|found| self.is_fresh(*found, now_ms) && is_touched(found))
+    }
+
     /// Records an access: frequency and access clock.
-    #[inline(always)]
     pub fn touch(&mut self, found: Found, now_ms: u64) {
         let handle = self.handle(found);
         let cell = self.arena.cell_mut(handle);
-        let is_first = entry::frequency(cell) == 0 && entry::queue(cell) != Queue::Main;
+        let is_first = is_unread(cell);
         entry::touch(cell, access_clock(now_ms));
         if is_first && self.observers.is_some() {
             self.log_first_access(handle);
         }
+    }
+
+    /// [`Db::find`] and [`Db::touch`] in one step.
+    #[inline(always)]
+    pub fn read(&mut self, key: &Key<'_>, now_ms: u64) -> Option<ReadEntry<'_>> {
+        let found = self.peek(key)?;
+        if !self.is_fresh(found, now_ms) {
+            self.expire_found(key.hashed, found, now_ms);
+            return None;
+        }
+        if self.observers.is_some() && is_unread(self.arena.cell(found.handle)) {
+            self.touch(found, now_ms);
+            return Some(self.read_entry(found));
+        }
+        let cell = self.arena.cell_mut(found.handle);
+        let is_hot = !entry::touch(cell, access_clock(now_ms));
+        Some(ReadEntry { found, is_hot, cell, objects: &self.objects })
+    }
+
+    /// As [`Db::read`], for an entry that was found in another way. It records no access.
+    pub fn read_entry(&self, found: Found) -> ReadEntry<'_> {
+        ReadEntry { found, is_hot: false, cell: self.arena.cell(self.handle(found)), objects: &self.objects }
     }
 
     /// The string that an entry holds; empty if the value has another type.
@@ -238,35 +273,22 @@ impl Db {
         let cell = self.arena.cell(handle);
         match entry::kind(cell) {
             EntryKind::Inline => entry::payload(cell),
-            EntryKind::Object | EntryKind::Packed => self.shared_of(cell).map_or(&[], |bytes| bytes.as_ref()),
+            EntryKind::Object | EntryKind::Packed => {
+                shared_in(cell, &self.objects).map_or(&[], |bytes| bytes.as_ref())
+            }
         }
     }
 
     /// The string that an entry holds; `None` if the value has another type.
     #[inline(always)]
     pub fn string_value(&self, found: Found) -> Option<StringValue<'_>> {
-        let cell = self.arena.cell(self.handle(found));
-        match entry::kind(cell) {
-            EntryKind::Inline => Some(StringValue::Inline(entry::payload(cell))),
-            EntryKind::Object | EntryKind::Packed => self.shared_of(cell).map(StringValue::Shared),
-        }
+        string_in(self.arena.cell(self.handle(found)), &self.objects)
     }
 
     /// The entry's string if it is an object, and can be shared without copying.
     #[inline]
     pub fn shared_string(&self, found: Found) -> Option<&Bytes> {
-        let cell = self.arena.cell(self.handle(found));
-        self.shared_of(cell)
-    }
-
-    fn shared_of(&self, cell: &[u8]) -> Option<&Bytes> {
-        if entry::kind(cell) != EntryKind::Object {
-            return None;
-        }
-        match &self.objects.existing(entry::object_number(cell)).value {
-            Value::Str(bytes) => Some(bytes),
-            _ => None,
-        }
+        shared_in(self.arena.cell(self.handle(found)), &self.objects)
     }
 
     /// The entry's object; `None` if the value is stored in the entry.
@@ -396,6 +418,7 @@ impl Db {
     }
 
     /// Bytes of cell and object.
+    #[inline]
     pub(super) fn footprint(&self, handle: Handle) -> usize {
         footprint(&self.arena, &self.objects, handle)
     }
@@ -441,7 +464,32 @@ pub(super) fn access_clock(now_ms: u64) -> u16 {
     (now_ms / 1000) as u16
 }
 
+/// Whether the next access is the first one of a new entry, which replicas must learn of.
+#[inline(always)]
+fn is_unread(cell: &[u8]) -> bool {
+    entry::frequency(cell) == 0 && entry::queue(cell) != Queue::Main
+}
+
+#[inline(always)]
+fn string_in<'a>(cell: &'a [u8], objects: &'a ObjectTable) -> Option<StringValue<'a>> {
+    match entry::kind(cell) {
+        EntryKind::Inline => Some(StringValue::Inline(entry::payload(cell))),
+        EntryKind::Object | EntryKind::Packed => shared_in(cell, objects).map(StringValue::Shared),
+    }
+}
+
+fn shared_in<'a>(cell: &[u8], objects: &'a ObjectTable) -> Option<&'a Bytes> {
+    if entry::kind(cell) != EntryKind::Object {
+        return None;
+    }
+    match &objects.existing(entry::object_number(cell)).value {
+        Value::Str(bytes) => Some(bytes),
+        _ => None,
+    }
+}
+
 /// Bytes of an entry's cell and object.
+#[inline]
 pub(super) fn footprint(arena: &Arena, objects: &ObjectTable, handle: Handle) -> usize {
     let cell = arena.cell(handle);
     match entry::kind(cell) {

@@ -14,6 +14,7 @@
 
 use std::ops::Range;
 
+use crate::base::text::same_bytes;
 use crate::store::attributes::{self, ATTRIBUTES_BYTES_MAX, Attributes};
 use crate::store::memory::arena::CELL_BYTES_MAX;
 use crate::store::value::PackedEncoding;
@@ -83,15 +84,13 @@ const EXPIRY_WIDE: u8 = EXPIRY_MASK;
 /// Stored size of an expiration.
 #[inline]
 fn expiry_bytes(flags: u8) -> usize {
-    match flags & EXPIRY_MASK {
-        0 => 0,
-        EXPIRY_NEAR => 4,
-        EXPIRY_FAR => 5,
-        _ => 8,
-    }
+    // In the order of the forms: none, near, far and wide.
+    const BYTES: [u8; 4] = [0, 4, 5, 8];
+    usize::from(BYTES[usize::from((flags & EXPIRY_MASK) / EXPIRY_NEAR)])
 }
 
 /// The form of an expiration, and the number to store.
+#[inline(always)]
 fn encode_expiry(expires_at_ms: Option<u64>, origin_ms: u64) -> (u8, u64) {
     let Some(expires_at_ms) = expires_at_ms else { return (0, 0) };
     let near = expires_at_ms.wrapping_sub(origin_ms);
@@ -148,6 +147,7 @@ impl EntryContent<'_> {
 }
 
 /// Writes an entry, without a stale mark. Queue, segment, frequency and access clock remain.
+#[inline(always)]
 pub fn write(cell: &mut [u8], content: &EntryContent<'_>, origin_ms: u64) {
     let (expiry_flags, stored) = encode_expiry(content.metadata.expires_at_ms, origin_ms);
     let expiry_size = expiry_bytes(expiry_flags);
@@ -283,7 +283,7 @@ pub fn key(cell: &[u8]) -> &[u8] {
 /// Whether the entry itself holds this key. False for the empty key, which also stands for one in the object.
 #[inline(always)]
 pub fn holds_key(cell: &[u8], wanted: &[u8]) -> bool {
-    !wanted.is_empty() && key(cell) == wanted
+    !wanted.is_empty() && same_bytes(key(cell), wanted)
 }
 
 /// The bytes after the key.
@@ -338,7 +338,7 @@ pub fn packed(cell: &[u8]) -> (PackedEncoding, &[u8]) {
 }
 
 /// The entry's expiration in Unix ms. `origin_ms` must be the value passed to [`write()`].
-#[inline]
+#[inline(always)]
 pub fn expires_at_ms(cell: &[u8], origin_ms: u64) -> Option<u64> {
     let form = cell[0] & EXPIRY_MASK;
     if form == 0 {
@@ -398,16 +398,24 @@ pub fn set_frequency(cell: &mut [u8], frequency: u8) {
     cell[1] = (cell[1] & SLACK_MASK) | (frequency << FREQUENCY_SHIFT);
 }
 
-/// Records an access: raises the frequency and sets the access clock.
+/// Whether the entry has the highest frequency and this access clock, so that another access changes nothing.
 #[inline]
-pub fn touch(cell: &mut [u8], clock: u16) {
+pub fn is_touched(cell: &[u8], clock: u16) -> bool {
+    frequency(cell) == FREQUENCY_MAX && access_clock(cell) == clock
+}
+
+/// Records an access: raises the frequency and sets the access clock. Returns whether that has changed the entry.
+#[inline(always)]
+pub fn touch(cell: &mut [u8], clock: u16) -> bool {
+    // Without a store, the cores that read a hot key can all keep its cache line.
+    if is_touched(cell, clock) {
+        return false;
+    }
     if frequency(cell) < FREQUENCY_MAX {
         cell[1] += 1 << FREQUENCY_SHIFT;
     }
-    // Without a store, the cores that read a hot key can all keep its cache line.
-    if access_clock(cell) != clock {
-        set_access_clock(cell, clock);
-    }
+    set_access_clock(cell, clock);
+    true
 }
 
 pub fn set_access_clock(cell: &mut [u8], clock: u16) {

@@ -8,9 +8,11 @@ use std::ops::Range;
 
 use ahash::RandomState;
 
+use super::db::Found;
 use super::index::KeyHash;
 use super::local_slot::LocalSlot;
 use super::memory::arena::Handle;
+use super::shard::set::ShardSet;
 use crate::base::limits::DATABASES_MAX;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 
@@ -98,10 +100,9 @@ impl ShardMap {
         shards.start + (number % shards.len() as u64) as usize
     }
 
-    /// The [shards of this database](Self::database_shards), as bits.
-    pub fn database_mask(&self) -> u64 {
-        let shards = self.database_shards();
-        u64::MAX >> (u64::BITS as usize - shards.len()) << shards.start
+    /// The [shards of this database](Self::database_shards), as a set.
+    pub fn database_set(&self) -> ShardSet {
+        ShardSet::of_range(self.database_shards())
     }
 
     /// Number of slots in each shard of this database.
@@ -146,9 +147,9 @@ impl ShardMap {
         if slot.is_hash_slot() { slot.number() as usize & last } else { last + slot.database() }
     }
 
-    /// The shards of some slots, as bits.
-    pub fn shards_of(&self, slots: impl Iterator<Item = Slot>) -> u64 {
-        slots.fold(0, |shards, slot| shards | 1 << self.shard_of(slot))
+    /// The shards of some slots.
+    pub fn shards_of(&self, slots: impl Iterator<Item = Slot>) -> ShardSet {
+        slots.map(|slot| self.shard_of(slot)).collect()
     }
 
     /// The slot's number within its shard.
@@ -195,5 +196,12 @@ impl Key<'_> {
     #[inline]
     pub fn with_bytes<'b>(&self, bytes: &'b [u8]) -> Key<'b> {
         Key { bytes, ..*self }
+    }
+
+    /// The same key, whose next look-up begins at this entry.
+    #[inline]
+    #[must_use]
+    pub fn with_entry(&self, found: Found) -> Self {
+        Self { probable_entry: found.handle, ..*self }
     }
 }

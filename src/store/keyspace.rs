@@ -1,7 +1,7 @@
 //! The keyspace: all shards with their locks, and the memory limit over them.
 //!
-//! Only [`Keyspace::lock_set`] takes several shard locks at once, in ascending order. Eviction for a write runs
-//! before the write takes its lock, so it can evict from another shard without holding two locks.
+//! A thread that waits for several shard locks takes them in ascending order. Eviction for a write runs before the
+//! write takes its lock, so it can evict from another shard without holding two locks.
 //!
 //! Memory: a shard publishes its usage when its lock is released. It corrects the total over all shards only once
 //! it differs by `UNPUBLISHED_BYTES_MAX`, so writes on different cores seldom share a cache line. A write compares
@@ -13,16 +13,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::thread::panicking;
 use std::time::Duration;
-
-use smallvec::SmallVec;
 
 use super::db::Db;
 use super::key::{Key, ShardMap};
+use super::shard::guard::{ShardGuard, SharedGuard};
+use super::shard::set::{AtomicShardSet, ShardSet};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
 use crate::base::limits::{DATABASES_MAX, SHARDS_MAX};
-use crate::base::lock::{Mutex, MutexGuard};
+use crate::base::lock::{Mutex, RwLock};
 use crate::base::slot::Slot;
 use crate::store::curve::Curve;
 use crate::store::eviction::pinned::PinnedTotal;
@@ -32,13 +31,17 @@ use crate::store::expiry::active::EXPIRED_PER_SLICE;
 use crate::store::memory::object::{BACKGROUND_DROP_BYTES, Object};
 use crate::store::memory::role_state::Roles;
 use crate::store::memory::stats::{MemoryUsage, RemovalStats};
-use crate::store::observe::invalidation::{ModifiedKeys, PendingModifiedKeys};
+use crate::store::observe::invalidation::PendingModifiedKeys;
 
 /// Longest wait of background work for a shard. Ordinary commands hold one for microseconds.
 pub const BACKGROUND_LOCK_WAIT: Duration = Duration::from_millis(2);
 /// Eviction slices that every write may run, and the bytes of a write that allow one more.
 const SLICES_MIN: usize = 8;
 const SLICE_BYTES: usize = 256;
+/// An eviction frees this much more than its write needs, but at most this part of the limit. The next writes then need
+/// none, and the victims wait for memory together.
+const HEADROOM_BYTES_MAX: i64 = 4096;
+const HEADROOM_SHARE: i64 = 8192;
 /// Expired hash fields that one slice removes.
 const FIELDS_PER_SLICE: usize = 128;
 /// Queued databases and objects that await their background drop.
@@ -53,16 +56,25 @@ const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Largest difference between a shard's usage and its share of the totals.
 const UNPUBLISHED_BYTES_MAX: i64 = 1024;
 
+/// A shard with its lock. All that a command writes here lies in the cache line of the lock.
 #[derive(Debug)]
-#[repr(align(128))]
+#[repr(C, align(128))]
 pub(super) struct SharedShard {
-    pub(super) shard: Mutex<Shard>,
     /// Memory usage of the shard in bytes, written only under its lock.
     pub(super) used: AtomicI64,
     pub(super) reusable: AtomicI64,
     /// Difference to the shard's share of the totals, written only under its lock.
     used_unpublished: AtomicI64,
     reusable_unpublished: AtomicI64,
+    pub(super) shard: RwLock<Shard>,
+}
+
+/// Memory usage over all shards, in bytes. Writers change it, so it has its cache line for itself.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Totals {
+    used: AtomicI64,
+    reusable: AtomicI64,
 }
 
 /// A value for the background thread to drop.
@@ -89,8 +101,7 @@ pub struct Keyspace {
     /// The map of each database.
     shard_maps: [ShardMap; DATABASES_MAX],
     pub(super) shards: Box<[SharedShard]>,
-    used: AtomicI64,
-    reusable: AtomicI64,
+    totals: Totals,
     /// `maxmemory` in bytes; 0 means no limit.
     pub(super) limit: AtomicU64,
     /// The limit minus reserved memory.
@@ -112,12 +123,13 @@ pub struct Keyspace {
     dropper: SyncSender<DeferredDrop>,
     /// Databases and objects that the background thread has not dropped yet.
     drops_pending: Arc<AtomicUsize>,
-    /// Bits of shards reserved by long scripts ([`Keyspace::reserve_shards`]).
-    reserved_shards: AtomicU64,
-    /// Bits of shards with events of background work.
-    pub(super) shards_with_events: AtomicU64,
-    /// Bits of shards whose replication log may have new changes.
-    logged_shards: AtomicU64,
+    /// Shards reserved by long scripts ([`Keyspace::reserve_shards`]), and their number.
+    reserved_shards: AtomicShardSet,
+    reserved_count: AtomicUsize,
+    /// Shards with events of background work.
+    pub(super) shards_with_events: AtomicShardSet,
+    /// Shards whose replication log may have new changes.
+    pub(super) logged_shards: AtomicShardSet,
     copy_losses: Arc<AtomicU64>,
     /// Number of the slot that a snapshot has saved in part; `u16::MAX` for none.
     open_slot: AtomicU16,
@@ -136,7 +148,7 @@ impl Keyspace {
         let copy_losses = Arc::default();
         let shards = (0..shard_map.shards())
             .map(|number| SharedShard {
-                shard: Mutex::new(Shard::new(
+                shard: RwLock::new(Shard::new(
                     shard_map.of_shard(number),
                     policy,
                     seed ^ number as u64,
@@ -154,8 +166,7 @@ impl Keyspace {
             rounds: Rounds::new(shard_map.shards()),
             shard_maps: std::array::from_fn(|db| shard_map.of_database(db)),
             shards,
-            used: AtomicI64::new(0),
-            reusable: AtomicI64::new(0),
+            totals: Totals::default(),
             limit: AtomicU64::new(limit_bytes),
             effective_limit: AtomicU64::new(limit_bytes),
             peak: AtomicU64::new(0),
@@ -168,9 +179,10 @@ impl Keyspace {
             keeps_expired: AtomicBool::new(false),
             dropper: spawn_dropper(Arc::clone(&drops_pending)),
             drops_pending,
-            reserved_shards: AtomicU64::new(0),
-            shards_with_events: AtomicU64::new(0),
-            logged_shards: AtomicU64::new(0),
+            reserved_shards: AtomicShardSet::default(),
+            reserved_count: AtomicUsize::new(0),
+            shards_with_events: AtomicShardSet::default(),
+            logged_shards: AtomicShardSet::default(),
             copy_losses,
             open_slot: AtomicU16::new(u16::MAX),
             pending_modified_keys: PendingModifiedKeys::default(),
@@ -209,53 +221,63 @@ impl Keyspace {
         self.shards.len()
     }
 
-    /// Blocks until the shard is free. Threads that lock several shards use [`lock_set`](Self::lock_set).
-    #[inline]
+    /// Blocks until the shard is free. Several shards must be locked in ascending order.
+    #[inline(always)]
     pub fn lock(&self, shard: usize) -> ShardGuard<'_> {
-        ShardGuard::new(self, shard, self.shards[shard].shard.lock())
+        ShardGuard::new(self, shard, self.shards[shard].shard.write())
     }
 
     /// Locks a shard; `None` if its lock is taken.
     pub fn try_lock(&self, shard: usize) -> Option<ShardGuard<'_>> {
-        Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_lock()?))
+        Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_write()?))
     }
 
     /// Locks a shard; `None` if its lock stays taken for this long.
     pub fn try_lock_for(&self, shard: usize, limit: Duration) -> Option<ShardGuard<'_>> {
-        Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_lock_for(limit)?))
+        Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_write_for(limit)?))
     }
 
-    /// Locks the shards whose bits are set, in ascending order.
-    pub fn lock_set(&self, mut mask: u64) -> SmallVec<[ShardGuard<'_>; 4]> {
-        let mut guards = SmallVec::with_capacity(mask.count_ones() as usize);
-        while mask != 0 {
-            guards.push(self.lock(mask.trailing_zeros() as usize));
-            mask &= mask - 1;
-        }
-        guards
+    /// As [`Self::lock`], for reads that change nothing. They do not exclude each other.
+    #[inline]
+    pub fn lock_shared(&self, shard: usize) -> SharedGuard<'_> {
+        SharedGuard::new(shard, self.shards[shard].shard.read())
     }
 
     /// Reserves shards for a long script that does not hold their locks all the time. Expiry and eviction pause
-    /// there, and commands that find the bit under the shard's lock retry later (`command::execute`). The caller
+    /// there, and commands that find the reservation under the shard's lock retry later (`command::execute`). The caller
     /// must hold the shards' locks, and none of them may be reserved.
-    pub fn reserve_shards(&self, mask: u64) {
-        self.reserved_shards.fetch_or(mask, Ordering::Relaxed);
+    pub fn reserve_shards(&self, shards: ShardSet) {
+        self.reserved_shards.add(shards);
+        self.reserved_count.fetch_add(shards.into_iter().count(), Ordering::Relaxed);
     }
 
     /// Ends a reservation. The caller must hold the shards' locks.
-    pub fn end_reservation(&self, mask: u64) {
-        self.reserved_shards.fetch_and(!mask, Ordering::Relaxed);
+    pub fn end_reservation(&self, shards: ShardSet) {
+        let ended = self.reserved_shards.take(shards);
+        self.reserved_count.fetch_sub(ended.into_iter().count(), Ordering::Relaxed);
     }
 
-    /// Bits of the reserved shards; exact for shards whose locks the caller holds.
+    /// The reserved shards; exact for shards whose locks the caller holds.
     #[inline]
-    pub fn reserved_shards(&self) -> u64 {
-        self.reserved_shards.load(Ordering::Relaxed)
+    pub fn reserved_shards(&self) -> ShardSet {
+        self.reserved_shards.load()
     }
 
-    /// Takes the bits of the shards whose replication log may have new changes.
-    pub fn take_logged_shards(&self) -> u64 {
-        self.logged_shards.swap(0, Ordering::Relaxed)
+    /// Whether a shard is in [`Self::reserved_shards`].
+    #[inline]
+    pub fn is_reserved(&self, shard: usize) -> bool {
+        self.reserved_shards.contains(shard)
+    }
+
+    /// Whether there are [reserved shards](Self::reserved_shards); one atomic load.
+    #[inline]
+    pub fn has_reservations(&self) -> bool {
+        self.reserved_count.load(Ordering::Relaxed) != 0
+    }
+
+    /// Takes the shards whose replication log may have new changes.
+    pub fn take_logged_shards(&self) -> ShardSet {
+        self.logged_shards.take(ShardSet::ALL)
     }
 
     /// Takes one bit for each database in which a large flush or a panic has removed copies of other nodes' slots. The
@@ -273,9 +295,9 @@ impl Keyspace {
         self.open_slot.store(slot.map_or(u16::MAX, Slot::number), Ordering::Relaxed);
     }
 
-    /// A mask of all shards.
-    pub fn all_shards(&self) -> u64 {
-        u64::MAX >> (64 - self.shards.len())
+    /// The shards of all databases.
+    pub fn all_shards(&self) -> ShardSet {
+        ShardSet::of_range(0..self.shards.len())
     }
 
     /// Resident bytes of all entries and their structures, including free cells. Exact while no command writes.
@@ -334,6 +356,13 @@ impl Keyspace {
         self.drop_later(DeferredDrop::Db(db));
     }
 
+    /// Drops a removed value, on the background thread if it is large.
+    pub(super) fn drop_object(&self, object: Object) {
+        if object.heap_bytes() > BACKGROUND_DROP_BYTES {
+            self.drop_later(DeferredDrop::Object(object));
+        }
+    }
+
     fn drop_later(&self, dropped: DeferredDrop) {
         self.drops_pending.fetch_add(1, Ordering::Relaxed);
         // If the queue is full, the calling thread drops the value itself.
@@ -348,13 +377,13 @@ impl Keyspace {
     pub fn is_over_limit(&self) -> bool {
         let limit = self.effective_limit.load(Ordering::Relaxed) as i64;
         limit != 0
-            && self.used.load(Ordering::Relaxed) > limit
+            && self.totals.used.load(Ordering::Relaxed) > limit
             && self.excess_bytes() > self.tolerated_bytes()
     }
 
     /// Memory usage that counts towards the limit: resident bytes without the free cells that count as available.
     pub fn counted_bytes(&self) -> u64 {
-        let used = self.used.load(Ordering::Relaxed);
+        let used = self.totals.used.load(Ordering::Relaxed);
         let limit = self.limit.load(Ordering::Relaxed) as i64;
         (used - self.room_in_blocks(if limit == 0 { used } else { limit })).max(0) as u64
     }
@@ -363,7 +392,7 @@ impl Keyspace {
     #[inline]
     fn room_in_blocks(&self, base: i64) -> i64 {
         let most = (base / REUSABLE_SHARE).max((REUSABLE_MIN_BYTES * self.shard_map().hash_shards()) as i64);
-        self.reusable.load(Ordering::Relaxed).min(most)
+        self.totals.reusable.load(Ordering::Relaxed).min(most)
     }
 
     /// Highest value of [`Keyspace::counted_bytes`] at any maintenance tick.
@@ -378,7 +407,7 @@ impl Keyspace {
         if limit == 0 {
             return i64::MIN;
         }
-        self.used.load(Ordering::Relaxed) - self.room_in_blocks(limit) - limit
+        self.totals.used.load(Ordering::Relaxed) - self.room_in_blocks(limit) - limit
     }
 
     /// Evicts entries before a write to `shard` that will add about `wanted_bytes`. The caller must hold no lock.
@@ -424,6 +453,7 @@ impl Keyspace {
             return Err(OutOfMemory);
         }
         let mut search = VictimSearch::new(self, self.fuller_shard(shard));
+        let headroom_bytes = (limit / HEADROOM_SHARE).min(HEADROOM_BYTES_MAX);
         let mut slices = slices_for(wanted_bytes);
         while slices > 0 {
             slices -= 1;
@@ -431,7 +461,7 @@ impl Keyspace {
             if bytes <= 0 {
                 break;
             }
-            if search.run_slice(bytes, slices == 0, &lock).is_none() {
+            if search.run_slice(bytes + headroom_bytes, slices == 0, &lock).is_none() {
                 // A busy shard may have evictable keys. The write proceeds, and a later eviction frees the memory.
                 return if search.has_skipped_shards() { Ok(()) } else { Err(OutOfMemory) };
             }
@@ -443,7 +473,8 @@ impl Keyspace {
     /// evenly spread, and the next writes fill them before defragmentation has to move any entry.
     fn fuller_shard(&self, own: usize) -> usize {
         let shards = self.shard_map().hash_shards();
-        let random = self.reusable.load(Ordering::Relaxed).cast_unsigned().wrapping_mul(GOLDEN_RATIO) >> 32;
+        let random =
+            self.totals.reusable.load(Ordering::Relaxed).cast_unsigned().wrapping_mul(GOLDEN_RATIO) >> 32;
         let other = random as usize % shards;
         let free_bytes = |shard: usize| self.shards[shard].reusable.load(Ordering::Relaxed);
         if own < shards && free_bytes(other) + UNPUBLISHED_BYTES_MAX < free_bytes(own) { other } else { own }
@@ -452,7 +483,7 @@ impl Keyspace {
     /// Whether there are more free cells than count as available.
     #[inline]
     pub(super) fn is_fragmented(&self) -> bool {
-        self.reusable.load(Ordering::Relaxed) > self.room_in_blocks(self.limit_bytes() as i64)
+        self.totals.reusable.load(Ordering::Relaxed) > self.room_in_blocks(self.limit_bytes() as i64)
     }
 
     /// Runs one slice of maintenance on a shard: expiry and eviction if `may_remove`, queue rebuild and
@@ -460,7 +491,7 @@ impl Keyspace {
     pub fn maintain(&self, shard: usize, now_ms: u64, may_remove: bool) -> Backlog {
         // A long command must not stop the worker that only maintains its shard.
         let Some(mut guard) = self.try_lock_for(shard, BACKGROUND_LOCK_WAIT) else { return Backlog::None };
-        let is_reserved = self.reserved_shards() >> shard & 1 != 0;
+        let is_reserved = self.is_reserved(shard);
         let is_active =
             self.active_expire.load(Ordering::Relaxed) && !self.keeps_expired.load(Ordering::Relaxed);
         let expire = may_remove && !is_reserved && is_active;
@@ -531,10 +562,10 @@ impl Keyspace {
 
     /// Publishes a shard's change of memory usage. The caller must hold its lock.
     #[inline]
-    fn publish(&self, shared: &SharedShard, delta: MemoryUsage, exact: bool) {
+    pub(super) fn publish(&self, shared: &SharedShard, delta: MemoryUsage, exact: bool) {
         for (sum, own, unpublished, delta) in [
-            (&self.used, &shared.used, &shared.used_unpublished, delta.bytes),
-            (&self.reusable, &shared.reusable, &shared.reusable_unpublished, delta.reusable),
+            (&self.totals.used, &shared.used, &shared.used_unpublished, delta.bytes),
+            (&self.totals.reusable, &shared.reusable, &shared.reusable_unpublished, delta.reusable),
         ] {
             // Only the lock's holder writes these, so plain loads and stores suffice.
             own.store(own.load(Ordering::Relaxed) + delta, Ordering::Relaxed);
@@ -544,94 +575,6 @@ impl Keyspace {
                 unpublished.store(0, Ordering::Relaxed);
             } else {
                 unpublished.store(total, Ordering::Relaxed);
-            }
-        }
-    }
-}
-
-/// A locked shard. Its release publishes the shard's memory usage and drops removed values.
-#[derive(Debug)]
-pub struct ShardGuard<'a> {
-    pub(super) keyspace: &'a Keyspace,
-    pub(super) shared: &'a SharedShard,
-    shard: Option<MutexGuard<'a, Shard>>,
-    number: usize,
-    /// Correct the totals however small the difference is.
-    pub(super) exact: bool,
-    /// The thread was already unwinding when it took the lock.
-    was_panicking: bool,
-}
-
-impl<'a> ShardGuard<'a> {
-    #[inline]
-    fn new(keyspace: &'a Keyspace, number: usize, shard: MutexGuard<'a, Shard>) -> Self {
-        let shared = &keyspace.shards[number];
-        let was_panicking = panicking();
-        Self { keyspace, shared, shard: Some(shard), number, exact: false, was_panicking }
-    }
-
-    pub fn number(&self) -> usize {
-        self.number
-    }
-}
-
-impl std::ops::Deref for ShardGuard<'_> {
-    type Target = Shard;
-    #[inline]
-    fn deref(&self) -> &Shard {
-        self.shard.as_deref().expect("a guard holds its shard until its release")
-    }
-}
-
-impl std::ops::DerefMut for ShardGuard<'_> {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut Shard {
-        self.shard.as_deref_mut().expect("a guard holds its shard until its release")
-    }
-}
-
-impl Drop for ShardGuard<'_> {
-    #[inline]
-    fn drop(&mut self) {
-        if panicking() && !self.was_panicking {
-            self.clear_after_panic();
-        }
-        if self.exact || self.is_changed() {
-            self.release_changed();
-        } else {
-            self.touched_dbs = 0;
-        }
-    }
-}
-
-impl ShardGuard<'_> {
-    /// Publishes the shard's memory usage, releases the lock and drops removed values.
-    fn release_changed(&mut self) {
-        let mut garbage = Vec::new();
-        let delta = self.take_deltas(&mut garbage);
-        if self.events_enabled && self.trim_events() {
-            self.keyspace.shards_with_events.fetch_or(1 << self.number, Ordering::Relaxed);
-        }
-        // If the bit is set, the task that takes it has yet to lock this shard. So most writes only read it.
-        let bit = 1 << self.number;
-        if self.has_log && self.keyspace.logged_shards.load(Ordering::Relaxed) & bit == 0 {
-            self.keyspace.logged_shards.fetch_or(bit, Ordering::Relaxed);
-        }
-        if self.modified_keys_enabled {
-            let mut modified = ModifiedKeys::default();
-            self.take_modified_keys(&mut modified);
-            self.keyspace.pending_modified_keys.add(&mut modified);
-        }
-        if self.published_pinned_bytes.is_some() {
-            let total = &self.keyspace.pinned;
-            self.publish_pinned_bytes(total);
-        }
-        self.touched_dbs = 0;
-        self.keyspace.publish(self.shared, delta, self.exact);
-        self.shard = None;
-        for object in garbage {
-            if object.heap_bytes() > BACKGROUND_DROP_BYTES {
-                self.keyspace.drop_later(DeferredDrop::Object(object));
             }
         }
     }

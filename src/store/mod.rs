@@ -5,7 +5,6 @@
 //!
 //! ```text
 //! keyspace     all shards behind their locks, and the memory limit
-//! shard        one shard: the same hash slots of every logical database
 //! db           one database in one shard: keeps index, queues, expirations and memory usage consistent
 //! key          a key with its slot, shard and hash
 //! local_slot   the number of a slot within its shard
@@ -18,6 +17,7 @@
 //! recovery     clears a shard after a panic
 //! cpu          prefetching and SIMD, the only unsafe code
 //!
+//! shard/       one shard: the same hash slots of every logical database; its locks, and sets of shards
 //! index/       key → entry, SCAN and batched prefetching
 //! value/       the data types: lists, sets, sorted sets, hashes and streams
 //! attributes/  the format of stale window, cache tags and cost of the load

@@ -71,7 +71,59 @@ impl Db {
     }
 
     /// As [`Db::put`], for a string whose metadata follows from `expiry`.
+    #[inline(always)]
     pub fn set_string(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Found>,
+        new: NewString<'_>,
+        expiry: ExpiryUpdate,
+        now_ms: u64,
+    ) -> Result<(), ArenaFull> {
+        if let Some(found) = found
+            && self.overwrite_string(key, found, new, expiry, now_ms)
+        {
+            return Ok(());
+        }
+        self.replace_string(key, found, new, expiry, now_ms)
+    }
+
+    /// The most common write of a cache: a plain string replaces one of about its size, and the key has a TTL if it had
+    /// one. Its cell, queue and indexes then stay, except for the expiry index. Returns false in any other case.
+    #[inline(always)]
+    fn overwrite_string(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        new: NewString<'_>,
+        expiry: ExpiryUpdate,
+        now_ms: u64,
+    ) -> bool {
+        let handle = self.handle(found);
+        let origin_ms = self.expiry_origin_ms;
+        let is_captured = self.has_open_slot();
+        let cell = self.arena.cell_mut(handle);
+        let old_ms = entry::expires_at_ms(cell, origin_ms);
+        let expires_at_ms = expiry.resolve(|| old_ms);
+        let metadata = Metadata { expires_at_ms, raw: new.raw, ..Metadata::default() };
+        let content = EntryContent { kind: EntryKind::Inline, key: key.bytes, payload: new.bytes, metadata };
+        let is_plain = entry::kind(cell) == EntryKind::Inline && !entry::has_attributes(cell);
+        let fits =
+            old_ms.is_some() == expires_at_ms.is_some() && is_good_fit(cell.len(), content.bytes(origin_ms));
+        if !is_plain || !fits || is_captured {
+            return false;
+        }
+        entry::write(cell, &content, origin_ms);
+        entry::touch(cell, access_clock(now_ms));
+        if old_ms != expires_at_ms {
+            self.reschedule_expiry(handle, old_ms, handle, expires_at_ms);
+        }
+        self.notify_write(key, handle, KeyState::of(old_ms), expires_at_ms, Edit::Whole);
+        true
+    }
+
+    #[inline(never)]
+    fn replace_string(
         &mut self,
         key: &Key<'_>,
         found: Option<Found>,
@@ -212,6 +264,7 @@ impl Db {
     }
 
     /// Replaces an entry's value. This counts as an access and a change, and the old object becomes garbage.
+    #[inline]
     fn replace_value(
         &mut self,
         key: &Key<'_>,
@@ -250,18 +303,13 @@ impl Db {
         entry::reset(cell, access_clock.unwrap_or(0));
         entry::write(cell, content, self.expiry_origin_ms);
         self.link_entry(key, handle, content.metadata.expires_at_ms)?;
-        self.reindex_fields(handle, None, handle);
+        if content.kind != EntryKind::Inline {
+            self.reindex_fields(handle, None, handle);
+        }
         if !content.metadata.attributes.is_empty() {
             self.link_attributes(key.hashed.slot, handle);
         }
-        self.notify_change(Change {
-            slot: key.hashed.slot,
-            key: key.bytes,
-            before: KeyState::Absent,
-            after: KeyState::of(content.metadata.expires_at_ms),
-            entry: Some(handle),
-            edit: Edit::Whole,
-        });
+        self.notify_write(key, handle, KeyState::Absent, content.metadata.expires_at_ms, Edit::Whole);
         Ok(())
     }
 
@@ -309,10 +357,7 @@ impl Db {
             self.link_attributes(key.hashed.slot, new);
         }
         if (old, old_deadline_ms) != (new, expires_at_ms) {
-            let index_bytes = self.expiry.bytes();
             self.reschedule_expiry(old, old_deadline_ms, new, expires_at_ms);
-            // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
-            self.has_changed |= self.expiry.bytes() != index_bytes;
         }
         self.reindex_fields(old, old_fields_ms, new);
         let bytes = self.footprint(new);
@@ -325,16 +370,32 @@ impl Db {
             self.has_changed = true;
             self.update_queue_membership(new, bytes);
         }
-        self.notify_change(Change {
-            slot: key.hashed.slot,
-            key: key.bytes,
-            before: KeyState::of(old_deadline_ms),
-            after: KeyState::of(expires_at_ms),
-            entry: Some(new),
-            // A new value counts as an access.
-            edit: if access_clock.is_some() { Edit::Whole } else { Edit::Expiry },
-        });
+        // A new value counts as an access.
+        let edit = if access_clock.is_some() { Edit::Whole } else { Edit::Expiry };
+        self.notify_write(key, new, KeyState::of(old_deadline_ms), expires_at_ms, edit);
         Ok(())
+    }
+
+    #[inline(always)]
+    fn notify_write(
+        &mut self,
+        key: &Key<'_>,
+        entry: Handle,
+        before: KeyState,
+        expires_at_ms: Option<u64>,
+        edit: Edit,
+    ) {
+        if self.observers.is_some() {
+            let after = KeyState::of(expires_at_ms);
+            self.notify_change(Change {
+                slot: key.hashed.slot,
+                key: key.bytes,
+                before,
+                after,
+                entry: Some(entry),
+                edit,
+            });
+        }
     }
 
     /// Moves an entry within the expiry index.
@@ -345,6 +406,7 @@ impl Db {
         new: Handle,
         deadline_ms: Option<u64>,
     ) {
+        let index_bytes = self.expiry.bytes();
         if let Some(deadline_ms) = old_deadline_ms {
             self.expiry.remove(deadline_ms, old);
         }
@@ -354,6 +416,8 @@ impl Db {
             let deadline_of = |handle| stale::deadline_ms(arena.cell(handle), origin_ms).unwrap_or(0);
             self.expiry.insert(deadline_ms, new, deadline_of);
         }
+        // Most writes that only move a TTL take no memory, so the shard has no usage to publish.
+        self.has_changed |= self.expiry.bytes() != index_bytes;
     }
 
     fn link_entry(

@@ -13,6 +13,7 @@ mod functions;
 mod geo;
 mod guard;
 mod hashes;
+mod hot_reads;
 mod hyperloglog;
 mod introspect;
 mod key_usage;

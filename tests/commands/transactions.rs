@@ -329,7 +329,7 @@ fn config_rewrite_waits_without_a_shard_lock() {
     hub.config.on_change(Box::new(move |_: &Config, _: &Config| {
         entered.send(()).expect("the test waits");
         let is_idle = || (0..keyspace.shards()).all(|shard| keyspace.try_lock(shard).is_some());
-        while keyspace.reserved_shards() == 0 && is_idle() {
+        while !keyspace.has_reservations() && is_idle() {
             thread::yield_now();
         }
         for shard in 0..keyspace.shards() {

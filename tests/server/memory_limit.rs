@@ -79,7 +79,7 @@ fn change_keys(keyspace: &Keyspace, seed: u64, operations: usize) {
                 }
             }
             _ if rng.below(1000) == 0 => {
-                for mut shard in keyspace.lock_set(keyspace.all_shards()) {
+                for mut shard in keyspace.all_shards().into_iter().map(|number| keyspace.lock(number)) {
                     shard.swap_dbs(0, 1, 0);
                     if let Some(taken) = shard.take_db(2) {
                         keyspace.drop_db(taken);

@@ -133,3 +133,25 @@ fn an_operator_can_undo_an_output_limit_that_is_too_low() {
     client.check("CONFIG SET client-output-buffer-limit \"normal 0 0 0\"", "OK");
     assert_eq!(client.cmd(&["ECHO", &"x".repeat(17_000)]).text().len(), 17_000);
 }
+
+/// A long value may keep the buffer of its request, which then also has the start of the next ones.
+#[test]
+fn long_values_and_the_requests_behind_them_stay_intact() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    for bytes in [20_000, 65_536, 150_000, 300_000, 1 << 20, 3_000_000] {
+        let value: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
+        for options in [&[][..], &["EX", "100"], &["TAGS", "1", "tag"], &["KEEPTTL", "GET"]] {
+            let mut set: Vec<&[u8]> = vec![b"SET", b"key", &value];
+            set.extend(options.iter().map(|word| word.as_bytes()));
+            let requests = [encode(&set), encode(&["STRLEN", "key"]), encode(&["GET", "key"])].concat();
+            let (first, last) = requests.split_at(requests.len() - 5);
+            client.send_raw(first);
+            client.reply();
+            client.expect(&bytes.to_string());
+            client.send_raw(last);
+            assert!(client.reply() == Frame::Bulk(value.clone()), "{bytes} bytes with {options:?}");
+        }
+        client.check("APPEND key x", &(bytes + 1).to_string());
+    }
+}

@@ -138,7 +138,7 @@ fn has_purged_tag(db: &Db, lease: &FillLease, tags: Option<Args<'_>>) -> bool {
 
 /// Returns whether an entry was filled, and its TTL ends so soon that a client should reload it.
 #[inline(always)]
-pub(super) fn is_refresh_time(db: &Db, found: Found, now_ms: u64) -> bool {
+pub(in crate::command) fn is_refresh_time(db: &Db, found: Found, now_ms: u64) -> bool {
     let attributes = db.attributes(found);
     !attributes.is_empty()
         && db.expires_at_ms(found).is_some_and(|expires_at_ms| {

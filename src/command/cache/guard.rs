@@ -53,7 +53,7 @@ pub(super) fn guarding_rule<'a>(cx: &Cx<'a>, key: &Key<'_>) -> Option<&'a Rule> 
 pub fn get(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<(), Error> {
     if let GuardedRead::Entry(found) = read(cx, key)? {
         let found = found.filter(|&found| !refreshes_early(cx, key, found));
-        write_value(cx.reply, cx.data.db(key), found);
+        write_value(cx.reply, cx.data.read_db(key), found);
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ pub fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
                 None
             }
         };
-        write_value(cx.reply, cx.data.db(&key), found);
+        write_value(cx.reply, cx.data.read_db(&key), found);
     }
     if cx.data.misses == misses_before && wait::has_waited(cx) {
         cx.worker.stats.saved_loads.add(1);
@@ -159,7 +159,7 @@ fn wait_for_keys<'k>(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> 
 /// Returns the period in which this client waits for the fill of a key, if it lasts now.
 fn wait_period(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<Period> {
     guarding_rule(cx, key)?;
-    let db = cx.data.db(key);
+    let db = cx.data.read_db(key);
     let lease = db.fill_lease(key.bytes).filter(|lease| lease.is_open(cx.now_ms))?;
     let wait = Period { length_ms: lease.period.length_ms.min(GUARD_WAIT_MS), ..lease.period };
     let is_awaited = wait.lasts(cx.now_ms)
@@ -187,7 +187,7 @@ fn record_miss(cx: &mut Cx<'_>, key: &Key<'_>) {
 /// Returns whether this reader is chosen to reload an entry, and so gets null.
 #[inline(always)]
 fn refreshes_early(cx: &mut Cx<'_>, key: &Key<'_>, found: Found) -> bool {
-    is_refresh_time(cx.data.db(key), found, cx.now_ms) && begin_refresh(cx, key, found)
+    is_refresh_time(cx.data.read_db(key), found, cx.now_ms) && begin_refresh(cx, key, found)
 }
 
 #[cold]

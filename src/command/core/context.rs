@@ -10,32 +10,25 @@ use std::sync::Arc;
 
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
-use crate::base::rules::lookup::Rule;
 use crate::base::slot::Slot;
+use crate::command::core::data::Data;
 use crate::command::core::pending_wait::PendingWait;
 use crate::command::core::registry::{Command, LastCommand};
 use crate::command::core::session::Session;
-use crate::command::core::shard_guards::ShardGuards;
 use crate::command::dispatch::prefetch::Lookahead;
 use crate::config::Config;
 use crate::config::store::ConfigReader;
 use crate::hub::Hub;
 use crate::hub::clients::blocked::BlockedKey;
 use crate::hub::clients::flag;
-use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::hub::rules::RuleReader;
 use crate::hub::stats::usage::Sampler;
 use crate::hub::tracking::PendingInvalidations;
 use crate::metrics::workers::WorkerStats;
+use crate::resp::long_input::LongInput;
 use crate::resp::reply::Reply;
-use crate::store::curve::SampledKey;
-use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found};
-use crate::store::index::prefetch::PrefetchTarget;
-use crate::store::key::{Key, ShardMap};
-use crate::store::keyspace::{Keyspace, ShardGuard};
-use crate::store::memory::stats::RemovalStats;
 use crate::store::observe::invalidation::ModifiedKeys;
-use crate::store::shard::Shard;
+use crate::store::shard::set::ShardSet;
 
 /// Longest time that clients wait for a thread because of another client's command. A lower `busy-reply-threshold`
 /// comes first.
@@ -84,13 +77,15 @@ pub struct WorkerState {
     /// Changed keys that blocked clients wait for.
     pub ready_keys: VecDeque<BlockedKey>,
     /// Shards that a script has released. Commands that waited for them retry once no lock is held.
-    pub released_shards: u64,
+    pub released_shards: Option<ShardSet>,
     /// The key whose blocked clients are being served.
     pub serving_key: Option<Box<[u8]>>,
     /// Changed keys that tracking clients have cached, not yet sent.
     pub invalidations: PendingInvalidations,
     /// Reused buffer for collecting changed keys; empty between uses.
     pub modified_keys_buffer: ModifiedKeys,
+    /// The buffer of the running requests, if it has a long one.
+    pub long_input: Option<LongInput>,
     /// Monotonic ns at which the last command ended, or the batch began.
     pub last_end_ns: u64,
     /// Interpreter for scripts, created by the first one; absent while a script runs. Only
@@ -142,10 +137,11 @@ impl WorkerLocal {
             pending_wait: None,
             waiting_command: None,
             ready_keys: VecDeque::new(),
-            released_shards: 0,
+            released_shards: None,
             serving_key: None,
             invalidations: PendingInvalidations::default(),
             modified_keys_buffer: ModifiedKeys::default(),
+            long_input: None,
             last_end_ns: clock.mono_ns(),
             script_cache: None,
             function_cache: None,
@@ -200,6 +196,13 @@ impl WorkerState {
         }
     }
 
+    /// Adds to [`Self::released_shards`].
+    pub fn note_released(&mut self, shards: ShardSet) {
+        if !shards.is_empty() {
+            *self.released_shards.get_or_insert_default() |= shards;
+        }
+    }
+
     /// Hands the clients that wait for this thread to others. The running command continues.
     #[cold]
     pub fn release_clients(&mut self) {
@@ -243,402 +246,5 @@ impl Cx<'_> {
         let knows_databases =
             session.link().is_some() || session.is_internal() || session.client.has(flag::KNOWS_DATABASES);
         self.shows_cluster() && !knows_databases
-    }
-}
-
-/// Shards locked for a command.
-#[derive(Debug)]
-pub enum LockedShards<'a> {
-    None,
-    One(ShardGuard<'a>),
-    Many(ShardGuards<'a>),
-}
-
-/// A command's view of the data: the session's database in the locked shards.
-#[derive(Debug)]
-pub struct Data<'a> {
-    pub(in crate::command) keyspace: &'a Keyspace,
-    locked: LockedShards<'a>,
-    /// Shards reserved by a long script, which then needs no locks between its commands.
-    reserved_shards: u64,
-    /// The command's only key, hashed before it was locked.
-    hashed_key: Option<Key<'a>>,
-    /// The same for a command with several keys.
-    pub(in crate::command) hashed_keys: &'a [PrefetchTarget],
-    /// EXEC or a script holds the locks across several commands.
-    pub keeps_locks: bool,
-    pub db: usize,
-    /// The prefix rules as of the start of the command, transaction or script; `None` if there are none.
-    pub rules: Option<&'a RuleReader>,
-    now_ms: u64,
-    /// False for CLIENT NO-TOUCH: reads do not update the access time.
-    counts_access: bool,
-    /// Expired entries are skipped, not removed, because CLIENT PAUSE forbids changes or an import may need them.
-    pub keeps_expired: bool,
-    /// Reads that found their key.
-    pub hits: u64,
-    /// Reads that did not find their key.
-    pub misses: u64,
-    /// Changed keys, counted as for INFO's `rdb_changes_since_last_save`.
-    pub dirty: u64,
-    /// Event classes with subscribers, as bits of `notify-keyspace-events`.
-    pub(in crate::command) event_classes: u32,
-    pub(in crate::command) events: Vec<KeyspaceEvent>,
-}
-
-impl<'a> Data<'a> {
-    /// Creates a view without locks.
-    pub fn new(keyspace: &'a Keyspace, db: usize, now_ms: u64, counts_access: bool) -> Self {
-        Self {
-            keyspace,
-            locked: LockedShards::None,
-            reserved_shards: 0,
-            hashed_key: None,
-            hashed_keys: &[],
-            keeps_locks: false,
-            db,
-            rules: None,
-            now_ms,
-            counts_access,
-            keeps_expired: false,
-            hits: 0,
-            misses: 0,
-            dirty: 0,
-            event_classes: 0,
-            events: Vec::new(),
-        }
-    }
-
-    /// The time by which keys and hash fields have expired, in Unix ms. A TTL begins at [`Cx::now_ms`].
-    pub fn now_ms(&self) -> u64 {
-        self.now_ms
-    }
-
-    /// The prefix rule of a key in the session's database.
-    #[inline]
-    pub fn rule(&self, key: &[u8]) -> Option<&'a Rule> {
-        self.rules?.find(self.db, key)
-    }
-
-    /// Makes expired keys and hash fields count as present.
-    pub fn ignore_expiry(&mut self) {
-        // This time lies in 1970, and has the same access clock as the present.
-        self.now_ms %= ACCESS_CLOCK_PERIOD_MS;
-    }
-
-    /// Returns the session's database in the key's shard, if the shard is locked and the database exists.
-    pub fn existing_db(&self, key: &Key<'_>) -> Option<&Db> {
-        let guard = match &self.locked {
-            LockedShards::None => None,
-            LockedShards::One(guard) => Some(guard),
-            LockedShards::Many(guards) => guards.get(key.shard),
-        };
-        guard.filter(|guard| guard.number() == key.shard)?.existing_db(self.db)
-    }
-
-    /// Locks the shard of a command's only key.
-    #[inline]
-    pub fn lock_key(&mut self, key: Key<'a>) {
-        self.locked = LockedShards::One(self.keyspace.lock(key.shard));
-        self.hashed_key = Some(key);
-    }
-
-    /// Locks the shard of the only key that a script declares. The script may lock more shards later.
-    pub fn lock_declared(&mut self, key: Key<'a>) {
-        self.lock_shards(1 << key.shard);
-        self.hashed_key = Some(key);
-    }
-
-    /// Locks the shards whose bits are set, in ascending order.
-    pub fn lock_shards(&mut self, mask: u64) {
-        self.locked = LockedShards::Many(ShardGuards::lock(self.keyspace, mask));
-    }
-
-    /// Returns a mask of the locked shards.
-    pub fn locked_mask(&self) -> u64 {
-        match &self.locked {
-            LockedShards::None => 0,
-            LockedShards::One(guard) => 1 << guard.number(),
-            LockedShards::Many(guards) => guards.mask(),
-        }
-    }
-
-    /// Returns a mask of the reserved shards.
-    pub fn reserved_shards(&self) -> u64 {
-        self.reserved_shards
-    }
-
-    /// Reserves more shards, whose locks must be held.
-    pub(in crate::command) fn reserve_shards(&mut self, mask: u64) {
-        self.reserved_shards |= mask;
-    }
-
-    /// Ends the reservation, and returns its shards.
-    pub(in crate::command) fn release_reserved(&mut self) -> u64 {
-        std::mem::take(&mut self.reserved_shards)
-    }
-
-    /// Locks the reserved shards, unless locks are held.
-    pub(in crate::command) fn relock_reserved(&mut self) {
-        if self.reserved_shards != 0 && matches!(self.locked, LockedShards::None) {
-            self.lock_shards(self.reserved_shards);
-        }
-    }
-
-    /// Locks one more shard without waiting. Returns false if it is locked or reserved by others.
-    pub(in crate::command) fn try_lock_shard(&mut self, shard: usize) -> bool {
-        if self.locked_mask() >> shard & 1 != 0 {
-            return true;
-        }
-        let Some(guard) = self.keyspace.try_lock(shard) else { return false };
-        if self.keyspace.reserved_shards() >> shard & 1 != 0 {
-            return false;
-        }
-        let mut guards = ShardGuards::default();
-        match std::mem::replace(&mut self.locked, LockedShards::None) {
-            LockedShards::None => {}
-            LockedShards::One(held) => guards.insert(held),
-            LockedShards::Many(held) => guards = held,
-        }
-        guards.insert(guard);
-        self.locked = LockedShards::Many(guards);
-        true
-    }
-
-    /// Moves the changed keys that clients wait for to `into`: shard by shard, each in the order of change.
-    pub fn take_ready_keys(&mut self, into: &mut VecDeque<BlockedKey>) {
-        self.for_each_locked(|_, shard| shard.take_ready_keys(into));
-    }
-
-    /// Visits the locked shards and their numbers in ascending order.
-    #[inline]
-    pub(in crate::command) fn for_each_locked(&mut self, mut visit: impl FnMut(usize, &mut ShardGuard<'a>)) {
-        match &mut self.locked {
-            LockedShards::None => {}
-            LockedShards::One(guard) => visit(guard.number(), guard),
-            LockedShards::Many(guards) => {
-                for guard in guards.all_mut() {
-                    visit(guard.number(), guard);
-                }
-            }
-        }
-    }
-
-    #[inline]
-    pub fn unlock(&mut self) {
-        self.locked = LockedShards::None;
-    }
-
-    pub fn shard_mask(&self, slot: Slot) -> u64 {
-        1 << self.keyspace.shard_map().shard_of(slot)
-    }
-
-    /// Returns a mask of the shards of all databases.
-    pub fn all_shards_mask(&self) -> u64 {
-        self.keyspace.all_shards()
-    }
-
-    /// Returns the map of the session's database.
-    #[inline]
-    pub fn shard_map(&self) -> &'a ShardMap {
-        self.keyspace.map_of(self.db)
-    }
-
-    /// Returns the hash of the command's only key; `None` for other commands, and in a transaction or script.
-    #[inline]
-    pub fn only_hash(&self) -> Option<u64> {
-        self.hashed_key.as_ref().filter(|_| !self.keeps_locks).map(|key| key.hashed.hash)
-    }
-
-    /// Returns slot, shard and hash of a key.
-    #[inline(always)]
-    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        match &self.hashed_key {
-            Some(known) if std::ptr::eq(known.bytes, bytes) => known.with_bytes(bytes),
-            _ => self.other_key(bytes),
-        }
-    }
-
-    #[inline(never)]
-    fn other_key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        match &self.hashed_key {
-            // Commands of a script use a copy of the declared key.
-            Some(known) if known.bytes == bytes => known.with_bytes(bytes),
-            _ => PrefetchTarget::find(self.hashed_keys, self.db, bytes)
-                .unwrap_or_else(|| self.shard_map().key(bytes)),
-        }
-    }
-
-    /// Returns the session's database in the key's shard.
-    ///
-    /// # Panics
-    /// If the shard is not locked, because the command's spec does not declare the key.
-    #[inline(always)]
-    pub fn db(&mut self, key: &Key<'_>) -> &mut Db {
-        self.db_by_number(key, self.db)
-    }
-
-    /// Returns another database in the key's shard.
-    ///
-    /// # Panics
-    /// As [`Data::db`].
-    #[inline(always)]
-    pub fn db_by_number(&mut self, key: &Key<'_>, number: usize) -> &mut Db {
-        self.guard(key.shard).expect("a command uses only keys that its spec declares").db(number)
-    }
-
-    /// Returns the guard of a shard, if it is locked.
-    #[inline(always)]
-    fn guard(&mut self, shard: usize) -> Option<&mut ShardGuard<'a>> {
-        match &mut self.locked {
-            LockedShards::One(guard) if guard.number() == shard => Some(guard),
-            LockedShards::Many(guards) => guards.get_mut(shard),
-            _ => None,
-        }
-    }
-
-    /// Finds a key to read its value. Counts a hit or miss, and an access.
-    #[inline]
-    pub fn get(&mut self, key: &Key<'_>) -> Option<Found> {
-        let now_ms = self.now_ms;
-        let counts_access = self.counts_access;
-        let keeps_expired = self.keeps_expired;
-        let db = self.db(key);
-        let found = if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) };
-        match found {
-            Some(found) => {
-                if counts_access {
-                    db.touch(found, now_ms);
-                }
-                self.hits += 1;
-            }
-            None => {
-                db.recent_misses.note(key.hashed.hash, now_ms);
-                self.misses += 1;
-                self.notify(EventClass::Miss, "keymiss", key.bytes);
-            }
-        }
-        if let Some(rules) = self.rules {
-            rules.count_read(self.db, key.bytes, found.is_some());
-        }
-        if self.keyspace.curve.samples(key.hashed.hash) {
-            self.simulate_read(key, found, counts_access);
-        }
-        found
-    }
-
-    /// Finds a key to read its metadata. Counts a hit or miss, but no access.
-    #[inline]
-    pub fn get_untouched(&mut self, key: &Key<'_>) -> Option<Found> {
-        let found = self.find(key);
-        match found {
-            Some(_) => self.hits += 1,
-            None => self.misses += 1,
-        }
-        if self.keyspace.curve.samples(key.hashed.hash) {
-            self.simulate_read(key, found, false);
-        }
-        found
-    }
-
-    /// Reports the read of a sampled key to the [simulations](crate::store::curve).
-    #[cold]
-    fn simulate_read(&mut self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
-        let sampled = SampledKey { db: self.db, hash: key.hashed.hash, now_ms: self.now_ms };
-        let keyspace = self.keyspace;
-        keyspace.curve.read(sampled, self.db(key), found, counts_access);
-    }
-
-    /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is outdated from now on.
-    #[inline]
-    pub fn find_for_update(&mut self, key: &Key<'_>) -> Option<Found> {
-        let now_ms = self.now_ms;
-        let keeps_expired = self.keeps_expired;
-        let db = self.db(key);
-        if keeps_expired {
-            return db.peek_live(key, now_ms);
-        }
-        let found = db.find(key, now_ms);
-        if found.is_none() {
-            db.remove_stale(key);
-        }
-        found
-    }
-
-    /// Finds a key. Counts neither a hit or miss nor an access.
-    #[inline]
-    pub fn find(&mut self, key: &Key<'_>) -> Option<Found> {
-        let now_ms = self.now_ms;
-        let keeps_expired = self.keeps_expired;
-        let db = self.db(key);
-        if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) }
-    }
-
-    /// Returns the numbers of expired and evicted entries since the start.
-    pub fn removal_stats(&mut self) -> RemovalStats {
-        let mut sum = RemovalStats::default();
-        self.for_each_shard(|_, shard| sum = sum + shard.removals());
-        sum
-    }
-
-    /// Visits the parts of the session's database that exist, with the numbers of their shards. It locks them as
-    /// [`Data::for_each_shard`] does.
-    pub fn for_each_part(&mut self, mut visit: impl FnMut(usize, &mut Db)) {
-        let db = self.db;
-        for number in self.shard_map().database_shards() {
-            self.with_shard(number, |shard| shard.existing_db_mut(db).map(|part| visit(number, part)));
-        }
-    }
-
-    /// Visits the shards of all databases in ascending order. Each shard that is not locked yet is locked during its visit.
-    pub fn for_each_shard(&mut self, mut visit: impl FnMut(usize, &mut Shard)) {
-        for number in 0..self.keyspace.shards() {
-            self.with_shard(number, |shard| visit(number, shard));
-        }
-    }
-
-    /// Visits one shard, which is locked during the visit unless it is already.
-    pub fn with_shard<R>(&mut self, number: usize, visit: impl FnOnce(&mut Shard) -> R) -> R {
-        match self.guard(number) {
-            Some(guard) => visit(guard),
-            None => {
-                debug_assert!(!self.keeps_locks, "the spec of this command needs .all_shards()");
-                visit(&mut self.keyspace.lock(number))
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::channel;
-    use std::thread;
-    use std::time::Duration;
-
-    use super::Data;
-    use crate::store::eviction::policy::Policy;
-    use crate::store::key::ShardMap;
-    use crate::store::keyspace::Keyspace;
-
-    #[test]
-    fn a_locked_shard_is_not_locked_twice() {
-        let (visited, is_visited) = channel();
-        thread::spawn(move || {
-            let keyspace = Keyspace::new(ShardMap::new(1), Policy::NoEviction, 0, 1, 0);
-            let key = keyspace.shard_map().key(b"k");
-            let mut data = Data::new(&keyspace, 0, 0, true);
-            data.lock_key(key);
-            data.with_shard(key.shard, |_| visited.send("the only one")).expect("the test waits");
-            data.unlock();
-            data.lock_shards(0b11);
-            data.with_shard(key.shard, |_| visited.send("one of several")).expect("the test waits");
-        });
-        for expected in ["the only one", "one of several"] {
-            assert_eq!(
-                is_visited.recv_timeout(Duration::from_secs(30)),
-                Ok(expected),
-                "the shard is locked twice"
-            );
-        }
     }
 }

@@ -6,8 +6,8 @@
 //! - `options`: reads the options of a request.
 //! - `session`: the state of a connection.
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
-//! - `context`: the context of a running command, with its locked shards.
-//! - `shard_guards`: the locks of several shards.
+//! - `context`: the context of a running command.
+//! - `data` and `locked_shards`: the keys that it sees, and the locks that it holds.
 //! - `cover`: a node's share of a command on all slots of the cluster.
 //! - `link`: the protocol on a link from a node's gateway, and the state of that link.
 //! - `client_line`: the text that describes a client.
@@ -15,13 +15,14 @@
 pub mod client_line;
 pub mod context;
 pub mod cover;
+pub mod data;
 pub mod keys;
 pub mod link;
+pub(in crate::command) mod locked_shards;
 pub mod options;
 pub mod pending_wait;
 pub mod registry;
 pub mod replicated_writes;
 pub mod session;
-mod shard_guards;
 pub mod spec;
 pub mod subscriptions;

@@ -7,6 +7,7 @@
 use std::fmt::Write;
 use std::sync::OnceLock;
 
+use crate::base::text::same_bytes;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::resp::args::Args;
@@ -203,7 +204,7 @@ impl LastCommand {
     pub fn resolve(&mut self, args: Args<'_>) -> Result<&'static Command, Error> {
         match self.command {
             Some(command)
-                if self.name.get(..self.length) == args.get(0) && command.spec.accepts(args.len()) =>
+                if command.spec.accepts(args.len()) && same_bytes(&self.name[..self.length], &args[0]) =>
             {
                 Ok(command)
             }

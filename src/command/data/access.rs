@@ -4,7 +4,8 @@
 //! all keys ([`Data::get_value`]), which may remove expired ones. It then borrows the values together
 //! ([`Data::peek_value`]).
 
-use crate::command::core::context::{Cx, Data};
+use crate::command::core::context::Cx;
+use crate::command::core::data::Data;
 use crate::command::core::spec::key_spec::KeySpec;
 use crate::config::Config;
 use crate::hub::pubsub::keyspace_events::{self, EventClass, KeyspaceEvent};
@@ -123,7 +124,7 @@ impl Data<'_> {
     #[inline]
     pub fn get_value<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<T::Ref<'_>>, Error> {
         let Some(found) = self.get(key) else { return Ok(None) };
-        T::of_ref(self.db(key).value(found)).map(Some).ok_or(Error::WrongType)
+        T::of_ref(self.read_db(key).value(found)).map(Some).ok_or(Error::WrongType)
     }
 
     /// Returns a key's value unless it has expired, without counting an access. Look the key up first.

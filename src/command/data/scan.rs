@@ -225,7 +225,7 @@ fn walk(
         visited += seen;
         ahead[shard] = step.map_or(END, |step| (step.slot.index() * shards + shard) as u32);
         next = KeyspaceCursor {
-            slot: ahead.iter().copied().fold(end, u32::min),
+            slot: ahead[..shards].iter().copied().fold(end, u32::min),
             position: step.map_or_else(ScanPosition::default, |step| step.position),
         };
     }

@@ -64,7 +64,7 @@ fn check_memory(
     if !command.spec.has(DENYOOM) || session.db != 0 && is_on_other_node(&worker.hub, session.db) {
         return Ok(());
     }
-    let bytes = args.total_bytes();
+    let bytes = args.span_bytes();
     if worker.hub.keyspace.exceeds_pinned_share(bytes) {
         rule_effects::reject_pinned_keys(&worker.hub, session, session.db, command, args)?;
     }

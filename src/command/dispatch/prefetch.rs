@@ -6,6 +6,7 @@
 //! Keys are identified by their address, so the input must stay unchanged until [`Lookahead::clear`].
 
 use crate::base::slot::Slot;
+use crate::command::dispatch::locks::hot_reads::HotKeys;
 use crate::resp::args::Args;
 use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
 use crate::store::key::Key;
@@ -35,15 +36,22 @@ pub struct Lookahead {
     request_keys: Vec<PrefetchTarget>,
     /// The number of the running request.
     request: usize,
-    /// Those of the running command, if it has several.
-    command_keys: Vec<PrefetchTarget>,
+    /// Those of the running command, if it has several, in the order of the arguments.
+    pub command_keys: Vec<PrefetchTarget>,
     pub access: Access,
+    pub hot_keys: HotKeys,
 }
 
 impl Default for Lookahead {
     fn default() -> Self {
         let access = Access::Key(PrefetchDepth::Entry);
-        Self { request_keys: Vec::new(), request: 0, command_keys: Vec::new(), access }
+        Self {
+            request_keys: Vec::new(),
+            request: 0,
+            command_keys: Vec::new(),
+            access,
+            hot_keys: HotKeys::default(),
+        }
     }
 }
 
@@ -64,6 +72,8 @@ impl Lookahead {
         };
         let Some(key) = key else { return PrefetchTarget::NONE };
         let mut target = PrefetchTarget::new(db, &keyspace.map_of(db).key(key));
+        // A hot key is in the cache already, and all workers want the cache line of its lock.
+        target.is_wanted = !self.hot_keys.contains(target.hash());
         if self.access == Access::Key(PrefetchDepth::Member) {
             target.member_hash = element_hash(args.get(MEMBER_AT).unwrap_or_default());
         }
@@ -126,19 +136,10 @@ impl Lookahead {
     }
 
     /// Adds the next key of that command.
-    #[inline]
+    #[inline(always)]
     pub fn add_command_key(&mut self, db: usize, key: &Key<'_>) {
         if self.command_keys.len() < COMMAND_KEYS_MAX {
             self.command_keys.push(PrefetchTarget::new(db, key));
         }
-    }
-
-    /// Prefetches the collected keys, and returns them in the order of the arguments.
-    pub fn prefetch_command_keys(&mut self, keyspace: &Keyspace) -> &[PrefetchTarget] {
-        // One key has no other to overlap with.
-        for batch in self.command_keys.chunks_mut(PREFETCHED_KEYS_MAX).filter(|batch| batch.len() > 1) {
-            keyspace.prefetch_batch(batch, PrefetchDepth::Entry);
-        }
-        &self.command_keys
     }
 }

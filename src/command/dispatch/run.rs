@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use crate::base::slot::Slot;
 use crate::command::admin::{latency, monitor, slowlog};
 use crate::command::cache::{rule_effects, sample};
-use crate::command::core::context::{Cx, Data, WorkerLocal};
+use crate::command::core::context::{Cx, WorkerLocal};
+use crate::command::core::data::Data;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::session::{RunMode, Session};
 use crate::command::core::spec::flags::{ADMIN, SKIP_MONITOR, WRITE};
@@ -75,7 +76,7 @@ pub fn run(
     restrict_expiry(&mut cx);
     cx.data.rules = rules.current(&cx.hub.rules);
     cx.data.event_classes = cx.hub.keyspace_events.enabled_classes();
-    locks::lock(&mut cx.data, lookahead, command, args, slot);
+    locks::lock(&mut cx, lookahead, args);
     // EXEC locks its shards itself, and then checks ownership.
     let admitted = if command.spec.multi == MultiRule::Exec {
         Ok(())
@@ -83,12 +84,15 @@ pub fn run(
         let changes_all = locks::changes_all_keys(&cx);
         locks::recheck_ownership(&mut cx, changes_all)
     };
-    let result = admitted.and_then(|()| call(&mut cx, command, args));
+    let result = match admitted {
+        Ok(()) => call(&mut cx, command, args),
+        Err(error) => Err(error),
+    };
     // Another key has a wrong type, but none has data, so the client stays blocked.
     let is_wrong_type = cx.session.run_mode == RunMode::Rerun && result == Err(Error::WrongType);
     let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, args);
     locks::unlock(&mut cx);
-    if cx.worker.released_shards != 0 {
+    if cx.worker.released_shards.is_some() {
         wake_waiters(&mut cx);
     }
     if cx.must_retry {
@@ -122,7 +126,7 @@ pub fn run(
 /// command locks shards while it holds its own wait state.
 #[cold]
 fn wake_waiters(cx: &mut Cx<'_>) {
-    let released = std::mem::take(&mut cx.worker.released_shards);
+    let released = cx.worker.released_shards.take().unwrap_or_default();
     cx.hub.cluster.wake_waiting_clients();
     for waiter in &cx.hub.clients.blocked.waiters_on_shards(released) {
         waiter.request_retry();

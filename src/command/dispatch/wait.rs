@@ -164,7 +164,7 @@ fn join_queues(cx: &mut Cx<'_>, names: &[&[u8]], ticket: Option<u64>) -> Arc<Wai
         cx.data.db(&key).add_blocked_client(name);
         keys.push((db, name.into()));
     }
-    cx.hub.clients.blocked.register(&cx.session.client, waits_for, keys, cx.data.locked_mask(), ticket)
+    cx.hub.clients.blocked.register(&cx.session.client, waits_for, keys, cx.data.locked_shards(), ticket)
 }
 
 /// Returns the data that a command waits for. Without the flag `BLOCKING`, a command waits only under GUARD.

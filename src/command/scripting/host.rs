@@ -257,11 +257,9 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         command: &Command,
         args: Args<'_>,
     ) -> Result<Option<Error>, run_control::ScriptStopReason> {
-        let wanted = locks::lock_mask(&self.cx.data, command, args, true);
-        let mut missing = wanted & !self.cx.data.locked_mask();
-        while missing != 0 {
-            self.script_run.lock_undeclared(self.cx, missing.trailing_zeros() as usize)?;
-            missing &= missing - 1;
+        let wanted = locks::needed_shards(&self.cx.data, command, args, true);
+        for shard in wanted.without(self.cx.data.locked_shards()) {
+            self.script_run.lock_undeclared(self.cx, shard)?;
         }
         let is_served = !self.cx.worker.is_cluster_member || self.enter_slots(command, args);
         Ok((!is_served).then_some(NOT_LOCAL))
@@ -315,10 +313,10 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     /// Whether the node holds its lease. The batch's check suffices until the script releases its locks
     /// between commands; after that every command checks again.
     fn is_leased(&self) -> bool {
-        match self.cx.data.reserved_shards() {
-            0 => self.cx.worker.has_lease,
-            _ => self.cx.hub.cluster.router.is_leased(self.cx.worker.clock.boot_ns()),
+        if self.cx.data.reserved_shards().is_empty() {
+            return self.cx.worker.has_lease;
         }
+        self.cx.hub.cluster.router.is_leased(self.cx.worker.clock.boot_ns())
     }
 
     fn abort(&mut self, stop: run_control::ScriptStopReason) -> ScriptAbort {

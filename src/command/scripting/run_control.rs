@@ -35,6 +35,7 @@ use crate::command::dispatch::locks;
 use crate::hub::scripting::running::{RunningScript, ScriptKind};
 use crate::hub::shutdown_signal::ShutdownMode;
 use crate::resp::args::Args;
+use crate::store::shard::set::ShardSet;
 
 /// Longest time that a script holds its shards' locks before it reserves the shards instead.
 const LOCK_HOLD_MAX_NS: u64 = 1_000_000;
@@ -175,7 +176,7 @@ impl<'a> ScriptRun<'a> {
 
     /// Releases the locks again if the shards are reserved. Call after each command.
     pub fn after_command(&self, cx: &mut Cx<'_>) {
-        if cx.data.reserved_shards() != 0 {
+        if !cx.data.reserved_shards().is_empty() {
             locks::unlock(cx);
         }
     }
@@ -185,10 +186,10 @@ impl<'a> ScriptRun<'a> {
     /// # Errors
     /// Another script has reserved the shard and kept it for 10 attempts, 1 ms apart.
     pub fn lock_undeclared(&mut self, cx: &mut Cx<'_>, shard: usize) -> Result<(), ScriptStopReason> {
-        if cx.data.reserved_shards() == 0 && cx.data.try_lock_shard(shard) {
+        if cx.data.reserved_shards().is_empty() && cx.data.try_lock_shard(shard) {
             return Ok(());
         }
-        if cx.data.reserved_shards() >> shard & 1 != 0 {
+        if cx.data.reserved_shards().contains(shard) {
             return Ok(());
         }
         let run = Arc::clone(self.register(cx));
@@ -198,16 +199,16 @@ impl<'a> ScriptRun<'a> {
             if attempt > 0 {
                 std::thread::sleep(LOCK_RETRY_DELAY);
             }
-            cx.data.lock_shards(cx.data.reserved_shards() | 1 << shard);
-            if keyspace.reserved_shards() >> shard & 1 == 0 {
-                cx.hub.scripting.running.reserve(keyspace, &run, 1 << shard);
-                cx.data.reserve_shards(1 << shard);
+            cx.data.lock_shards(cx.data.reserved_shards() | ShardSet::of(shard));
+            if !keyspace.is_reserved(shard) {
+                cx.hub.scripting.running.reserve(keyspace, &run, ShardSet::of(shard));
+                cx.data.reserve_shards(ShardSet::of(shard));
                 return Ok(());
             }
             cx.data.unlock();
         }
         // The other script may never end.
-        let is_held_long = cx.hub.scripting.running.busy_error(1 << shard).is_some();
+        let is_held_long = cx.hub.scripting.running.busy_error(ShardSet::of(shard)).is_some();
         if is_held_long || !self.may_restart() {
             return Err(ScriptStopReason::LockConflict);
         }
@@ -235,7 +236,7 @@ impl<'a> ScriptRun<'a> {
         cx.data.relock_reserved();
         let reserved = cx.data.release_reserved();
         cx.hub.scripting.running.unregister(&cx.hub.keyspace, &run);
-        cx.worker.released_shards |= reserved;
+        cx.worker.note_released(reserved);
     }
 
     /// Registers the run, so that SCRIPT KILL and FUNCTION STATS can see it.
@@ -253,13 +254,13 @@ impl<'a> ScriptRun<'a> {
 
     /// Reserves the locked shards, unless that was done before, and releases their locks.
     fn release_locks(&mut self, cx: &mut Cx<'_>) {
-        if cx.data.reserved_shards() == 0 {
-            let mask = cx.data.locked_mask();
+        if cx.data.reserved_shards().is_empty() {
+            let shards = cx.data.locked_shards();
             let run = Arc::clone(self.register(cx));
             let router = &cx.hub.cluster.router;
             self.released_at = Some((router.view_version(), router.view().table.version));
-            cx.hub.scripting.running.reserve(&cx.hub.keyspace, &run, mask);
-            cx.data.reserve_shards(mask);
+            cx.hub.scripting.running.reserve(&cx.hub.keyspace, &run, shards);
+            cx.data.reserve_shards(shards);
         }
         locks::unlock(cx);
     }

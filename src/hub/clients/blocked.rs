@@ -17,6 +17,7 @@ use dashmap::DashMap;
 
 use crate::base::lock::{Mutex, MutexGuard};
 use crate::hub::clients::{Client, signal};
+use crate::store::shard::set::ShardSet;
 
 /// Conditions that a blocked client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +81,8 @@ pub struct Waiter {
     pub kind: WaitKind,
     /// Without duplicates.
     pub keys: Vec<BlockedKey>,
-    /// Bit set of the shards that the command locks, including those of keys that it would change.
-    shard_mask: u64,
+    /// The shards that the command locks, including those of keys that it would change.
+    shards: ShardSet,
     state: Mutex<WaitState>,
 }
 
@@ -90,7 +91,14 @@ impl Waiter {
     pub fn for_offload(client: &Arc<Client>) -> Arc<Self> {
         let client = Arc::clone(client);
         let state = Mutex::new(WaitState::Registering);
-        Arc::new(Self { ticket: 0, client, kind: WaitKind::List, keys: Vec::new(), shard_mask: 0, state })
+        Arc::new(Self {
+            ticket: 0,
+            client,
+            kind: WaitKind::List,
+            keys: Vec::new(),
+            shards: ShardSet::EMPTY,
+            state,
+        })
     }
 
     /// Takes the request, on the thread that runs it. `None` if the client is no longer waiting.
@@ -219,13 +227,13 @@ impl BlockedClients {
         client: &Arc<Client>,
         kind: WaitKind,
         keys: Vec<BlockedKey>,
-        shards: u64,
+        shards: ShardSet,
         ticket: Option<u64>,
     ) -> Arc<Waiter> {
         let ticket = ticket.unwrap_or_else(|| self.last_ticket.fetch_add(1, Ordering::Relaxed) + 1);
         let client = Arc::clone(client);
         let state = Mutex::new(WaitState::Registering);
-        let waiter = Arc::new(Waiter { ticket, client, kind, keys, shard_mask: shards, state });
+        let waiter = Arc::new(Waiter { ticket, client, kind, keys, shards, state });
         for key in &waiter.keys {
             let mut queues = self.by_key.entry(key.clone()).or_default();
             queues[kind as usize].insert(ticket, Arc::clone(&waiter));
@@ -243,8 +251,8 @@ impl BlockedClients {
         let state = Mutex::new(WaitState::Waiting(Box::new(())));
         let kind = WaitKind::List;
         let keys = Vec::new();
-        let shards = 0;
-        let waiter = Arc::new(Waiter { ticket, client, kind, keys, shard_mask: shards, state });
+        let shards = ShardSet::EMPTY;
+        let waiter = Arc::new(Waiter { ticket, client, kind, keys, shards, state });
         self.by_client.insert(waiter.client.id, Arc::clone(&waiter));
         waiter
     }
@@ -294,8 +302,8 @@ impl BlockedClients {
     }
 
     /// All clients whose commands need one of the shards in this bit set.
-    pub fn waiters_on_shards(&self, shards: u64) -> Vec<Arc<Waiter>> {
-        let matching = self.by_client.iter().filter(|entry| entry.value().shard_mask & shards != 0);
+    pub fn waiters_on_shards(&self, shards: ShardSet) -> Vec<Arc<Waiter>> {
+        let matching = self.by_client.iter().filter(|entry| entry.value().shards.intersects(shards));
         matching.map(|entry| Arc::clone(entry.value())).collect()
     }
 

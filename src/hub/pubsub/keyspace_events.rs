@@ -16,8 +16,10 @@ use smallvec::SmallVec;
 use crate::base::limits::SHARDS_MAX;
 use crate::base::lock::{Condvar, Mutex, RwLock};
 use crate::config::choices::KeyspaceEvents;
-use crate::store::keyspace::{Keyspace, ShardGuard};
+use crate::store::keyspace::Keyspace;
 use crate::store::observe::events::{KeyEvent, ShardEvent};
+use crate::store::shard::guard::ShardGuard;
+use crate::store::shard::set::ShardSet;
 
 /// Event classes of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,10 +203,7 @@ impl EventDispatcher {
 
     /// Delivers the events that the store recorded outside of commands. The caller must hold no shard lock.
     pub fn publish_store_events(&self, keyspace: &Keyspace) {
-        let mut shards = keyspace.take_shards_with_events();
-        while shards != 0 {
-            let number = shards.trailing_zeros() as usize;
-            shards &= shards - 1;
+        for number in keyspace.take_shards_with_events() {
             self.unlock_and_publish(keyspace.lock(number), Vec::new());
         }
     }
@@ -215,18 +214,16 @@ impl EventDispatcher {
         let enabled = self.enabled_classes();
         let events = shard.take_events().into_iter().map(KeyspaceEvent::from);
         let events = events.filter(|event| enabled & event.class as u32 != 0).chain(later).collect();
-        let delivery = self.queue(1 << shard.number(), events);
+        let delivery = self.queue(ShardSet::of(shard.number()), events);
         drop(shard);
         drop(delivery);
     }
 
-    /// Queues the events of a command for delivery. The caller holds the locks of `shards`, a bit set.
-    pub fn queue(&self, mut shards: u64, changes: Vec<KeyspaceEvent>) -> Delivery<'_> {
+    /// Queues the events of a command for delivery. The caller holds the locks of `shards`.
+    pub fn queue(&self, shards: ShardSet, changes: Vec<KeyspaceEvent>) -> Delivery<'_> {
         let mut taken = SmallVec::new();
-        while shards != 0 {
-            let shard = shards.trailing_zeros() as usize;
+        for shard in shards {
             taken.push((shard, self.queues[shard].taken.fetch_add(1, Ordering::Relaxed)));
-            shards &= shards - 1;
         }
         Delivery { events: self, changes, places: Places { queues: &self.queues, taken } }
     }

@@ -9,7 +9,7 @@
 //! the shards.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use crate::base::limits::OFFLOADED_SCRIPTS_MAX;
@@ -18,6 +18,7 @@ use crate::hub::clients::blocked::Waiter;
 use crate::resp::error::Error;
 use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
+use crate::store::shard::set::{AtomicShardSet, ShardSet};
 
 /// Kind of a script; it decides between SCRIPT KILL and FUNCTION KILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +47,7 @@ pub struct RunningScript {
     /// Monotonic time.
     pub started_ns: u64,
     /// Shards reserved without holding their locks.
-    reserved_shards: AtomicU64,
+    reserved_shards: AtomicShardSet,
     /// `UNDECIDED`, `HAS_WRITTEN` or `KILLED`; the first decision stands.
     decision: AtomicU8,
     over_threshold: AtomicBool,
@@ -60,7 +61,7 @@ impl RunningScript {
             name,
             command,
             started_ns,
-            reserved_shards: AtomicU64::new(0),
+            reserved_shards: AtomicShardSet::default(),
             decision: AtomicU8::new(UNDECIDED),
             over_threshold: AtomicBool::new(false),
         })
@@ -126,14 +127,14 @@ impl RunningScripts {
     }
 
     /// Reserves more shards for a script. The caller holds their locks, and none of them is reserved yet.
-    pub fn reserve(&self, keyspace: &Keyspace, run: &RunningScript, mask: u64) {
-        keyspace.reserve_shards(mask);
-        run.reserved_shards.fetch_or(mask, Ordering::Relaxed);
+    pub fn reserve(&self, keyspace: &Keyspace, run: &RunningScript, shards: ShardSet) {
+        keyspace.reserve_shards(shards);
+        run.reserved_shards.add(shards);
     }
 
     /// Removes a script and its reservations. The caller holds the locks of its reserved shards.
     pub fn unregister(&self, keyspace: &Keyspace, run: &Arc<RunningScript>) {
-        keyspace.end_reservation(run.reserved_shards.swap(0, Ordering::Relaxed));
+        keyspace.end_reservation(run.reserved_shards.take(ShardSet::ALL));
         self.scripts.lock().retain(|other| !Arc::ptr_eq(other, run));
         if run.over_threshold.load(Ordering::Relaxed) {
             self.over_threshold.fetch_sub(1, Ordering::Relaxed);
@@ -164,9 +165,9 @@ impl RunningScripts {
     }
 
     /// The BUSY error for a command that needs these shards, if a script over `busy-reply-threshold` has reserved
-    /// one. If all bits are set, any such script counts.
-    pub fn busy_error(&self, mask: u64) -> Option<Error> {
-        self.busy_error_where(|reserved| mask == u64::MAX || reserved & mask != 0)
+    /// one. With [`ShardSet::ALL`], any such script counts.
+    pub fn busy_error(&self, shards: ShardSet) -> Option<Error> {
+        self.busy_error_where(|reserved| shards == ShardSet::ALL || reserved.intersects(shards))
     }
 
     /// As [`Self::busy_error`], for any script in the shards of a database. A script without shards counts as one in the
@@ -174,14 +175,14 @@ impl RunningScripts {
     pub fn busy_error_in(&self, database: &ShardMap) -> Option<Error> {
         let has_hash_slots = database.database_slot().is_none();
         self.busy_error_where(|reserved| {
-            reserved & database.database_mask() != 0 || reserved == 0 && has_hash_slots
+            reserved.intersects(database.database_set()) || reserved.is_empty() && has_hash_slots
         })
     }
 
-    fn busy_error_where(&self, is_meant: impl Fn(u64) -> bool) -> Option<Error> {
+    fn busy_error_where(&self, is_meant: impl Fn(ShardSet) -> bool) -> Option<Error> {
         let runs = self.scripts.lock();
         let mut slow = runs.iter().filter(|run| run.over_threshold.load(Ordering::Relaxed));
-        let run = slow.find(|run| is_meant(run.reserved_shards.load(Ordering::Relaxed)))?;
+        let run = slow.find(|run| is_meant(run.reserved_shards.load()))?;
         Some(busy_error_for(run.kind))
     }
 
@@ -231,6 +232,7 @@ mod tests {
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
     use crate::store::keyspace::Keyspace;
+    use crate::store::shard::set::ShardSet;
 
     fn run(kind: ScriptKind, started_ns: u64) -> std::sync::Arc<RunningScript> {
         RunningScript::new(kind, "name".to_owned(), Vec::new(), started_ns)
@@ -242,16 +244,16 @@ mod tests {
         let running = RunningScripts::default();
         let script = run(ScriptKind::Script, 5);
         running.register(&script);
-        running.reserve(&keyspace, &script, 0b101);
-        assert_eq!(keyspace.reserved_shards(), 0b101);
-        assert_eq!((running.busy_error(0b100), running.any_over_threshold()), (None, false));
+        running.reserve(&keyspace, &script, ShardSet::from_iter([0, 2]));
+        assert_eq!(keyspace.reserved_shards(), ShardSet::from_iter([0, 2]));
+        assert_eq!((running.busy_error(ShardSet::of(2)), running.any_over_threshold()), (None, false));
         running.mark_over_threshold(&script);
         running.mark_over_threshold(&script);
-        assert_eq!(running.busy_error(0b100), Some(Error::BusyScript));
-        assert_eq!(running.busy_error(0b010), None);
-        assert_eq!(running.busy_error(u64::MAX), Some(Error::BusyScript));
+        assert_eq!(running.busy_error(ShardSet::of(2)), Some(Error::BusyScript));
+        assert_eq!(running.busy_error(ShardSet::of(1)), None);
+        assert_eq!(running.busy_error(ShardSet::ALL), Some(Error::BusyScript));
         running.unregister(&keyspace, &script);
-        assert_eq!((keyspace.reserved_shards(), running.any_over_threshold()), (0, false));
+        assert_eq!((keyspace.has_reservations(), running.any_over_threshold()), (false, false));
     }
 
     #[test]

@@ -23,6 +23,7 @@ use crate::peer::replication::checksum::{checksums, digest_seed, key_checksums, 
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::task_yield::wait_for_shards;
 use crate::store::index::ScanPosition;
+use crate::store::shard::set::ShardSet;
 use crate::store::transfer::digest::KEY_BYTES;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
@@ -242,7 +243,7 @@ impl<'a> KeySampler<'a> {
     /// The keys whose checksums differ once the replica has the changes until now; none if the replica lags.
     async fn differences(&self, names: Vec<Vec<u8>>) -> Vec<KeyDifference> {
         let keyspace = &self.node.hub().keyspace;
-        wait_for_shards(keyspace, 1 << keyspace.shard_map().shard_of(self.slot)).await;
+        wait_for_shards(keyspace, ShardSet::of(keyspace.shard_map().shard_of(self.slot))).await;
         let positions = self.node.streams().log_positions(&SlotSet::from_iter([self.slot]));
         sleep(Duration::from_millis(SETTLE_MS)).await;
         if names.is_empty() || !self.node.streams().has_applied(self.replica, &positions) {

@@ -27,6 +27,7 @@ use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::peer::slots::pause::Pause;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
+use crate::store::shard::set::ShardSet;
 use crate::store::transfer::export::SlotExport;
 use crate::store::transfer::send_buffer::SendBuffer;
 
@@ -67,7 +68,7 @@ pub struct FirstCopy<'a> {
     to: NodeProcess,
     slots: SlotSet,
     /// Shards of the slots, as bits.
-    shards: u64,
+    shards: ShardSet,
     /// The slot table at the begin.
     table: Arc<SlotTable>,
     number: u64,
@@ -340,9 +341,9 @@ impl<'a> FirstCopy<'a> {
         let shards = self.shards;
         let slots = self.slots.clone();
         let mut pause = None;
-        for shard in (0..hub.keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
+        for shard in shards {
             loop {
-                wait_for_shards(&hub.keyspace, 1 << shard).await;
+                wait_for_shards(&hub.keyspace, ShardSet::of(shard)).await;
                 self.check_current()?;
                 let now_ms = hub.clock.wall_ms();
                 if let Some(first) =

@@ -11,6 +11,7 @@ use crate::peer::rpc::message::{CopyRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::index::ScanPosition;
+use crate::store::shard::set::ShardSet;
 use crate::store::transfer::export::UNCHANGED_KEYS_MAX;
 use crate::store::transfer::import::{LostKey, SlotImport};
 
@@ -27,7 +28,7 @@ pub struct IncomingCopy {
     pub request: CopyRequest,
     pub slots: SlotSet,
     /// Shards of the slots, as bits.
-    shards: u64,
+    shards: ShardSet,
     /// Slots with old keys that were not listed yet, and the position in the last one.
     unlisted: Vec<Slot>,
     position: ScanPosition,

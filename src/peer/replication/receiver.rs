@@ -33,6 +33,7 @@ use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{run_blocking, wait_for_shards, yield_to_others};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::peer_error::PeerError;
+use crate::store::shard::set::ShardSet;
 use crate::store::transfer::import::{ImportError, LostKey, SlotImport};
 
 /// Bytes that a primary may send before they are applied. One message may exceed them.
@@ -525,12 +526,12 @@ impl ReplicaReceiver {
         Ok(())
     }
 
-    /// Applies records of these shards, given as bits, in steps. Long steps run on another thread.
+    /// Applies records of these shards in steps. Long steps run on another thread.
     async fn apply_records(
         &self,
         import: &mut SlotImport,
         mut records: Bytes,
-        shards: u64,
+        shards: ShardSet,
     ) -> Result<(), ImportError> {
         let mut steps = 0;
         while !records.is_empty() {

@@ -18,6 +18,7 @@ use crate::peer::replication::streams::UnsealedShards;
 use crate::peer::rpc::message::RpcResponse;
 use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
 use crate::store::keyspace::Keyspace;
+use crate::store::shard::set::ShardSet;
 
 /// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
 /// over more writes, but a crash loses more of them.
@@ -43,7 +44,7 @@ pub async fn seal_blocks(node: Arc<Node>) {
     let mut changed_ns = 0;
     loop {
         streams.wait_until_logging().await;
-        if unsealed.unfinished == 0 {
+        if unsealed.unfinished.is_empty() {
             let is_idle = hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
             let pause_ms = if is_idle { IDLE_GATHER_MS } else { GATHER_MS };
             let flush = hub.replication.flush_requests().notified();
@@ -51,11 +52,11 @@ pub async fn seal_blocks(node: Arc<Node>) {
             let _ = timeout(Duration::from_millis(pause_ms), flush).await;
         }
         let changed = hub.keyspace.take_logged_shards();
-        if changed != 0 {
+        if !changed.is_empty() {
             changed_ns = hub.clock.mono_ns();
         }
         unsealed = streams.seal(changed | unsealed.all());
-        if unsealed.long != 0 {
+        if !unsealed.long.is_empty() {
             let hub = Arc::clone(hub);
             run_blocking(move || seal_units(&hub.keyspace, unsealed.long)).await;
             unsealed = streams.seal(unsealed.all());
@@ -64,12 +65,12 @@ pub async fn seal_blocks(node: Arc<Node>) {
     }
 }
 
-/// Encodes all pending changes of the shards in this bit mask. Skips a shard that a command or script has locked:
+/// Encodes all pending changes of these shards. Skips a shard that a command or script has locked:
 /// waiting for its lock would delay the replication of all other shards.
-fn seal_units(keyspace: &Keyspace, shards: u64) {
-    for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
+fn seal_units(keyspace: &Keyspace, shards: ShardSet) {
+    for shard in shards {
         while let Some(mut guard) = keyspace.try_lock_for(shard, LOCK_WAIT) {
-            let is_reserved = keyspace.reserved_shards() >> shard & 1 != 0;
+            let is_reserved = keyspace.is_reserved(shard);
             if is_reserved || guard.seal().is_none_or(|block| block.ends_unit) {
                 break;
             }

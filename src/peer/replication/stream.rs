@@ -11,6 +11,7 @@ use crate::base::slot::Slot;
 use crate::cluster::slot_set::SlotSet;
 use crate::peer::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
 use crate::store::keyspace::Keyspace;
+use crate::store::shard::set::ShardSet;
 use crate::store::transfer::block::BlockReader;
 
 /// Approximate length of a message. Longer blocks are split.
@@ -36,7 +37,7 @@ pub struct Stream {
     pub counted: SlotSet,
     /// Shards in which the replica lacks slots for which replies wait, as bits. No block counts as applied
     /// there.
-    lacking: u64,
+    lacking: ShardSet,
     shards: Vec<ShardPosition>,
     in_flight: VecDeque<SentMessage>,
     in_flight_bytes: usize,
@@ -98,7 +99,7 @@ impl Stream {
             opening: 0,
             slots: SlotSet::default(),
             counted: SlotSet::default(),
-            lacking: 0,
+            lacking: ShardSet::EMPTY,
             shards: vec![ShardPosition::default(); shards],
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
@@ -129,7 +130,7 @@ impl Stream {
     pub fn open(&mut self, number: u64, slots: &SlotSet, blocks: &[(u8, u64)], credit: usize) {
         self.close();
         if !self.slots.is_subset(slots) {
-            self.lacking = u64::MAX;
+            self.lacking = ShardSet::ALL;
         }
         self.slots = self.slots.intersection(slots);
         for &(shard, applied) in blocks {
@@ -161,7 +162,7 @@ impl Stream {
     pub fn forget_unused_shards(&mut self, keyspace: &Keyspace) {
         let used = keyspace.shard_map().shards_of(self.slots.iter());
         for (shard, position) in self.shards.iter_mut().enumerate() {
-            if used >> shard & 1 == 0 {
+            if !used.contains(shard) {
                 let ShardPosition { held, repaired_by, .. } = *position;
                 *position = ShardPosition { held, repaired_by, ..ShardPosition::default() };
             }
@@ -417,8 +418,7 @@ impl Stream {
     /// Sets the slots for which replies wait for the replica. If it lacks one of them, it may have an old copy.
     /// Then no write in this shard counts as applied, until the slot no longer does.
     pub fn set_counted(&mut self, counted: &SlotSet, shard_of: impl Fn(Slot) -> usize) {
-        let lacking =
-            counted.without(&self.slots).iter().fold(0, |shards, slot| shards | 1 << shard_of(slot));
+        let lacking = counted.without(&self.slots).iter().map(shard_of).collect();
         if std::mem::replace(&mut self.lacking, lacking) != lacking {
             for shard in 0..self.shards.len() {
                 self.report_applied(shard);
@@ -429,7 +429,7 @@ impl Stream {
     /// Reports the last applied block of a shard, unless the replica lacks keys there.
     fn report_applied(&mut self, shard: usize) {
         let ShardPosition { next, applied, repaired_by, .. } = self.shards[shard];
-        if next != 0 && applied >= repaired_by && self.lacking >> shard & 1 == 0 {
+        if next != 0 && applied >= repaired_by && !self.lacking.contains(shard) {
             self.applied.push((shard as u8, applied));
         }
     }

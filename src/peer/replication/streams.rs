@@ -18,6 +18,7 @@ use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
 use crate::store::local_slot::LocalSlot;
+use crate::store::shard::set::ShardSet;
 use crate::store::transfer::import::LostKey;
 use crate::store::transfer::log::SealCost;
 
@@ -54,7 +55,7 @@ struct StreamsState {
     /// For each shard, the bytes of its backlog.
     backlog: Vec<usize>,
     /// Shards with sealed blocks, as bits.
-    unreleased: u64,
+    unreleased: ShardSet,
     /// For each shard, the number of the first block that is not sealed.
     sealed: Vec<u64>,
     history: SealHistory,
@@ -84,16 +85,16 @@ impl StreamsState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UnsealedShards {
     /// Shards with a long unit. Continue after a short pause.
-    pub unfinished: u64,
+    pub unfinished: ShardSet,
     /// Shards that a script has reserved, or that a long command has locked.
-    pub reserved: u64,
+    pub reserved: ShardSet,
     /// Shards with a large collection to encode. Seal them on another thread. The next call publishes their blocks.
-    pub long: u64,
+    pub long: ShardSet,
 }
 
 impl UnsealedShards {
     /// All these shards.
-    pub fn all(self) -> u64 {
+    pub fn all(self) -> ShardSet {
         self.unfinished | self.reserved | self.long
     }
 }
@@ -107,7 +108,7 @@ impl ReplicaStreams {
             joining: BTreeMap::new(),
             copy_turns: BTreeMap::new(),
             backlog: vec![0; hub.keyspace.shards()],
-            unreleased: 0,
+            unreleased: ShardSet::EMPTY,
             sealed: vec![0; hub.keyspace.shards()],
             history: SealHistory::default(),
             logged: SlotSet::default(),
@@ -326,8 +327,8 @@ impl ReplicaStreams {
         }
     }
 
-    /// Seals the changes of these shards, given as bits, and wakes the tasks that send them.
-    pub fn seal(&self, shards: u64) -> UnsealedShards {
+    /// Seals the changes of these shards, and wakes the tasks that send them.
+    pub fn seal(&self, shards: ShardSet) -> UnsealedShards {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
         state.note_time(self.hub.clock.mono_ns());
@@ -336,16 +337,16 @@ impl ReplicaStreams {
         let shards = shards | *unreleased;
         let mut unsealed = UnsealedShards::default();
         let mut has_changes = false;
-        for shard in (0..keyspace.shards()).filter(|shard| shards >> shard & 1 != 0) {
+        for shard in shards {
             let guard = keyspace.try_lock_for(shard, LOCK_WAIT);
-            let Some(mut guard) = guard.filter(|_| keyspace.reserved_shards() >> shard & 1 == 0) else {
-                unsealed.reserved |= 1 << shard;
+            let Some(mut guard) = guard.filter(|_| !keyspace.is_reserved(shard)) else {
+                unsealed.reserved.insert(shard);
                 continue;
             };
             if guard.seal_cost() > SealCost::Low {
-                unsealed.long |= 1 << shard;
+                unsealed.long.insert(shard);
             } else if guard.seal().is_some_and(|block| !block.ends_unit) {
-                unsealed.unfinished |= 1 << shard;
+                unsealed.unfinished.insert(shard);
             }
             // Another thread may have sealed blocks, and the log may have dropped its changes.
             let end = guard.open_block();
@@ -364,7 +365,7 @@ impl ReplicaStreams {
                 guard.release_blocks(others.filter(|first| *first > needed).min().unwrap_or(end));
                 backlog[shard] = guard.backlog_bytes();
             }
-            *unreleased = *unreleased & !(1 << shard) | u64::from(needed < end) << shard;
+            if needed < end { unreleased.insert(shard) } else { unreleased.remove(shard) }
         }
         if has_changes {
             for (_, wake) in streams.values() {
@@ -415,7 +416,7 @@ impl ReplicaStreams {
         for (to, slots) in replicas.iter().filter(|(_, slots)| !slots.is_empty()) {
             let shards = keyspace.shard_map().shards_of(slots.iter());
             self.with_stream(*to, |(stream, ..)| {
-                stream.adopt(slots, first.iter().copied().filter(|(shard, _)| shards >> shard & 1 != 0))
+                stream.adopt(slots, first.iter().copied().filter(|(shard, _)| shards.contains(*shard)))
             });
         }
     }
@@ -558,8 +559,7 @@ impl ReplicaStreams {
     pub fn log_positions(&self, slots: &SlotSet) -> Vec<u64> {
         let keyspace = &self.hub.keyspace;
         let shards = keyspace.shard_map().shards_of(slots.iter());
-        let position =
-            |shard| (shards >> shard & 1 != 0).then(|| keyspace.lock(shard).log_position()).flatten();
+        let position = |shard| shards.contains(shard).then(|| keyspace.lock(shard).log_position()).flatten();
         (0..keyspace.shards()).map(|shard: usize| position(shard).unwrap_or(0)).collect()
     }
 

@@ -352,7 +352,7 @@ impl SlotOwnership {
         self.hub.cluster.router.stop_serving(slots);
         let layout = self.hub.keyspace.shard_map();
         let shards = layout.shards_of(slots.iter());
-        for shard in (0..layout.shards()).filter(|shard| shards >> shard & 1 != 0) {
+        for shard in shards {
             drop(self.hub.keyspace.lock(shard));
         }
     }

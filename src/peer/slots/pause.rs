@@ -37,6 +37,6 @@ impl SlotOwnership {
     /// Whether a script runs in a shard of these slots without holding its lock.
     pub fn has_running_script(&self, slots: &SlotSet) -> bool {
         let keyspace = &self.hub.keyspace;
-        keyspace.reserved_shards() & keyspace.shard_map().shards_of(slots.iter()) != 0
+        keyspace.reserved_shards().intersects(keyspace.shard_map().shards_of(slots.iter()))
     }
 }

@@ -15,6 +15,7 @@ use crate::command::core::session::Closing;
 use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
 use crate::resp::ahead::ScannedRequests;
 use crate::resp::args::Args;
+use crate::resp::long_input::LongInput;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::Reply;
 use crate::resp::request::{RequestLimits, Scan};
@@ -23,6 +24,7 @@ use crate::server::connection::held::hold;
 use crate::server::connection::scratch::{Executor, Scratch, reply_buffer};
 use crate::server::gateway::GatewayContext;
 use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchTarget};
+use crate::store::memory::arena::CELL_BYTES_MAX;
 
 impl Connection {
     /// Executes requests from the connection's own buffer.
@@ -38,9 +40,21 @@ impl Connection {
         let input = mem::take(&mut self.movable.input);
         let Scratch { worker, scanned, output, .. } = scratch;
         let executor = Executor { worker, scanned, output };
-        self.movable.consumed += self.execute(&input[self.movable.consumed..], None, executor, budget);
-        if self.movable.consumed < input.len() {
+        let start = self.movable.consumed;
+        // A value can keep the buffer only if the buffer was filled for its request alone.
+        let (input, consumed) = if start == 0 && input.len() > CELL_BYTES_MAX {
+            let input = LongInput::new(input);
+            executor.worker.state.long_input = Some(input.clone());
+            let used = self.execute(input.as_ref(), None, executor, budget);
+            scratch.worker.state.long_input = None;
+            input.into_rest(used)
+        } else {
+            let used = self.execute(&input[start..], None, executor, budget);
+            (input, start + used)
+        };
+        if consumed < input.len() {
             self.movable.input = input;
+            self.movable.consumed = consumed;
         } else {
             self.movable.consumed = 0;
         }

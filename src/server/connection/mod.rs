@@ -436,9 +436,14 @@ fn write(
             ready!(stream.poll_flush(cx))?;
             return if held_bytes == 0 { Poll::Ready(Ok(())) } else { Poll::Pending };
         }
-        let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
-        let filled = reply.slices_within(sendable_bytes, &mut slices);
-        let written = ready!(stream.poll_write(cx, &slices[..filled]))?;
+        let written = ready!(match reply.contiguous() {
+            Some(bytes) => stream.poll_write(cx, &[IoSlice::new(&bytes[..sendable_bytes])]),
+            None => {
+                let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
+                let filled = reply.slices_within(sendable_bytes, &mut slices);
+                stream.poll_write(cx, &slices[..filled])
+            }
+        })?;
         if written == 0 {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }

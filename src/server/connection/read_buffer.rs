@@ -8,11 +8,15 @@ use std::task::{Context, Poll};
 use super::{Connection, ConnectionState, NextStep, TurnBudget, exceeds};
 use crate::base::limits::{READ_BYTES, READ_GROWTH_BYTES, READ_MIN_BYTES};
 use crate::command::core::context::WorkerLocal;
+use crate::command::dispatch::prefetch::Access;
 use crate::hub::clients::Client;
 use crate::hub::events::action::Cause;
 use crate::resp::error::ProtocolError;
 use crate::server::connection::scratch::{Executor, Scratch, reply_buffer};
 use crate::store::index::prefetch::PrefetchTarget;
+
+/// Room behind a long argument, for options such as `EX 3600`. Otherwise the buffer would have to grow once more.
+const OPTIONS_BYTES: usize = 128;
 
 impl Connection {
     /// Reads into the worker's buffer, executes the complete requests and keeps the rest. The connection has no
@@ -34,7 +38,9 @@ impl Connection {
             Poll::Ready(end) => return self.on_read_end(end),
         };
         count_read(worker, &self.guard.client, length);
-        if self.movable.unsent.is_none() && self.pipeline.is_none() {
+        // A command with several keys prefetches them itself.
+        let has_one_key = worker.lookahead.access != Access::SeveralKeys;
+        if self.movable.unsent.is_none() && self.pipeline.is_none() && has_one_key {
             self.batched = batch.add(&input[..length], |copy| {
                 if scanned.scan(copy, 1) == 0 {
                     return PrefetchTarget::NONE;
@@ -83,9 +89,8 @@ impl Connection {
 
     /// Keeps input that was not executed. The connection's buffer must be empty.
     pub(super) fn buffer_input(&mut self, rest: &[u8]) {
-        self.movable
-            .input
-            .reserve_exact(rest.len() + self.movable.missing_bytes.clamp(READ_GROWTH_BYTES, READ_BYTES));
+        let room = (self.movable.missing_bytes + OPTIONS_BYTES).clamp(READ_GROWTH_BYTES, READ_BYTES);
+        self.movable.input.reserve_exact(rest.len() + room);
         self.movable.input.extend_from_slice(rest);
     }
 
@@ -152,7 +157,7 @@ impl Connection {
         let spare = self.movable.input.capacity() - length;
         if spare < READ_MIN_BYTES && spare < self.movable.missing_bytes.max(1) {
             let step = if self.movable.missing_bytes > READ_GROWTH_BYTES {
-                self.movable.missing_bytes.min(length.max(READ_BYTES))
+                (self.movable.missing_bytes + OPTIONS_BYTES).min(length.max(READ_BYTES))
             } else {
                 READ_GROWTH_BYTES.max(length / 2)
             };

@@ -111,7 +111,7 @@ impl ShardChanges<'_> {
         let mut guard = self.keyspace.lock(self.shard);
         let mut changed = Vec::new();
         let mut bytes = 0;
-        if self.keyspace.reserved_shards() >> self.shard & 1 != 0 {
+        if self.keyspace.is_reserved(self.shard) {
             return Ok(changed);
         }
         while changed.len() < KEYS_PER_STEP && bytes < BYTES_PER_STEP {

@@ -70,7 +70,7 @@ impl<'a> SnapshotWalk<'a> {
         let mut shard = keyspace.lock(shard_map.shard_of(slot));
         let progress = if self.open_dbs != 0 {
             self.continue_slot(&mut shard, out)?
-        } else if keyspace.reserved_shards() >> shard.number() & 1 != 0 {
+        } else if keyspace.is_reserved(shard.number()) {
             return Ok(WalkStep::Reserved);
         } else if is_wanted(slot) {
             self.begin_slot(&mut shard, shard_map.slot_in_shard(slot), now_ms, out)

@@ -18,11 +18,14 @@ pub mod policy;
 pub(super) mod rounds;
 pub mod s3fifo;
 
+use smallvec::SmallVec;
+
 use super::db::{Db, footprint};
 use super::entry::{self, Queue};
 use crate::base::rng::Rng;
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
+use crate::store::index::prefetch::PREFETCHED_KEYS_MAX;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
 use crate::store::observe::events::KeyEvent;
@@ -36,31 +39,68 @@ const EARLY_SHARE: usize = 16;
 /// The same for a replica. It is larger, because a replica's victims are only the earliest of those drawn.
 const EARLY_DRAWN_SHARE: usize = 4;
 
+/// An entry that has left its queue, and is about to be evicted.
+#[derive(Clone, Copy)]
+struct Victim {
+    handle: Handle,
+    queue: Queue,
+    /// Bytes of cell and object.
+    bytes: usize,
+}
+
 impl Db {
-    /// Evicts one entry by the policy and returns the bytes of its cell and object. `None` if no entry may be
-    /// evicted or the slice has reached a bound. An entry of a paused slot gets another turn, and frees nothing.
+    /// Evicts one entry by the policy, or a batch if the slice wants more bytes. Returns the bytes of their cells and
+    /// objects; `None` if no entry may be evicted or the slice has reached a bound. An entry of a paused slot gets another
+    /// turn, and frees nothing.
     pub fn evict(&mut self, rng: &mut Rng, slice: &mut EvictionSlice) -> Option<usize> {
-        let handle = if self.spares_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }?;
-        let queue = entry::queue(self.arena.cell(handle));
-        let bytes = self.footprint(handle);
-        let (hashed, found) = self.entry_at(handle);
-        if self.is_paused(hashed.slot) {
-            if queue != Queue::None {
-                self.queues.remove(&mut self.arena, handle, bytes);
+        let victims = self.take_victims(rng, slice);
+        if victims.is_empty() {
+            return None;
+        }
+        let mut freed = 0;
+        let hashes = self.prepare_removals(victims.iter().map(|victim| victim.handle));
+        for (&Victim { handle, queue, bytes }, &hashed) in victims.iter().zip(&hashes) {
+            if self.is_paused(hashed.slot) {
                 self.queues.push(&mut self.arena, queue, handle, bytes);
+                continue;
             }
+            self.count_if_unread(handle, queue);
+            self.set_removal_cause(KeyEvent::Evicted);
+            self.remove(hashed, self.found(handle));
+            if self.policy.uses_queues() {
+                self.queues.remember_evicted(queue, hashed.hash);
+            }
+            self.removals.evicted += 1;
+            freed += bytes;
+        }
+        Some(freed)
+    }
+
+    /// Takes the next victims out of their queues. Their removals then wait for memory together.
+    fn take_victims(
+        &mut self,
+        rng: &mut Rng,
+        slice: &mut EvictionSlice,
+    ) -> SmallVec<[Victim; PREFETCHED_KEYS_MAX]> {
+        // A random draw and the rebuild of the queues would both meet the victims again.
+        let is_distinct = self.policy.uses_queues() && self.queue_rebuild_block.is_none();
+        let wanted_bytes = if is_distinct { slice.wanted_bytes } else { 0 };
+        let mut victims = SmallVec::new();
+        let mut taken_bytes = 0;
+        while let Some(handle) =
+            if self.spares_any() { self.own_victim(rng, slice) } else { self.victim(rng, slice) }
+        {
+            let queue = entry::queue(self.arena.cell(handle));
+            let bytes = self.footprint(handle);
+            self.queues.remove(&mut self.arena, handle, bytes);
+            victims.push(Victim { handle, queue, bytes });
             slice.evicted += 1;
-            return Some(0);
+            taken_bytes += bytes;
+            if taken_bytes >= wanted_bytes || victims.len() == PREFETCHED_KEYS_MAX {
+                break;
+            }
         }
-        self.count_if_unread(handle);
-        self.set_removal_cause(KeyEvent::Evicted);
-        self.remove(hashed, found);
-        if self.policy.uses_queues() {
-            self.queues.remember_evicted(queue, hashed.hash);
-        }
-        self.removals.evicted += 1;
-        slice.evicted += 1;
-        Some(bytes)
+        victims
     }
 
     /// Whether entries may be followed or pinned, so that the policy must not choose among all.

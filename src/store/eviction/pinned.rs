@@ -109,12 +109,11 @@ impl Db {
         rule.is_some_and(|rule| rule.options.is_pinned)
     }
 
-    /// Counts the eviction of an entry for its rule, if no command has accessed the entry.
-    pub(super) fn count_if_unread(&self, handle: Handle) {
+    /// Counts the eviction of an entry for its rule, if no command has accessed the entry. It has left `queue`.
+    pub(super) fn count_if_unread(&self, handle: Handle, queue: Queue) {
         let Some(rules) = &self.rules else { return };
-        let cell = self.arena.cell(handle);
-        if entry::queue(cell) == Queue::Small
-            && entry::frequency(cell) == 0
+        if queue == Queue::Small
+            && entry::frequency(self.arena.cell(handle)) == 0
             && let Some(rule) = rules.find(self.key_of(handle))
         {
             rule.stats.unread_evictions.increment();

@@ -20,8 +20,10 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use crate::store::eviction::decisions::{MAIN, SMALL};
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
-use crate::store::keyspace::{Keyspace, ShardGuard};
+use crate::store::keyspace::Keyspace;
 use crate::store::shard::Shard;
+use crate::store::shard::guard::ShardGuard;
+use crate::store::shard::set::{AtomicShardSet, ShardSet};
 
 /// Rounds in which eviction passes once through a queue. With more, writers would leave their own shard more often.
 const ROUNDS_PER_PASS: i64 = 8;
@@ -32,8 +34,8 @@ const ROUNDS_PER_PASS: i64 = 8;
 pub(in crate::store) struct Rounds {
     /// Round 0 has no quotas, so all shards report before the first eviction.
     numbers: [AtomicU64; 2],
-    /// Bits of the shards that have spent their quota.
-    spent: [AtomicU64; 2],
+    /// The shards that have spent their quota.
+    spent: [AtomicShardSet; 2],
     deadline_ms: AtomicU64,
     reports: Box<[Report]>,
 }
@@ -71,23 +73,21 @@ impl Rounds {
         self.reports[shard.number()].small_surplus_bytes.store(surplus, Ordering::Relaxed);
     }
 
-    /// The reports of the shards whose bits are set.
-    fn reports_of(&self, shards: u64) -> impl Iterator<Item = &Report> {
-        let selected = self.reports.iter().enumerate().filter(move |(number, _)| shards >> number & 1 != 0);
-        selected.map(|(_, report)| report)
+    fn reports_of(&self, shards: ShardSet) -> impl Iterator<Item = &Report> {
+        shards.into_iter().map(|shard| &self.reports[shard])
     }
 
     /// Those of some shards that have quota left for a queue. Begins the next round if there are none.
-    fn unspent(&self, queue: usize, shards: u64) -> u64 {
-        let unspent = shards & !self.spent[queue].load(Ordering::Relaxed);
-        if unspent != 0 {
+    fn unspent(&self, queue: usize, shards: ShardSet) -> ShardSet {
+        let unspent = shards.without(self.spent[queue].load());
+        if !unspent.is_empty() {
             return unspent;
         }
         let proposals =
             self.reports_of(shards).map(|report| report.proposed_deadline_ms.load(Ordering::Relaxed));
         self.deadline_ms.store(proposals.min().unwrap_or(0), Ordering::Relaxed);
         self.numbers[queue].fetch_add(1, Ordering::Relaxed);
-        self.spent[queue].store(0, Ordering::Relaxed);
+        self.spent[queue].take(ShardSet::ALL);
         shards
     }
 
@@ -129,10 +129,7 @@ impl Rounds {
             let proposed_ms = shard.early_expiry_ms().map_or(u64::MAX, |early_ms| early_ms.max(refused_ms));
             self.reports[shard.number()].proposed_deadline_ms.store(proposed_ms, Ordering::Relaxed);
         }
-        let bit = 1 << shard.number();
-        if self.spent[queue].load(Ordering::Relaxed) & bit == 0 {
-            self.spent[queue].fetch_or(bit, Ordering::Relaxed);
-        }
+        self.spent[queue].insert(shard.number());
     }
 }
 
@@ -162,23 +159,24 @@ pub(in crate::store) struct VictimSearch<'a> {
     own: usize,
     /// Whether the writer's shard has no victim within its quota.
     is_own_spent: bool,
-    /// Bits of the shards that a script or a long command holds.
-    busy: u64,
-    /// Bits of the shards that have no evictable entry in each queue.
-    empty: [u64; 2],
-    /// Bits of the shards in which a slice found only entries that were accessed.
-    hot: u64,
+    /// The shards that a script or a long command holds.
+    busy: ShardSet,
+    /// The shards that have no evictable entry in each queue.
+    empty: [ShardSet; 2],
+    /// The shards in which a slice found only entries that were accessed.
+    hot: ShardSet,
 }
 
 impl<'a> VictimSearch<'a> {
     #[inline]
     pub(in crate::store) fn new(keyspace: &'a Keyspace, own: usize) -> Self {
-        Self { keyspace, own, is_own_spent: false, busy: keyspace.reserved_shards(), empty: [0; 2], hot: 0 }
+        let busy = keyspace.reserved_shards();
+        Self { keyspace, own, is_own_spent: false, busy, empty: [ShardSet::EMPTY; 2], hot: ShardSet::EMPTY }
     }
 
     /// Whether the search has skipped busy shards.
     pub(in crate::store) fn has_skipped_shards(&self) -> bool {
-        self.busy != 0
+        !self.busy.is_empty()
     }
 
     /// Does one slice of work to free `bytes`. Returns the bytes of the evicted entries, or `None` if no shard has an
@@ -197,14 +195,13 @@ impl<'a> VictimSearch<'a> {
         loop {
             let mut slice = EvictionSlice { examined, ..EvictionSlice::default() };
             let mut number = self.own;
-            if self.is_own_spent || self.busy >> self.own & 1 != 0 {
+            if self.is_own_spent || self.busy.contains(self.own) {
                 let queue = self.next_queue()?;
-                number = self.next_shard(queue);
+                number = self.next_shard(queue)?;
                 slice.queue = Some(queue);
             }
-            let bit = 1 << number;
-            let Some(mut shard) = lock(number).filter(|_| keyspace.reserved_shards() & bit == 0) else {
-                self.busy |= bit;
+            let Some(mut shard) = lock(number).filter(|_| !keyspace.is_reserved(number)) else {
+                self.busy.insert(number);
                 continue;
             };
             shard.exact = true;
@@ -212,7 +209,8 @@ impl<'a> VictimSearch<'a> {
             if keyspace.is_fragmented() && shard.defrag_if_sparse() {
                 return Some(0);
             }
-            slice.spares_accessed = !is_last && self.open_shards() & !self.hot & !bit != 0;
+            slice.spares_accessed =
+                !is_last && !self.open_shards().without(self.hot | ShardSet::of(number)).is_empty();
             let queue = slice.queue;
             let freed = keyspace.rounds.evict(&mut shard, bytes, &mut slice);
             if queue.is_some() || slice.evicted == 0 {
@@ -229,14 +227,14 @@ impl<'a> VictimSearch<'a> {
     #[cold]
     fn note_outcome(&mut self, shard: &mut ShardGuard<'_>, queue: Option<usize>, slice: &EvictionSlice) {
         let rounds = &self.keyspace.rounds;
-        let bit = 1 << shard.number();
+        let number = shard.number();
         rounds.report_surplus(shard);
         self.is_own_spent = true;
         if slice.evicted > 0 {
             return;
         }
         if slice.is_exhausted() {
-            self.hot |= bit;
+            self.hot.insert(number);
             return;
         }
         let queue = match (queue, slice.stop) {
@@ -245,19 +243,19 @@ impl<'a> VictimSearch<'a> {
         };
         rounds.mark_spent(shard, queue, slice.stop);
         if slice.stop.is_none() {
-            self.empty[queue] |= bit;
+            self.empty[queue].insert(number);
             // A slice that was free to choose the queue has found both empty.
             if slice.queue.is_none() {
-                self.empty[MAIN] |= bit;
-                self.empty[SMALL] |= bit;
+                self.empty[MAIN].insert(number);
+                self.empty[SMALL].insert(number);
             }
         }
     }
 
-    /// Bits of the shards that may have a victim.
+    /// The shards that may have a victim.
     #[inline]
-    fn open_shards(&self) -> u64 {
-        self.keyspace.all_shards() & !self.busy & !(self.empty[SMALL] & self.empty[MAIN])
+    fn open_shards(&self) -> ShardSet {
+        self.keyspace.all_shards().without(self.busy | self.empty[SMALL] & self.empty[MAIN])
     }
 
     /// The queue to evict from, as S3-FIFO would choose it over all shards; `None` if no shard has a victim.
@@ -267,17 +265,15 @@ impl<'a> VictimSearch<'a> {
         let reports = self.keyspace.rounds.reports_of(open);
         let surplus: i64 = reports.map(|report| report.small_surplus_bytes.load(Ordering::Relaxed)).sum();
         let order = if surplus >= 0 { [SMALL, MAIN] } else { [MAIN, SMALL] };
-        order.into_iter().find(|&queue| open & !self.empty[queue] != 0)
+        order.into_iter().find(|&queue| !open.without(self.empty[queue]).is_empty())
     }
 
     /// The first shard from the writer's on that has quota left for the queue of [`Self::next_queue`].
     #[cold]
-    fn next_shard(&self, queue: usize) -> usize {
-        let open = self.open_shards() & !self.empty[queue];
-        let shards = if open & !self.hot == 0 { open } else { open & !self.hot };
-        let unspent = self.keyspace.rounds.unspent(queue, shards);
-        let from_own = unspent & u64::MAX << self.own;
-        (if from_own == 0 { unspent } else { from_own }).trailing_zeros() as usize
+    fn next_shard(&self, queue: usize) -> Option<usize> {
+        let open = self.open_shards().without(self.empty[queue]);
+        let cold = open.without(self.hot);
+        self.keyspace.rounds.unspent(queue, if cold.is_empty() { open } else { cold }).next_from(self.own)
     }
 }
 

@@ -29,6 +29,8 @@ pub struct EvictionSlice {
     /// Entries examined and kept.
     pub(super) examined: usize,
     pub evicted: usize,
+    /// Bytes that the next eviction frees, as far as one batch of victims goes. With 0 it has one victim.
+    pub(in crate::store) wanted_bytes: usize,
     /// The only queue to evict from; `None` leaves the choice to the share of the small queue.
     pub(super) queue: Option<usize>,
     /// Bytes of entries that the slice may still examine in each queue.
@@ -55,6 +57,7 @@ impl Default for EvictionSlice {
         Self {
             examined: 0,
             evicted: 0,
+            wanted_bytes: 0,
             queue: None,
             quota_bytes: [i64::MAX; 2],
             deadline_ms: u64::MAX,

@@ -52,7 +52,8 @@ impl Db {
         self.has_changed |= !expired.is_empty();
         let mode = if has_more { ShrinkMode::Lazy } else { ShrinkMode::Eager };
         for batch in expired.chunks(EXPIRED_PER_SLICE) {
-            for (handle, hashed) in self.prepare_removals(batch) {
+            let hashes = self.prepare_removals(batch.iter().copied());
+            for (&handle, &hashed) in batch.iter().zip(&hashes) {
                 self.pass_deadline(hashed, self.found(handle), now_ms, mode);
             }
         }

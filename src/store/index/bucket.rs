@@ -7,7 +7,7 @@
 //! ```
 //! Tags are contiguous, so a search compares a few cache lines. The head names the bucket's owner, so buckets can
 //! be relocated. In a small cache a hash slot holds a handful of entries, and every byte of overhead matters. The
-//! head is therefore short, and small buckets have no spare capacity.
+//! head is therefore short, and small buckets have little spare capacity.
 
 use smallvec::SmallVec;
 
@@ -106,7 +106,7 @@ impl Bucket {
         owner: BucketOwner,
         entries: usize,
     ) -> Result<Self, ArenaFull> {
-        let bytes = owner.head_bytes() + BUCKET_ENTRY_BYTES * entries;
+        let bytes = owner.head_bytes() + BUCKET_ENTRY_BYTES * rounded_capacity(entries);
         if bytes > CELL_BYTES_MAX {
             return Err(ArenaFull);
         }
@@ -116,52 +116,20 @@ impl Bucket {
     }
 
     /// The first entry with this tag for which `is_it` returns true: its position and handle.
-    #[inline]
+    #[inline(always)]
     pub(in crate::store) fn find(
         self,
         arena: &Arena,
         tag: u16,
-        mut is_it: impl FnMut(Handle) -> bool,
+        is_it: impl FnMut(Handle) -> bool,
     ) -> Option<(usize, Handle)> {
-        if self.len == 0 {
-            return None;
-        }
-        let cell = arena.cell(self.handle);
-        let len = self.len();
-        let head = head_of(cell);
-        let handles = cell.get(head + 2 * capacity_of(cell)..)?;
-        let mut base = 0;
-        while base < len {
-            let from = head + 2 * base;
-            // The handles follow the tags. Matches among them are masked out.
-            let Some(tags) = cell.get(from..).and_then(|rest| rest.first_chunk()) else {
-                let rest = (base..len).filter(|&at| tag_in(cell, at) == tag);
-                return rest
-                    .filter_map(|at| Some((at, nth_handle(handles, at)?)))
-                    .find(|found| is_it(found.1));
-            };
-            let mut hits = cpu::matches(tags, tag);
-            if len - base < TAGS_PER_MATCH {
-                hits &= (1 << (len - base)) - 1;
-            }
-            while hits != 0 {
-                let at = base + hits.trailing_zeros() as usize;
-                let handle = nth_handle(handles, at)?;
-                if is_it(handle) {
-                    return Some((at, handle));
-                }
-                hits &= hits - 1;
-            }
-            base += TAGS_PER_MATCH;
-        }
-        None
+        self.view(arena).find(tag, is_it)
     }
 
-    #[inline]
-    pub(in crate::store) fn prefetch(self, arena: &Arena) {
-        if self.len != 0 {
-            cpu::prefetch(arena.cell(self.handle));
-        }
+    /// The bucket's bytes, without a read of them.
+    #[inline(always)]
+    pub(in crate::store) fn view(self, arena: &Arena) -> BucketView<'_> {
+        BucketView { cell: if self.len == 0 { &[] } else { arena.cell(self.handle) }, len: self.len() }
     }
 
     /// Prefetches the tags and the last handle: all that a removal reads except the entry's own handle. This takes
@@ -196,6 +164,7 @@ impl Bucket {
         handle_in(arena.cell(self.handle), at)
     }
 
+    #[inline]
     pub(in crate::store) fn set(self, arena: &mut Arena, at: usize, tag: u16, handle: Handle) {
         let cell = arena.cell_mut(self.handle);
         let head = head_of(cell);
@@ -282,6 +251,73 @@ impl Bucket {
     }
 }
 
+/// A bucket whose place in the arena is known.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::store) struct BucketView<'a> {
+    cell: &'a [u8],
+    len: usize,
+}
+
+impl BucketView<'_> {
+    #[inline(always)]
+    pub(in crate::store) fn prefetch(self) {
+        cpu::prefetch(self.cell);
+    }
+
+    /// See [`Bucket::find`].
+    #[inline(always)]
+    pub(in crate::store) fn find(
+        self,
+        tag: u16,
+        mut is_it: impl FnMut(Handle) -> bool,
+    ) -> Option<(usize, Handle)> {
+        let Self { cell, len } = self;
+        if cell.is_empty() {
+            return None;
+        }
+        let body = cell.get(head_of(cell)..)?;
+        let (handles, _) = body.get(2 * (body.len() / BUCKET_ENTRY_BYTES)..)?.as_chunks();
+        let handle_at =
+            |at: usize| handles.get(at).map(|bytes| Handle::from_bits(u32::from_le_bytes(*bytes)));
+        // A bucket of less than six entries is too short for one comparison of sixteen tags.
+        if body.len() < 2 * TAGS_PER_MATCH {
+            for (at, other) in body.as_chunks().0.iter().take(len).enumerate() {
+                if u16::from_le_bytes(*other) == tag && is_it(handle_at(at)?) {
+                    return Some((at, handle_at(at)?));
+                }
+            }
+            return None;
+        }
+        let mut base = 0;
+        while base < len {
+            // The handles follow the tags, so the last comparison stays within the cell.
+            let mut hits = cpu::matches(body.get(2 * base..)?.first_chunk()?, tag);
+            while hits != 0 {
+                let at = base + hits.trailing_zeros() as usize;
+                if at >= len {
+                    return None;
+                }
+                let handle = handle_at(at)?;
+                if is_it(handle) {
+                    return Some((at, handle));
+                }
+                hits &= hits - 1;
+            }
+            base += TAGS_PER_MATCH;
+        }
+        None
+    }
+}
+
+/// Rounds a capacity up. With half as many sizes, the buckets of a full cache move less often, and leave fewer free cells.
+fn rounded_capacity(entries: usize) -> usize {
+    match entries {
+        0..4 => entries,
+        4..32 => entries.next_multiple_of(2),
+        _ => entries.next_multiple_of(4),
+    }
+}
+
 /// Spare capacity for a bucket of `entries`.
 pub(in crate::store) fn spare_capacity(entries: usize) -> usize {
     entries / SPARE_ROOM_MIN
@@ -300,13 +336,6 @@ fn capacity_of(cell: &[u8]) -> usize {
 #[inline]
 fn tag_in(cell: &[u8], at: usize) -> u16 {
     u16::from_le_bytes(bytes_at(cell, head_of(cell) + 2 * at))
-}
-
-/// The handle at a position of the bucket's handle array.
-#[inline(always)]
-fn nth_handle(handles: &[u8], at: usize) -> Option<Handle> {
-    let bytes = handles.get(4 * at..)?.first_chunk()?;
-    Some(Handle::from_bits(u32::from_le_bytes(*bytes)))
 }
 
 #[inline]

@@ -33,7 +33,7 @@ pub mod purge;
 pub mod scan;
 
 use crate::store::cpu;
-use crate::store::index::bucket::{Bucket, BucketOwner, ShrinkMode, spare_capacity};
+use crate::store::index::bucket::{Bucket, BucketOwner, BucketView, ShrinkMode, spare_capacity};
 pub use crate::store::index::position::ScanPosition;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::{Arena, ArenaFull, Handle};
@@ -46,6 +46,8 @@ const MERGE_MAX: usize = 64;
 /// Defragmentation starts once the free bytes exceed this share of the memory and this minimum.
 const SPARSE_SHARE: usize = 24;
 const SPARSE_MIN_BYTES: usize = 16 * 1024;
+/// Dependent cache lines on the way through a directory.
+const PATH_STEPS: usize = 3;
 /// Deepest directory, of a slot with a billion entries. A bucket at this depth grows up to the largest arena cell.
 const DEPTH_MAX: u8 = 24;
 
@@ -61,7 +63,8 @@ pub struct KeyHash {
 }
 
 impl KeyHash {
-    fn tag(self) -> u16 {
+    #[inline]
+    pub(super) fn tag(self) -> u16 {
         self.hash as u16
     }
 }
@@ -328,7 +331,7 @@ impl Index {
     }
 
     /// Branch number and bucket that cover a key.
-    #[inline]
+    #[inline(always)]
     fn bucket_of(&self, key: KeyHash) -> (u32, Bucket) {
         let table = self.table(key.slot);
         match table.directory() {
@@ -357,15 +360,39 @@ impl Index {
         EntryLocation { branch, bucket, at }
     }
 
-    /// Prefetches the bucket that [`Index::find`] reads.
-    #[inline]
-    pub fn prefetch(&self, key: KeyHash) {
-        self.bucket_of(key).1.prefetch(&self.arena);
+    /// Prefetches the bucket that [`Index::find`] reads, and returns it.
+    #[inline(always)]
+    pub(super) fn prefetch(&self, key: KeyHash) -> BucketView<'_> {
+        let view = self.bucket_of(key).1.view(&self.arena);
+        view.prefetch();
+        view
     }
 
-    /// Prefetches the directory lines that [`Index::prefetch`] reads, one of three dependent steps at a time.
+    /// Prefetches what [`Index::remove`] reads for these keys. Each step runs for all keys before the next one.
+    pub(super) fn prefetch_removals(&self, keys: &[KeyHash]) {
+        // Without directories, the buckets are small: the tags and the handles share their few cache lines.
+        if self.directories.is_empty() {
+            for key in keys {
+                self.prefetch(*key);
+            }
+            return;
+        }
+        for step in 0..PATH_STEPS {
+            for key in keys {
+                self.prefetch_path(*key, step);
+            }
+        }
+        for key in keys {
+            self.prefetch_tags(*key);
+        }
+        for key in keys {
+            self.prefetch_handle(*key);
+        }
+    }
+
+    /// Prefetches the directory lines that [`Index::prefetch`] reads, one of [`PATH_STEPS`] dependent steps at a time.
     #[inline]
-    pub fn prefetch_path(&self, key: KeyHash, step: usize) {
+    fn prefetch_path(&self, key: KeyHash, step: usize) {
         let Some(directory) = self.table(key.slot).directory().map(|number| &self.directories[number]) else {
             return;
         };
@@ -378,14 +405,14 @@ impl Index {
 
     /// Prefetches what [`Index::remove`] reads, except the entry's own handle.
     #[inline]
-    pub(super) fn prefetch_tags(&self, key: KeyHash) {
+    fn prefetch_tags(&self, key: KeyHash) {
         let (branch, bucket) = self.bucket_of(key);
         bucket.prefetch_tags(&self.arena, branch);
     }
 
     /// Prefetches the handle that is probably the key's: the first with its tag.
     #[inline]
-    pub(super) fn prefetch_handle(&self, key: KeyHash) {
+    fn prefetch_handle(&self, key: KeyHash) {
         let (_, bucket) = self.bucket_of(key);
         if let Some((at, _)) = bucket.find(&self.arena, key.tag(), |_| true) {
             bucket.prefetch_handle(&self.arena, at);

@@ -6,7 +6,7 @@
 //! [`PrefetchDepth`] asks, the object and its contents. With a pipeline of 16, this cuts the CPU time of an RPOP
 //! from 1.53 to 1.26 µs, and of a SISMEMBER from 1.79 to 1.30 µs.
 //!
-//! Prefetching never waits: it skips locked shards, and entries that were removed between two steps.
+//! Prefetching never waits. It takes one shared lock for all steps of a key, and skips a shard that a writer holds.
 
 use smallvec::SmallVec;
 
@@ -14,6 +14,7 @@ use crate::base::slot::Slot;
 use crate::store::db::Db;
 use crate::store::entry::{self, EntryKind};
 use crate::store::index::KeyHash;
+use crate::store::index::bucket::BucketView;
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
@@ -22,12 +23,12 @@ use crate::store::value::Value;
 
 /// Keys in a batch, about as many as the cache lines that a core can load at once.
 pub const PREFETCHED_KEYS_MAX: usize = 16;
+/// Leading bytes of an entry that are prefetched; the processor's own prefetcher continues with longer ones.
+const ENTRY_PREFETCH_BYTES: usize = 256;
 /// Entries that are removed together. More would not stay in the cache between the steps.
 pub(in crate::store) const REMOVALS_MAX: usize = 64;
 /// Prefetched bytes of such an entry: header, expiration and most keys.
 const REMOVED_PREFETCH_BYTES: usize = 64;
-/// Steps of [`crate::store::index::Index::prefetch_path`].
-const INDEX_PATH_STEPS: usize = 3;
 /// Most steps from an object to the data that a command reads: those of a member of a large set.
 const VALUE_STEPS_MAX: usize = 5;
 
@@ -53,6 +54,8 @@ pub struct PrefetchTarget {
     slot: Slot,
     shard: usize,
     hashed: KeyHash,
+    /// Whether [`Keyspace::prefetch_batch`] loads anything for it.
+    pub is_wanted: bool,
     /// Hash of the member to look up, for [`PrefetchDepth::Member`].
     pub member_hash: u64,
     /// The key's probable entry, once the index was read.
@@ -66,7 +69,8 @@ impl PrefetchTarget {
         length: 0,
         db: 0,
         slot: Slot::FIRST,
-        shard: usize::MAX,
+        shard: 0,
+        is_wanted: false,
         hashed: KeyHash { slot: LocalSlot::FIRST, hash: 0 },
         member_hash: 0,
         entry: Handle::NONE,
@@ -76,105 +80,112 @@ impl PrefetchTarget {
     #[inline]
     pub fn new(db: usize, key: &Key<'_>) -> Self {
         let Key { bytes, slot, shard, hashed, .. } = *key;
-        Self { address: bytes.as_ptr().addr(), length: bytes.len(), db, slot, shard, hashed, ..Self::NONE }
+        let address = bytes.as_ptr().addr();
+        Self { address, length: bytes.len(), db, slot, shard, hashed, is_wanted: true, ..Self::NONE }
+    }
+
+    #[inline]
+    pub fn shard(&self) -> usize {
+        self.shard
+    }
+
+    /// The hash of the key.
+    #[inline]
+    pub fn hash(&self) -> u64 {
+        self.hashed.hash
     }
 
     /// The key with its probable entry, if these are the very bytes that the target was made for.
-    #[inline]
+    #[inline(always)]
     pub fn key<'a>(&self, db: usize, bytes: &'a [u8]) -> Option<Key<'a>> {
         let is_same = self.address == bytes.as_ptr().addr() && self.length == bytes.len() && self.db == db;
         let Self { slot, shard, hashed, entry, .. } = *self;
         is_same.then_some(Key { bytes, slot, shard, hashed, probable_entry: entry })
     }
 
-    /// Finds a key among the targets of one request, which must be in the order of their arguments.
-    #[inline]
-    pub fn find<'a>(targets: &[Self], db: usize, bytes: &'a [u8]) -> Option<Key<'a>> {
-        let at = targets.partition_point(|target| target.address < bytes.as_ptr().addr());
-        targets.get(at)?.key(db, bytes)
+    /// Finds a key among the targets of one request, which must be in the order of their arguments. Returns its position.
+    pub fn position(targets: &[Self], bytes: &[u8]) -> usize {
+        targets.partition_point(|target| target.address < bytes.as_ptr().addr())
     }
 }
 
+/// The databases of a batch's targets, where their locks are held.
+pub type BatchParts<'a> = [Option<&'a Db>; PREFETCHED_KEYS_MAX];
+
 impl Keyspace {
-    /// Prefetches the cache lines that the commands of a batch will read.
+    /// Prefetches the cache lines that up to [`PREFETCHED_KEYS_MAX`] commands will read.
     pub fn prefetch_batch(&self, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
-        self.try_peek(targets, |db, target| {
-            db.index.prefetch(target.hashed);
-            db.prefetch_log(target.hashed.slot);
-            true
-        });
-        self.try_peek(targets, |db, target| {
-            target.entry = db.prefetch_entry(target.hashed).unwrap_or(Handle::NONE);
-            true
-        });
+        let mut guards = [const { None }; PREFETCHED_KEYS_MAX];
+        let mut parts: BatchParts<'_> = [None; PREFETCHED_KEYS_MAX];
+        for ((target, guard), part) in targets.iter().zip(&mut guards).zip(&mut parts) {
+            if target.is_wanted
+                && let Some(shard) = self.shards[target.shard].shard.try_read()
+            {
+                *part = guard.insert(shard).existing_db(target.db);
+            }
+        }
+        prefetch_entries(targets, &parts);
         if depth != PrefetchDepth::Entry {
-            self.prefetch_values(targets, depth);
+            prefetch_values(targets, &parts, depth);
         }
     }
+}
 
-    #[inline(never)]
-    fn prefetch_values(&self, targets: &mut [PrefetchTarget], depth: PrefetchDepth) {
-        let mut more = self.try_peek(targets, |db, target| db.prefetch_object(target.entry));
-        for step in 0..VALUE_STEPS_MAX {
-            if !more {
-                break;
-            }
-            more = self.try_peek(targets, |db, target| match (db.object_at(target.entry), depth) {
+/// Prefetches the index buckets of a batch, and then the probable entries, which it notes in the targets.
+pub fn prefetch_entries(targets: &mut [PrefetchTarget], parts: &BatchParts<'_>) {
+    let mut buckets = [BucketView::default(); PREFETCHED_KEYS_MAX];
+    for ((target, part), bucket) in targets.iter().zip(parts).zip(&mut buckets) {
+        if let Some(db) = part {
+            *bucket = db.index.prefetch(target.hashed);
+            db.prefetch_log(target.hashed.slot);
+        }
+    }
+    for ((target, part), bucket) in targets.iter_mut().zip(parts).zip(&buckets) {
+        // The first entry with the key's tag is most likely the key's own.
+        if let Some(db) = part
+            && let Some((_, handle)) = bucket.find(target.hashed.tag(), |_| true)
+        {
+            db.prefetch_entry_bytes(handle, ENTRY_PREFETCH_BYTES);
+            target.entry = handle;
+        }
+    }
+}
+
+#[inline(never)]
+fn prefetch_values(targets: &[PrefetchTarget], parts: &BatchParts<'_>, depth: PrefetchDepth) {
+    let held = || targets.iter().zip(parts).filter_map(|(target, part)| Some((target, (*part)?)));
+    let mut has_more = false;
+    for (target, db) in held() {
+        has_more |= db.prefetch_object(target.entry);
+    }
+    for step in 0..VALUE_STEPS_MAX {
+        if !std::mem::take(&mut has_more) {
+            break;
+        }
+        for (target, db) in held() {
+            has_more |= match (db.object_at(target.entry), depth) {
                 (Some(Value::List(list)), PrefetchDepth::ListEnds) => list.prefetch_ends(step),
                 (Some(Value::Set(set)), PrefetchDepth::Member) => set.prefetch(target.member_hash, step),
                 _ => false,
-            });
+            };
         }
-    }
-
-    /// Calls `look` for each target whose shard is not locked, without changing the database. Returns whether any call
-    /// returned true.
-    #[inline(always)]
-    fn try_peek(
-        &self,
-        targets: &mut [PrefetchTarget],
-        mut look: impl FnMut(&Db, &mut PrefetchTarget) -> bool,
-    ) -> bool {
-        let mut any = false;
-        for target in targets {
-            if let Some(shard) = self.shards.get(target.shard).and_then(|shared| shared.shard.try_lock())
-                && let Some(db) = shard.existing_db(target.db)
-            {
-                any |= look(db, target);
-            }
-        }
-        any
     }
 }
 
 impl Db {
-    /// Prefetches what the removal of up to [`REMOVALS_MAX`] entries reads, and returns them with the hashes of their
-    /// keys. The steps are the entries, the path to their index buckets, the tags there, and the handles.
+    /// Prefetches what the removal of up to [`REMOVALS_MAX`] entries reads, and returns the hashes of their keys. The
+    /// steps are the entries, the path to their index buckets, the tags there, and the handles.
+    #[inline]
     pub(in crate::store) fn prepare_removals(
         &self,
-        handles: &[Handle],
-    ) -> SmallVec<[(Handle, KeyHash); REMOVALS_MAX]> {
-        for &handle in handles {
+        handles: impl Iterator<Item = Handle> + Clone,
+    ) -> SmallVec<[KeyHash; REMOVALS_MAX]> {
+        for handle in handles.clone() {
             self.prefetch_entry_bytes(handle, REMOVED_PREFETCH_BYTES);
         }
-        let mut entries: SmallVec<[(Handle, KeyHash); REMOVALS_MAX]> = SmallVec::new();
-        for &handle in handles {
-            let hashed = self.key_hash(handle);
-            self.index.prefetch_path(hashed, 0);
-            entries.push((handle, hashed));
-        }
-        for step in 1..INDEX_PATH_STEPS {
-            for (_, hashed) in &entries {
-                self.index.prefetch_path(*hashed, step);
-            }
-        }
-        for (_, hashed) in &entries {
-            self.index.prefetch_tags(*hashed);
-        }
-        for (_, hashed) in &entries {
-            self.index.prefetch_handle(*hashed);
-        }
-        entries
+        let hashes: SmallVec<[KeyHash; REMOVALS_MAX]> = handles.map(|handle| self.key_hash(handle)).collect();
+        self.index.prefetch_removals(&hashes);
+        hashes
     }
 
     /// Prefetches the place of an entry's object in its table; false if the entry has no object.

@@ -113,7 +113,7 @@ impl Keyspace {
             }
             let mut guard = self.lock(shard);
             // The write will wait for the script. And a node that has only a copy forwards it.
-            if self.reserved_shards() >> shard & 1 != 0 || guard.dbs().all(|(_, db)| db.entries() == 0) {
+            if self.is_reserved(shard) || guard.dbs().all(|(_, db)| db.entries() == 0) {
                 break;
             }
             let mut slice = EvictionSlice::default();

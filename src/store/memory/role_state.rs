@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
+use crate::store::shard::set::AtomicShardSet;
+
 /// Time without a new slot table after which a rebalance has probably ended.
 const SETTLE_MS: u64 = 500;
 /// Calls of `Keyspace::balance_roles` for which a [`ReplicaCeiling`] holds after the last report: about a second.
@@ -12,8 +14,8 @@ const CEILING_TICKS: u64 = 10;
 pub(in crate::store) struct Roles {
     /// Time for which expired entries of followed slots are kept.
     pub(super) expiry_delay_ms: AtomicU64,
-    /// Bits of the shards with followed slots. A bit changes only under its shard's lock.
-    pub(super) shards_with_copies: AtomicU64,
+    /// The shards with followed slots. A shard enters and leaves only under its lock.
+    pub(super) shards_with_copies: AtomicShardSet,
     /// Whether the followed slots are fuller than the node's own.
     pub(super) spares_own: AtomicBool,
     /// Whether the node has enough keys of its own to make room for the changes of its primaries.
@@ -44,7 +46,7 @@ impl Roles {
 
     /// Whether this node follows slots.
     pub(super) fn has_copies(&self) -> bool {
-        self.shards_with_copies.load(Ordering::Relaxed) != 0
+        !self.shards_with_copies.load().is_empty()
     }
 
     /// The part of all entries that the node's own slots have, from 0 to 1.
@@ -55,9 +57,7 @@ impl Roles {
 
     /// Notes that a locked shard has followed slots. Returns the delay of their expiry.
     pub(in crate::store) fn note_copies(&self, shard: usize) -> u64 {
-        if self.shards_with_copies.load(Ordering::Relaxed) >> shard & 1 == 0 {
-            self.shards_with_copies.fetch_or(1 << shard, Ordering::Relaxed);
-        }
+        self.shards_with_copies.insert(shard);
         self.expiry_delay_ms.load(Ordering::Relaxed)
     }
 }

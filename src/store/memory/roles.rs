@@ -26,6 +26,7 @@ use std::sync::atomic::Ordering;
 
 use crate::store::eviction::rounds::VictimSearch;
 use crate::store::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
+use crate::store::shard::set::ShardSet;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// The excess that a node with copies tolerates: the limit divided by this.
@@ -91,7 +92,7 @@ impl Keyspace {
                 }
                 Some(_) => {}
                 None => {
-                    self.roles.shards_with_copies.fetch_and(!(1 << number), Ordering::Relaxed);
+                    self.roles.shards_with_copies.take(ShardSet::of(number));
                 }
             }
         }

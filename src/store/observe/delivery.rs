@@ -1,13 +1,12 @@
 //! Delivery of keyspace events and modified keys. Commands take them from their shards. A background task takes
 //! what other background work leaves there (events) or in the keyspace (modified keys).
 
-use std::sync::atomic::Ordering;
-
 use crate::store::db::Db;
 use crate::store::keyspace::Keyspace;
 use crate::store::observe::events::ShardEvent;
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::shard::Shard;
+use crate::store::shard::set::ShardSet;
 
 impl Shard {
     /// Enables or disables the recording of events.
@@ -68,15 +67,15 @@ impl Keyspace {
         }
     }
 
-    /// Takes the bits of the shards with events of background work.
-    pub fn take_shards_with_events(&self) -> u64 {
-        self.shards_with_events.swap(0, Ordering::Relaxed)
+    /// Takes the shards with events of background work.
+    pub fn take_shards_with_events(&self) -> ShardSet {
+        self.shards_with_events.take(ShardSet::ALL)
     }
 
     /// Whether a shard has events of background work.
     #[inline]
     pub fn has_events(&self) -> bool {
-        self.shards_with_events.load(Ordering::Relaxed) != 0
+        !self.shards_with_events.load().is_empty()
     }
 
     /// Takes the modified keys that were not taken under a shard's lock.

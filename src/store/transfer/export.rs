@@ -345,7 +345,7 @@ impl SlotExport {
         let at = self.dirty_keys.iter().position(|(shard, _)| *shard == number)?;
         let (_, set) = self.dirty_keys[at];
         let mut shard = keyspace.lock(number);
-        if keyspace.reserved_shards() >> number & 1 != 0 || shard.seal_cost() == SealCost::High {
+        if keyspace.is_reserved(number) || shard.seal_cost() == SealCost::High {
             return None;
         }
         let db = shard.db(MIGRATION_DB);

@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use crate::store::db::Db;
 use crate::store::key::Key;
-use crate::store::keyspace::{Keyspace, ShardGuard};
+use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
 use crate::store::shard::Shard;
+use crate::store::shard::guard::ShardGuard;
 use crate::store::transfer::block::Block;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 use crate::store::transfer::log::{ReplicationLog, SealCost};

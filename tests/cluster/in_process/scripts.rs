@@ -67,7 +67,7 @@ fn a_migration_waits_for_the_end_of_a_script() {
         client.send(&["EVAL", script, count, &key]);
         let deadline = Instant::now() + LIMIT;
         // The script has written, and has released its locks in between.
-        while nodes[0].hub.keyspace.reserved_shards() == 0 {
+        while !nodes[0].hub.keyspace.has_reservations() {
             assert!(Instant::now() < deadline, "the script reserves no shard");
         }
         nodes[0].hub.cluster.router.stop_serving(&leaving);
@@ -99,9 +99,7 @@ fn a_running_script_cannot_access_slots_that_its_node_lost() {
     for (done, lose) in losses.into_iter().enumerate() {
         let mut client = nodes[0].connect(false);
         client.send(&["EVAL", &script, "1", &key]);
-        wait_until("the script releases its locks in between", || {
-            nodes[0].hub.keyspace.reserved_shards() != 0
-        });
+        wait_until("the script releases its locks in between", || nodes[0].hub.keyspace.has_reservations());
         lose();
         // A node with an expired lease closes the connection instead of replying.
         assert!(client.try_receive().is_ok_and(|reply| reply.is_error()) || client.is_closed_by_server());

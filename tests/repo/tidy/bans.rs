@@ -85,7 +85,7 @@ const BANS: &[Ban] = &[
         within: &["src/command"],
         except: &[
             "src/command/core/context.rs",
-            "src/command/dispatch/locks.rs",
+            "src/command/dispatch/locks",
             "src/command/scripting/run_control.rs",
             "src/command/transaction.rs",
         ],

@@ -67,6 +67,7 @@ impl SpecBuilder {
                 for_sentinel_port: false,
                 runs_while_joining: false,
                 all_shards: false,
+                shares_locks: false,
                 whole_database: false,
                 keeps_caching: false,
             },
@@ -253,6 +254,12 @@ impl SpecBuilder {
     /// Allows an administrative command before a cluster node has its first lease.
     pub const fn runs_while_joining(mut self) -> Self {
         self.spec.runs_while_joining = true;
+        self
+    }
+
+    /// Sets [`Spec::shares_locks`].
+    pub const fn shares_locks(mut self) -> Self {
+        self.spec.shares_locks = true;
         self
     }
 

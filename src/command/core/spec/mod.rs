@@ -231,6 +231,9 @@ pub struct Spec {
     pub runs_while_joining: bool,
     /// Accesses all shards although it has no keys. A transaction must then lock them all.
     pub all_shards: bool,
+    /// Reads its keys, which are all its arguments or only the first, through `Data::get` and `Data::read_db` alone. So a
+    /// [hot key](crate::command::dispatch::locks::hot_reads) needs only the shared lock.
+    pub shares_locks: bool,
     /// Works on all keys of the session's database, and on no other database.
     pub whole_database: bool,
     /// The effect of CLIENT CACHING lasts beyond this container's subcommands.

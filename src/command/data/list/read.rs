@@ -23,6 +23,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
+        .shares_locks()
         .group(CommandGroup::List)
         .since("1.0.0")
         .complexity("O(1).")
@@ -34,6 +35,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(4)
         .flags(READONLY)
         .keys(&[KEY.flags(RO | ACCESS)])
+        .shares_locks()
         .group(CommandGroup::List)
         .since("1.0.0")
         .complexity(

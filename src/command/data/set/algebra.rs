@@ -6,7 +6,8 @@
 use smallvec::SmallVec;
 
 use crate::base::num::parse_i64;
-use crate::command::core::context::{Cx, Data};
+use crate::command::core::context::Cx;
+use crate::command::core::data::Data;
 use crate::command::core::options::Options;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};

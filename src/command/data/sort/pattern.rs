@@ -1,7 +1,7 @@
 //! The patterns of BY and GET: the key, and optionally the field, that an element refers to.
 
 use crate::base::num::IntegerText;
-use crate::command::core::context::Data;
+use crate::command::core::data::Data;
 use crate::store::key::Key;
 use crate::store::value::ValueRef;
 use crate::store::value::listpack::Element;

@@ -3,7 +3,8 @@
 //! Elements are borrowed from their value while they are sorted. Only stored results are copied.
 
 use crate::base::num::parse_f64;
-use crate::command::core::context::{Cx, Data};
+use crate::command::core::context::Cx;
+use crate::command::core::data::Data;
 use crate::command::data::sort::pattern::{Lookups, TextRef, locked_value};
 use crate::command::data::sort::{Limit, SortOptions};
 use crate::hub::pubsub::keyspace_events::EventClass;

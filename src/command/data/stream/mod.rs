@@ -14,7 +14,7 @@
 //! which error a client sees. WATCH ignores changes of consumer groups.
 
 use crate::base::num::parse_i64;
-use crate::command::core::context::Data;
+use crate::command::core::data::Data;
 use crate::command::data::elements::write_element;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;

@@ -19,7 +19,8 @@ use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 use crate::store::db::{Db, ExpiryUpdate, Found, NewString, StringValue};
 use crate::store::key::Key;
-use crate::store::value::ValueType;
+use crate::store::memory::size_class::size_class;
+use crate::store::value::{Value, ValueType};
 
 pub mod compare;
 pub mod edit;
@@ -38,7 +39,7 @@ pub mod set_options;
 #[inline(always)]
 pub fn require_string(cx: &mut Cx<'_>, key: &Key<'_>, found: Option<Found>) -> Result<Option<Found>, Error> {
     match found {
-        Some(found) if cx.data.db(key).value_type(found) != ValueType::String => Err(Error::WrongType),
+        Some(found) if cx.data.read_db(key).value_type(found) != ValueType::String => Err(Error::WrongType),
         found => Ok(found),
     }
 }
@@ -90,11 +91,25 @@ fn store(
     expiry: ExpiryUpdate,
 ) -> Result<(), Error> {
     let now_ms = cx.now_ms;
-    let db = cx.data.db(key);
-    db.set_string(key, found, NewString { bytes: value, raw: false }, expiry, now_ms)
-        .map_err(|_| Error::OutOfMemory)?;
+    let stored = match kept_value(cx, value) {
+        Some(value) => cx.data.db(key).set_value(key, found, value, expiry, now_ms),
+        None => {
+            cx.data.db(key).set_string(key, found, NewString { bytes: value, raw: false }, expiry, now_ms)
+        }
+    };
+    stored.map_err(|_| Error::OutOfMemory)?;
     record_write(cx, key, event, expiry);
     Ok(())
+}
+
+/// A long value that keeps the buffer of its request, if that takes no more memory than a copy would.
+#[inline(always)]
+fn kept_value(cx: &Cx<'_>, value: &[u8]) -> Option<Value> {
+    let input = cx.worker.long_input.as_ref()?;
+    if size_class(input.capacity()) != size_class(value.len()) {
+        return None;
+    }
+    input.share(value).map(Value::Str)
 }
 
 /// Counts the write of a string, and records it as `event`.

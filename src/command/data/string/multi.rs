@@ -10,7 +10,7 @@ use crate::command::core::spec::rules::{AckRule, GatewayRule, SlotMerge};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::string::set::{SET_EXPIRATION, set_key};
 use crate::command::data::string::set_options::{SetCondition, SetOptions};
-use crate::command::data::string::write_value;
+use crate::command::data::string::write_string;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -22,6 +22,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags(READONLY | FAST)
         .keys(&[KeySpec::range(1, -1, 1).flags(RO | ACCESS)])
         .tips(&["request_policy:multi_shard"])
+        .shares_locks()
         .group(CommandGroup::String)
         .since("1.0.0")
         .gateway(GatewayRule::EachSlot(SlotMerge::Elements))
@@ -85,8 +86,11 @@ fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.array(args.len() - 1);
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        let found = cx.data.get(&key);
-        write_value(cx.reply, cx.data.db(&key), found);
+        let written = cx.data.read(&key, |entry| entry.string().map(|value| write_string(cx.reply, value)));
+        // A value of another type counts as missing.
+        if written.flatten().is_none() {
+            cx.reply.null();
+        }
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO | ACCESS)])
+        .shares_locks()
         .group(CommandGroup::String)
         .since("1.0.0")
         .complexity("O(1).")
@@ -32,6 +33,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(2)
         .flags(READONLY | FAST)
         .keys(&[KEY.flags(RO)])
+        .shares_locks()
         .group(CommandGroup::String)
         .since("2.2.0")
         .complexity("O(1).")
@@ -73,8 +75,9 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.data.rules.is_some() {
         return guard::get(cx, &key);
     }
-    match cx.data.get(&key) {
-        Some(found) => write_string(cx.reply, cx.data.db(&key).string_value(found).ok_or(Error::WrongType)?),
+    let written = cx.data.read(&key, |entry| entry.string().map(|value| write_string(cx.reply, value)));
+    match written {
+        Some(written) => written.ok_or(Error::WrongType)?,
         None => cx.reply.null(),
     }
     Ok(())
@@ -82,7 +85,7 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn strlen(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let length = get_string(cx, &key)?.map_or(0, |found| cx.data.db(&key).string(found).len());
+    let length = get_string(cx, &key)?.map_or(0, |found| cx.data.read_db(&key).string(found).len());
     cx.reply.integer(length as i64);
     Ok(())
 }
@@ -95,7 +98,7 @@ fn getrange(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.reply.bulk(b"");
         return Ok(());
     };
-    let db = cx.data.db(&key);
+    let db = cx.data.read_db(&key);
     let range = range(start, end, db.string(found).len());
     match db.shared_string(found) {
         Some(value) => cx.reply.bulk_shared(value.slice(range)),

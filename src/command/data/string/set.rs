@@ -17,7 +17,7 @@ use crate::command::data::expire::{ExpiryUnit, GETEX_EXPIRATION};
 use crate::command::data::string::set_options::{
     Expiration, SetCondition, SetOptions, has_condition_or_get, parse_expires_at_ms, parse_getex, set_keys,
 };
-use crate::command::data::string::{get_string, record_write, store, write_value};
+use crate::command::data::string::{get_string, kept_value, record_write, store, write_value};
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -227,12 +227,12 @@ fn store_with_attributes(
     options: &SetOptions<'_>,
     fill: Fill,
 ) -> Result<(), Error> {
+    let value = kept_value(cx, value).map_or(NewValue::String(value.into()), NewValue::Decoded);
     let db = cx.data.db(key);
     let expires_at_ms = fill.expires_at_ms(expiry.resolve(|| db.expires_at_ms(found?)), cx.now_ms);
     let attributes = options.attributes(db, found, fill.stored_cost_ms(expires_at_ms, cx.now_ms))?;
     let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
-    db.put(key, found, NewValue::String(value.into()), metadata, cx.now_ms)
-        .map_err(|_| Error::OutOfMemory)?;
+    db.put(key, found, value, metadata, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
     record_write(cx, key, "set", expiry);
     fill.finish(cx, key);
     Ok(())

@@ -9,7 +9,8 @@ use std::collections::HashSet;
 use hashbrown::HashTable;
 
 use crate::base::num::parse_i64;
-use crate::command::core::context::{Cx, Data};
+use crate::command::core::context::Cx;
+use crate::command::core::data::Data;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, KeySpec, OW, RO, UPDATE};

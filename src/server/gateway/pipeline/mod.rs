@@ -520,7 +520,7 @@ impl Pipeline {
                 part.state = PartState::Done(done);
                 return true;
             }
-            if context.worker.hub.keyspace.reserved_shards() != 0 {
+            if context.worker.hub.keyspace.has_reservations() {
                 *kind = RequestKind::Script;
             }
             if part.retry_deadline_ms == 0 {

@@ -15,6 +15,7 @@ use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
+use crate::store::shard::set::ShardSet;
 use crate::store::tests::each_seed;
 use crate::store::transfer::block::{Block, BlockReader};
 use crate::store::transfer::export::SlotExport;
@@ -507,7 +508,7 @@ fn changes_of_other_slots_are_not_logged() {
         changes(&block).into_iter().map(|(slot, _)| slot).collect::<Vec<_>>(),
         [local_slot(&primary, slots[0])]
     );
-    assert_eq!(primary.take_logged_shards(), 1);
+    assert_eq!(primary.take_logged_shards(), ShardSet::of(0));
 }
 
 #[test]

@@ -120,7 +120,7 @@ pub(in crate::store) fn each_shard(keyspace: &Keyspace, mut visit: impl FnMut(&m
 }
 
 pub(in crate::store) fn flush(keyspace: &Keyspace) {
-    for shard in &mut keyspace.lock_set(keyspace.all_shards()) {
+    for mut shard in keyspace.all_shards().into_iter().map(|number| keyspace.lock(number)) {
         shard.take_db(0);
     }
 }

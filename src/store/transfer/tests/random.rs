@@ -96,7 +96,7 @@ impl World {
             }),
             37 => flush(&self.source),
             38 if rng.below(4) == 0 => {
-                for shard in &mut self.source.lock_set(self.source.all_shards()) {
+                for mut shard in self.source.all_shards().into_iter().map(|number| self.source.lock(number)) {
                     shard.swap_dbs(0, 1, *now_ms);
                 }
             }

@@ -1,4 +1,10 @@
 //! One shard of the keyspace: its databases, their memory usage, eviction and defragmentation.
+//!
+//! - [`guard`]: its exclusive and its shared lock
+//! - [`set`]: sets of shards
+
+pub mod guard;
+pub mod set;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,13 +33,18 @@ pub(super) const REUSABLE_MIN_BYTES: usize = 64 * 1024;
 /// One shard: the same hash slots of every logical database, or on a cluster node all of one database.
 ///
 /// The shard of a database has no other one, so every number names that database there.
+///
+/// The first three fields share the cache line of the lock, so a command finds its database without another miss.
 #[derive(Debug)]
+#[repr(C)]
 pub struct Shard {
+    /// One bit for each index of `dbs` that was accessed mutably since the lock was taken.
+    pub(super) touched_dbs: u16,
+    /// Turns the number of a database into its index: no bits in the shard of a database, else all.
+    index_mask: usize,
     pub(super) dbs: [Option<Box<Db>>; DATABASES_MAX],
     /// The database at index 0 of `dbs`.
     pub(super) first_db: usize,
-    /// Turns the number of a database into its index: no bits in the shard of a database, else all.
-    index_mask: usize,
     shard_map: ShardMap,
     expiry_origin_ms: u64,
     pub(super) policy: Policy,
@@ -55,8 +66,6 @@ pub struct Shard {
     pub(super) next_block: u64,
     /// See `Keyspace::take_copy_losses`.
     copy_losses: Arc<AtomicU64>,
-    /// One bit for each index of `dbs` that was accessed mutably since the lock was taken.
-    pub(super) touched_dbs: u16,
     /// Change of memory usage that was not published yet.
     pub(super) unpublished_usage: MemoryUsage,
     pub(super) deletion_burst: DeletionBurst,
@@ -97,7 +106,7 @@ impl Shard {
     }
 
     /// A database of this shard, created on first use.
-    #[inline]
+    #[inline(always)]
     pub fn db(&mut self, number: usize) -> &mut Db {
         let index = number & self.index_mask;
         self.touched_dbs |= 1 << index;
@@ -214,14 +223,15 @@ impl Shard {
     /// Whether a database changed or was removed since the lock was taken.
     #[inline]
     pub(super) fn is_changed(&self) -> bool {
+        let has_changed = |db: &Option<Box<Db>>| db.as_ref().is_some_and(|db| db.has_changed);
         let mut touched = self.touched_dbs;
-        let mut changed = self.unpublished_usage != MemoryUsage::default();
         while touched != 0 {
-            let number = touched.trailing_zeros() as usize;
+            if has_changed(&self.dbs[touched.trailing_zeros() as usize % DATABASES_MAX]) {
+                return true;
+            }
             touched &= touched - 1;
-            changed |= self.dbs.get(number).is_some_and(|db| db.as_ref().is_some_and(|db| db.has_changed));
         }
-        changed
+        self.unpublished_usage != MemoryUsage::default()
     }
 
     /// Returns the change of memory usage since the lock was taken, and moves values to be dropped into `garbage`.
@@ -237,7 +247,9 @@ impl Shard {
                 let used =
                     MemoryUsage { bytes: db.used_bytes() as i64, reusable: db.reusable_bytes() as i64 };
                 delta = delta + (used - std::mem::replace(&mut db.published_usage, used));
-                garbage.append(&mut db.garbage);
+                if !db.garbage.is_empty() {
+                    garbage.append(&mut db.garbage);
+                }
             }
         }
         delta
@@ -246,7 +258,8 @@ impl Shard {
     /// Evicts until `bytes` are freed, the slice ends, or no entry may be evicted. Returns the freed bytes.
     pub(super) fn evict_bytes(&mut self, bytes: i64, slice: &mut EvictionSlice) -> i64 {
         let mut freed = 0;
-        while freed < bytes && slice.evicted < EVICTIONS_PER_SLICE {
+        while freed < bytes && slice.evicted < EVICTIONS_PER_SLICE && slice.stop.is_none() {
+            slice.wanted_bytes = (bytes - freed) as usize;
             let Some(bytes) = self.evict(slice) else { break };
             freed += bytes as i64;
         }

@@ -3,96 +3,115 @@
 //! A command locks its shards in ascending order before its handler runs. Under the locks it checks once more
 //! that this node still serves its slot. Before it unlocks them, it queues events and collects the keys that
 //! it has changed.
+//!
+//! The locks are exclusive, except for [`hot_reads`].
 
-use crate::base::slot::Slot;
-use crate::command::core::context::{Cx, Data};
+pub mod hot_reads;
+
+use crate::command::core::context::Cx;
+use crate::command::core::data::Data;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::session::RunMode;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
 use crate::command::core::spec::rules::{GatewayRule, MultiRule};
-use crate::command::dispatch::acks;
-use crate::command::dispatch::invalidation;
 use crate::command::dispatch::prefetch::{Access, Lookahead};
 use crate::command::dispatch::route::{self, AdmitError};
+use crate::command::dispatch::{acks, invalidation};
 use crate::hub::pubsub::keyspace_events::Delivery;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
-use crate::store::index::prefetch::PrefetchDepth;
+use crate::store::index::prefetch::{
+    BatchParts, PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget, prefetch_entries,
+};
 use crate::store::keyspace::Keyspace;
+use crate::store::shard::set::ShardSet;
 
 /// Locks the shards of the command's keys, or all shards for a command without keys that writes.
 ///
 /// A migration takes a slot only while it holds the shard's lock, so commands with shard channels lock their
 /// shards too. In a database from 1 to 15, so do scripts and commands without keys.
 #[inline(always)]
-pub fn lock<'a>(
-    data: &mut Data<'a>,
-    lookahead: &'a mut Lookahead,
-    command: &Command,
-    args: Args<'a>,
-    slot: Option<Slot>,
-) {
-    let spec = command.spec;
+pub fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: Args<'a>) {
+    let spec = cx.command.spec;
     let only_key = spec.only_key(args);
     if only_key == 0 {
-        return lock_others(data, lookahead, command, args, slot);
+        return lock_others(cx, lookahead, args);
     }
     lookahead.access = Access::Key(prefetch_depth(spec.group));
     let bytes = args.get(only_key).unwrap_or_default();
-    let key = lookahead.key(data.db, bytes).unwrap_or_else(|| data.key(bytes));
-    data.lock_key(key);
+    let key = lookahead.key(cx.data.db, bytes).unwrap_or_else(|| cx.data.key(bytes));
+    if spec.shares_locks {
+        let hot_keys = &lookahead.hot_keys;
+        cx.data.hot_keys = Some(hot_keys);
+        if hot_keys.contains(key.hashed.hash) && hot_reads::lock_key(cx, hot_keys, &key) {
+            return;
+        }
+    }
+    cx.data.lock_key(key);
 }
 
 /// As [`lock`], for a command that may have no key or several.
 #[inline(never)]
-fn lock_others<'a>(
-    data: &mut Data<'a>,
-    lookahead: &'a mut Lookahead,
-    command: &Command,
-    args: Args<'a>,
-    slot: Option<Slot>,
-) {
+fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: Args<'a>) {
+    let command = cx.command;
     let spec = command.spec;
     if spec.script.is_some() {
         lookahead.access = Access::ScriptKey;
         if let Some(bytes) = single_declared_key(command, args) {
-            let key = lookahead.key(data.db, bytes).unwrap_or_else(|| data.key(bytes));
-            data.lock_declared(key);
-            return;
+            let key = lookahead.key(cx.data.db, bytes).unwrap_or_else(|| cx.data.key(bytes));
+            return cx.data.lock_key(key);
         }
     }
     // EXEC and PURGE lock their shards themselves.
     let locks_itself = spec.multi == MultiRule::Exec || spec.gateway == GatewayRule::WholeCluster;
-    let slot_mask = slot.filter(|_| !locks_itself).map_or(0, |slot| data.shard_mask(slot));
-    let mut mask = slot_mask;
-    if spec.has_keys()
-        && spec.script.is_none()
-        && spec.hidden_keys.is_none()
-        && let Some(shards) = hash_keys(data, lookahead, command, args)
-    {
-        data.hashed_keys = lookahead.prefetch_command_keys(data.keyspace);
-        mask |= shards;
+    let slot_shard = cx.data.shards_of(cx.slot.filter(|_| !locks_itself));
+    let has_plain_keys = spec.has_keys() && spec.script.is_none() && spec.hidden_keys.is_none();
+    let hashed = has_plain_keys.then(|| hash_keys(&cx.data, lookahead, command, args)).flatten();
+    let Some(shards) = hashed else {
+        return cx.data.lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
+    };
+    let Lookahead { command_keys, hot_keys, .. } = lookahead;
+    // The lookahead has only the first keys of a very long command.
+    if spec.shares_locks && command_keys.len() == args.len() - 1 {
+        cx.data.hot_keys = Some(hot_keys);
+        hot_reads::lock_keys(cx, hot_keys, command_keys, args.from_index(1).iter());
     } else {
-        mask |= lock_mask(data, command, args, false);
+        cx.data.lock_shards(slot_shard | shards);
     }
-    if mask != 0 {
-        data.lock_shards(mask);
-    }
+    prefetch_keys(&cx.data, command_keys);
+    cx.data.hashed_keys = command_keys;
 }
 
 /// Hashes the keys of a command into `lookahead`. Returns their shards, or `None` if the request is malformed.
-fn hash_keys(data: &Data<'_>, lookahead: &mut Lookahead, command: &Command, args: Args<'_>) -> Option<u64> {
+fn hash_keys(
+    data: &Data<'_>,
+    lookahead: &mut Lookahead,
+    command: &Command,
+    args: Args<'_>,
+) -> Option<ShardSet> {
     lookahead.begin_command_keys();
     let shard_map = data.shard_map();
-    let mut shards = 0;
+    let mut shards = ShardSet::EMPTY;
     let visited = keys::for_each_key(command.spec, args, |at, _| {
         let key = shard_map.key(&args[at]);
-        shards |= 1 << key.shard;
+        shards.insert(key.shard);
         lookahead.add_command_key(data.db, &key);
     });
     visited.ok().map(|()| shards)
+}
+
+/// Prefetches the entries of a command's keys under its locks, so that each lock is taken only once.
+fn prefetch_keys(data: &Data<'_>, targets: &mut [PrefetchTarget]) {
+    // One key has no other to overlap with.
+    for batch in targets.chunks_mut(PREFETCHED_KEYS_MAX).filter(|batch| batch.len() > 1) {
+        let mut parts = BatchParts::default();
+        for (target, part) in batch.iter().zip(&mut parts) {
+            *part = data.locked_part(target.shard());
+        }
+        prefetch_entries(batch, &parts);
+    }
 }
 
 /// Returns what the commands of a group look up, for the requests that follow in a pipeline.
@@ -112,35 +131,39 @@ fn single_declared_key<'a>(command: &Command, args: Args<'a>) -> Option<&'a [u8]
     if is_one { args.get(3) } else { None }
 }
 
-/// Returns a mask of the shards that a command accesses.
+/// Returns the shards that a command accesses.
 ///
 /// `keeps_locks` means that the caller keeps the locks across several commands. A command that visits shards
 /// one by one then needs all of them.
-pub fn lock_mask(data: &Data<'_>, command: &Command, args: Args<'_>, keeps_locks: bool) -> u64 {
+pub fn needed_shards(data: &Data<'_>, command: &Command, args: Args<'_>, keeps_locks: bool) -> ShardSet {
     let spec = command.spec;
     if let Some(key) = args.get(spec.single_key).filter(|_| spec.single_key != 0) {
-        return 1 << data.key(key).shard;
+        return ShardSet::of(data.key(key).shard);
     }
     if spec.has_keys() {
         if spec.hidden_keys.is_some_and(|has_hidden_keys| has_hidden_keys(args)) {
-            return data.shard_map().database_mask();
+            return data.shard_map().database_set();
         }
-        let mut mask = 0;
-        let visited = keys::for_each_key(spec, args, &mut |at, _| mask |= 1 << data.key(&args[at]).shard);
+        let mut shards = ShardSet::EMPTY;
+        let visited = keys::for_each_key(spec, args, |at, _| shards.insert(data.key(&args[at]).shard));
         // With malformed arguments the handler fails, but may access any shard first. A script without keys
         // needs no locks at first.
         let is_whole = visited.is_ok() || spec.has(NO_MANDATORY_KEYS);
-        return if is_whole { mask } else { data.shard_map().database_mask() };
+        return if is_whole { shards } else { data.shard_map().database_set() };
     }
     let visits_data = spec.has(WRITE) || (keeps_locks && spec.has(READONLY));
     // Such commands visit all shards, which must be locked in ascending order.
     let visits_all = keeps_locks && spec.all_shards;
-    if visits_all || visits_data && !spec.has(NOSCRIPT) { visited_shards(data, command) } else { 0 }
+    if visits_all || visits_data && !spec.has(NOSCRIPT) {
+        visited_shards(data, command)
+    } else {
+        ShardSet::EMPTY
+    }
 }
 
-/// Returns a mask of the shards that a command without keys may visit.
-fn visited_shards(data: &Data<'_>, command: &Command) -> u64 {
-    if command.spec.whole_database { data.shard_map().database_mask() } else { data.all_shards_mask() }
+/// Returns the shards that a command without keys may visit.
+fn visited_shards(data: &Data<'_>, command: &Command) -> ShardSet {
+    if command.spec.whole_database { data.shard_map().database_set() } else { data.keyspace.all_shards() }
 }
 
 /// Unlocks the shards and then delivers keyspace events.
@@ -161,7 +184,8 @@ pub fn unlock(cx: &mut Cx<'_>) {
 #[inline(never)]
 fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
     let changes = if cx.data.event_classes != 0 { cx.data.take_events() } else { Vec::new() };
-    let events = (!changes.is_empty()).then(|| cx.hub.keyspace_events.queue(cx.data.locked_mask(), changes));
+    let events =
+        (!changes.is_empty()).then(|| cx.hub.keyspace_events.queue(cx.data.locked_shards(), changes));
     if cx.hub.clients.blocked.any() {
         cx.data.take_ready_keys(&mut cx.worker.ready_keys);
     }
@@ -191,7 +215,7 @@ pub fn record_effects(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 /// Remembers the keys that a tracking client has read.
 #[inline]
 fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
-    if cx.session.caching.on && command.spec.has(READONLY) && cx.data.locked_mask() != 0 {
+    if cx.session.caching.on && command.spec.has(READONLY) && cx.data.has_locks() {
         invalidation::record_reads(cx, command, args);
     }
 }
@@ -205,7 +229,7 @@ fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 /// A redirect, or BUSY because of a script. Otherwise the command is marked for a retry.
 #[inline(always)]
 pub fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<(), Error> {
-    if cx.hub.keyspace.reserved_shards() != 0 {
+    if cx.hub.keyspace.has_reservations() {
         check_script_reservation(cx)?;
     }
     let error = match cx.slot {
@@ -251,7 +275,9 @@ pub fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
     let router = &cx.hub.cluster.router;
     match cx.slot {
         Some(slot)
-            if cx.worker.released_shards != 0 && !router.serves(slot) && !router.view().is_local(slot) =>
+            if cx.worker.released_shards.is_some()
+                && !router.serves(slot)
+                && !router.view().is_local(slot) =>
         {
             unlock(cx);
             let error = route::not_served_here(cx.hub, cx.session, slot, cx.now_ms);
@@ -265,13 +291,10 @@ pub fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
 /// keys, any reservation in its database counts.
 #[cold]
 fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
-    let mask = match cx.data.locked_mask() {
-        0 if cx.command.spec.has(READONLY) && !cx.command.spec.has_keys() => {
-            visited_shards(&cx.data, cx.command)
-        }
-        mask => mask,
-    };
-    if cx.hub.keyspace.reserved_shards() & mask == 0 {
+    let spec = cx.command.spec;
+    let reads_all = !cx.data.has_locks() && spec.has(READONLY) && !spec.has_keys();
+    let shards = if reads_all { visited_shards(&cx.data, cx.command) } else { cx.data.locked_shards() };
+    if !cx.hub.keyspace.reserved_shards().intersects(shards) {
         return Ok(());
     }
     cx.data.unlock();
@@ -280,7 +303,7 @@ fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
     // The server waits, too, because BUSY would lose a command of its primary.
     if !has_waited
         && !cx.session.is_internal()
-        && let Some(busy) = cx.hub.scripting.running.busy_error(mask)
+        && let Some(busy) = cx.hub.scripting.running.busy_error(shards)
     {
         return Err(busy);
     }
@@ -307,12 +330,10 @@ pub fn changes_all_keys(cx: &Cx<'_>) -> bool {
 /// As [`recheck_ownership`]. The handler must have changed nothing, and must return the error.
 pub fn without_locks<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> Result<R, Error> {
     debug_assert!(!cx.data.keeps_locks, "a transaction or a script cannot be retried");
-    let mask = cx.data.locked_mask();
+    let shards = cx.data.locked_shards();
     unlock(cx);
     let result = run();
-    if mask != 0 {
-        cx.data.lock_shards(mask);
-    }
+    cx.data.lock_shards(shards);
     let changes_all = changes_all_keys(cx);
     recheck_ownership(cx, changes_all)?;
     Ok(result)
@@ -321,29 +342,29 @@ pub fn without_locks<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> Result<R, E
 /// Reserves the command's shards while `run` locks shards itself. No other command can access them and no
 /// migration takes their slots, so a transaction stays atomic.
 pub fn with_reservation<R>(cx: &mut Cx<'_>, run: impl FnOnce() -> R) -> R {
-    let mask = cx.data.locked_mask();
-    if mask == 0 {
+    let shards = cx.data.locked_shards();
+    if shards.is_empty() {
         return run();
     }
     // A long script keeps its own reservation.
-    let reserved = mask & !cx.data.reserved_shards();
+    let reserved = shards.without(cx.data.reserved_shards());
     let reservation = Reservation::new(&cx.hub.keyspace, reserved);
     unlock(cx);
     let result = run();
-    cx.data.lock_shards(mask);
+    cx.data.lock_shards(shards);
     drop(reservation);
-    cx.worker.released_shards |= reserved;
+    cx.worker.note_released(reserved);
     result
 }
 
 /// Reserved shards. The reservation ends with the value, so a panic cannot leave them reserved.
 struct Reservation<'a> {
     keyspace: &'a Keyspace,
-    shards: u64,
+    shards: ShardSet,
 }
 
 impl<'a> Reservation<'a> {
-    fn new(keyspace: &'a Keyspace, shards: u64) -> Self {
+    fn new(keyspace: &'a Keyspace, shards: ShardSet) -> Self {
         keyspace.reserve_shards(shards);
         Self { keyspace, shards }
     }

@@ -1,0 +1,474 @@
+//! The data that a command sees: the session's database in the shards that the command has locked.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+
+use crate::base::rules::lookup::Rule;
+use crate::base::slot::Slot;
+use crate::command::core::locked_shards::{LockedShards, ShardLock};
+use crate::command::dispatch::locks::hot_reads::HotKeys;
+use crate::hub::clients::blocked::BlockedKey;
+use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
+use crate::hub::rules::RuleReader;
+use crate::store::curve::SampledKey;
+use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found, ReadEntry};
+use crate::store::index::prefetch::PrefetchTarget;
+use crate::store::key::{Key, ShardMap};
+use crate::store::keyspace::Keyspace;
+use crate::store::memory::stats::RemovalStats;
+use crate::store::shard::Shard;
+use crate::store::shard::guard::ShardGuard;
+use crate::store::shard::set::ShardSet;
+
+const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
+
+/// A command's view of the data: the session's database in the locked shards.
+#[derive(Debug)]
+pub struct Data<'a> {
+    pub(in crate::command) keyspace: &'a Keyspace,
+    locked: LockedShards<'a>,
+    /// Shards reserved by a long script, which then needs no locks between its commands.
+    reserved_shards: ShardSet,
+    /// The command's only key, hashed before it was locked.
+    hashed_key: Option<Key<'a>>,
+    /// The same for a command with several keys.
+    pub(in crate::command) hashed_keys: &'a [PrefetchTarget],
+    /// The position in `hashed_keys` behind the last key that was asked for. Most handlers ask for them in order.
+    next_hashed: Cell<usize>,
+    /// Takes the keys whose read has changed nothing, if the command [shares locks](crate::command::core::spec::Spec::shares_locks).
+    pub(in crate::command) hot_keys: Option<&'a HotKeys>,
+    /// EXEC or a script holds the locks across several commands.
+    pub keeps_locks: bool,
+    pub db: usize,
+    /// The prefix rules as of the start of the command, transaction or script; `None` if there are none.
+    pub rules: Option<&'a RuleReader>,
+    now_ms: u64,
+    /// False for CLIENT NO-TOUCH: reads do not update the access time.
+    counts_access: bool,
+    /// Expired entries are skipped, not removed, because CLIENT PAUSE forbids changes or an import may need them.
+    pub keeps_expired: bool,
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not find their key.
+    pub misses: u64,
+    /// Changed keys, counted as for INFO's `rdb_changes_since_last_save`.
+    pub dirty: u64,
+    /// Event classes with subscribers, as bits of `notify-keyspace-events`.
+    pub(in crate::command) event_classes: u32,
+    pub(in crate::command) events: Vec<KeyspaceEvent>,
+}
+
+impl<'a> Data<'a> {
+    /// Creates a view without locks.
+    pub fn new(keyspace: &'a Keyspace, db: usize, now_ms: u64, counts_access: bool) -> Self {
+        Self {
+            keyspace,
+            locked: LockedShards::None,
+            reserved_shards: ShardSet::EMPTY,
+            hashed_key: None,
+            hashed_keys: &[],
+            next_hashed: Cell::new(0),
+            hot_keys: None,
+            keeps_locks: false,
+            db,
+            rules: None,
+            now_ms,
+            counts_access,
+            keeps_expired: false,
+            hits: 0,
+            misses: 0,
+            dirty: 0,
+            event_classes: 0,
+            events: Vec::new(),
+        }
+    }
+
+    /// The time by which keys and hash fields have expired, in Unix ms. A TTL begins at [`Cx::now_ms`](super::context::Cx::now_ms).
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The prefix rule of a key in the session's database.
+    #[inline]
+    pub fn rule(&self, key: &[u8]) -> Option<&'a Rule> {
+        self.rules?.find(self.db, key)
+    }
+
+    /// Makes expired keys and hash fields count as present.
+    pub fn ignore_expiry(&mut self) {
+        // This time lies in 1970, and has the same access clock as the present.
+        self.now_ms %= ACCESS_CLOCK_PERIOD_MS;
+    }
+
+    /// Returns the session's database in the key's shard, if the shard is locked and the database exists.
+    #[inline(always)]
+    pub fn existing_db(&self, key: &Key<'_>) -> Option<&Db> {
+        self.locked_part(key.shard)
+    }
+
+    /// As [`Data::existing_db`], by the number of the shard.
+    #[inline(always)]
+    pub(in crate::command) fn locked_part(&self, shard: usize) -> Option<&Db> {
+        self.locked.get(shard)?.shard().existing_db(self.db)
+    }
+
+    /// Locks the shard of a command's only key. A script may lock more shards later.
+    #[inline(always)]
+    pub fn lock_key(&mut self, key: Key<'a>) {
+        self.hold_key(ShardLock::Exclusive(self.keyspace.lock(key.shard)), key);
+    }
+
+    /// Takes over the lock of a command's only key.
+    #[inline(always)]
+    pub(in crate::command) fn hold_key(&mut self, lock: ShardLock<'a>, key: Key<'a>) {
+        self.hold(LockedShards::One(lock));
+        self.hashed_key = Some(key);
+    }
+
+    /// Takes over the locks of a command, which holds none yet.
+    #[inline(always)]
+    pub(in crate::command) fn hold(&mut self, locked: LockedShards<'a>) {
+        assert!(!self.has_locks());
+        // An assignment would first call the code that releases locks.
+        std::mem::forget(std::mem::replace(&mut self.locked, locked));
+    }
+
+    /// Locks some shards exclusively, in ascending order.
+    pub fn lock_shards(&mut self, shards: ShardSet) {
+        self.locked = LockedShards::lock(self.keyspace, shards, ShardSet::EMPTY);
+    }
+
+    pub fn locked_shards(&self) -> ShardSet {
+        self.locked.shards()
+    }
+
+    /// Whether any shard is locked.
+    #[inline]
+    pub fn has_locks(&self) -> bool {
+        !matches!(self.locked, LockedShards::None)
+    }
+
+    pub fn reserved_shards(&self) -> ShardSet {
+        self.reserved_shards
+    }
+
+    /// Reserves more shards, whose locks must be held.
+    pub(in crate::command) fn reserve_shards(&mut self, shards: ShardSet) {
+        self.reserved_shards |= shards;
+    }
+
+    /// Ends the reservation, and returns its shards.
+    pub(in crate::command) fn release_reserved(&mut self) -> ShardSet {
+        std::mem::take(&mut self.reserved_shards)
+    }
+
+    /// Locks the reserved shards, unless locks are held.
+    pub(in crate::command) fn relock_reserved(&mut self) {
+        if !self.has_locks() {
+            self.lock_shards(self.reserved_shards);
+        }
+    }
+
+    /// Locks one more shard without waiting. Returns false if it is locked or reserved by others.
+    pub(in crate::command) fn try_lock_shard(&mut self, shard: usize) -> bool {
+        if self.locked.get(shard).is_some() {
+            return true;
+        }
+        let Some(guard) = self.keyspace.try_lock(shard) else { return false };
+        if self.keyspace.is_reserved(shard) {
+            return false;
+        }
+        self.locked.insert(guard);
+        true
+    }
+
+    /// Moves the changed keys that clients wait for to `into`: shard by shard, each in the order of change.
+    pub fn take_ready_keys(&mut self, into: &mut VecDeque<BlockedKey>) {
+        self.for_each_locked(|_, shard| shard.take_ready_keys(into));
+    }
+
+    /// Visits the exclusively locked shards and their numbers in ascending order.
+    #[inline]
+    pub(in crate::command) fn for_each_locked(&mut self, mut visit: impl FnMut(usize, &mut ShardGuard<'a>)) {
+        for guard in self.locked.exclusive() {
+            visit(guard.number(), guard);
+        }
+    }
+
+    #[inline(always)]
+    pub fn unlock(&mut self) {
+        self.locked = LockedShards::None;
+    }
+
+    /// Returns the shard of a slot, if there is one.
+    pub fn shards_of(&self, slot: Option<Slot>) -> ShardSet {
+        self.keyspace.shard_map().shards_of(slot.into_iter())
+    }
+
+    /// Returns the map of the session's database.
+    #[inline]
+    pub fn shard_map(&self) -> &'a ShardMap {
+        self.keyspace.map_of(self.db)
+    }
+
+    /// Returns the hash of the command's only key; `None` for other commands, and in a transaction or script.
+    #[inline]
+    pub fn only_hash(&self) -> Option<u64> {
+        self.hashed_key.as_ref().filter(|_| !self.keeps_locks).map(|key| key.hashed.hash)
+    }
+
+    /// Returns slot, shard and hash of a key.
+    #[inline(always)]
+    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        match &self.hashed_key {
+            Some(known) if std::ptr::eq(known.bytes, bytes) => known.with_bytes(bytes),
+            _ => self.other_key(bytes),
+        }
+    }
+
+    #[inline(never)]
+    fn other_key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        match &self.hashed_key {
+            // Commands of a script use a copy of the declared key.
+            Some(known) if known.bytes == bytes => known.with_bytes(bytes),
+            _ => self
+                .hashed_key_at(self.next_hashed.get(), bytes)
+                .unwrap_or_else(|| self.key_out_of_order(bytes)),
+        }
+    }
+
+    #[inline(never)]
+    fn key_out_of_order<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        let position = PrefetchTarget::position(self.hashed_keys, bytes);
+        self.hashed_key_at(position, bytes).unwrap_or_else(|| self.shard_map().key(bytes))
+    }
+
+    #[inline(always)]
+    fn hashed_key_at<'k>(&self, position: usize, bytes: &'k [u8]) -> Option<Key<'k>> {
+        let key = self.hashed_keys.get(position)?.key(self.db, bytes)?;
+        self.next_hashed.set(position + 1);
+        Some(key)
+    }
+
+    /// Returns the session's database in the key's shard.
+    ///
+    /// # Panics
+    /// If the shard is not locked exclusively, because the command's spec does not declare the key or shares locks.
+    #[inline(always)]
+    pub fn db(&mut self, key: &Key<'_>) -> &mut Db {
+        self.db_by_number(key, self.db)
+    }
+
+    /// Returns another database in the key's shard.
+    ///
+    /// # Panics
+    /// As [`Data::db`].
+    #[inline(always)]
+    pub fn db_by_number(&mut self, key: &Key<'_>, number: usize) -> &mut Db {
+        self.guard(key.shard).expect(UNDECLARED_KEY).db(number)
+    }
+
+    /// As [`Data::db`], for reading. A shared lock suffices.
+    #[inline(always)]
+    pub fn read_db(&mut self, key: &Key<'_>) -> &Db {
+        let number = self.db;
+        match self.locked.get_mut(key.shard).expect(UNDECLARED_KEY) {
+            ShardLock::Exclusive(guard) => guard.db(number),
+            ShardLock::Shared(guard) => {
+                guard.existing_db(number).expect("a hot key was found under this lock")
+            }
+        }
+    }
+
+    /// Returns the guard of a shard, if it is locked exclusively.
+    #[inline(always)]
+    fn guard(&mut self, shard: usize) -> Option<&mut ShardGuard<'a>> {
+        match self.locked.get_mut(shard)? {
+            ShardLock::Exclusive(guard) => Some(guard),
+            ShardLock::Shared(_) => None,
+        }
+    }
+
+    /// Finds a key to read its value. Counts a hit or miss, and an access.
+    #[inline]
+    pub fn get(&mut self, key: &Key<'_>) -> Option<Found> {
+        self.read(key, |entry| entry.found)
+    }
+
+    /// As [`Data::get`], and passes the entry to `with`.
+    #[inline(always)]
+    pub fn read<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
+        let entry = match self.locked.get_mut(key.shard) {
+            Some(ShardLock::Exclusive(guard)) if self.counts_access && !self.keeps_expired => {
+                guard.db(self.db).read(key, self.now_ms)
+            }
+            _ => self.find_unusually(key).map(|found| self.read_db(key).read_entry(found)),
+        };
+        let Some(entry) = entry else {
+            self.miss(key);
+            return None;
+        };
+        let ReadEntry { found, is_hot, .. } = entry;
+        let result = with(entry);
+        if is_hot && let Some(hot_keys) = self.hot_keys {
+            hot_keys.insert(key.hashed.hash);
+        }
+        self.hits += 1;
+        self.report_read(key, Some(found));
+        Some(result)
+    }
+
+    /// Finds and touches the key of a read that has a shared lock, must keep expired entries, or counts no access.
+    #[inline(never)]
+    fn find_unusually(&mut self, key: &Key<'_>) -> Option<Found> {
+        if let Some(ShardLock::Shared(guard)) = self.locked.get(key.shard) {
+            // The entry was fresh under this lock, and has recorded an access like this one.
+            return guard.existing_db(self.db)?.peek(key);
+        }
+        let found = self.find(key)?;
+        if self.counts_access {
+            let now_ms = self.now_ms;
+            self.db(key).touch(found, now_ms);
+        }
+        Some(found)
+    }
+
+    #[inline(never)]
+    fn miss(&mut self, key: &Key<'_>) {
+        let now_ms = self.now_ms;
+        self.db(key).recent_misses.note(key.hashed.hash, now_ms);
+        self.misses += 1;
+        self.notify(EventClass::Miss, "keymiss", key.bytes);
+        self.report_read(key, None);
+    }
+
+    /// Reports a read to the statistics of its rule, and to the simulations.
+    #[inline(always)]
+    fn report_read(&mut self, key: &Key<'_>, found: Option<Found>) {
+        if let Some(rules) = self.rules {
+            rules.count_read(self.db, key.bytes, found.is_some());
+        }
+        if self.keyspace.curve.samples(key.hashed.hash) {
+            self.simulate_read(key, found, self.counts_access);
+        }
+    }
+
+    /// Finds a key to read its metadata. Counts a hit or miss, but no access.
+    #[inline]
+    pub fn get_untouched(&mut self, key: &Key<'_>) -> Option<Found> {
+        let found = self.find(key);
+        match found {
+            Some(_) => self.hits += 1,
+            None => self.misses += 1,
+        }
+        if self.keyspace.curve.samples(key.hashed.hash) {
+            self.simulate_read(key, found, false);
+        }
+        found
+    }
+
+    /// Reports the read of a sampled key to the [simulations](crate::store::curve).
+    #[cold]
+    fn simulate_read(&mut self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
+        // Every simulated cache has a hot key too, and its readers would all wait for the simulations' lock.
+        if matches!(self.locked.get(key.shard), Some(ShardLock::Shared(_))) {
+            return;
+        }
+        let sampled = SampledKey { db: self.db, hash: key.hashed.hash, now_ms: self.now_ms };
+        let keyspace = self.keyspace;
+        keyspace.curve.read(sampled, self.read_db(key), found, counts_access);
+    }
+
+    /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is outdated from now on.
+    #[inline(always)]
+    pub fn find_for_update(&mut self, key: &Key<'_>) -> Option<Found> {
+        let now_ms = self.now_ms;
+        let keeps_expired = self.keeps_expired;
+        let db = self.db(key);
+        if keeps_expired {
+            return db.peek_live(key, now_ms);
+        }
+        let found = db.find(key, now_ms);
+        if found.is_none() {
+            db.remove_stale(key);
+        }
+        found
+    }
+
+    /// Finds a key. Counts neither a hit or miss nor an access.
+    #[inline]
+    pub fn find(&mut self, key: &Key<'_>) -> Option<Found> {
+        let now_ms = self.now_ms;
+        let keeps_expired = self.keeps_expired;
+        let db = self.db(key);
+        if keeps_expired { db.peek_live(key, now_ms) } else { db.find(key, now_ms) }
+    }
+
+    /// Returns the numbers of expired and evicted entries since the start.
+    pub fn removal_stats(&mut self) -> RemovalStats {
+        let mut sum = RemovalStats::default();
+        self.for_each_shard(|_, shard| sum = sum + shard.removals());
+        sum
+    }
+
+    /// Visits the parts of the session's database that exist, with the numbers of their shards. It locks them as
+    /// [`Data::for_each_shard`] does.
+    pub fn for_each_part(&mut self, mut visit: impl FnMut(usize, &mut Db)) {
+        let db = self.db;
+        for number in self.shard_map().database_shards() {
+            self.with_shard(number, |shard| shard.existing_db_mut(db).map(|part| visit(number, part)));
+        }
+    }
+
+    /// Visits the shards of all databases in ascending order. Each shard that is not locked yet is locked during its visit.
+    pub fn for_each_shard(&mut self, mut visit: impl FnMut(usize, &mut Shard)) {
+        for number in 0..self.keyspace.shards() {
+            self.with_shard(number, |shard| visit(number, shard));
+        }
+    }
+
+    /// Visits one shard, which is locked during the visit unless it is already.
+    pub fn with_shard<R>(&mut self, number: usize, visit: impl FnOnce(&mut Shard) -> R) -> R {
+        match self.guard(number) {
+            Some(guard) => visit(guard),
+            None => {
+                debug_assert!(!self.keeps_locks, "the spec of this command needs .all_shards()");
+                visit(&mut self.keyspace.lock(number))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::thread;
+    use std::time::Duration;
+
+    use super::Data;
+    use crate::store::eviction::policy::Policy;
+    use crate::store::key::ShardMap;
+    use crate::store::keyspace::Keyspace;
+
+    #[test]
+    fn a_locked_shard_is_not_locked_twice() {
+        let (visited, is_visited) = channel();
+        thread::spawn(move || {
+            let keyspace = Keyspace::new(ShardMap::new(1), Policy::NoEviction, 0, 1, 0);
+            let key = keyspace.shard_map().key(b"k");
+            let mut data = Data::new(&keyspace, 0, 0, true);
+            data.lock_key(key);
+            data.with_shard(key.shard, |_| visited.send("the only one")).expect("the test waits");
+            data.unlock();
+            data.lock_shards(0b11);
+            data.with_shard(key.shard, |_| visited.send("one of several")).expect("the test waits");
+        });
+        for expected in ["the only one", "one of several"] {
+            assert_eq!(
+                is_visited.recv_timeout(Duration::from_secs(30)),
+                Ok(expected),
+                "the shard is locked twice"
+            );
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! The buffer of a long request, which the request's value keeps instead of a copy.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+/// A connection's input while its requests run. Clones share it.
+#[derive(Clone, Debug)]
+pub struct LongInput(Arc<Vec<u8>>);
+
+impl LongInput {
+    pub fn new(input: Vec<u8>) -> Self {
+        Self(Arc::new(input))
+    }
+
+    /// Bytes that are allocated for the buffer.
+    pub fn capacity(&self) -> usize {
+        self.0.capacity()
+    }
+
+    /// An argument that keeps the whole buffer allocated; `None` if it lies elsewhere.
+    pub fn share(&self, argument: &[u8]) -> Option<Bytes> {
+        let is_inside = self.0.as_ptr_range().contains(&argument.as_ptr());
+        is_inside.then(|| Bytes::from_owner(self.clone()).slice_ref(argument))
+    }
+
+    /// Returns the buffer and the position of its first unused byte. If a value has kept the buffer, the result is a copy
+    /// of the unused bytes.
+    pub fn into_rest(self, used_bytes: usize) -> (Vec<u8>, usize) {
+        match Arc::try_unwrap(self.0) {
+            Ok(input) => (input, used_bytes),
+            Err(kept) => (kept[used_bytes..].to_vec(), 0),
+        }
+    }
+}
+
+impl AsRef<[u8]> for LongInput {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}

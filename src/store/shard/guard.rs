@@ -1,0 +1,144 @@
+//! The locks of a shard: exclusive for nearly all commands, and shared for reads that change nothing.
+
+use std::ops::{Deref, DerefMut};
+use std::thread::panicking;
+
+use super::Shard;
+use crate::base::lock::{RwLockReadGuard, RwLockWriteGuard};
+use crate::store::keyspace::{Keyspace, SharedShard};
+use crate::store::observe::invalidation::ModifiedKeys;
+
+/// An exclusively locked shard. Its release publishes the shard's memory usage and drops removed values.
+#[derive(Debug)]
+pub struct ShardGuard<'a> {
+    pub(in crate::store) keyspace: &'a Keyspace,
+    pub(in crate::store) shared: &'a SharedShard,
+    shard: Option<RwLockWriteGuard<'a, Shard>>,
+    number: usize,
+    /// Correct the totals however small the difference is.
+    pub(in crate::store) exact: bool,
+    /// The thread was already unwinding when it took the lock.
+    was_panicking: bool,
+}
+
+impl<'a> ShardGuard<'a> {
+    #[inline(always)]
+    pub(in crate::store) fn new(
+        keyspace: &'a Keyspace,
+        number: usize,
+        shard: RwLockWriteGuard<'a, Shard>,
+    ) -> Self {
+        let shared = &keyspace.shards[number];
+        let was_panicking = panicking();
+        Self { keyspace, shared, shard: Some(shard), number, exact: false, was_panicking }
+    }
+
+    pub fn number(&self) -> usize {
+        self.number
+    }
+}
+
+impl Deref for ShardGuard<'_> {
+    type Target = Shard;
+    #[inline]
+    fn deref(&self) -> &Shard {
+        self.shard.as_deref().expect("a guard holds its shard until its release")
+    }
+}
+
+impl DerefMut for ShardGuard<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Shard {
+        self.shard.as_deref_mut().expect("a guard holds its shard until its release")
+    }
+}
+
+impl Drop for ShardGuard<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if panicking() && !self.was_panicking {
+            self.clear_after_panic();
+        }
+        if self.exact || self.is_changed() {
+            self.release_changed();
+        } else {
+            self.touched_dbs = 0;
+        }
+    }
+}
+
+impl ShardGuard<'_> {
+    /// Publishes the shard's memory usage, releases the lock and drops removed values.
+    #[inline(never)]
+    fn release_changed(&mut self) {
+        let mut garbage = Vec::new();
+        let delta = self.take_deltas(&mut garbage);
+        if self.events_enabled && self.trim_events() {
+            self.keyspace.shards_with_events.insert(self.number);
+        }
+        if self.has_log {
+            // If the shard is in the set, the task that takes it has yet to lock the shard.
+            self.keyspace.logged_shards.insert(self.number);
+        }
+        if self.modified_keys_enabled {
+            let mut modified = ModifiedKeys::default();
+            self.take_modified_keys(&mut modified);
+            self.keyspace.pending_modified_keys.add(&mut modified);
+        }
+        if self.published_pinned_bytes.is_some() {
+            let total = &self.keyspace.pinned;
+            self.publish_pinned_bytes(total);
+        }
+        self.touched_dbs = 0;
+        self.keyspace.publish(self.shared, delta, self.exact);
+        self.shard = None;
+        for object in garbage {
+            self.keyspace.drop_object(object);
+        }
+    }
+}
+
+/// A shard that is locked for reading. Other readers may hold it at the same time.
+#[derive(Debug)]
+pub struct SharedGuard<'a> {
+    shard: RwLockReadGuard<'a, Shard>,
+    number: usize,
+}
+
+impl<'a> SharedGuard<'a> {
+    #[inline]
+    pub(in crate::store) fn new(number: usize, shard: RwLockReadGuard<'a, Shard>) -> Self {
+        Self { shard, number }
+    }
+
+    pub fn number(&self) -> usize {
+        self.number
+    }
+}
+
+impl Deref for SharedGuard<'_> {
+    type Target = Shard;
+    #[inline]
+    fn deref(&self) -> &Shard {
+        &self.shard
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ptr::from_ref;
+
+    use crate::store::eviction::policy::Policy;
+    use crate::store::key::ShardMap;
+    use crate::store::keyspace::Keyspace;
+
+    #[test]
+    fn the_fields_of_every_command_share_the_cache_line_of_the_lock() {
+        let keyspace = Keyspace::new(ShardMap::new(1), Policy::NoEviction, 0, 1, 0);
+        let shard = keyspace.lock(1);
+        let line = from_ref(shard.shared).addr();
+        for address in [from_ref(&shard.touched_dbs).addr(), from_ref(&shard.dbs[0]).addr()] {
+            assert!(address - line < 64, "{}", address - line);
+        }
+    }
+}
