@@ -49,13 +49,7 @@ impl Slot {
 
 /// The part of `key` that is hashed: the bytes between the first `{` and the next `}`, or the whole key if there
 /// are none.
-#[inline(always)]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    if has_brace(key) { between_braces(key) } else { key }
-}
-
-#[inline(never)]
-fn between_braces(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
@@ -63,19 +57,14 @@ fn between_braces(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Whether the key may contain a `{`. A false positive needs a preceding `{` and costs only a search. The test
-/// covers eight bytes a step and is inlined: calling `memchr` takes twice as long as the checksum of a short key.
+/// Whether eight bytes contain a `{`. Calling `memchr` takes twice as long as the checksum of a short key.
 #[inline(always)]
-fn has_brace(key: &[u8]) -> bool {
+fn has_brace(word: &[u8; 8]) -> bool {
     const ONES: u64 = u64::MAX / 255;
     const HIGHS: u64 = ONES << 7;
     const BRACES: u64 = ONES * b'{' as u64;
-    let in_word = |word: &[u8; 8]| {
-        let equal_is_zero = u64::from_le_bytes(*word) ^ BRACES;
-        equal_is_zero.wrapping_sub(ONES) & !equal_is_zero & HIGHS != 0
-    };
-    let (words, rest) = key.as_chunks::<8>();
-    words.iter().any(in_word) || rest.contains(&b'{')
+    let equal_is_zero = u64::from_le_bytes(*word) ^ BRACES;
+    equal_is_zero.wrapping_sub(ONES) & !equal_is_zero & HIGHS != 0
 }
 
 /// The slot of a key of database `db` in a cluster.
@@ -86,25 +75,48 @@ pub fn slot_in(db: usize, key: &[u8]) -> Slot {
 /// The hash slot of `key`. In a cluster, this is its slot only if it is in database 0.
 #[inline(always)]
 pub fn slot_of(key: &[u8]) -> Slot {
-    Slot(crc16(hash_tag(key)) & (SLOT_COUNT as u16 - 1))
+    let crc = crc16::<true>(key).unwrap_or_else(|| crc16_of_tag(key));
+    Slot(crc & (SLOT_COUNT as u16 - 1))
+}
+
+#[inline(never)]
+fn crc16_of_tag(key: &[u8]) -> u16 {
+    crc16::<false>(hash_tag(key)).unwrap_or_default()
 }
 
 /// CRC16/XMODEM (polynomial 0x1021, initial value 0), four bytes a step. The crate `crc` needs 60 to 85 % more
-/// instructions for keys of 8 to 15 bytes.
+/// instructions for keys of 8 to 15 bytes. With `STOPS_AT_BRACE` it is `None` for bytes with a `{`, so that a key without
+/// a hash tag is read only once.
 #[inline(always)]
-fn crc16(bytes: &[u8]) -> u16 {
-    let mut crc = 0u16;
-    let mut words = bytes.chunks_exact(4);
-    for word in &mut words {
-        crc = TABLES[3][(word[0] ^ (crc >> 8) as u8) as usize]
-            ^ TABLES[2][(word[1] ^ crc as u8) as usize]
-            ^ TABLES[1][word[2] as usize]
-            ^ TABLES[0][word[3] as usize];
+fn crc16<const STOPS_AT_BRACE: bool>(bytes: &[u8]) -> Option<u16> {
+    let step = |crc: u16, four: &[u8]| {
+        TABLES[3][(four[0] ^ (crc >> 8) as u8) as usize]
+            ^ TABLES[2][(four[1] ^ crc as u8) as usize]
+            ^ TABLES[1][four[2] as usize]
+            ^ TABLES[0][four[3] as usize]
+    };
+    let mut crc = 0;
+    let (words, mut rest) = bytes.as_chunks::<8>();
+    for word in words {
+        if STOPS_AT_BRACE && has_brace(word) {
+            return None;
+        }
+        crc = step(step(crc, &word[..4]), &word[4..]);
     }
-    for &byte in words.remainder() {
+    if let Some((four, after)) = rest.split_first_chunk::<4>() {
+        if STOPS_AT_BRACE && has_brace(&u64::from(u32::from_le_bytes(*four)).to_le_bytes()) {
+            return None;
+        }
+        crc = step(crc, four);
+        rest = after;
+    }
+    for &byte in rest {
+        if STOPS_AT_BRACE && byte == b'{' {
+            return None;
+        }
         crc = (crc << 8) ^ TABLES[0][((crc >> 8) as u8 ^ byte) as usize];
     }
-    crc
+    Some(crc)
 }
 
 /// `TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
@@ -142,7 +154,7 @@ mod tests {
 
     #[test]
     fn crc_matches_the_published_check_value() {
-        assert_eq!(crc16(b"123456789"), 0x31C3);
+        assert_eq!(crc16::<false>(b"123456789"), Some(0x31C3));
     }
 
     #[test]

@@ -66,7 +66,7 @@ impl Default for Histogram {
 
 impl Histogram {
     /// Records a duration. Only the owning worker may call it.
-    #[inline]
+    #[inline(always)]
     pub fn record(&self, ns: u64) {
         let count = &self.counts[bucket_of(ticks(ns))];
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);

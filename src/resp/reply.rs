@@ -414,8 +414,8 @@ impl Reply {
                 self.out.extend(&header);
             }
             100..1000 => {
-                let header = [kind, digit(100), digit(10), digit(1), b'\r', b'\n'];
-                self.out.extend(&header);
+                let [hundreds, tens, ones] = THREE_DIGITS[value as usize - 100];
+                self.out.extend(&[kind, hundreds, tens, ones, b'\r', b'\n']);
             }
             _ => self.long_header(kind, value),
         }
@@ -430,6 +430,17 @@ impl Reply {
         if self.is_resp3() { Header::new(b'%', pairs as i64) } else { Header::new(b'*', pairs as i64 * 2) }
     }
 }
+
+/// The digits of the numbers from 100 to 999, which are the lengths of many values.
+static THREE_DIGITS: [[u8; 3]; 900] = {
+    let mut digits = [[0; 3]; 900];
+    let mut at = 0;
+    while at < digits.len() {
+        digits[at] = [b'1' + (at / 100) as u8, b'0' + (at / 10 % 10) as u8, b'0' + (at % 10) as u8];
+        at += 1;
+    }
+    digits
+};
 
 /// Appends at most [`SHORT_MAX`] bytes with two moves of fixed length. The second move overlaps the first one.
 #[inline]

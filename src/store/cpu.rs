@@ -18,7 +18,9 @@ const LINE_BYTES: usize = 64;
 /// Prefetches the cache lines of `bytes`. If `bytes` is not aligned to a line, the last line may be missing.
 #[inline(always)]
 pub(super) fn prefetch(bytes: &[u8]) {
-    let mut at = 0;
+    // Many buckets and entries have only one line, for which the setup of the loop would cost more than the prefetch.
+    prefetch_line(bytes.as_ptr());
+    let mut at = LINE_BYTES;
     while at < bytes.len() {
         prefetch_line(bytes.as_ptr().wrapping_add(at));
         at += LINE_BYTES;

@@ -240,21 +240,35 @@ impl Db {
         }
     }
 
-    /// [`Db::find`] and [`Db::touch`] in one step.
+    /// [`Db::find`] and [`Db::touch`] in one step. Passes the entry to `with`.
     #[inline(always)]
-    pub fn read(&mut self, key: &Key<'_>, now_ms: u64) -> Option<ReadEntry<'_>> {
-        let found = self.peek(key)?;
-        if !self.is_fresh(found, now_ms) {
+    pub fn read<R>(
+        &mut self,
+        key: &Key<'_>,
+        now_ms: u64,
+        with: impl FnOnce(ReadEntry<'_>) -> R,
+    ) -> Option<R> {
+        let mut found = self.found(key.probable_entry);
+        let cell = match self.arena.peek_mut(found.handle).filter(|cell| entry::holds_key(cell, key.bytes)) {
+            Some(cell) => cell,
+            None => {
+                found = self.search(key)?;
+                self.arena.cell_mut(found.handle)
+            }
+        };
+        if entry::expires_at_ms(cell, self.expiry_origin_ms)
+            .is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+        {
             self.expire_found(key.hashed, found, now_ms);
             return None;
         }
-        if self.observers.is_some() && is_unread(self.arena.cell(found.handle)) {
-            self.touch(found, now_ms);
-            return Some(self.read_entry(found));
-        }
-        let cell = self.arena.cell_mut(found.handle);
+        let is_first = self.observers.is_some() && is_unread(cell);
         let is_hot = !entry::touch(cell, access_clock(now_ms));
-        Some(ReadEntry { found, is_hot, cell, objects: &self.objects })
+        let result = with(ReadEntry { found, is_hot, cell, objects: &self.objects });
+        if is_first {
+            self.log_first_access(found.handle);
+        }
+        Some(result)
     }
 
     /// As [`Db::read`], for an entry that was found in another way. It records no access.

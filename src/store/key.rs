@@ -8,7 +8,6 @@ use std::ops::Range;
 
 use ahash::RandomState;
 
-use super::db::Found;
 use super::index::KeyHash;
 use super::local_slot::LocalSlot;
 use super::memory::arena::Handle;
@@ -122,8 +121,14 @@ impl ShardMap {
     }
 
     /// Computes slot, shard and hash of a key of this database.
-    #[inline]
+    #[inline(never)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
+        self.key_inline(bytes)
+    }
+
+    /// As [`ShardMap::key`], without a call and a copy of the result; for the loops that hash the keys of requests.
+    #[inline(always)]
+    pub fn key_inline<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         let hash = self.hash(bytes);
         if let Some(slot) = self.database_slot {
             let hashed = KeyHash { slot: LocalSlot::FIRST, hash };
@@ -189,19 +194,4 @@ pub struct Key<'a> {
     pub hashed: KeyHash,
     /// The entry that a prefetch has found, without a lock that still holds. So it may be gone, or belong to another key.
     pub(super) probable_entry: Handle,
-}
-
-impl Key<'_> {
-    /// The same key, with a copy of its bytes.
-    #[inline]
-    pub fn with_bytes<'b>(&self, bytes: &'b [u8]) -> Key<'b> {
-        Key { bytes, ..*self }
-    }
-
-    /// The same key, whose next look-up begins at this entry.
-    #[inline]
-    #[must_use]
-    pub fn with_entry(&self, found: Found) -> Self {
-        Self { probable_entry: found.handle, ..*self }
-    }
 }

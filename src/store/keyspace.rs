@@ -224,17 +224,20 @@ impl Keyspace {
     /// Blocks until the shard is free. Several shards must be locked in ascending order.
     #[inline(always)]
     pub fn lock(&self, shard: usize) -> ShardGuard<'_> {
-        ShardGuard::new(self, shard, self.shards[shard].shard.write())
+        let shared = &self.shards[shard];
+        ShardGuard::new(self, shard, shared, shared.shard.write())
     }
 
     /// Locks a shard; `None` if its lock is taken.
     pub fn try_lock(&self, shard: usize) -> Option<ShardGuard<'_>> {
-        Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_write()?))
+        let shared = &self.shards[shard];
+        Some(ShardGuard::new(self, shard, shared, shared.shard.try_write()?))
     }
 
     /// Locks a shard; `None` if its lock stays taken for this long.
     pub fn try_lock_for(&self, shard: usize, limit: Duration) -> Option<ShardGuard<'_>> {
-        Some(ShardGuard::new(self, shard, self.shards[shard].shard.try_write_for(limit)?))
+        let shared = &self.shards[shard];
+        Some(ShardGuard::new(self, shard, shared, shared.shard.try_write_for(limit)?))
     }
 
     /// As [`Self::lock`], for reads that change nothing. They do not exclude each other.

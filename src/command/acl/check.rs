@@ -67,10 +67,16 @@ pub fn check(
     session: &mut Session,
     request: AclRequest<'_>,
 ) -> Result<(), Error> {
-    if session.login.unrestricted_version == worker.users_version {
+    if is_unrestricted(worker, session) {
         return Ok(());
     }
     check_restricted(hub, worker, session, request)
+}
+
+/// Whether the session's user may do everything, so that [`check`] has nothing to do.
+#[inline(always)]
+pub fn is_unrestricted(worker: &WorkerState, session: &Session) -> bool {
+    session.login.unrestricted_version == worker.users_version
 }
 
 #[cold]

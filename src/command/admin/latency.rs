@@ -121,8 +121,10 @@ const fn query_spec(
 #[inline]
 pub fn record(cx: &mut Cx<'_>, entry: &Command, took_ns: u64) {
     let threshold_ms = cx.worker.config().latency_monitor_threshold;
-    let event = if entry.spec.has(FAST) { "fast-command" } else { "command" };
-    cx.hub.stats.latency.record(event, threshold_ms, took_ns, cx.now_ms);
+    if threshold_ms != 0 {
+        let event = if entry.spec.has(FAST) { "fast-command" } else { "command" };
+        cx.hub.stats.latency.record(event, threshold_ms, took_ns, cx.now_ms);
+    }
 }
 
 fn latest(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

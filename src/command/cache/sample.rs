@@ -15,9 +15,9 @@ const SAMPLED_ARGS_MAX: usize = 32;
 
 /// Counts a command that is about to run under its locks, and now and then records its keys.
 #[inline]
-pub fn count(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>) {
+pub fn count(cx: &mut Cx<'_>, spec: &Spec, args: &Args<'_>) {
     if cx.worker.sampler.count_request() {
-        record(cx, spec, args);
+        record(cx, spec, *args);
     }
 }
 
@@ -56,10 +56,10 @@ fn exists(cx: &Cx<'_>, key: &Key<'_>) -> bool {
 
 /// Reports the sampled keys of a write that has succeeded to the simulations. The write still has its locks.
 #[inline]
-pub fn simulate_write(cx: &Cx<'_>, spec: &Spec, args: Args<'_>) {
+pub fn simulate_write(cx: &Cx<'_>, spec: &Spec, args: &Args<'_>) {
     // Most writes have one key, whose hash is known.
     if cx.data.only_hash().is_none_or(|hash| cx.hub.keyspace.curve.samples(hash)) {
-        simulate_keys(cx, spec, args);
+        simulate_keys(cx, spec, *args);
     }
 }
 

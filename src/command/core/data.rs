@@ -1,6 +1,5 @@
 //! The data that a command sees: the session's database in the shards that the command has locked.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
 
 use crate::base::rules::lookup::Rule;
@@ -26,15 +25,13 @@ const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
 #[derive(Debug)]
 pub struct Data<'a> {
     pub(in crate::command) keyspace: &'a Keyspace,
-    locked: LockedShards<'a>,
+    pub(in crate::command) locked: LockedShards<'a>,
     /// Shards reserved by a long script, which then needs no locks between its commands.
     reserved_shards: ShardSet,
     /// The command's only key, hashed before it was locked.
-    hashed_key: Option<Key<'a>>,
+    hashed_key: Option<(&'a [u8], &'a PrefetchTarget)>,
     /// The same for a command with several keys.
     pub(in crate::command) hashed_keys: &'a [PrefetchTarget],
-    /// The position in `hashed_keys` behind the last key that was asked for. Most handlers ask for them in order.
-    next_hashed: Cell<usize>,
     /// Takes the keys whose read has changed nothing, if the command [shares locks](crate::command::core::spec::Spec::shares_locks).
     pub(in crate::command) hot_keys: Option<&'a HotKeys>,
     /// EXEC or a script holds the locks across several commands.
@@ -60,14 +57,14 @@ pub struct Data<'a> {
 
 impl<'a> Data<'a> {
     /// Creates a view without locks.
+    #[inline(always)]
     pub fn new(keyspace: &'a Keyspace, db: usize, now_ms: u64, counts_access: bool) -> Self {
         Self {
             keyspace,
-            locked: LockedShards::None,
+            locked: LockedShards::default(),
             reserved_shards: ShardSet::EMPTY,
             hashed_key: None,
             hashed_keys: &[],
-            next_hashed: Cell::new(0),
             hot_keys: None,
             keeps_locks: false,
             db,
@@ -112,30 +109,27 @@ impl<'a> Data<'a> {
         self.locked.get(shard)?.shard().existing_db(self.db)
     }
 
-    /// Locks the shard of a command's only key. A script may lock more shards later.
+    /// Locks the shard of a command's only key, which `target` describes. A script may lock more shards later.
     #[inline(always)]
-    pub fn lock_key(&mut self, key: Key<'a>) {
-        self.hold_key(ShardLock::Exclusive(self.keyspace.lock(key.shard)), key);
+    pub fn lock_key(&mut self, bytes: &'a [u8], target: &'a PrefetchTarget) {
+        self.hold_key(ShardLock::Exclusive(self.keyspace.lock(target.shard())), bytes, target);
     }
 
     /// Takes over the lock of a command's only key.
     #[inline(always)]
-    pub(in crate::command) fn hold_key(&mut self, lock: ShardLock<'a>, key: Key<'a>) {
-        self.hold(LockedShards::One(lock));
-        self.hashed_key = Some(key);
-    }
-
-    /// Takes over the locks of a command, which holds none yet.
-    #[inline(always)]
-    pub(in crate::command) fn hold(&mut self, locked: LockedShards<'a>) {
-        assert!(!self.has_locks());
-        // An assignment would first call the code that releases locks.
-        std::mem::forget(std::mem::replace(&mut self.locked, locked));
+    pub(in crate::command) fn hold_key(
+        &mut self,
+        lock: ShardLock<'a>,
+        bytes: &'a [u8],
+        target: &'a PrefetchTarget,
+    ) {
+        self.locked.hold(lock);
+        self.hashed_key = Some((bytes, target));
     }
 
     /// Locks some shards exclusively, in ascending order.
     pub fn lock_shards(&mut self, shards: ShardSet) {
-        self.locked = LockedShards::lock(self.keyspace, shards, ShardSet::EMPTY);
+        self.locked.lock(self.keyspace, shards, ShardSet::EMPTY);
     }
 
     pub fn locked_shards(&self) -> ShardSet {
@@ -145,7 +139,7 @@ impl<'a> Data<'a> {
     /// Whether any shard is locked.
     #[inline]
     pub fn has_locks(&self) -> bool {
-        !matches!(self.locked, LockedShards::None)
+        !self.locked.is_empty()
     }
 
     pub fn reserved_shards(&self) -> ShardSet {
@@ -197,7 +191,7 @@ impl<'a> Data<'a> {
 
     #[inline(always)]
     pub fn unlock(&mut self) {
-        self.locked = LockedShards::None;
+        self.locked.release();
     }
 
     /// Returns the shard of a slot, if there is one.
@@ -214,40 +208,35 @@ impl<'a> Data<'a> {
     /// Returns the hash of the command's only key; `None` for other commands, and in a transaction or script.
     #[inline]
     pub fn only_hash(&self) -> Option<u64> {
-        self.hashed_key.as_ref().filter(|_| !self.keeps_locks).map(|key| key.hashed.hash)
+        self.hashed_key.filter(|_| !self.keeps_locks).map(|(_, target)| target.hash())
     }
 
     /// Returns slot, shard and hash of a key.
     #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        match &self.hashed_key {
-            Some(known) if std::ptr::eq(known.bytes, bytes) => known.with_bytes(bytes),
+        match self.hashed_key {
+            Some((known, target)) if std::ptr::eq(known, bytes) => target.key(bytes),
+            _ => self.other_key(bytes),
+        }
+    }
+
+    /// As [`Data::key`], for the key at this position among those of a command with several.
+    #[inline(always)]
+    pub fn nth_key<'k>(&self, position: usize, bytes: &'k [u8]) -> Key<'k> {
+        match self.hashed_keys.get(position) {
+            Some(target) if target.is_for(self.db, bytes) => target.key(bytes),
             _ => self.other_key(bytes),
         }
     }
 
     #[inline(never)]
     fn other_key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        match &self.hashed_key {
+        let target = match self.hashed_key {
             // Commands of a script use a copy of the declared key.
-            Some(known) if known.bytes == bytes => known.with_bytes(bytes),
-            _ => self
-                .hashed_key_at(self.next_hashed.get(), bytes)
-                .unwrap_or_else(|| self.key_out_of_order(bytes)),
-        }
-    }
-
-    #[inline(never)]
-    fn key_out_of_order<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        let position = PrefetchTarget::position(self.hashed_keys, bytes);
-        self.hashed_key_at(position, bytes).unwrap_or_else(|| self.shard_map().key(bytes))
-    }
-
-    #[inline(always)]
-    fn hashed_key_at<'k>(&self, position: usize, bytes: &'k [u8]) -> Option<Key<'k>> {
-        let key = self.hashed_keys.get(position)?.key(self.db, bytes)?;
-        self.next_hashed.set(position + 1);
-        Some(key)
+            Some((known, target)) => (known == bytes).then_some(target),
+            None => PrefetchTarget::find(self.hashed_keys, self.db, bytes),
+        };
+        target.map_or_else(|| self.shard_map().key(bytes), |target| target.key(bytes))
     }
 
     /// Returns the session's database in the key's shard.
@@ -298,18 +287,17 @@ impl<'a> Data<'a> {
     /// As [`Data::get`], and passes the entry to `with`.
     #[inline(always)]
     pub fn read<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
-        let entry = match self.locked.get_mut(key.shard) {
+        let visit = |entry: ReadEntry<'_>| (entry.found, entry.is_hot, with(entry));
+        let visited = match self.locked.get_mut(key.shard) {
             Some(ShardLock::Exclusive(guard)) if self.counts_access && !self.keeps_expired => {
-                guard.db(self.db).read(key, self.now_ms)
+                guard.db(self.db).read(key, self.now_ms, visit)
             }
-            _ => self.find_unusually(key).map(|found| self.read_db(key).read_entry(found)),
+            _ => self.find_unusually(key).map(|found| visit(self.read_db(key).read_entry(found))),
         };
-        let Some(entry) = entry else {
+        let Some((found, is_hot, result)) = visited else {
             self.miss(key);
             return None;
         };
-        let ReadEntry { found, is_hot, .. } = entry;
-        let result = with(entry);
         if is_hot && let Some(hot_keys) = self.hot_keys {
             hot_keys.insert(key.hashed.hash);
         }

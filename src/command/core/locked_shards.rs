@@ -1,11 +1,19 @@
 //! The locks of the shards that a command holds.
 
-use smallvec::SmallVec;
+use std::cell::Cell;
 
 use crate::store::keyspace::Keyspace;
 use crate::store::shard::Shard;
 use crate::store::shard::guard::{ShardGuard, SharedGuard};
 use crate::store::shard::set::ShardSet;
+
+/// Positions that [`LockedShards`] remembers. With more shards, some locks must be searched.
+const POSITIONS_MAX: usize = 32;
+
+thread_local! {
+    /// The empty list of this thread's last command with several locks. The next one so allocates nothing.
+    static SPARE_LIST: Cell<Vec<ShardLock<'static>>> = const { Cell::new(Vec::new()) };
+}
 
 /// The lock of one shard.
 #[derive(Debug)]
@@ -34,93 +42,117 @@ impl ShardLock<'_> {
     }
 }
 
-/// Locks in the ascending order of their shards, which is also the order of locking. So two commands cannot deadlock.
+/// The locks of a command: that of its only key, or a list.
 #[derive(Debug, Default)]
-pub enum LockedShards<'a> {
-    #[default]
-    None,
-    One(ShardLock<'a>),
-    Many(SmallVec<[ShardLock<'a>; 4]>),
+pub struct LockedShards<'a> {
+    only: Option<ShardLock<'a>>,
+    /// In the ascending order of their shards, which is also the order of locking. So two commands cannot deadlock.
+    list: Vec<ShardLock<'a>>,
+    /// The probable position of a shard's lock in the list, by the remainder of the shard's number.
+    positions: [u8; POSITIONS_MAX],
 }
 
 impl<'a> LockedShards<'a> {
-    /// Locks some shards. Those that are also in `shared` get a shared lock.
-    pub fn lock(keyspace: &'a Keyspace, shards: ShardSet, shared: ShardSet) -> Self {
-        let mut locks = SmallVec::with_capacity(shards.into_iter().count());
+    /// Takes over the lock of a command that holds none yet.
+    #[inline(always)]
+    pub fn hold(&mut self, lock: ShardLock<'a>) {
+        debug_assert!(self.is_empty());
+        self.only = Some(lock);
+    }
+
+    /// Locks some shards, after the release of all present locks. Those that are also in `shared` get a shared lock.
+    pub fn lock(&mut self, keyspace: &'a Keyspace, shards: ShardSet, shared: ShardSet) {
+        self.release();
+        if shards.is_empty() {
+            return;
+        }
+        self.list = SPARE_LIST.take();
         for shard in shards {
-            locks.push(if shared.contains(shard) {
+            self.positions[shard % POSITIONS_MAX] = self.list.len() as u8;
+            self.list.push(if shared.contains(shard) {
                 ShardLock::Shared(keyspace.lock_shared(shard))
             } else {
                 ShardLock::Exclusive(keyspace.lock(shard))
             });
         }
-        if locks.is_empty() { Self::None } else { Self::Many(locks) }
+    }
+
+    /// Releases all locks.
+    #[inline(always)]
+    pub fn release(&mut self) {
+        self.only = None;
+        if !self.list.is_empty() {
+            self.release_list();
+        }
+    }
+
+    #[inline(never)]
+    fn release_list(&mut self) {
+        self.list.clear();
+        // Collecting the items of a vector keeps its allocation, and here ends the lifetime in its type.
+        SPARE_LIST.set(std::mem::take(&mut self.list).into_iter().filter_map(|_| None).collect());
+    }
+
+    #[inline(always)]
+    pub fn is_empty(&self) -> bool {
+        self.only.is_none() && self.list.is_empty()
     }
 
     /// The locked shards.
     pub fn shards(&self) -> ShardSet {
-        self.all().iter().map(ShardLock::number).collect()
+        self.only.iter().chain(&self.list).map(ShardLock::number).collect()
     }
 
     /// Adds the guard of another shard, which was locked without waiting.
     pub fn insert(&mut self, guard: ShardGuard<'a>) {
-        let mut locks = match std::mem::take(self) {
-            Self::None => SmallVec::new(),
-            Self::One(lock) => SmallVec::from_iter([lock]),
-            Self::Many(locks) => locks,
-        };
-        let position = locks.partition_point(|lock| lock.number() < guard.number());
-        locks.insert(position, ShardLock::Exclusive(guard));
-        *self = Self::Many(locks);
+        if self.list.is_empty() {
+            self.list = SPARE_LIST.take();
+            self.list.extend(self.only.take());
+        }
+        let position = self.list.partition_point(|lock| lock.number() < guard.number());
+        self.list.insert(position, ShardLock::Exclusive(guard));
     }
 
     /// The lock of a shard, if it is held.
     #[inline(always)]
     pub fn get(&self, shard: usize) -> Option<&ShardLock<'a>> {
-        match self {
-            Self::One(lock) if lock.number() == shard => Some(lock),
-            Self::Many(locks) => locks.get(position(locks, shard)),
-            _ => None,
+        match &self.only {
+            Some(lock) => (lock.number() == shard).then_some(lock),
+            None => self.list.get(self.position(shard)),
         }
     }
 
     /// As [`Self::get`], for changes.
     #[inline(always)]
     pub fn get_mut(&mut self, shard: usize) -> Option<&mut ShardLock<'a>> {
-        match self {
-            Self::One(lock) if lock.number() == shard => Some(lock),
-            Self::Many(locks) => {
-                let position = position(locks, shard);
-                locks.get_mut(position)
-            }
-            _ => None,
+        if self.only.is_some() {
+            return self.only.as_mut().filter(|lock| lock.number() == shard);
         }
+        let position = self.position(shard);
+        self.list.get_mut(position)
     }
 
     /// The guards of the exclusively locked shards, which are the only ones that the command can have changed.
     pub fn exclusive(&mut self) -> impl Iterator<Item = &mut ShardGuard<'a>> {
-        let locks = match self {
-            Self::None => &mut [],
-            Self::One(lock) => std::slice::from_mut(lock),
-            Self::Many(locks) => locks.as_mut_slice(),
-        };
-        locks.iter_mut().filter_map(|lock| match lock {
+        self.only.iter_mut().chain(&mut self.list).filter_map(|lock| match lock {
             ShardLock::Exclusive(guard) => Some(guard),
             ShardLock::Shared(_) => None,
         })
     }
 
-    fn all(&self) -> &[ShardLock<'a>] {
-        match self {
-            Self::None => &[],
-            Self::One(lock) => std::slice::from_ref(lock),
-            Self::Many(locks) => locks,
+    /// The position of a shard's lock in the list, or the length of the list.
+    #[inline(always)]
+    fn position(&self, shard: usize) -> usize {
+        let probable = usize::from(self.positions[shard % POSITIONS_MAX]);
+        if self.list.get(probable).is_some_and(|lock| lock.number() == shard) {
+            probable
+        } else {
+            self.search(shard)
         }
     }
-}
 
-/// The position of a shard's lock, or one behind all locks.
-#[inline(never)]
-fn position(locks: &[ShardLock<'_>], shard: usize) -> usize {
-    locks.binary_search_by_key(&shard, ShardLock::number).unwrap_or(locks.len())
+    #[inline(never)]
+    fn search(&self, shard: usize) -> usize {
+        self.list.binary_search_by_key(&shard, ShardLock::number).unwrap_or(self.list.len())
+    }
 }

@@ -192,6 +192,8 @@ impl CommandTable {
 pub struct LastCommand {
     name: [u8; NAME_MAX],
     length: usize,
+    /// The number of arguments, which the command accepts.
+    arg_count: usize,
     command: Option<&'static Command>,
 }
 
@@ -200,15 +202,15 @@ impl LastCommand {
     ///
     /// # Errors
     /// As [`CommandTable::resolve`].
-    #[inline]
-    pub fn resolve(&mut self, args: Args<'_>) -> Result<&'static Command, Error> {
+    #[inline(always)]
+    pub fn resolve(&mut self, args: &Args<'_>) -> Result<&'static Command, Error> {
         match self.command {
             Some(command)
-                if command.spec.accepts(args.len()) && same_bytes(&self.name[..self.length], &args[0]) =>
+                if self.arg_count == args.len() && same_bytes(&self.name[..self.length], &args[0]) =>
             {
                 Ok(command)
             }
-            _ => self.look_up(args),
+            _ => self.look_up(*args),
         }
     }
 
@@ -222,6 +224,7 @@ impl LastCommand {
         {
             place.copy_from_slice(name);
             self.length = name.len();
+            self.arg_count = args.len();
             self.command = Some(command);
         }
         Ok(command)

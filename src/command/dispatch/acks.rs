@@ -22,9 +22,9 @@ use crate::resp::args::Args;
 
 /// Notes the writes of a command, whose shards must still be locked, if other nodes replicate this one.
 #[inline]
-pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+pub fn record(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     if cx.hub.replication.is_active() {
-        record_command(cx, command, args);
+        record_command(cx, command, *args);
     }
 }
 

@@ -96,7 +96,8 @@ pub fn rerun(worker: &mut WorkerLocal, parked: &mut ParkedCommand) -> CommandOut
         reply.error(&error);
         return CommandOutcome::Done;
     }
-    let request = AdmittedRequest { command, args: args.as_args(), slot: *slot };
+    let args = args.as_args();
+    let request = AdmittedRequest { command, args: &args, slot: *slot };
     let outcome = run(worker, session, reply, request);
     if outcome != CommandOutcome::Retry {
         session.retrying_since_ms = 0;

@@ -25,26 +25,32 @@ const EVICTION_CHECK_MIN_BYTES: usize = 4096;
 ///
 /// # Errors
 /// The command is rejected, must be retried, or runs on another node.
-#[inline]
+#[inline(always)]
 pub fn check(
     worker: &mut WorkerLocal,
     session: &mut Session,
     command: &'static Command,
-    args: Args<'_>,
+    args: &Args<'_>,
 ) -> Result<Option<Slot>, AdmitError> {
-    let name = if session.transaction.is_some() { "multi" } else { "toplevel" };
-    let request = AclRequest { command, args, context: DenialContext { name, command } };
-    acl::check::check(&worker.hub, &worker.state, session, request)?;
-    if worker.state.is_restricted {
-        restrictions::check(worker, session, command, args)?;
-        joining::check(worker, session, command, args)?;
+    if !acl::check::is_unrestricted(&worker.state, session) {
+        let name = if session.transaction.is_some() { "multi" } else { "toplevel" };
+        let request = AclRequest { command, args: *args, context: DenialContext { name, command } };
+        acl::check::check(&worker.hub, &worker.state, session, request)?;
     }
-    let slot = if worker.state.is_cluster_member && session.via_gateway() {
-        gateway::admit(worker, session, command, args)?
+    if worker.state.is_restricted {
+        restrictions::check(worker, session, command, *args)?;
+        joining::check(worker, session, command, *args)?;
+    }
+    let slot = if !worker.state.is_cluster_member {
+        None
+    } else if session.via_gateway() {
+        gateway::admit(worker, session, command, *args)?
     } else {
-        route::admit(worker, session, command, args)?
+        route::admit(worker, session, command, *args)?
     };
-    check_memory(worker, session, command, args)?;
+    if command.spec.has(DENYOOM) {
+        check_memory(worker, session, command, *args)?;
+    }
     check_subscriber(session, command)?;
     if worker.hub.scripting.running.any_over_threshold() {
         check_busy_script(worker, session, command)?;
@@ -61,7 +67,7 @@ fn check_memory(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    if !command.spec.has(DENYOOM) || session.db != 0 && is_on_other_node(&worker.hub, session.db) {
+    if session.db != 0 && is_on_other_node(&worker.hub, session.db) {
         return Ok(());
     }
     let bytes = args.span_bytes();

@@ -23,11 +23,24 @@ use crate::resp::output::OutputMark;
 use crate::resp::reply::Reply;
 
 /// Runs a request and writes its reply.
+#[inline(never)]
 pub fn execute(
     worker: &mut WorkerLocal,
     session: &mut Session,
     reply: &mut Reply,
     args: Args<'_>,
+) -> CommandOutcome {
+    execute_inline(worker, session, reply, &args)
+}
+
+/// As [`execute`], without a call; for the loop over a connection's requests. On this path the arguments are passed by
+/// reference, because each step would copy them otherwise.
+#[inline(always)]
+pub fn execute_inline(
+    worker: &mut WorkerLocal,
+    session: &mut Session,
+    reply: &mut Reply,
+    args: &Args<'_>,
 ) -> CommandOutcome {
     let suppressed_from = (session.reply_mode != ReplyMode::On).then(|| begin_suppression(session, reply));
     let outcome = dispatch(worker, session, reply, args);
@@ -39,7 +52,7 @@ pub fn execute(
         session.retrying_since_ms = 0;
     }
     if session.caching.has_override {
-        end_caching_override(session, args, outcome);
+        end_caching_override(session, *args, outcome);
     }
     outcome
 }
@@ -116,13 +129,13 @@ fn dispatch(
     worker: &mut WorkerLocal,
     session: &mut Session,
     reply: &mut Reply,
-    args: Args<'_>,
+    args: &Args<'_>,
 ) -> CommandOutcome {
     let command = match worker.state.last_command.resolve(args) {
         Ok(command) => command,
         // A known command with a wrong number of arguments counts as rejected.
         Err(error) => {
-            reject(worker, session, reply, registry::table().resolve_name(args).ok(), args, error);
+            reject(worker, session, reply, registry::table().resolve_name(*args).ok(), *args, error);
             return CommandOutcome::Done;
         }
     };
@@ -131,14 +144,14 @@ fn dispatch(
         Err(AdmitError::Retry) => return CommandOutcome::Retry,
         Err(AdmitError::Remote(slot)) => return CommandOutcome::Remote(slot),
         Err(AdmitError::Rejected(error)) => {
-            reject(worker, session, reply, Some(command), args, error);
+            reject(worker, session, reply, Some(command), *args, error);
             return CommandOutcome::Done;
         }
     };
     if session.transaction.is_some() && command.spec.multi == MultiRule::Queue {
-        match queue(session, command, args, worker.state.config().client_query_buffer_limit) {
+        match queue(session, command, *args, worker.state.config().client_query_buffer_limit) {
             Ok(()) => reply.simple("QUEUED"),
-            Err(error) => reject(worker, session, reply, Some(command), args, error),
+            Err(error) => reject(worker, session, reply, Some(command), *args, error),
         }
         return CommandOutcome::Done;
     }

@@ -6,11 +6,13 @@
 //! Keys are identified by their address, so the input must stay unchanged until [`Lookahead::clear`].
 
 use crate::base::slot::Slot;
+use crate::command::core::keys;
+use crate::command::core::spec::Spec;
 use crate::command::dispatch::locks::hot_reads::HotKeys;
 use crate::resp::args::Args;
 use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
-use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
+use crate::store::shard::set::ShardSet;
 use crate::store::value::hash_table::element_hash;
 
 /// Position of the element to look up in a collection.
@@ -36,6 +38,8 @@ pub struct Lookahead {
     request_keys: Vec<PrefetchTarget>,
     /// The number of the running request.
     request: usize,
+    /// The only key of the running command, if it was not prefetched.
+    own_key: PrefetchTarget,
     /// Those of the running command, if it has several, in the order of the arguments.
     pub command_keys: Vec<PrefetchTarget>,
     pub access: Access,
@@ -48,6 +52,7 @@ impl Default for Lookahead {
         Self {
             request_keys: Vec::new(),
             request: 0,
+            own_key: PrefetchTarget::NONE,
             command_keys: Vec::new(),
             access,
             hot_keys: HotKeys::default(),
@@ -71,13 +76,17 @@ impl Lookahead {
             Access::SeveralKeys => None,
         };
         let Some(key) = key else { return PrefetchTarget::NONE };
-        let mut target = PrefetchTarget::new(db, &keyspace.map_of(db).key(key));
-        // A hot key is in the cache already, and all workers want the cache line of its lock.
-        target.is_wanted = !self.hot_keys.contains(target.hash());
+        let mut target = self.hash(keyspace, db, key);
         if self.access == Access::Key(PrefetchDepth::Member) {
             target.member_hash = element_hash(args.get(MEMBER_AT).unwrap_or_default());
         }
         target
+    }
+
+    #[inline(always)]
+    fn hash(&self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> PrefetchTarget {
+        let key = keyspace.map_of(db).key_inline(bytes);
+        PrefetchTarget::new(db, &key, self.hot_keys.contains(key.hashed.hash))
     }
 
     /// The data beyond the entries that the next requests probably read.
@@ -117,29 +126,65 @@ impl Lookahead {
         self.request = number;
     }
 
-    /// The key of the running request, if it was prefetched.
-    #[inline]
-    pub fn key<'a>(&self, db: usize, bytes: &'a [u8]) -> Option<Key<'a>> {
-        self.request_keys.get(self.request)?.key(db, bytes)
-    }
-
-    /// The slot of that key.
+    /// The slot of the running request's key, if it was prefetched.
     #[inline]
     pub fn slot(&self, db: usize, bytes: &[u8]) -> Option<Slot> {
-        self.key(db, bytes).map(|key| key.slot)
+        let target = self.request_keys.get(self.request).filter(|target| target.is_for(db, bytes))?;
+        Some(target.key(bytes).slot)
     }
 
-    /// Begins to collect the keys of a command that may have several.
-    pub fn begin_command_keys(&mut self) {
+    /// The only key of the running command, which is hashed now unless it was prefetched, and the worker's hot keys.
+    #[inline(always)]
+    pub fn only_key(
+        &mut self,
+        keyspace: &Keyspace,
+        db: usize,
+        bytes: &[u8],
+    ) -> (&mut PrefetchTarget, &HotKeys) {
+        if self.request_keys.get(self.request).is_some_and(|target| target.is_for(db, bytes)) {
+            return (&mut self.request_keys[self.request], &self.hot_keys);
+        }
+        self.hash_own_key(keyspace, db, bytes);
+        (&mut self.own_key, &self.hot_keys)
+    }
+
+    #[inline(never)]
+    fn hash_own_key(&mut self, keyspace: &Keyspace, db: usize, bytes: &[u8]) {
+        self.own_key = self.hash(keyspace, db, bytes);
+    }
+
+    /// Hashes the keys of a command that may have several into `command_keys`, as far as they fit. Returns the shards of
+    /// all, or `None` if the request is malformed.
+    pub fn hash_command_keys(
+        &mut self,
+        keyspace: &Keyspace,
+        db: usize,
+        spec: &Spec,
+        args: Args<'_>,
+    ) -> Option<ShardSet> {
         self.access = Access::SeveralKeys;
         self.command_keys.clear();
+        let mut shards = ShardSet::EMPTY;
+        if spec.all_keys && spec.key_finder.is_none() {
+            for bytes in args.from_index(1).iter() {
+                shards.insert(self.add_command_key(keyspace, db, bytes));
+            }
+        } else {
+            keys::for_each_key(spec, args, |at, _| {
+                shards.insert(self.add_command_key(keyspace, db, &args[at]))
+            })
+            .ok()?;
+        }
+        Some(shards)
     }
 
-    /// Adds the next key of that command.
+    /// Returns the shard of the key.
     #[inline(always)]
-    pub fn add_command_key(&mut self, db: usize, key: &Key<'_>) {
+    fn add_command_key(&mut self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> usize {
+        let target = self.hash(keyspace, db, bytes);
         if self.command_keys.len() < COMMAND_KEYS_MAX {
-            self.command_keys.push(PrefetchTarget::new(db, key));
+            self.command_keys.push(target);
         }
+        target.shard()
     }
 }

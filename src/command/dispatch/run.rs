@@ -42,7 +42,7 @@ pub enum CommandOutcome {
 #[derive(Clone, Copy)]
 pub struct AdmittedRequest<'a> {
     pub command: &'static Command,
-    pub args: Args<'a>,
+    pub args: &'a Args<'a>,
     pub slot: Option<Slot>,
 }
 
@@ -58,13 +58,12 @@ pub fn run(
     let WorkerLocal { hub, state, rules, lookahead } = worker;
     let started_ns = state.last_end_ns;
     let now_ms = state.now_ms;
-    let data = Data::new(&hub.keyspace, session.db, now_ms, !session.no_touch);
     let mut cx = Cx {
+        data: Data::new(&hub.keyspace, session.db, now_ms, !session.no_touch),
         hub,
         worker: state,
         session,
         reply,
-        data,
         command,
         slot,
         must_retry: false,
@@ -89,8 +88,8 @@ pub fn run(
         Err(error) => Err(error),
     };
     // Another key has a wrong type, but none has data, so the client stays blocked.
-    let is_wrong_type = cx.session.run_mode == RunMode::Rerun && result == Err(Error::WrongType);
-    let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, args);
+    let is_wrong_type = cx.session.run_mode == RunMode::Rerun && matches!(result, Err(Error::WrongType));
+    let stays_blocked = is_wrong_type && !wait::has_awaited_type(&mut cx, *args);
     locks::unlock(&mut cx);
     if cx.worker.released_shards.is_some() {
         wake_waiters(&mut cx);
@@ -155,12 +154,12 @@ pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     cx.data.keeps_expired = false;
     restrict_expiry(cx);
     let events_before = cx.data.events.len();
-    let result = call(cx, command, args);
+    let result = call(cx, command, &args);
     cx.data.insert_store_events(events_before);
     if let Err(error) = &result {
         cx.reply.error(error);
     }
-    finish(cx, command, args, started_ns, result.as_ref().err());
+    finish(cx, command, &args, started_ns, result.as_ref().err());
     cx.command = outer;
 }
 
@@ -178,12 +177,12 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 }
 
 #[inline(always)]
-fn call(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) -> Result<(), Error> {
+fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
     sample::count(cx, command.spec, args);
     let result = if cx.data.rules.is_some() && command.spec.has(WRITE) {
-        rule_effects::call_handler(cx, command, args)
+        rule_effects::call_handler(cx, command, *args)
     } else {
-        (command.handler)(cx, args)
+        (command.handler)(cx, *args)
     };
     if command.spec.has(WRITE) && result.is_ok() {
         sample::simulate_write(cx, command.spec, args);
@@ -218,9 +217,9 @@ pub fn feed_monitors_forwarded(worker: &mut WorkerLocal, session: &Session, args
 /// Sends a command to MONITOR clients. A blocked command is not sent again, because they saw it when it arrived. They
 /// do not see the commands of an internal session, or the parts of a request that the gateway runs in place.
 #[inline(always)]
-fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     if cx.hub.clients.has_monitors() {
-        feed_existing_monitors(cx, command, args);
+        feed_existing_monitors(cx, command, *args);
     }
 }
 
@@ -242,13 +241,13 @@ fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 fn finish(
     cx: &mut Cx<'_>,
     command: &'static Command,
-    args: Args<'_>,
+    args: &Args<'_>,
     started_ns: u64,
     error: Option<&Error>,
 ) {
     feed_monitors(cx, command, args);
     let has_failed = error.is_some();
-    audit::record(cx, command, args, has_failed);
+    audit::record(cx, command, *args, has_failed);
     if let Some(error) = error {
         cx.hub.stats.errors.count(error.code());
         cx.worker.stats.error_replies.add(1);
@@ -265,7 +264,7 @@ fn finish(
         }
     }
     cx.session.client.last_command.store(command.id as u32, Ordering::Relaxed);
-    slowlog::record(cx, command, args, took_ns);
+    slowlog::record(cx, command, *args, took_ns);
     latency::record(cx, command, took_ns);
 }
 

@@ -12,7 +12,7 @@ use crate::base::limits::{MIGRATION_PAUSE_RETRY_MS, YIELD_AFTER_NS};
 use crate::command::cluster::gateway::handle_message;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::session::Closing;
-use crate::command::dispatch::execute::{CommandOutcome, execute, paused_by};
+use crate::command::dispatch::execute::{CommandOutcome, execute_inline, paused_by};
 use crate::resp::ahead::ScannedRequests;
 use crate::resp::args::Args;
 use crate::resp::long_input::LongInput;
@@ -140,7 +140,7 @@ impl Connection {
     }
 
     /// Scans the next ordinary requests, and prefetches their keys if there are several. Returns their number.
-    #[inline]
+    #[inline(never)]
     fn scan_ahead(&self, input: &[u8], scanned: &mut ScannedRequests, worker: &mut WorkerLocal) -> usize {
         if !self.movable.session.authenticated || self.movable.scanner.is_inside_request() {
             return 0;
@@ -249,7 +249,7 @@ impl Connection {
         if link_mark.is_some() && handle_message(&worker.hub, &mut self.movable.session, reply, args) {
             return true;
         }
-        match (execute(worker, &mut self.movable.session, reply, args), &mut self.pipeline) {
+        match (execute_inline(worker, &mut self.movable.session, reply, &args), &mut self.pipeline) {
             (CommandOutcome::Done, None) => backpressure::keep_link_open(reply, link_mark),
             (CommandOutcome::Blocked, _) => {
                 let args = args.to_owned();

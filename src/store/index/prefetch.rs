@@ -11,7 +11,7 @@
 use smallvec::SmallVec;
 
 use crate::base::slot::Slot;
-use crate::store::db::Db;
+use crate::store::db::{Db, Found};
 use crate::store::entry::{self, EntryKind};
 use crate::store::index::KeyHash;
 use crate::store::index::bucket::BucketView;
@@ -54,8 +54,9 @@ pub struct PrefetchTarget {
     slot: Slot,
     shard: usize,
     hashed: KeyHash,
-    /// Whether [`Keyspace::prefetch_batch`] loads anything for it.
-    pub is_wanted: bool,
+    /// The key is in the CPU's cache already, and all workers want the cache line of its lock. So
+    /// [`Keyspace::prefetch_batch`] skips it.
+    pub is_hot: bool,
     /// Hash of the member to look up, for [`PrefetchDepth::Member`].
     pub member_hash: u64,
     /// The key's probable entry, once the index was read.
@@ -63,25 +64,25 @@ pub struct PrefetchTarget {
 }
 
 impl PrefetchTarget {
-    /// Stands for a request without a key.
+    /// Stands for a request without a key. It counts as hot, so that nothing is loaded.
     pub const NONE: Self = Self {
         address: 0,
         length: 0,
         db: 0,
         slot: Slot::FIRST,
         shard: 0,
-        is_wanted: false,
+        is_hot: true,
         hashed: KeyHash { slot: LocalSlot::FIRST, hash: 0 },
         member_hash: 0,
         entry: Handle::NONE,
     };
 
     /// A key of a database.
-    #[inline]
-    pub fn new(db: usize, key: &Key<'_>) -> Self {
+    #[inline(always)]
+    pub fn new(db: usize, key: &Key<'_>, is_hot: bool) -> Self {
         let Key { bytes, slot, shard, hashed, .. } = *key;
         let address = bytes.as_ptr().addr();
-        Self { address, length: bytes.len(), db, slot, shard, hashed, is_wanted: true, ..Self::NONE }
+        Self { address, length: bytes.len(), db, slot, shard, hashed, is_hot, ..Self::NONE }
     }
 
     #[inline]
@@ -95,17 +96,28 @@ impl PrefetchTarget {
         self.hashed.hash
     }
 
-    /// The key with its probable entry, if these are the very bytes that the target was made for.
+    /// Whether these are the very bytes that the target was made for.
     #[inline(always)]
-    pub fn key<'a>(&self, db: usize, bytes: &'a [u8]) -> Option<Key<'a>> {
-        let is_same = self.address == bytes.as_ptr().addr() && self.length == bytes.len() && self.db == db;
-        let Self { slot, shard, hashed, entry, .. } = *self;
-        is_same.then_some(Key { bytes, slot, shard, hashed, probable_entry: entry })
+    pub fn is_for(&self, db: usize, bytes: &[u8]) -> bool {
+        self.address == bytes.as_ptr().addr() && self.length == bytes.len() && self.db == db
     }
 
-    /// Finds a key among the targets of one request, which must be in the order of their arguments. Returns its position.
-    pub fn position(targets: &[Self], bytes: &[u8]) -> usize {
-        targets.partition_point(|target| target.address < bytes.as_ptr().addr())
+    /// The key with its probable entry. `bytes` must equal those that the target was made for.
+    #[inline(always)]
+    pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
+        let Self { slot, shard, hashed, entry, .. } = *self;
+        Key { bytes, slot, shard, hashed, probable_entry: entry }
+    }
+
+    /// Notes the key's entry, at which the next look-up begins.
+    pub fn set_entry(&mut self, found: Found) {
+        self.entry = found.handle;
+    }
+
+    /// Finds a key among the targets of one request, which must be in the order of their arguments.
+    pub fn find<'t>(targets: &'t [Self], db: usize, bytes: &[u8]) -> Option<&'t Self> {
+        let at = targets.partition_point(|target| target.address < bytes.as_ptr().addr());
+        targets.get(at).filter(|target| target.is_for(db, bytes))
     }
 }
 
@@ -118,7 +130,7 @@ impl Keyspace {
         let mut guards = [const { None }; PREFETCHED_KEYS_MAX];
         let mut parts: BatchParts<'_> = [None; PREFETCHED_KEYS_MAX];
         for ((target, guard), part) in targets.iter().zip(&mut guards).zip(&mut parts) {
-            if target.is_wanted
+            if !target.is_hot
                 && let Some(shard) = self.shards[target.shard].shard.try_read()
             {
                 *part = guard.insert(shard).existing_db(target.db);

@@ -373,6 +373,15 @@ impl Arena {
         block.data.get(at..at + cell_bytes).filter(|cell| cell[0] != 0)
     }
 
+    /// As [`Arena::peek`], for writing.
+    #[inline(always)]
+    pub fn peek_mut(&mut self, handle: Handle) -> Option<&mut [u8]> {
+        let block = self.blocks.get_mut(handle.block())?;
+        let cell_bytes = block.cell_bytes as usize;
+        let at = handle.cell() * cell_bytes;
+        block.data.get_mut(at..at + cell_bytes).filter(|cell| cell[0] != 0)
+    }
+
     /// Prefetches the start of a cell whose handle may be stale. Unlike [`Arena::peek`], it does not wait for the cell.
     #[inline]
     pub fn prefetch(&self, handle: Handle) {

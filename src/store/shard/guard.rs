@@ -26,9 +26,9 @@ impl<'a> ShardGuard<'a> {
     pub(in crate::store) fn new(
         keyspace: &'a Keyspace,
         number: usize,
+        shared: &'a SharedShard,
         shard: RwLockWriteGuard<'a, Shard>,
     ) -> Self {
-        let shared = &keyspace.shards[number];
         let was_panicking = panicking();
         Self { keyspace, shared, shard: Some(shard), number, exact: false, was_panicking }
     }

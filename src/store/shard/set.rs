@@ -127,16 +127,17 @@ impl IntoIterator for ShardSet {
 
     #[inline]
     fn into_iter(self) -> Shards {
-        Shards { set: self, word: 0 }
+        Shards { set: self, word: 0, bits: self.0[0] }
     }
 }
 
 /// The shards of a set in ascending order, which is also the order of locking.
 #[derive(Clone, Debug)]
 pub struct Shards {
-    /// The shards that are left.
     set: ShardSet,
     word: usize,
+    /// The shards of that word that are left.
+    bits: u64,
 }
 
 impl Iterator for Shards {
@@ -144,15 +145,13 @@ impl Iterator for Shards {
 
     #[inline]
     fn next(&mut self) -> Option<usize> {
-        loop {
-            let bits = self.set.0.get_mut(self.word)?;
-            if *bits != 0 {
-                let bit = bits.trailing_zeros() as usize;
-                *bits &= *bits - 1;
-                return Some(self.word * WORD_BITS + bit);
-            }
+        while self.bits == 0 {
+            self.bits = *self.set.0.get(self.word + 1)?;
             self.word += 1;
         }
+        let bit = self.bits.trailing_zeros() as usize;
+        self.bits &= self.bits - 1;
+        Some(self.word * WORD_BITS + bit)
     }
 }
 

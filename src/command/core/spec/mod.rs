@@ -270,7 +270,10 @@ impl Spec {
     /// Returns the position of a request's only key, or 0 if that takes more than a look at the spec.
     #[inline]
     pub fn only_key(&self, args: Args<'_>) -> usize {
-        if self.all_keys && args.len() == 2 && self.key_finder.is_none() { 1 } else { self.single_key }
+        match self.single_key {
+            0 => usize::from(self.all_keys && args.len() == 2 && self.key_finder.is_none()),
+            position => position,
+        }
     }
 
     /// Returns the distance between keys in requests, or 1 if it varies.

@@ -84,8 +84,8 @@ fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return guard::mget(cx, args.from_index(1));
     }
     cx.reply.array(args.len() - 1);
-    for bytes in args.from_index(1).iter() {
-        let key = cx.data.key(bytes);
+    for (position, bytes) in args.from_index(1).iter().enumerate() {
+        let key = cx.data.nth_key(position, bytes);
         let written = cx.data.read(&key, |entry| entry.string().map(|value| write_string(cx.reply, value)));
         // A value of another type counts as missing.
         if written.flatten().is_none() {
@@ -168,7 +168,7 @@ fn set_all(cx: &mut Cx<'_>, pairs: Args<'_>, options: &SetOptions<'_>) -> Result
         }
     }
     for at in (0..pairs.len()).step_by(2) {
-        let key = cx.data.key(&pairs[at]);
+        let key = cx.data.nth_key(at / 2, &pairs[at]);
         set_key(cx, &key, &pairs[at + 1], expiry, options)?;
     }
     Ok(true)

@@ -77,7 +77,8 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let written = cx.data.read(&key, |entry| entry.string().map(|value| write_string(cx.reply, value)));
     match written {
-        Some(written) => written.ok_or(Error::WrongType)?,
+        Some(Some(())) => {}
+        Some(None) => return Err(Error::WrongType),
         None => cx.reply.null(),
     }
     Ok(())

@@ -9,7 +9,7 @@ use std::cell::Cell;
 
 use crate::command::cache::fill::is_refresh_time;
 use crate::command::core::context::Cx;
-use crate::command::core::locked_shards::{LockedShards, ShardLock};
+use crate::command::core::locked_shards::ShardLock;
 use crate::command::dispatch::wait;
 use crate::config::choices::WriteAcks;
 use crate::store::db::Found;
@@ -53,46 +53,40 @@ impl HotKeys {
     }
 }
 
-/// Takes the shared lock for a command's only key, which is probably hot. Returns false, without a lock, if the read would
-/// change something.
+/// Locks the shard of a command's only key, which is probably hot.
 #[inline(never)]
-pub fn lock_key<'a>(cx: &mut Cx<'a>, hot_keys: &HotKeys, key: &Key<'a>) -> bool {
-    if !may_share(cx) {
-        return false;
+pub fn lock_key<'a>(cx: &mut Cx<'a>, hot_keys: &HotKeys, bytes: &'a [u8], target: &'a mut PrefetchTarget) {
+    if may_share(cx) {
+        let guard = cx.data.keyspace.lock_shared(target.shard());
+        if let Some(found) = find_unchanged(cx, hot_keys, &guard, &target.key(bytes)) {
+            target.set_entry(found);
+            return cx.data.hold_key(ShardLock::Shared(guard), bytes, target);
+        }
     }
-    let guard = cx.data.keyspace.lock_shared(key.shard);
-    let Some(found) = find_unchanged(cx, hot_keys, &guard, key) else { return false };
-    cx.data.hold_key(ShardLock::Shared(guard), key.with_entry(found));
-    true
+    cx.data.lock_key(bytes, target);
 }
 
-/// Locks the shards of a command's `keys`, which `targets` describe. Those that have only hot keys get a shared lock.
+/// Locks the shards of a command's `keys`, which `targets` describe, if some shards have only hot keys. These get a shared
+/// lock. Returns false if the caller must lock all shards exclusively instead.
 pub fn lock_keys<'k>(
     cx: &mut Cx<'_>,
     hot_keys: &HotKeys,
     targets: &[PrefetchTarget],
     keys: impl Iterator<Item = &'k [u8]>,
-) {
-    let mut hot = ShardSet::EMPTY;
-    let mut cold = ShardSet::EMPTY;
-    for target in targets {
-        let shards = if hot_keys.contains(target.hash()) { &mut hot } else { &mut cold };
-        shards.insert(target.shard());
+) -> bool {
+    if !targets.iter().any(|target| target.is_hot) || !may_share(cx) {
+        return false;
     }
-    let shared = hot.without(cold);
-    if !shared.is_empty() && may_share(cx) {
-        let locked = LockedShards::lock(cx.data.keyspace, hot | cold, shared);
-        let is_unchanged = |(target, bytes): (&PrefetchTarget, &[u8])| match locked.get(target.shard()) {
-            Some(ShardLock::Shared(guard)) => target
-                .key(cx.data.db, bytes)
-                .is_some_and(|key| find_unchanged(cx, hot_keys, guard, &key).is_some()),
-            _ => true,
-        };
-        if targets.iter().zip(keys).all(is_unchanged) {
-            return cx.data.hold(locked);
-        }
-    }
-    cx.data.lock_shards(hot | cold);
+    let shards_of = |is_hot| -> ShardSet {
+        targets.iter().filter(|target| target.is_hot == is_hot).map(PrefetchTarget::shard).collect()
+    };
+    let hot = shards_of(true);
+    let cold = shards_of(false);
+    cx.data.locked.lock(cx.data.keyspace, hot | cold, hot.without(cold));
+    targets.iter().zip(keys).all(|(target, bytes)| match cx.data.locked.get(target.shard()) {
+        Some(ShardLock::Shared(guard)) => find_unchanged(cx, hot_keys, guard, &target.key(bytes)).is_some(),
+        _ => true,
+    })
 }
 
 /// Whether nothing but the entry records a read of this client. Tracking, a wait for a fill, and reads that wait for

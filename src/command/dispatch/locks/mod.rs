@@ -33,73 +33,54 @@ use crate::store::shard::set::ShardSet;
 /// A migration takes a slot only while it holds the shard's lock, so commands with shard channels lock their
 /// shards too. In a database from 1 to 15, so do scripts and commands without keys.
 #[inline(always)]
-pub fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: Args<'a>) {
+pub fn lock<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a>) {
     let spec = cx.command.spec;
-    let only_key = spec.only_key(args);
-    if only_key == 0 {
+    let only_key = spec.only_key(*args);
+    let Some(bytes) = args.get(only_key).filter(|_| only_key != 0) else {
         return lock_others(cx, lookahead, args);
-    }
+    };
     lookahead.access = Access::Key(prefetch_depth(spec.group));
-    let bytes = args.get(only_key).unwrap_or_default();
-    let key = lookahead.key(cx.data.db, bytes).unwrap_or_else(|| cx.data.key(bytes));
+    let (target, hot_keys) = lookahead.only_key(cx.data.keyspace, cx.data.db, bytes);
     if spec.shares_locks {
-        let hot_keys = &lookahead.hot_keys;
         cx.data.hot_keys = Some(hot_keys);
-        if hot_keys.contains(key.hashed.hash) && hot_reads::lock_key(cx, hot_keys, &key) {
-            return;
+        if target.is_hot {
+            return hot_reads::lock_key(cx, hot_keys, bytes, target);
         }
     }
-    cx.data.lock_key(key);
+    cx.data.lock_key(bytes, target);
 }
 
 /// As [`lock`], for a command that may have no key or several.
 #[inline(never)]
-fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: Args<'a>) {
+fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a>) {
+    let args = *args;
     let command = cx.command;
     let spec = command.spec;
     if spec.script.is_some() {
         lookahead.access = Access::ScriptKey;
         if let Some(bytes) = single_declared_key(command, args) {
-            let key = lookahead.key(cx.data.db, bytes).unwrap_or_else(|| cx.data.key(bytes));
-            return cx.data.lock_key(key);
+            let (target, _) = lookahead.only_key(cx.data.keyspace, cx.data.db, bytes);
+            return cx.data.lock_key(bytes, target);
         }
     }
     // EXEC and PURGE lock their shards themselves.
     let locks_itself = spec.multi == MultiRule::Exec || spec.gateway == GatewayRule::WholeCluster;
     let slot_shard = cx.data.shards_of(cx.slot.filter(|_| !locks_itself));
     let has_plain_keys = spec.has_keys() && spec.script.is_none() && spec.hidden_keys.is_none();
-    let hashed = has_plain_keys.then(|| hash_keys(&cx.data, lookahead, command, args)).flatten();
-    let Some(shards) = hashed else {
+    let hashed =
+        has_plain_keys.then(|| lookahead.hash_command_keys(cx.data.keyspace, cx.data.db, spec, args));
+    let Some(shards) = hashed.flatten() else {
         return cx.data.lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
     };
     let Lookahead { command_keys, hot_keys, .. } = lookahead;
     // The lookahead has only the first keys of a very long command.
-    if spec.shares_locks && command_keys.len() == args.len() - 1 {
-        cx.data.hot_keys = Some(hot_keys);
-        hot_reads::lock_keys(cx, hot_keys, command_keys, args.from_index(1).iter());
-    } else {
+    let shares_locks = spec.shares_locks && command_keys.len() == args.len() - 1;
+    cx.data.hot_keys = shares_locks.then_some(&*hot_keys);
+    if !shares_locks || !hot_reads::lock_keys(cx, hot_keys, command_keys, args.from_index(1).iter()) {
         cx.data.lock_shards(slot_shard | shards);
     }
     prefetch_keys(&cx.data, command_keys);
     cx.data.hashed_keys = command_keys;
-}
-
-/// Hashes the keys of a command into `lookahead`. Returns their shards, or `None` if the request is malformed.
-fn hash_keys(
-    data: &Data<'_>,
-    lookahead: &mut Lookahead,
-    command: &Command,
-    args: Args<'_>,
-) -> Option<ShardSet> {
-    lookahead.begin_command_keys();
-    let shard_map = data.shard_map();
-    let mut shards = ShardSet::EMPTY;
-    let visited = keys::for_each_key(command.spec, args, |at, _| {
-        let key = shard_map.key(&args[at]);
-        shards.insert(key.shard);
-        lookahead.add_command_key(data.db, &key);
-    });
-    visited.ok().map(|()| shards)
 }
 
 /// Prefetches the entries of a command's keys under its locks, so that each lock is taken only once.
@@ -199,7 +180,7 @@ fn publish_changes<'a>(cx: &mut Cx<'a>) -> Option<Delivery<'a>> {
 /// effect within a transaction or script.
 pub fn release(cx: &mut Cx<'_>, args: Args<'_>) {
     if !cx.data.keeps_locks {
-        record_effects(cx, cx.command, args);
+        record_effects(cx, cx.command, &args);
         unlock(cx);
     }
 }
@@ -207,16 +188,16 @@ pub fn release(cx: &mut Cx<'_>, args: Args<'_>) {
 /// Records the effects of a command while its shards are locked: keys read by a tracking client, and
 /// writes that replicas must acknowledge.
 #[inline]
-pub fn record_effects(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+pub fn record_effects(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     remember_reads(cx, command, args);
     acks::record(cx, command, args);
 }
 
 /// Remembers the keys that a tracking client has read.
 #[inline]
-fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
+fn remember_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
     if cx.session.caching.on && command.spec.has(READONLY) && cx.data.has_locks() {
-        invalidation::record_reads(cx, command, args);
+        invalidation::record_reads(cx, command, *args);
     }
 }
 
