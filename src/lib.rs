@@ -110,7 +110,9 @@
 //! - **bootstrap**: the first nodes of a cluster create its slot table.
 //! - **cache tag**: a name that `SET … TAGS` gives to keys, so that they can be purged together; not a hash tag.
 //! - **cell**: the piece of the arena that holds one entry or one bucket of the index.
+//! - **claim**: the right of a replication thread to change the copies of some slots, which keep their role until it ends.
 //! - **client tracking**: the server remembers the keys that clients have cached, and sends invalidations.
+//! - **control thread**: the thread of a node for Raft, gossip, leases and the decisions on slots.
 //! - **database slot**: in a cluster, the one slot of a database from 1 to 15. It has a shard of its own.
 //! - **drain**: a node migrates all its slots to others, then leaves the cluster.
 //! - **eviction**: removal of keys because `maxmemory` is reached.
@@ -148,6 +150,7 @@
 //! - **quorum**: more than half of the voters.
 //! - **recovery**: an operator restores a cluster that has lost its quorum.
 //! - **replica**: a node with a copy of a slot, which follows the changes of the primary.
+//! - **replication thread**: one of the threads of a node that send, apply, copy and compare keys.
 //! - **rule**: options for the keys with a prefix, from the configuration or from PREFIX SET.
 //! - **seed**: an address of `cluster-seeds`, at which a node looks for others.
 //! - **shard**: a part of one node's store with its own lock; not a shard of Redis Cluster.

@@ -1,4 +1,4 @@
-//! Starts the cluster node on its own thread and runtime, and derives its settings from the configuration.
+//! Starts the cluster node on its own threads, and derives its settings from the configuration.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use anyhow::{Context, anyhow, bail};
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
 use crate::app::{cluster_rules, cluster_secret, cluster_users};
@@ -27,6 +27,7 @@ use crate::peer::node::Node;
 use crate::peer::raft::WriteMode;
 use crate::peer::start::{NodeConfig, start as start_node};
 use crate::peer::transport::net::TcpNet;
+use crate::peer::transport::threads::NodeThreads;
 use crate::persistence::restart::{LoadedFile, RestoredNode};
 
 /// Default `cluster-port` minus `port`, as in Redis.
@@ -35,8 +36,12 @@ const PEER_PORT_OFFSET: u16 = 10_000;
 const HOST_MAX_BYTES: usize = 253;
 /// Weight, in MiB, of a node without a memory limit.
 const WEIGHT_UNBOUNDED: u64 = 1024;
+/// Workers for each replication thread. Without a pipeline, a write costs its worker several times as much.
+const WORKERS_PER_REPLICATION_THREAD: usize = 2;
+/// Most replication threads. One thread seals the changes of all shards, and could not keep more of them busy.
+const REPLICATION_THREADS_MAX: usize = 16;
 
-/// The thread of a running cluster node.
+/// The control thread of a running cluster node.
 pub struct NodeThread {
     has_no_clients: oneshot::Sender<()>,
     stopped: mpsc::Receiver<(SavedNode, SlotSet)>,
@@ -58,6 +63,42 @@ impl NodeThread {
     }
 }
 
+/// A replication thread. It runs the tasks that it gets until the value is dropped.
+struct ReplicationThread {
+    runtime: Handle,
+    running: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
+}
+
+impl ReplicationThread {
+    fn start(number: usize) -> anyhow::Result<Self> {
+        let runtime = new_runtime()?;
+        let handle = runtime.handle().clone();
+        let (is_needed, released) = oneshot::channel();
+        let builder = thread::Builder::new().name(format!("larder-repl-{number}"));
+        let thread = builder.spawn(move || drop(runtime.block_on(released)));
+        let thread = thread.context("cannot start a replication thread")?;
+        Ok(Self { runtime: handle, running: Some((is_needed, thread)) })
+    }
+}
+
+impl Drop for ReplicationThread {
+    fn drop(&mut self) {
+        if let Some((is_needed, thread)) = self.running.take() {
+            drop(is_needed);
+            // A panic has been printed.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn new_runtime() -> anyhow::Result<Runtime> {
+    Builder::new_current_thread()
+        .enable_io()
+        .enable_time()
+        .build()
+        .context("cannot start the cluster runtime")
+}
+
 /// Starts the cluster node if the configuration enables one. `clients` are the addresses that serve clients.
 ///
 /// # Errors
@@ -74,20 +115,21 @@ pub fn start(
     let (report_stop, stopped) = mpsc::sync_channel(1);
     let hub = Arc::clone(hub);
     let (report, started) = mpsc::sync_channel(1);
+    let count = (config.worker_count() / WORKERS_PER_REPLICATION_THREAD).clamp(1, REPLICATION_THREADS_MAX);
+    let replication = (0..count).map(ReplicationThread::start).collect::<anyhow::Result<Vec<_>>>()?;
     let run = move || {
-        let runtime = match Builder::new_current_thread().enable_io().enable_time().build() {
+        let runtime = match new_runtime() {
             Ok(runtime) => runtime,
-            Err(error) => {
-                drop(report.send(Err(anyhow!("cannot start the cluster runtime: {error}"))));
-                return;
-            }
+            Err(error) => return drop(report.send(Err(error))),
         };
         runtime.block_on(async {
             if settings.detects_address {
                 settings.set_ip(detect_own_ip(&settings).await);
             }
             let listen = settings.listen.clone();
-            match start_node(Arc::clone(&hub), settings, Arc::new(TcpNet), Rng::from_entropy()).await {
+            let threads = NodeThreads::new(replication.iter().map(|thread| thread.runtime.clone()).collect());
+            match start_node(Arc::clone(&hub), settings, Arc::new(TcpNet), threads, Rng::from_entropy()).await
+            {
                 Ok(node) => {
                     follow_maxmemory(&hub, &node);
                     cluster_secret::follow_files(&node, listen);

@@ -3,6 +3,7 @@
 //! The cluster secret authenticates peers, but the content of their messages is not trusted. An undecodable
 //! request gets [`RpcResponse::Malformed`], and an undecodable notification is counted.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::net::BoxFuture;
 use crate::peer::transport::peer_error::PeerError;
 use crate::peer::transport::pool::RequestHandler;
+use crate::peer::transport::threads::run_on;
 use crate::peer::{pubsub, reports};
 
 /// Handles the messages of other nodes; see the module.
@@ -44,15 +46,28 @@ impl RequestHandler for RpcServer {
     }
 
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
+        let body = Bytes::from(body);
+        let Some((request, payload)) = message::decode::<RpcRequest>(&body) else {
+            return Box::pin(ready(message::encode(&RpcResponse::Malformed, &[])));
+        };
+        // Work on keys belongs on a replication thread, and all else on the control thread, whatever the connection.
+        let threads = self.node.threads();
+        let other_thread = match (request.works_on_keys(), from.class.carries_keys()) {
+            (true, false) => Some(threads.receiving(from.node_id).clone()),
+            (false, true) => Some(threads.control().clone()),
+            _ => None,
+        };
         let node = Arc::clone(&self.node);
         let from = from.process();
-        Box::pin(async move {
-            let (response, payload) = match message::decode::<RpcRequest>(&body) {
-                Some((request, payload)) => handle_request(&node, from, request, payload).await,
-                None => (RpcResponse::Malformed, Vec::new()),
-            };
+        let payload = body.slice_ref(payload);
+        let handling = async move {
+            let (response, payload) = handle_request(&node, from, request, &payload).await;
             message::encode(&response, &payload)
-        })
+        };
+        match other_thread {
+            Some(thread) => Box::pin(async move { run_on(&thread, handling).await }),
+            None => Box::pin(handling),
+        }
     }
 
     fn notify(&self, from: &PeerHello, body: Vec<u8>) {

@@ -1,6 +1,8 @@
 //! Layer 5: communication between the nodes of a cluster, and the tasks that keep a node in it.
 //!
-//! All tasks run on one thread with its own runtime, apart from the workers that serve clients. This layer
+//! The tasks run on threads of their own, apart from the workers that serve clients. The control thread has Raft,
+//! gossip, leases and all decisions on slots. The replication threads move the keys: they seal, encrypt, decrypt and
+//! apply changes, and they copy, compare and purge slots. So no amount of writes delays a lease. This layer
 //! knows sockets and deadlines. The pure parts in [`crate::cluster`] make the decisions. Time comes only from
 //! `tokio::time` and the node's clock, and sockets only from [`transport::net::Net`], so that a simulation
 //! can control both.

@@ -1,6 +1,6 @@
 //! A node of the cluster: the handles that its tasks share.
 //!
-//! All tasks run on one thread with a runtime of its own. Worker threads see only [`crate::hub::cluster`].
+//! The tasks run on the [`NodeThreads`]. Worker threads see only [`crate::hub::cluster`].
 //! `Node` makes no decisions: [`Consensus`] commits slot tables, [`LeaseGrantor`] grants leases, and
 //! [`SlotOwnership`] serves slots.
 
@@ -26,6 +26,7 @@ use crate::peer::rpc::message::{LeaseRequest, RpcResponse};
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::table_client::TableClient;
 use crate::peer::transport::pool::Identity;
+use crate::peer::transport::threads::NodeThreads;
 
 /// Arguments of [`Node::new`].
 pub struct NodeParts {
@@ -125,6 +126,11 @@ impl Node {
     /// Requests to other nodes.
     pub fn rpc(&self) -> &Arc<RpcClient> {
         &self.rpc
+    }
+
+    /// The threads on which the tasks run.
+    pub fn threads(&self) -> &NodeThreads {
+        self.rpc.pool().threads()
     }
 
     /// Discovery of other nodes.

@@ -46,6 +46,7 @@ use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::transport::net::{Net, PeerListener};
 use crate::peer::transport::noise::Secrets;
 use crate::peer::transport::pool::{ConnectionPool, Identity};
+use crate::peer::transport::threads::NodeThreads;
 
 /// Settings of a node.
 #[derive(Clone, Debug)]
@@ -174,7 +175,7 @@ fn metadata_of(member: &Member) -> NodeMetadata {
     }
 }
 
-/// Starts a node. Its tasks run on the current runtime until that ends.
+/// Starts a node. Call it on the control thread. The tasks run until the runtimes of `threads` end.
 ///
 /// # Errors
 /// The node cannot listen, or its data directory cannot be used. The text is one line for the operator.
@@ -182,6 +183,7 @@ pub async fn start(
     hub: Arc<Hub>,
     config: NodeConfig,
     net: Arc<dyn Net>,
+    threads: NodeThreads,
     mut rng: Rng,
 ) -> Result<Arc<Node>, StartError> {
     let dir = config.dir.as_deref();
@@ -195,7 +197,7 @@ pub async fn start(
     let cluster = known_cluster.unwrap_or_default();
     let (identity, identity_changes) = watch::channel(config.identity(&member, cluster));
     let secrets = Secrets { own: &config.cluster_secret, accepted: config.accepted_secret.as_deref() };
-    let pool = ConnectionPool::new(Arc::clone(&net), identity_changes, secrets, hub.clock.clone());
+    let pool = ConnectionPool::new(Arc::clone(&net), identity_changes, secrets, hub.clock.clone(), threads);
     let rpc = Arc::new(RpcClient::new(pool.clone()));
     let (joined, has_joined) = watch::channel(false);
     let seeds = start_seeds(&config, has_joined, &hub)?;
@@ -275,6 +277,10 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     let hub = Arc::clone(node.hub());
     let ownership = Arc::clone(node.ownership());
     hub.keyspace.set_expiry_delay_ms(node.local().lease_ns() / 1_000_000);
+    let threads = node.threads();
+    threads.sealing().spawn(sender::seal_blocks(Arc::clone(node)));
+    threads.replication(1).spawn(anti_entropy::run(Arc::clone(node)));
+    threads.replication(1).spawn(cleanup::purge_dirty_slots(Arc::clone(&ownership)));
     let queues = Arc::new(PeerQueues::default());
     tokio::spawn(controller::broadcast_table(Arc::clone(node)));
     tokio::spawn(controller::run(Arc::clone(node)));
@@ -282,16 +288,13 @@ fn spawn_tasks(node: &Arc<Node>, requests: mpsc::Receiver<PendingAdminRequest>) 
     tokio::spawn(recovery::fence_old_generation(node.consensus().clone(), Arc::clone(&ownership)));
     tokio::spawn(holder::renew_forever(Arc::clone(node)));
     tokio::spawn(expiry::watch(Arc::clone(&hub), Arc::clone(&ownership), node.process()));
-    tokio::spawn(sender::seal_blocks(Arc::clone(node)));
     tokio::spawn(in_sync::run(Arc::clone(node)));
     tokio::spawn(handover::run(Arc::clone(node)));
     tokio::spawn(databases::place_requested(Arc::clone(node)));
     tokio::spawn(clock_steps::run(Arc::clone(node)));
-    tokio::spawn(anti_entropy::run(Arc::clone(node)));
     tokio::spawn(registration::register(Arc::clone(node)));
     tokio::spawn(registration::track_peers(Arc::clone(node)));
     tokio::spawn(client_notices::run(hub, Arc::clone(ownership.loss_notifier())));
-    tokio::spawn(cleanup::purge_dirty_slots(ownership));
     tokio::spawn(departure::leave_when_drained(Arc::clone(node)));
     tokio::spawn(status::publish_status(Arc::clone(node), Arc::clone(&queues)));
     tokio::spawn(reports::fetch_when_wanted(Arc::clone(node)));

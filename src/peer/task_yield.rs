@@ -1,11 +1,12 @@
-//! Cooperative scheduling on the cluster's thread. It renews the node's lease, so no task may block it for long.
+//! Cooperative scheduling on the threads of a node. Leases and replies to clients depend on them, so no task may block
+//! one for long.
 
-use std::panic::resume_unwind;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use crate::base::cpu_yield::yield_cpu;
+use crate::peer::transport::threads::task_result;
 use crate::store::keyspace::Keyspace;
 use crate::store::shard::set::ShardSet;
 
@@ -29,10 +30,5 @@ pub async fn wait_for_shards(keyspace: &Keyspace, shards: ShardSet) {
 
 /// Runs `work` on another thread, and waits for its result. A panic continues in the caller.
 pub async fn run_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> R {
-    match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
-        Ok(result) => result,
-        Err(Ok(panic)) => resume_unwind(panic),
-        // The runtime is shutting down, and drops this task.
-        Err(Err(_)) => std::future::pending().await,
-    }
+    task_result(tokio::task::spawn_blocking(work).await).await
 }

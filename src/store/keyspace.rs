@@ -13,6 +13,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::db::Db;
@@ -130,6 +131,8 @@ pub struct Keyspace {
     pub(super) shards_with_events: AtomicShardSet,
     /// Shards whose replication log may have new changes.
     pub(super) logged_shards: AtomicShardSet,
+    /// The task that waits for the next of these shards.
+    pub(super) log_waker: Mutex<Option<Waker>>,
     copy_losses: Arc<AtomicU64>,
     /// Number of the slot that a snapshot has saved in part; `u16::MAX` for none.
     open_slot: AtomicU16,
@@ -183,6 +186,7 @@ impl Keyspace {
             reserved_count: AtomicUsize::new(0),
             shards_with_events: AtomicShardSet::default(),
             logged_shards: AtomicShardSet::default(),
+            log_waker: Mutex::new(None),
             copy_losses,
             open_slot: AtomicU16::new(u16::MAX),
             pending_modified_keys: PendingModifiedKeys::default(),
@@ -281,6 +285,12 @@ impl Keyspace {
     /// Takes the shards whose replication log may have new changes.
     pub fn take_logged_shards(&self) -> ShardSet {
         self.logged_shards.take(ShardSet::ALL)
+    }
+
+    /// Is ready when [`Self::take_logged_shards`] has a shard. For one task.
+    pub fn poll_logged_shards(&self, cx: &mut Context<'_>) -> Poll<()> {
+        *self.log_waker.lock() = Some(cx.waker().clone());
+        if self.logged_shards.load().is_empty() { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// Takes one bit for each database in which a large flush or a panic has removed copies of other nodes' slots. The

@@ -268,7 +268,7 @@ pub struct ClusterHandle {
     pub gateway_refusal_acks: AtomicU64,
     pub gateway_links: GatewayLinks,
     /// Durations of the final pauses of migrations.
-    pause_times: Histogram,
+    pause_times: Mutex<Histogram>,
     status: RwLock<Arc<NodeStatus>>,
     rebalance: Mutex<Option<Rebalance>>,
     /// Clients whose command waits for a paused slot, by id.
@@ -291,7 +291,7 @@ impl ClusterHandle {
             gateway_upstreams: AtomicU64::new(0),
             gateway_refusal_acks: AtomicU64::new(0),
             gateway_links: GatewayLinks::default(),
-            pause_times: Histogram::default(),
+            pause_times: Mutex::default(),
             status: RwLock::default(),
             rebalance: Mutex::default(),
             clients_awaiting_slots: Mutex::default(),
@@ -334,15 +334,15 @@ impl ClusterHandle {
         self.rebalance.lock().as_ref().map(|known| (Arc::clone(&known.first), known.started_ms))
     }
 
-    /// Records the duration of a migration's final pause. Only for the node's own tasks, which share one thread.
+    /// Records the duration of a migration's final pause.
     pub fn record_pause(&self, pause_ns: u64) {
-        self.pause_times.record(pause_ns);
+        self.pause_times.lock().record(pause_ns);
     }
 
     /// Distribution of the final pauses since the start.
     pub fn pause_times(&self) -> Distribution {
         let mut times = Distribution::default();
-        self.pause_times.add_to(&mut times);
+        self.pause_times.lock().add_to(&mut times);
         times
     }
 

@@ -1,4 +1,4 @@
-//! Anti-entropy: a primary compares the checksums of its slots with those of its replicas, some slots each second.
+//! Anti-entropy: a primary compares the checksums of its slots with those of its replicas, some slots at a time.
 //!
 //! Only slots without writes during the comparison count. A key expires a little later at a replica, so checksums may
 //! differ by chance. A replica has diverged if the *same* difference is still there after two leases. It then leaves
@@ -27,11 +27,15 @@ use crate::store::shard::set::ShardSet;
 use crate::store::transfer::digest::KEY_BYTES;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
-/// Time between two comparisons.
-const PERIOD_MS: u64 = 1_000;
-/// Bounds of one comparison: about 2 ms of CPU time on each node.
-const SLOTS_MAX: usize = 128;
-const KEYS_MAX: usize = 8_192;
+/// Time between two samples.
+const SAMPLE_PERIOD_MS: u64 = 1_000;
+/// Cost of a slot, in keys, beyond which it is compared in samples.
+const SMALL_SLOT_KEYS_MAX: usize = 8_192;
+/// Time between two comparisons of small slots. Each one wakes both nodes, so they are few and large.
+const PERIOD_MS: u64 = 4_000;
+/// Bounds of one comparison: about 8 ms of CPU time on each node.
+const SLOTS_MAX: usize = 512;
+const KEYS_MAX: usize = 32_768;
 /// Time between two passes over the slots that are compared in samples.
 const BETWEEN_PASSES_MS: u64 = 60_000;
 /// Time in which the replica applies the last changes.
@@ -65,7 +69,7 @@ async fn compare_sampled_slots(node: &Node) {
             for slot in sampled_slots(node, &node.streams().slots(replica)).iter().collect::<Vec<Slot>>() {
                 let mut sampler = KeySampler::new(node, replica, slot);
                 while sampler.verify_next().await {
-                    sleep(Duration::from_millis(PERIOD_MS)).await;
+                    sleep(Duration::from_millis(SAMPLE_PERIOD_MS)).await;
                 }
             }
         }
@@ -74,7 +78,7 @@ async fn compare_sampled_slots(node: &Node) {
 
 /// The slots that are compared in samples.
 fn sampled_slots(node: &Node, slots: &SlotSet) -> SlotSet {
-    slots.iter().filter(|slot| !slot.is_hash_slot() || cost(node, *slot) > KEYS_MAX).collect()
+    slots.iter().filter(|slot| !slot.is_hash_slot() || cost(node, *slot) > SMALL_SLOT_KEYS_MAX).collect()
 }
 
 fn next_slots(node: &Node, left: &SlotSet) -> SlotSet {

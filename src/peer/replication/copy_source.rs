@@ -346,10 +346,10 @@ impl<'a> FirstCopy<'a> {
                 wait_for_shards(&hub.keyspace, ShardSet::of(shard)).await;
                 self.check_current()?;
                 let now_ms = hub.clock.wall_ms();
-                if let Some(first) =
-                    self.export.hand_to_log(&hub.keyspace, shard, now_ms, &mut self.send_buffer)
-                {
-                    break streams.hold(self.to, &self.slots, shard, first);
+                let hand_to_log =
+                    || self.export.hand_to_log(&hub.keyspace, shard, now_ms, &mut self.send_buffer);
+                if streams.hold(self.to, &slots, shard, hand_to_log) {
+                    break;
                 }
                 // Otherwise, busy clients would leave too many changes after each round.
                 pause = pause.or_else(|| Pause::begin(self.node.ownership(), &slots));
@@ -366,8 +366,7 @@ impl<'a> FirstCopy<'a> {
             other => return Err(other.into()),
         }
         loop {
-            self.check_current()?;
-            self.has_joined = streams.join(self.to, stream, &self.slots).ok_or(TransferError::CopyLost)?;
+            self.has_joined = streams.join(self.to, stream, &self.slots, || self.check_current())?;
             if self.has_joined {
                 return Ok(());
             }

@@ -8,6 +8,8 @@ use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::peer::replication::error::RequestRefused;
 use crate::peer::rpc::message::{CopyRequest, RpcResponse};
+use crate::peer::slots::claim::Claim;
+use crate::peer::slots::followed::CopiesOf;
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::index::ScanPosition;
@@ -19,6 +21,7 @@ use crate::store::transfer::import::{LostKey, SlotImport};
 const LIST_STEPS_MAX: usize = 64;
 /// Such steps that run without a pause. They list as many keys as one step of a copy applies.
 const LIST_STEPS_PER_TURN: usize = 8;
+const COPY_ENDED: &str = "the slots have another owner, or FLUSHALL removed the copied keys";
 
 /// A first copy that this node receives. Its methods return the reason if the copy has failed.
 pub struct IncomingCopy {
@@ -80,6 +83,7 @@ impl IncomingCopy {
 
     /// Lists the next old keys with their digests.
     pub async fn list_old_keys(&mut self, seed: u64) -> Result<RpcResponse, RequestRefused> {
+        let _claim = self.claim()?;
         let mut keys = Vec::new();
         for step in 1..=LIST_STEPS_MAX {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
@@ -104,6 +108,7 @@ impl IncomingCopy {
             return Err("records of the copy are missing".into());
         }
         self.import.set_clock_offset(sent_ms, self.hub.clock.wall_ms());
+        let _claim = self.claim()?;
         let mut rest = records;
         while !rest.is_empty() {
             wait_for_shards(&self.hub.keyspace, self.shards).await;
@@ -134,11 +139,20 @@ impl IncomingCopy {
     fn check_current(&mut self) -> Result<(), &'static str> {
         if self.revision != self.ownership.copies_revision() {
             let copies = self.ownership.copies_of(self.primary);
-            if !self.slots.is_subset(&copies.followed.without(&copies.complete)) {
-                return Err("the slots have another owner, or FLUSHALL removed the copied keys");
+            if !self.is_among(&copies) {
+                return Err(COPY_ENDED);
             }
             self.revision = copies.revision;
         }
         Ok(())
+    }
+
+    /// Hold the result while keys are changed: the slot table may change within a step, too.
+    fn claim(&self) -> Result<Claim, &'static str> {
+        self.ownership.claim(self.primary, &self.slots, |copies| self.is_among(copies)).ok_or(COPY_ENDED)
+    }
+
+    fn is_among(&self, copies: &CopiesOf) -> bool {
+        self.slots.is_subset(&copies.followed.without(&copies.complete))
     }
 }

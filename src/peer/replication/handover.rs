@@ -116,6 +116,7 @@ impl HandOver<'_> {
         let streams = self.node.streams();
         let positions = streams.log_positions(&self.slots);
         loop {
+            let progress = streams.progress();
             if !self.slots.is_subset(&streams.slots(self.to)) {
                 return Err(TransferError::CopyLost);
             }
@@ -126,7 +127,7 @@ impl HandOver<'_> {
             }
             self.node.hub().replication.flush_requests().notify_one();
             // The slot table may also release a replica.
-            let _ = timeout(Duration::from_millis(RETRY_MS), streams.progress()).await;
+            let _ = timeout(Duration::from_millis(RETRY_MS), progress).await;
         }
     }
 

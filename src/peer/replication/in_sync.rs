@@ -24,7 +24,7 @@ use crate::peer::replication::error::TransferError;
 use crate::peer::replication::sender;
 use crate::peer::table_client::SubmitError;
 
-/// Time between two checks, and between two proposals of this node.
+/// Time between two checks while there is work, and between two proposals of this node.
 const PERIOD_MS: u64 = 100;
 /// The same for proposals in a large cluster, for each member. All nodes together add replicas 20 times a second.
 const PERIOD_PER_MEMBER_MS: u64 = 50;
@@ -39,17 +39,32 @@ const OUT_OF_MEMORY_MS: u64 = 10_000;
 /// Keeps the in-sync members of this node's slots as the slot table wants them.
 pub async fn run(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
+    let mut copies = node.ownership().subscribe_to_changes();
+    let mut activity = node.streams().subscribe_to_activity();
     let mut sets = InSyncSets::new(Arc::clone(&node));
     loop {
         sets.follow_tables(&mut tables).await;
+        copies.mark_unchanged();
+        let is_active = *activity.borrow_and_update();
         sets.step();
         let has_work = sets.table.replicas > 0 || !sets.replicas.is_empty();
+        let is_at_rest = !is_active && sets.is_settled();
+        let next_check = async {
+            if is_at_rest {
+                tokio::select! {
+                    biased;
+                    _ = copies.changed() => {}
+                    _ = activity.changed() => {}
+                }
+            }
+            sleep(Duration::from_millis(PERIOD_MS)).await;
+        };
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
             Some(Ok((process, result))) = sets.copies.join_next() => sets.end_copy(process, result),
             Some(_) = sets.proposal.join_next() => {}
-            () = sleep(Duration::from_millis(PERIOD_MS)), if has_work => {}
+            () = next_check, if has_work => {}
         }
     }
 }
@@ -118,6 +133,15 @@ impl InSyncSets {
             proposed_on: 0,
             proposed_ns: 0,
         }
+    }
+
+    /// Whether the in-sync members are those of the plan, so that only a change can call for another step.
+    fn is_settled(&self) -> bool {
+        let is_settled = |replica: &Replica| {
+            let pending = replica.joins.union(&replica.leaves).union(&replica.proposed);
+            pending.is_empty() && !replica.in_sync.is_empty() && !replica.is_stalled
+        };
+        self.out_of_memory.is_empty() && self.replicas.values().all(is_settled)
     }
 
     /// Applies new slot tables until none has arrived for `SETTLE_MS`, or `PERIOD_MS` has passed.
@@ -233,7 +257,7 @@ impl InSyncSets {
         self.update_counted();
         self.replicas.retain(|process, _| processes.contains(process));
         if !unlogged.all.is_empty() {
-            node.ownership().serve_logged();
+            node.ownership().serve_logged(&unlogged.all);
         }
     }
 
@@ -379,7 +403,8 @@ impl InSyncSets {
             };
             free = free.without(&slots);
             let node = Arc::clone(&self.node);
-            self.copies.spawn(async move { (process, copy_slots(&node, process, slots).await) });
+            let copying = async move { (process, copy_slots(&node, process, slots).await) };
+            self.copies.spawn_on(copying, self.node.threads().sending(process.id));
         }
     }
 

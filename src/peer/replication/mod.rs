@@ -13,12 +13,15 @@
 //! - `lag`: the blocks without which a replica lags
 //!
 //! Replica:
-//! - `receiver`: applies the changes of each primary, in order
+//! - `receiver`: applies the changes of each primary, in order, and on several threads
 //! - `copy_target`: receives a first copy
 //!
 //! Both:
 //! - `blocks`: format of the changes in a message
 //! - `checksum`: checksums of slots and keys, and samples of keys
+//!
+//! `in_sync` and `handover` run on the control thread, and streams are opened there. All work on keys runs on the
+//! replication threads.
 //!
 //! | Step | Primary | Replica |
 //! |---|---|---|

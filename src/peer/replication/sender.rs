@@ -4,11 +4,15 @@
 //! reply waits for them. While a message is written to its connection, further blocks gather for the next one.
 //! A replica without credit gets no blocks. They stay in the log, which is bounded. Plain writes wait for a replica
 //! that lags.
+//!
+//! These tasks share one replication thread. While the streams rest, they wait for the next write.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::id::NodeProcess;
@@ -17,16 +21,19 @@ use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
 use crate::peer::replication::streams::UnsealedShards;
 use crate::peer::rpc::message::RpcResponse;
 use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
+use crate::peer::transport::threads::run_on;
 use crate::store::keyspace::Keyspace;
 use crate::store::shard::set::ShardSet;
 
 /// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
 /// over more writes, but a crash loses more of them.
 const GATHER_MS: u64 = 3;
-/// The same after a time without changes.
+/// The same after a time without changes, while a replica is behind.
 const IDLE_GATHER_MS: u64 = 10;
 /// Time without changes from which the longer pause is used.
 const IDLE_AFTER_MS: u64 = 1_000;
+/// Time between two checks for an overdue response, unless the streams rest.
+const RESPONSE_CHECK_MS: u64 = 500;
 /// Message buffers up to this size are reused, which avoids page faults.
 const RETAINED_BYTES_MAX: usize = 4 * MESSAGE_BYTES;
 /// Timeout of the request that opens a stream.
@@ -42,8 +49,16 @@ pub async fn seal_blocks(node: Arc<Node>) {
     let streams = node.streams();
     let mut unsealed = UnsealedShards::default();
     let mut changed_ns = 0;
+    let mut activity = streams.subscribe_to_activity();
     loop {
-        streams.wait_until_logging().await;
+        if unsealed == UnsealedShards::default() && !*activity.borrow_and_update() {
+            tokio::select! {
+                biased;
+                () = poll_fn(|cx| hub.keyspace.poll_logged_shards(cx)) => {}
+                _ = activity.changed() => {}
+            }
+            changed_ns = hub.clock.mono_ns();
+        }
         if unsealed.unfinished.is_empty() {
             let is_idle = hub.clock.mono_ns().saturating_sub(changed_ns) > IDLE_AFTER_MS * 1_000_000;
             let pause_ms = if is_idle { IDLE_GATHER_MS } else { GATHER_MS };
@@ -78,38 +93,49 @@ fn seal_units(keyspace: &Keyspace, shards: ShardSet) {
     }
 }
 
-/// Sends the changes of its slots to a replica, as long as the node has a stream to it.
+/// Sends the changes of its slots to a replica, as long as the node has a stream to it. Run it on the control thread,
+/// so that no stream opens between two awaits of the tasks there.
 pub async fn send_changes(node: Arc<Node>, to: NodeProcess) {
-    let streams = node.streams();
-    let Some(wake) = streams.wake_signal(to) else { return };
-    // A later stream to the same process has another signal, and a task of its own.
-    let is_current = || streams.wake_signal(to).is_some_and(|current| Arc::ptr_eq(&current, &wake));
-    let mut buffer = Vec::new();
-    while is_current() {
+    let Some(wake) = node.streams().wake_signal(to) else { return };
+    while is_current(&node, to, &wake) {
         let opened_ns = node.clock().mono_ns();
         if !open(&node, to).await {
             sleep(Duration::from_millis(RETRY_MS)).await;
             continue;
         }
-        while is_current() && streams.open_stream(to).is_some() {
-            if streams.next_message(to, &mut buffer) {
-                let message = Bytes::from(std::mem::take(&mut buffer));
-                if let Err(error) = node.rpc().replicate(to.id, message.clone()).await {
-                    tracing::debug!("cannot send changes to a replica: {error}");
-                    streams.close(to);
-                }
-                buffer = reclaim(message);
-            } else if streams.open_stream(to).is_some() {
-                // After the timeout, the next call sends a heartbeat or detects an unresponsive replica. An idle stream
-                // frees its buffer.
-                if timeout(Duration::from_millis(KEEPALIVE_MS), wake.notified()).await.is_err() {
-                    buffer = Vec::new();
-                }
-            }
-        }
+        run_on(node.threads().sealing(), send_messages(Arc::clone(&node), to, Arc::clone(&wake))).await;
         // A replica may refuse each stream.
         if node.clock().mono_ns() < opened_ns + REOPEN_MS * 1_000_000 {
             sleep(Duration::from_millis(REOPEN_MS)).await;
+        }
+    }
+}
+
+/// Whether the stream with this signal exists. A later one to the same process has another signal, and a task of its own.
+fn is_current(node: &Node, to: NodeProcess, wake: &Arc<Notify>) -> bool {
+    node.streams().wake_signal(to).is_some_and(|current| Arc::ptr_eq(&current, wake))
+}
+
+/// Sends messages until the stream is closed.
+async fn send_messages(node: Arc<Node>, to: NodeProcess, wake: Arc<Notify>) {
+    let streams = node.streams();
+    let activity = streams.subscribe_to_activity();
+    let mut buffer = Vec::new();
+    while is_current(&node, to, &wake) && streams.open_stream(to).is_some() {
+        if streams.next_message(to, &mut buffer) {
+            let message = Bytes::from(std::mem::take(&mut buffer));
+            if let Err(error) = node.rpc().replicate(to.id, message.clone()).await {
+                tracing::debug!("cannot send changes to a replica: {error}");
+                streams.close(to);
+            }
+            buffer = reclaim(message);
+        } else if streams.open_stream(to).is_some() {
+            // After the timeout, the next call sends a heartbeat or detects an unresponsive replica. An idle stream
+            // frees its buffer.
+            let wait_ms = if *activity.borrow() { RESPONSE_CHECK_MS } else { KEEPALIVE_MS };
+            if timeout(Duration::from_millis(wait_ms), wake.notified()).await.is_err() {
+                buffer = Vec::new();
+            }
         }
     }
 }

@@ -16,8 +16,8 @@ use crate::store::transfer::block::BlockReader;
 
 /// Approximate length of a message. Longer blocks are split.
 pub const MESSAGE_BYTES: usize = 256 * 1024;
-/// Time without messages after which an empty one is sent, so that the replica can report a loss.
-pub const KEEPALIVE_MS: u64 = 500;
+/// Time without messages after which an empty one is sent, so that each side notices if the other is gone.
+pub const KEEPALIVE_MS: u64 = 2_000;
 /// Longest wait for the lock of a shard. Its blocks are sent later if a command holds it for longer.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 
@@ -258,6 +258,16 @@ impl Stream {
             position.next != 0 && position.next < position.held.unwrap_or(*end).min(*end)
         };
         !self.in_flight.is_empty() || self.shards.iter().zip(sealed).any(is_unsent)
+    }
+
+    /// Whether the stream is open, and has all slots for which replies wait.
+    pub fn is_whole(&self) -> bool {
+        self.is_open && self.lacking == 0
+    }
+
+    /// Whether messages other than heartbeats await their response.
+    pub fn has_changes_in_flight(&self) -> bool {
+        self.in_flight_bytes > 0
     }
 
     /// Leaves out a pause of this node that has just ended, because it could not read the replica's responses.

@@ -1,11 +1,14 @@
 //! The streams of changes from this node, one for each replica, and the replication logs that they read.
 //!
-//! All tasks of a node run on one thread, so no stream changes between two awaits. The lock is taken before
-//! that of any shard.
+//! The control thread and the replication threads share them. Steps that must not be apart, such as the begin of a log and
+//! the hold of its blocks, run under one hold of the lock. It is taken before that of any shard.
+//!
+//! The streams *rest* while all are open and their replicas have every sealed block. No timer checks them then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tokio::sync::futures::Notified;
 use tokio::sync::{Mutex as AsyncMutex, Notify, watch};
 
 use crate::base::lock::Mutex;
@@ -13,6 +16,7 @@ use crate::base::slot::Slot;
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
+use crate::peer::replication::error::TransferError;
 use crate::peer::replication::lag::SealHistory;
 use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
@@ -27,7 +31,7 @@ const RESPONSE_TIMEOUT_MS: u64 = 1_000;
 
 /// A replica that makes progress may lag by this many times the time that one without progress has.
 const LAG_PER_STALL: u64 = 4;
-/// Time between two steps from which this node counts as suspended. While slots are logged, it seals them several
+/// Time between two steps from which this node counts as suspended. Unless the streams rest, it seals several
 /// times in it.
 const SUSPENDED_MS: u64 = 100;
 
@@ -38,8 +42,8 @@ const LAGGING_BACKLOG_SHARE: usize = 4;
 pub struct ReplicaStreams {
     hub: Arc<Hub>,
     state: Mutex<StreamsState>,
-    /// Whether the changes of any slot are logged.
-    is_logging: watch::Sender<bool>,
+    /// False while the streams rest. It changes under the lock.
+    is_active: watch::Sender<bool>,
     /// Notified when a replica has applied blocks.
     progress: Notify,
 }
@@ -64,19 +68,25 @@ struct StreamsState {
     awaited: SlotSet,
     /// Number of the latest stream or first copy.
     last_number: u64,
-    /// Time of the last step of this thread, on the monotonic clock.
+    /// Time of the last step, on the monotonic clock.
     seen_ns: u64,
 }
 
 impl StreamsState {
-    /// Leaves out the time in which this node was suspended. Otherwise, all replicas would seem to be lost.
-    fn note_time(&mut self, now_ns: u64) {
-        let paused_ns = now_ns.saturating_sub(self.seen_ns);
-        self.seen_ns = now_ns;
-        if paused_ns > SUSPENDED_MS * 1_000_000 {
-            for (stream, _) in self.streams.values_mut() {
-                stream.excuse(paused_ns, now_ns);
-            }
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// Records that slots are logged from the blocks in `first` on: shards and numbers.
+    fn note_logged(&mut self, slots: &SlotSet, first: &[(usize, u64)]) {
+        for &(shard, first) in first {
+            self.sealed[shard] = self.sealed[shard].max(first);
+        }
+        self.logged = self.logged.union(slots);
+        // Earlier blocks may have been sealed just now.
+        for (_, wake) in self.streams.values() {
+            wake.notify_one();
         }
     }
 }
@@ -116,14 +126,47 @@ impl ReplicaStreams {
             last_number: 0,
             seen_ns: 0,
         };
-        Self { hub, state: Mutex::new(state), is_logging: watch::Sender::new(false), progress: Notify::new() }
+        Self { hub, state: Mutex::new(state), is_active: watch::Sender::new(false), progress: Notify::new() }
     }
 
     /// A number that is higher than those of all earlier streams and first copies.
     pub fn next_number(&self) -> u64 {
-        let mut state = self.state.lock();
-        state.last_number += 1;
-        state.last_number
+        self.state.lock().next_number()
+    }
+
+    /// Follows whether the streams are active; false while they rest.
+    pub fn subscribe_to_activity(&self) -> watch::Receiver<bool> {
+        self.is_active.subscribe()
+    }
+
+    /// Begins or ends the rest of the streams.
+    fn update_activity(&self, state: &mut StreamsState) {
+        let is_active = !state.unreleased.is_empty()
+            || self.hub.replication.is_lagging()
+            || state.streams.values().any(|(stream, _)| !stream.is_whole());
+        if is_active == *self.is_active.borrow() {
+            return;
+        }
+        // The time of a rest is neither a suspension of this node nor a stall of a replica.
+        if is_active {
+            state.seen_ns = self.hub.clock.mono_ns();
+            for (stream, _) in state.streams.values_mut() {
+                stream.progress_ns = state.seen_ns;
+            }
+        }
+        self.is_active.send_replace(is_active);
+    }
+
+    /// Returns the time. Leaves out the time in which this node was suspended, or all replicas would seem to be lost.
+    fn note_time(&self, state: &mut StreamsState) -> u64 {
+        let now_ns = self.hub.clock.mono_ns();
+        let paused_ns = now_ns.saturating_sub(std::mem::replace(&mut state.seen_ns, now_ns));
+        if paused_ns > SUSPENDED_MS * 1_000_000 && *self.is_active.borrow() {
+            for (stream, _) in state.streams.values_mut() {
+                stream.excuse(paused_ns, now_ns);
+            }
+        }
+        now_ns
     }
 
     /// Ends the streams to all other processes than these, and returns those that have no stream yet.
@@ -148,6 +191,7 @@ impl ReplicaStreams {
             let stream = Stream::new(incarnation, self.hub.keyspace.shards(), now_ns);
             state.streams.insert(id, (stream, Arc::default()));
         }
+        self.update_activity(&mut state);
         added
     }
 
@@ -158,7 +202,16 @@ impl ReplicaStreams {
         to: NodeProcess,
         with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
     ) -> Option<R> {
-        let mut state = self.state.lock();
+        self.with_locked_stream(&mut self.state.lock(), to, with)
+    }
+
+    /// As [`Self::with_stream`], for the holder of the lock.
+    fn with_locked_stream<R>(
+        &self,
+        state: &mut StreamsState,
+        to: NodeProcess,
+        with: impl FnOnce((&mut Stream, &[u64], &Notify)) -> R,
+    ) -> Option<R> {
         let StreamsState { streams, sealed, .. } = &mut *state;
         let (stream, wake) =
             streams.get_mut(&to.id).filter(|(stream, _)| stream.incarnation == to.incarnation)?;
@@ -170,12 +223,13 @@ impl ReplicaStreams {
         for (shard, block) in applied {
             self.hub.replication.record_applied(to.id, shard, block);
         }
+        self.update_activity(state);
         Some(result)
     }
 
-    /// Waits until a replica has applied further blocks.
-    pub async fn progress(&self) {
-        self.progress.notified().await;
+    /// Completes when a replica has applied further blocks since this call.
+    pub fn progress(&self) -> Notified<'_> {
+        self.progress.notified()
     }
 
     /// The processes to which this node has streams.
@@ -198,11 +252,12 @@ impl ReplicaStreams {
 
     /// Ends the present stream to a replica. Returns the request that opens the next one, and its number.
     pub fn reopen(&self, to: NodeProcess) -> Option<(u64, RpcRequest)> {
-        let stream = self.next_number();
-        let copy = self.state.lock().copies.get(&to.id).copied().unwrap_or(0);
-        let joining = self.state.lock().joining.get(&to.id).cloned().unwrap_or_default();
+        let mut state = self.state.lock();
+        let stream = state.next_number();
+        let copy = state.copies.get(&to.id).copied().unwrap_or(0);
+        let joining = state.joining.get(&to.id).cloned().unwrap_or_default();
         let table = self.hub.cluster.router.view().table.full_version();
-        self.with_stream(to, |(current, ..)| {
+        self.with_locked_stream(&mut state, to, |(current, ..)| {
             current.close();
             current.opening = stream;
             let kept = current.counted.union(&joining).to_ranges();
@@ -254,9 +309,9 @@ impl ReplicaStreams {
     /// closed instead.
     pub fn next_message(&self, to: NodeProcess, out: &mut Vec<u8>) -> bool {
         let keyspace = &self.hub.keyspace;
-        let now_ns = self.hub.clock.mono_ns();
-        self.state.lock().note_time(now_ns);
-        self.with_stream(to, |(stream, sealed, _)| {
+        let mut state = self.state.lock();
+        let now_ns = self.note_time(&mut state);
+        self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
             let is_overdue = |since_ns: u64| now_ns > since_ns + RESPONSE_TIMEOUT_MS * 1_000_000;
             if stream.awaits_response_since().is_some_and(is_overdue) {
                 stream.close();
@@ -304,13 +359,16 @@ impl ReplicaStreams {
         self.repair(from, missing.get(known.unwrap_or(0)..).unwrap_or_default());
         let now_ns = self.hub.clock.mono_ns();
         self.with_stream(from, |(stream, _, wake)| {
+            // The response to a heartbeat leaves nothing to send.
+            if *is_refused || stream.has_changes_in_flight() {
+                wake.notify_one();
+            }
             if *is_refused {
                 // The replica may have ended copies after it applied their changes. The next stream shows which.
                 stream.close();
             } else {
                 stream.record_applied(*messages, *credit as usize, now_ns);
             }
-            wake.notify_one();
         });
     }
 
@@ -331,7 +389,7 @@ impl ReplicaStreams {
     pub fn seal(&self, shards: ShardSet) -> UnsealedShards {
         let mut state = self.state.lock();
         let keyspace = &self.hub.keyspace;
-        state.note_time(self.hub.clock.mono_ns());
+        self.note_time(&mut state);
         let StreamsState { streams, sealed, backlog, unreleased, .. } = &mut *state;
         // Applied blocks are released here, too.
         let shards = shards | *unreleased;
@@ -373,6 +431,7 @@ impl ReplicaStreams {
             }
         }
         self.update_lagging(&mut state);
+        self.update_activity(&mut state);
         unsealed
     }
 
@@ -387,14 +446,9 @@ impl ReplicaStreams {
             !stream.counted.is_empty()
                 && (is_backlog_long || !stream.has_applied(due) || !stream.counted.is_subset(&stream.slots))
         };
-        self.hub.replication.set_lagging(state.streams.values().any(|(stream, _)| lags(stream)));
-    }
-
-    /// Waits until the changes of some slot are logged.
-    pub async fn wait_until_logging(&self) {
-        // The sender lives as long as this.
-        let mut changes = self.is_logging.subscribe();
-        let _ = changes.wait_for(|is_logging| *is_logging).await;
+        // Without a log, there is no position for which a write could wait.
+        let is_lagging = state.streams.values().any(|(stream, _)| lags(stream)) && !state.logged.is_empty();
+        self.hub.replication.set_lagging(is_lagging);
     }
 
     /// The lock that a first copy to a node holds.
@@ -408,30 +462,17 @@ impl ReplicaStreams {
     /// in their slots, so their streams continue without a copy.
     pub fn adopt(&self, slots: &SlotSet, replicas: &[(NodeProcess, SlotSet)]) {
         let keyspace = &self.hub.keyspace;
+        let mut state = self.state.lock();
         let mut first = Vec::new();
         for (shard, numbers) in self.by_shard(slots) {
             first.push((shard, keyspace.lock(shard).log_slots(&numbers)));
         }
-        self.note_logged(slots, &first);
+        state.note_logged(slots, &first);
         for (to, slots) in replicas.iter().filter(|(_, slots)| !slots.is_empty()) {
             let shards = keyspace.shard_map().shards_of(slots.iter());
-            self.with_stream(*to, |(stream, ..)| {
+            self.with_locked_stream(&mut state, *to, |(stream, ..)| {
                 stream.adopt(slots, first.iter().copied().filter(|(shard, _)| shards.contains(*shard)))
             });
-        }
-    }
-
-    /// Records that slots are logged from the blocks in `first` on: shards and numbers.
-    fn note_logged(&self, slots: &SlotSet, first: &[(usize, u64)]) {
-        let mut state = self.state.lock();
-        for &(shard, first) in first {
-            state.sealed[shard] = state.sealed[shard].max(first);
-        }
-        state.logged = state.logged.union(slots);
-        self.is_logging.send_replace(true);
-        // Earlier blocks may have been sealed just now.
-        for (_, wake) in state.streams.values() {
-            wake.notify_one();
         }
     }
 
@@ -447,51 +488,75 @@ impl ReplicaStreams {
 
     /// Records the begin of a first copy, and returns its number.
     pub fn begin_copy(&self, to: NodeProcess) -> u64 {
-        let number = self.next_number();
-        self.state.lock().copies.insert(to.id, number);
+        let mut state = self.state.lock();
+        let number = state.next_number();
+        state.copies.insert(to.id, number);
         number
     }
 
-    /// Records that the log continues a first copy in a shard, from the block `first` on. The stream holds
-    /// these blocks until the slots have joined.
-    pub fn hold(&self, to: NodeProcess, slots: &SlotSet, shard: usize, first: u64) {
-        self.with_stream(to, |(stream, ..)| stream.hold(shard, first));
-        self.state.lock().joining.insert(to.id, slots.clone());
-        self.note_logged(slots, &[(shard, first)]);
+    /// Continues a first copy with the log of a shard. `hand_to_log` begins the log and returns its first block, which the
+    /// stream holds with all later ones until the slots have joined. Returns false if `hand_to_log` has failed.
+    pub fn hold(
+        &self,
+        to: NodeProcess,
+        slots: &SlotSet,
+        shard: usize,
+        hand_to_log: impl FnOnce() -> Option<u64>,
+    ) -> bool {
+        let mut state = self.state.lock();
+        let Some(first) = hand_to_log() else { return false };
+        self.with_locked_stream(&mut state, to, |(stream, ..)| stream.hold(shard, first));
+        state.joining.insert(to.id, slots.clone());
+        state.note_logged(slots, &[(shard, first)]);
+        true
     }
 
     /// Adds slots to a stream after their first copy, which the replica completed during the stream `number`. Returns
-    /// false while the replica lacks earlier blocks, and `None` if the stream has ended for good.
-    pub fn join(&self, to: NodeProcess, number: Option<u64>, slots: &SlotSet) -> Option<bool> {
+    /// false while the replica lacks earlier blocks.
+    ///
+    /// # Errors
+    /// The stream has ended for good, or `check_table` has failed. That runs under the lock, so the slots cannot join
+    /// after a later table has removed them.
+    pub fn join(
+        &self,
+        to: NodeProcess,
+        number: Option<u64>,
+        slots: &SlotSet,
+        check_table: impl FnOnce() -> Result<(), TransferError>,
+    ) -> Result<bool, TransferError> {
         let shard_map = self.hub.keyspace.shard_map();
-        let has_joined = self.with_stream(to, |(stream, _, wake)| {
+        let mut state = self.state.lock();
+        check_table()?;
+        let has_joined = self.with_locked_stream(&mut state, to, |(stream, _, wake)| {
             // The process may have left the slot table and returned since, and its new stream holds nothing.
             let is_held = slots.iter().all(|slot| stream.is_held(shard_map.shard_of(slot)));
             wake.notify_one();
-            is_held.then(|| stream.join(slots))
-        })??;
-        if has_joined {
-            self.state.lock().joining.remove(&to.id);
-            if number.is_none() || self.open_stream(to) != number {
+            let has_joined = is_held.then(|| stream.join(slots))?;
+            if has_joined && !(stream.is_open && number == Some(stream.number)) {
                 // The next stream shows whether the replica still has the copy.
-                self.close(to);
+                stream.close();
             }
+            Some(has_joined)
+        });
+        let has_joined = has_joined.flatten().ok_or(TransferError::CopyLost)?;
+        if has_joined {
+            state.joining.remove(&to.id);
         }
-        Some(has_joined)
+        Ok(has_joined)
     }
 
     /// Records the end of a first copy. If it has not joined, the replica drops it when the next stream opens.
     pub fn end_copy(&self, to: NodeProcess, has_joined: bool) {
-        self.state.lock().copies.remove(&to.id);
+        let mut state = self.state.lock();
+        state.copies.remove(&to.id);
         if has_joined {
             return;
         }
-        self.with_stream(to, |(stream, _, wake)| {
+        self.with_locked_stream(&mut state, to, |(stream, _, wake)| {
             stream.release();
             stream.close();
             wake.notify_one();
         });
-        let mut state = self.state.lock();
         if state.joining.remove(&to.id).is_some() {
             self.end_unused_logs(&mut state);
         }
@@ -536,10 +601,10 @@ impl ReplicaStreams {
     /// Whether a replica has made no progress for this long although there are changes, cannot be reached, or lags by
     /// `LAG_PER_STALL` times as long.
     pub fn is_stalled(&self, to: NodeProcess, limit_ns: u64) -> bool {
-        let now_ns = self.hub.clock.mono_ns();
-        self.state.lock().note_time(now_ns);
-        let is_stalled = self.with_stream(to, |(stream, sealed, _)| {
-            if stream.is_open && !stream.is_behind(sealed) {
+        let mut state = self.state.lock();
+        let now_ns = self.note_time(&mut state);
+        let is_stalled = self.with_locked_stream(&mut state, to, |(stream, sealed, _)| {
+            if !*self.is_active.borrow() || stream.is_open && !stream.is_behind(sealed) {
                 stream.progress_ns = now_ns;
             }
             stream.lag_ns(sealed, now_ns) > LAG_PER_STALL * limit_ns
@@ -594,10 +659,5 @@ impl ReplicaStreams {
             self.hub.keyspace.lock(shard).unlog_slots(&numbers);
         }
         *logged = logged.without(&unused);
-        self.is_logging.send_replace(!logged.is_empty());
-        if logged.is_empty() {
-            // No further seal would end it.
-            self.hub.replication.set_lagging(false);
-        }
     }
 }

@@ -150,6 +150,20 @@ pub enum RpcRequest {
     GetReport,
 }
 
+impl RpcRequest {
+    /// Whether a replica answers it by work on the keys of its copies.
+    pub fn works_on_keys(&self) -> bool {
+        matches!(
+            self,
+            Self::ListOldKeys { .. }
+                | Self::CopyRecords { .. }
+                | Self::Checksums { .. }
+                | Self::SampleKeys { .. }
+                | Self::KeyChecksums { .. }
+        )
+    }
+}
+
 /// Response to a [`RpcRequest`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RpcResponse {

@@ -17,7 +17,7 @@ pub(super) struct Copies {
     pub suspect: SlotSet,
     /// Copies that have missed changes. A later copy needs only their difference.
     pub outdated: SlotSet,
-    /// Slots in which a unit of changes was applied in part. They are neither served nor purged before its end.
+    /// Slots in which a unit of changes was applied in part. Clients do not read them before its end.
     pub in_unit: SlotSet,
     /// Slots of which this node should be a replica.
     pub planned: SlotSet,

@@ -78,7 +78,7 @@ impl SlotOwnership {
         let new = table.used_databases().without(&before.used_databases()).intersection(&held);
         let keyspace = &self.hub.keyspace;
         // A recovery may have made a database unused again. Its old keys are no valid copy.
-        for slot in new.without(&state.copies.in_unit).iter().filter(|slot| keyspace.slot_len(*slot) == 0) {
+        for slot in new.without(&state.claimed).iter().filter(|slot| keyspace.slot_len(*slot) == 0) {
             keyspace.follow_slot(slot, true);
             state.dirty.remove(slot);
             state.copies.outdated.remove(slot);
@@ -111,16 +111,21 @@ impl SlotOwnership {
     /// each change of the copies.
     pub(super) fn publish_copies(&self, state: &mut OwnershipState) {
         let router = &self.hub.cluster.router;
-        let copies = &mut state.copies;
-        copies.revision += 1;
-        let in_sync = state.view.table.in_sync_slots(self.process.id);
-        router.set_copies(
-            &copies.complete.intersection(&in_sync).without(&copies.in_unit.union(&copies.suspect)),
-        );
+        state.copies.revision += 1;
+        self.changes.send_replace(());
+        self.publish_readable_copies(state);
         // FLUSHALL waits for these slots: their replicas would miss it.
-        let arriving = copies.arriving.union(&state.unlogged.all);
+        let arriving = state.copies.arriving.union(&state.unlogged.all);
         router.set_importing(&arriving, true);
         router.set_importing(&SlotSet::all().without(&arriving), false);
+    }
+
+    /// Tells the router which copies clients may read.
+    pub(super) fn publish_readable_copies(&self, state: &OwnershipState) {
+        let copies = &state.copies;
+        let in_sync = state.view.table.in_sync_slots(self.process.id);
+        let readable = copies.complete.intersection(&in_sync).without(&copies.in_unit.union(&copies.suspect));
+        self.hub.cluster.router.set_copies(&readable);
     }
 
     /// Ends all copies in a database if the store has dropped some of their keys.
@@ -209,7 +214,7 @@ impl SlotOwnership {
         self.drop_flushed_copies(&mut state);
         let table = &state.view.table;
         let keyspace = &self.hub.keyspace;
-        let busy = table.in_sync_slots(self.process.id).union(&state.copies.in_unit);
+        let busy = table.in_sync_slots(self.process.id).union(&state.claimed);
         if primary == self.process.id
             || self.hub.cluster.router.is_stopped()
             || !slots.is_subset(&table.owned_slots(primary).without(&busy))
@@ -240,11 +245,14 @@ impl SlotOwnership {
 
     /// The copies of the slots that a node owns by the current table.
     pub fn copies_of(&self, primary: NodeId) -> CopiesOf {
-        let revision = self.copies_revision();
-        let state = self.state.lock();
+        self.present_copies(&mut self.state.lock(), primary)
+    }
+
+    pub(super) fn present_copies(&self, state: &mut OwnershipState, primary: NodeId) -> CopiesOf {
+        self.drop_flushed_copies(state);
         let followed = state.copies.followed.intersection(&state.view.table.owned_slots(primary));
         CopiesOf {
-            revision,
+            revision: state.copies.revision,
             complete: state.copies.complete.intersection(&followed).without(&state.copies.suspect),
             followed,
         }
@@ -260,8 +268,8 @@ impl SlotOwnership {
     /// Ends the copies of a primary's slots except the `kept` ones, because it does not send their changes any more.
     /// Copies also stay while this node may still become their owner.
     pub fn release_copies(&self, primary: NodeId, kept: &SlotSet) {
-        let followed = self.copies_of(primary).followed;
         let mut state = self.state.lock();
+        let followed = self.present_copies(&mut state, primary).followed;
         let needed = state.view.table.in_sync_slots(self.process.id).union(&state.copies.arriving);
         self.retire(&mut state, &followed.without(kept).without(&needed));
         self.publish_copies(&mut state);
@@ -288,30 +296,6 @@ impl SlotOwnership {
         // Waits for a FLUSHALL that has begun.
         self.stop_serving(slots);
         has_copies()
-    }
-
-    /// Begins a unit of changes that is applied in several steps. This node does not serve the slots before
-    /// [`Self::end_unit`], because clients would see half of the changes.
-    pub fn begin_unit(&self, slots: &SlotSet) {
-        let mut state = self.state.lock();
-        state.copies.in_unit = state.copies.in_unit.union(slots);
-        self.publish_copies(&mut state);
-    }
-
-    /// Ends a unit, and serves the slots that this node has received since its begin.
-    pub fn end_unit(&self, slots: &SlotSet) {
-        let mut state = self.state.lock();
-        state.copies.in_unit = state.copies.in_unit.without(slots);
-        let has_own = slots.iter().any(|slot| state.view.is_local(slot));
-        if has_own {
-            self.hub.cluster.router.serve(&self.acquire(&mut state));
-        }
-        self.publish_copies(&mut state);
-        drop(state);
-        self.has_dirty_slots.notify_one();
-        if has_own {
-            self.hub.cluster.wake_waiting_clients();
-        }
     }
 }
 

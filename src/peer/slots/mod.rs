@@ -2,10 +2,12 @@
 //!
 //! - `ownership`: holds the current slot table and decides which slots this node serves
 //! - `copies`, `followed`: the copies that this node has as a replica, and their life cycle
+//! - `claim`: lets the replication threads change copies while the slot table changes
 //! - `pause`: the pause of slots during a hand-over
 //! - `restore`: stops serving for a snapshot, and restores the state of the slots from it
 //! - `client_notices`: notifies clients of slots that this node has lost
 
+pub mod claim;
 pub mod client_notices;
 mod copies;
 pub mod followed;

@@ -15,6 +15,7 @@
 //! more. [`crate::peer::slots::client_notices`] then notifies clients that block, subscribe or cache there.
 //!
 //! One lock guards all changes. It is never held across an await, and is taken before the lock of any shard.
+//! Replication threads change the keys of copies without it, under a [claim](super::claim).
 
 use std::sync::Arc;
 
@@ -47,6 +48,8 @@ pub struct SlotOwnership {
     pub(super) state: Mutex<OwnershipState>,
     table: watch::Sender<Arc<SlotTable>>,
     pub(super) has_dirty_slots: Notify,
+    /// See [`Self::subscribe_to_changes`].
+    pub(super) changes: watch::Sender<()>,
     loss_notifier: Arc<SlotLossNotifier>,
     /// The state and the slots for the snapshot, once this node has stopped.
     pub(super) stopped: watch::Sender<Option<(SavedNode, SlotSet)>>,
@@ -61,6 +64,8 @@ pub(super) struct OwnershipState {
     pub(super) copies: Copies,
     /// Slots that may have stale keys.
     pub(super) dirty: SlotSet,
+    /// Slots with a [claim](super::claim). They are neither served nor purged before its end.
+    pub(super) claimed: SlotSet,
     /// Slots in the pause of a copy or hand-over from this node.
     paused: SlotSet,
     /// Paused slots of which all in-sync members have every write.
@@ -89,6 +94,7 @@ impl SlotOwnership {
             epochs: vec![0; ALL_SLOTS_COUNT],
             copies: Copies::default(),
             dirty: SlotSet::default(),
+            claimed: SlotSet::default(),
             paused: SlotSet::default(),
             replicated: SlotSet::default(),
             unlogged: UnloggedSlots::default(),
@@ -101,6 +107,7 @@ impl SlotOwnership {
             state: Mutex::new(state),
             table: watch::Sender::new(Arc::default()),
             has_dirty_slots: Notify::new(),
+            changes: watch::Sender::new(()),
             loss_notifier: Arc::default(),
             stopped: watch::Sender::new(None),
         }
@@ -116,6 +123,11 @@ impl SlotOwnership {
         self.table.subscribe()
     }
 
+    /// Follows the changes of the copies and of the [unlogged](Self::unlogged) slots.
+    pub fn subscribe_to_changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
     /// Notifies clients of lost slots.
     pub fn loss_notifier(&self) -> &Arc<SlotLossNotifier> {
         &self.loss_notifier
@@ -123,6 +135,8 @@ impl SlotOwnership {
 
     /// Installs a slot table if it is later than the current one and of the same cluster. Returns whether it
     /// was installed. A table of a later generation ends the lease of this node.
+    ///
+    /// Call it on the control thread only. The tasks there rely on one table between two awaits.
     pub fn install(&self, table: Arc<SlotTable>) -> bool {
         let mut state = self.state.lock();
         if !is_successor(&table, &state.view.table, self.known_cluster) {
@@ -210,7 +224,7 @@ impl SlotOwnership {
         }
         let view = Arc::clone(&state.view);
         let mut ready = SlotSet::default();
-        let busy = state.dirty.union(&state.copies.in_unit);
+        let busy = state.dirty.union(&state.claimed);
         for range in view.table.owned_ranges(self.process.id) {
             for slot in (range.start..=range.end).filter_map(Slot::new) {
                 if state.epochs[usize::from(slot.number())] != range.epoch {
@@ -253,10 +267,12 @@ impl SlotOwnership {
         self.state.lock().unlogged.clone()
     }
 
-    /// Serves the slots that arrived with in-sync replicas. Replies to their writes must wait for these replicas.
-    pub fn serve_logged(&self) {
+    /// Serves slots that arrived with in-sync replicas. Replies to their writes must wait for these replicas.
+    pub fn serve_logged(&self, slots: &SlotSet) {
         let mut state = self.state.lock();
-        state.unlogged = UnloggedSlots::default();
+        // Another thread may have taken further slots over since these were read.
+        state.unlogged.all = state.unlogged.all.without(slots);
+        state.unlogged.continued = state.unlogged.continued.without(slots);
         self.hub.cluster.router.serve(&self.acquire(&mut state));
         self.publish_copies(&mut state);
         drop(state);
@@ -271,9 +287,8 @@ impl SlotOwnership {
     /// Purges some stale keys. Returns whether there are more.
     pub fn purge_dirty_some(&self) -> bool {
         let mut state = self.state.lock();
-        let in_unit = &state.copies.in_unit;
-        let dirty = state.dirty.iter().filter(|slot| !in_unit.contains(*slot));
-        let dirty: Vec<Slot> = dirty.take(DIRTY_SLOTS_PER_STEP).collect();
+        let dirty: Vec<Slot> =
+            state.dirty.without(&state.claimed).iter().take(DIRTY_SLOTS_PER_STEP).collect();
         let mut has_own = false;
         for slot in dirty {
             let was_empty = self.hub.keyspace.purge_slot(slot, 0);
@@ -287,10 +302,11 @@ impl SlotOwnership {
                 break;
             }
         }
-        // The end of a unit wakes the purge again.
-        let has_more = state.dirty.iter().any(|slot| !state.copies.in_unit.contains(slot));
+        // The end of a claim wakes the purge again.
+        let has_more = !state.dirty.is_subset(&state.claimed);
         if has_own {
             self.hub.cluster.router.serve(&self.acquire(&mut state));
+            self.changes.send_replace(());
             drop(state);
             self.hub.cluster.wake_waiting_clients();
         }
@@ -331,9 +347,10 @@ impl SlotOwnership {
         }
         self.hub.cluster.router.set_has_paused_slots(!state.paused.is_empty());
         self.hub.cluster.router.serve(&self.acquire(&mut state));
-        drop(state);
         self.hub.cluster.wake_waiting_clients();
+        // Another thread may pause the slots again as soon as the lock is free.
         self.suspend_eviction(slots, false);
+        drop(state);
         self.loss_notifier.notify_resumed(slots);
     }
 

@@ -47,9 +47,12 @@ impl SlotOwnership {
         self.stopped.send_replace(Some((node, slots)));
     }
 
-    /// Waits for [`Self::stop`]. Returns the state for the next process, and the slots whose keys belong to it.
+    /// Waits for [`Self::stop`], and for the changes that were being applied then. Returns the state for the next
+    /// process, and the slots whose keys belong to it.
     pub async fn stopped(&self) -> Option<(SavedNode, SlotSet)> {
-        self.stopped.subscribe().wait_for(Option::is_some).await.ok()?.clone()
+        let stopped = self.stopped.subscribe().wait_for(Option::is_some).await.ok()?.clone();
+        self.wait_for_claims().await;
+        stopped
     }
 
     /// Takes over the state of an earlier process whose keys are loaded. Call it before any other table is installed.

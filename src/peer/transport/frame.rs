@@ -54,6 +54,11 @@ pub enum LinkClass {
 impl LinkClass {
     pub const ALL: [Self; 5] = [Self::Control, Self::Bulk, Self::Publish, Self::Replication, Self::Gateway];
 
+    /// Whether the connections run on the replication threads.
+    pub fn carries_keys(self) -> bool {
+        matches!(self, Self::Bulk | Self::Replication)
+    }
+
     /// Maximum length of a message body.
     pub fn body_max_bytes(self) -> usize {
         match self {

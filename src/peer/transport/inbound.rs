@@ -3,7 +3,8 @@
 //! A new connection holds one of [`PEER_HANDSHAKES_MAX`] places, for at most [`PEER_HANDSHAKE_MS`], until
 //! the peer has proved that it knows the secret and has sent its hello. A newer one may displace it. After that its requests run
 //! concurrently as tasks. Requests beyond [`PEER_INFLIGHT_BYTES`] are answered as busy. A newer connection of
-//! the same peer replaces the old one. The link of a gateway goes to the server instead.
+//! the same peer replaces the old one. A connection that carries keys continues on a replication thread, and the link
+//! of a gateway goes to the server.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -14,22 +15,24 @@ use std::time::Duration;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{debug, error, warn};
 
 use super::frame::{LinkClass, MessageKind, PeerHello, WireMessage};
 use super::gateway::into_link;
 use super::net::{PeerListener, PeerStream};
+use crate::base::clock::Clock;
 use crate::base::limits::{
     PEER_BACKOFF_MS, PEER_HANDSHAKE_MS, PEER_HANDSHAKES_MAX, PEER_INBOUND_IDLE_MS, PEER_INBOUND_MAX,
-    PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_QUEUE_MAX, PEER_TICK_MS,
+    PEER_INFLIGHT_BYTES, PEER_INFLIGHT_MIN_BYTES, PEER_PROBE_AFTER_MS, PEER_QUEUE_MAX,
 };
 use crate::hub::cluster::links::Link;
 use crate::hub::security::admission::{Admission, Displaced};
 use crate::peer::transport::connections::{PeerConnection, QueuedBytes, SendBacklog};
 use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::peer::transport::peer_error::PeerError;
-use crate::peer::transport::shared::{Identity, InboundKey, PoolState, RequestHandler};
+use crate::peer::transport::shared::{Identity, InboundKey, PoolState, RequestHandler, next_tick};
+use crate::peer::transport::threads::run_on;
 
 /// Accepts connections until the pool closes.
 pub async fn serve(inner: Arc<PoolState>, listener: Box<dyn PeerListener>, handler: Arc<dyn RequestHandler>) {
@@ -80,12 +83,16 @@ async fn handle_connection(
             place.send(into_link(&inner, noise, session.peer.node_id)?);
             return Ok(());
         }
-        let key = session.sender.key();
-        tokio::select! {
-            biased;
-            end = inner.wait_for_revocation(|secret| secret.accepts(&key)) => Err(end),
-            Err(end) = session.run(&inner, handler) => Err(end),
+        let inner = Arc::clone(&inner);
+        if !session.peer.class.carries_keys() {
+            return session.run_while_allowed(&inner, handler).await;
         }
+        let thread = inner.threads.receiving(session.peer.node_id).clone();
+        let moved = async move {
+            let (sender, receiver) = noise::move_to_this_thread((session.sender, session.receiver))?;
+            InboundConnection { sender, receiver, ..session }.run_while_allowed(&inner, handler).await
+        };
+        run_on(&thread, moved).await
     };
     let end = tokio::select! {
         served = serving => match served {
@@ -153,6 +160,20 @@ struct QueuedReply {
 }
 
 impl InboundConnection {
+    /// Runs the connection until it fails, or the secrets no longer allow it.
+    async fn run_while_allowed(
+        self,
+        inner: &Arc<PoolState>,
+        handler: Arc<dyn RequestHandler>,
+    ) -> Result<(), DisconnectReason> {
+        let key = self.sender.key();
+        tokio::select! {
+            biased;
+            end = inner.wait_for_revocation(|secret| secret.accepts(&key)) => Err(end),
+            Err(end) = self.run(inner, handler) => Err(end),
+        }
+    }
+
     async fn run(
         self,
         inner: &Arc<PoolState>,
@@ -184,7 +205,7 @@ impl InboundConnection {
         tokio::select! {
             end = reading.run(self.receiver) => end,
             end = write_replies(self.sender, queue, self.identity, hello_to) => end,
-            end = close_when_idle(&has_received) => Err(end),
+            end = close_when_idle(&inner.clock, &has_received) => Err(end),
             _ = replaced => Err(PeerError::Replaced.into()),
         }
     }
@@ -221,7 +242,7 @@ impl InboundReader<'_> {
                 MessageKind::Notification => {
                     self.handler.notify(&self.peer, body);
                     if matches!(self.peer.class, LinkClass::Publish | LinkClass::Replication) {
-                        // Such messages must not starve the traffic that keeps this node in the cluster.
+                        // Such messages must not starve the other tasks of this thread.
                         yield_now().await;
                     }
                 }
@@ -310,12 +331,11 @@ async fn write_replies(
 }
 
 /// Ends a connection on which nothing has arrived for longer than the peer keeps an idle one.
-async fn close_when_idle(has_received: &AtomicBool) -> DisconnectReason {
-    let mut ticks = interval(Duration::from_millis(PEER_TICK_MS));
+async fn close_when_idle(clock: &Clock, has_received: &AtomicBool) -> DisconnectReason {
     let mut idle_ms = 0;
     while idle_ms < PEER_INBOUND_IDLE_MS {
-        ticks.tick().await;
-        idle_ms = if has_received.swap(false, Ordering::Relaxed) { 0 } else { idle_ms + PEER_TICK_MS };
+        let passed_ms = next_tick(clock, PEER_PROBE_AFTER_MS).await;
+        idle_ms = if has_received.swap(false, Ordering::Relaxed) { 0 } else { idle_ms + passed_ms };
     }
     PeerError::Unresponsive.into()
 }

@@ -7,6 +7,7 @@
 //! - `outbound`, `inbound`: the two sides of a connection
 //! - `gateway`: the gateway's links, which go to the workers after their handshake
 //! - `shared`: state and types that `pool`, `outbound` and `inbound` share
+//! - `threads`: the threads on which connections and the other tasks of a node run
 //! - `connections`: registry of established connections, for `CLUSTER LINKS`
 //! - `peer_error`: reasons to reject a peer, with counters
 
@@ -20,3 +21,4 @@ pub(super) mod outbound;
 pub mod peer_error;
 pub mod pool;
 pub(super) mod shared;
+pub mod threads;

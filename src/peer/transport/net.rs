@@ -27,11 +27,22 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> PeerStream for T {}
 
 /// Removes a stream of [`TcpNet`] from this thread's reactor, for a worker. Fails for the streams of other networks.
 pub fn into_tcp(stream: Box<dyn PeerStream>) -> io::Result<std::net::TcpStream> {
-    let stream: Box<dyn Any> = stream;
-    let stream = stream.downcast::<TcpStream>().map_err(|_| io::ErrorKind::Unsupported)?;
+    let stream = downcast(stream)?;
     // A node reads no further requests while a script runs. That must not end the connection.
     SockRef::from(&*stream).set_tcp_user_timeout(None)?;
     stream.into_std()
+}
+
+/// Moves a stream of [`TcpNet`] to the reactor of the current thread. The streams of other networks have no reactor.
+pub fn move_to_this_thread(stream: Box<dyn PeerStream>) -> io::Result<Box<dyn PeerStream>> {
+    if !(&*stream as &dyn Any).is::<TcpStream>() {
+        return Ok(stream);
+    }
+    Ok(Box::new(TcpStream::from_std(downcast(stream)?.into_std()?)?))
+}
+
+fn downcast(stream: Box<dyn Any>) -> io::Result<Box<TcpStream>> {
+    Ok(stream.downcast().map_err(|_| io::ErrorKind::Unsupported)?)
 }
 
 /// A socket that accepts connections from peers.

@@ -25,7 +25,7 @@ use super::frame::{
     GREETING_BYTES, HEADER_BYTES, LinkClass, MessageKind, Reassembler, WireMessage, check_greeting,
 };
 use super::frame::{fragments, greeting};
-use super::net::PeerStream;
+use super::net::{self, PeerStream};
 use crate::base::cpu_yield::yield_cpu;
 use crate::base::limits::{PEER_LONG_READ_BYTES, PEER_READ_BYTES, PEER_WRITE_BYTES};
 use crate::peer::transport::connections::SendBacklog;
@@ -283,6 +283,13 @@ fn into_halves(
         has_received: Arc::default(),
     };
     Ok((sender, receiver))
+}
+
+/// Makes the current thread wait for the socket of a connection that another one has accepted.
+pub(super) fn move_to_this_thread(halves: Halves) -> io::Result<Halves> {
+    let (sender, receiver) = halves;
+    let (read, write) = tokio::io::split(net::move_to_this_thread(receiver.read.unsplit(sender.write))?);
+    Ok((EncryptedSender { write, ..sender }, EncryptedReceiver { read, ..receiver }))
 }
 
 /// Sending direction of an encrypted connection.

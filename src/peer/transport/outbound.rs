@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::frame::{LinkClass, MessageKind, PeerHello};
 use super::net::PeerStream;
+use crate::base::clock::Clock;
 use crate::base::limits::{
     PEER_BACKOFF_MS, PEER_CALLS_MAX, PEER_HANDSHAKE_MS, PEER_IDLE_MS, PEER_PROBE_AFTER_MS,
     PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS,
@@ -26,7 +27,10 @@ use crate::cluster::id::NodeId;
 use crate::peer::transport::connections::PeerConnection;
 use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, EncryptedSender};
 use crate::peer::transport::peer_error::PeerError;
-use crate::peer::transport::shared::{Identity, LinkError, PoolState, QueuedMessage, ReplySender};
+use crate::peer::transport::shared::{Identity, LinkError, PoolState, QueuedMessage, ReplySender, next_tick};
+
+/// Time between two checks of a connection that carries keys, while it expects nothing from its peer.
+const SLOW_TICK_MS: u64 = PEER_PROBE_AFTER_MS / 2;
 
 type OutboundKey = (SocketAddr, LinkClass);
 
@@ -212,7 +216,7 @@ impl OutboundConnection<'_> {
         let end = tokio::select! {
             Err(end) = sending.run(first, queue, self.identity.clone()) => end,
             Err(end) = receive(self.receiver, &shared, self.inner, self.peer) => end,
-            end = monitor_liveness(&shared, &has_received, &has_lasted) => end,
+            end = monitor_liveness(&shared, self.class, &self.inner.clock, &has_received, &has_lasted) => end,
             end = self.inner.wait_for_revocation(|secret| secret.sends(&key)) => end,
         };
         for (_, reply) in shared.pending.lock().drain() {
@@ -348,16 +352,17 @@ async fn receive(
 /// tick would cost each of thirty nodes 4 KB/s.
 async fn monitor_liveness(
     shared: &Shared,
+    class: LinkClass,
+    clock: &Clock,
     has_received: &AtomicBool,
     has_lasted: &AtomicBool,
 ) -> DisconnectReason {
-    let mut ticks = interval(Duration::from_millis(PEER_TICK_MS));
     let mut silent_ms = 0;
     let mut quiet_ms = 0;
     let mut idle_ms = 0;
-    ticks.tick().await;
+    let mut passed_ms = PEER_TICK_MS;
+    sleep(Duration::from_millis(passed_ms)).await;
     loop {
-        ticks.tick().await;
         let is_waiting = {
             let mut pending = shared.pending.lock();
             pending.retain(|_, reply| !reply.is_closed());
@@ -365,13 +370,16 @@ async fn monitor_liveness(
         };
         let is_used = shared.is_used.swap(false, Ordering::Relaxed) || is_waiting;
         let is_doubted = shared.has_wrong_peer.swap(false, Ordering::Relaxed);
-        idle_ms = if is_used || is_doubted { 0 } else { idle_ms + PEER_TICK_MS };
-        quiet_ms += PEER_TICK_MS;
+        idle_ms = if is_used || is_doubted { 0 } else { idle_ms + passed_ms };
+        quiet_ms += passed_ms;
+        let period_ms = if class.carries_keys() && !is_waiting { SLOW_TICK_MS } else { PEER_TICK_MS };
+        let is_probe_due = quiet_ms + period_ms > PEER_PROBE_AFTER_MS + PEER_TICK_MS;
         if has_received.swap(false, Ordering::Relaxed) {
             has_lasted.store(true, Ordering::Relaxed);
             silent_ms = 0;
-            quiet_ms = 0;
-        } else if is_waiting || is_doubted || is_used && quiet_ms >= PEER_PROBE_AFTER_MS || silent_ms > 0 {
+            // It may have arrived just after the last check.
+            quiet_ms = passed_ms;
+        } else if is_waiting || is_doubted || is_used && is_probe_due || silent_ms > 0 {
             silent_ms += PEER_TICK_MS;
             shared.ping.notify_one();
         }
@@ -381,6 +389,7 @@ async fn monitor_liveness(
         if idle_ms >= PEER_IDLE_MS {
             return DisconnectReason::Idle;
         }
+        passed_ms = next_tick(clock, if silent_ms > 0 { PEER_TICK_MS } else { period_ms }).await;
     }
 }
 
@@ -393,17 +402,20 @@ mod tests {
     use tokio::sync::{Notify, oneshot};
     use tokio::time::{sleep, timeout};
 
-    use super::{PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS, Shared, monitor_liveness};
+    use super::{
+        Clock, LinkClass, PEER_PROBE_AFTER_MS, PEER_PROBE_TIMEOUT_MS, PEER_TICK_MS, Shared, monitor_liveness,
+    };
     use crate::base::lock::Mutex;
 
     /// Time for which a test watches a connection.
     const WATCHED_MS: u64 = 4 * PEER_PROBE_AFTER_MS;
 
     /// Number of pings on a connection in constant use, or `None` if the connection ends.
-    async fn pings(shared: &Shared, is_answered: bool) -> Option<u64> {
+    async fn pings(shared: &Shared, class: LinkClass, is_answered: bool) -> Option<u64> {
         let has_received = AtomicBool::new(true);
         let has_lasted = AtomicBool::new(false);
         let pings = Cell::new(0);
+        let clock = Clock::manual(0);
         let using = async {
             loop {
                 shared.is_used.store(true, Ordering::Relaxed);
@@ -419,7 +431,7 @@ mod tests {
         };
         let watching = async {
             tokio::select! {
-                _ = monitor_liveness(shared, &has_received, &has_lasted) => {}
+                _ = monitor_liveness(shared, class, &clock, &has_received, &has_lasted) => {}
                 () = using => {}
                 () = answering => {}
             }
@@ -436,13 +448,15 @@ mod tests {
             has_wrong_peer: AtomicBool::new(false),
             ping: Notify::new(),
         };
-        let seldom = pings(&shared, true).await.expect("the pings are answered");
-        assert!((1..=WATCHED_MS / PEER_PROBE_AFTER_MS).contains(&seldom), "{seldom}");
         const { assert!(PEER_PROBE_AFTER_MS + PEER_PROBE_TIMEOUT_MS < WATCHED_MS) };
-        assert_eq!(pings(&shared, false).await, None, "it ends without a response");
+        for class in [LinkClass::Control, LinkClass::Replication] {
+            let seldom = pings(&shared, class, true).await.expect("the pings are answered");
+            assert!((1..=WATCHED_MS / PEER_PROBE_AFTER_MS).contains(&seldom), "{seldom}");
+            assert_eq!(pings(&shared, class, false).await, None, "it ends without a response");
+        }
         let (reply, _replied) = oneshot::channel();
         shared.pending.lock().insert(1, reply);
-        let often = pings(&shared, true).await.expect("the pings are answered");
+        let often = pings(&shared, LinkClass::Bulk, true).await.expect("the pings are answered");
         assert!(often >= WATCHED_MS / PEER_TICK_MS / 3, "{often}");
     }
 }

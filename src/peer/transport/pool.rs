@@ -11,6 +11,9 @@
 //! [`ConnectionPool::notify_with_backpressure`] waits until the message is sent or the connection is lost,
 //! and [`ConnectionPool::notify`] drops the message.
 //!
+//! Connections that [carry keys](LinkClass::carries_keys) run on the replication threads, and all others on the control
+//! thread.
+//!
 //! An address does not identify a node. With [`Destination::node`] only the intended node gets the message.
 
 use std::net::SocketAddr;
@@ -23,6 +26,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use super::frame::{LinkClass, MessageKind};
 use super::net::{Net, PeerListener};
 use super::shared::{OutboundQueue, PoolState, QueuedMessage};
+use super::threads::NodeThreads;
 use crate::base::clock::Clock;
 use crate::base::limits::{PEER_OUTBOUND_MAX, PEER_QUEUE_BYTES, PEER_QUEUE_MAX};
 use crate::cluster::id::NodeId;
@@ -75,8 +79,14 @@ impl ConnectionPool {
         identity: watch::Receiver<Identity>,
         secrets: Secrets<'_>,
         clock: Clock,
+        threads: NodeThreads,
     ) -> Self {
-        Self { inner: Arc::new(PoolState::new(net, identity, secrets, clock)) }
+        Self { inner: Arc::new(PoolState::new(net, identity, secrets, clock, threads)) }
+    }
+
+    /// The threads of the node.
+    pub fn threads(&self) -> &NodeThreads {
+        &self.inner.threads
     }
 
     /// Replaces the secrets. Connections that they no longer allow end, and this node opens its own ones again.
@@ -214,7 +224,11 @@ impl ConnectionPool {
             OutboundQueue { queue: queue.clone(), byte_budget: budget.clone(), retry: retry.clone() };
         outgoing.insert(key, outbound);
         drop(outgoing);
-        tokio::spawn(outbound::run(self.inner.clone(), key, messages, budget.clone(), retry));
+        let thread = match to.node {
+            Some(node) if to.class.carries_keys() => self.threads().sending(node),
+            _ => self.threads().control(),
+        };
+        thread.spawn(outbound::run(self.inner.clone(), key, messages, budget.clone(), retry));
         Ok((queue, budget))
     }
 }

@@ -3,15 +3,18 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::time::sleep;
 
 use super::connections::ConnectionRegistry;
 use super::frame::{LinkClass, MessageKind, PeerHello};
 use super::net::{BoxFuture, Net};
 use super::noise::{ClusterSecret, DisconnectReason, Traffic};
 use super::peer_error::{PeerError, PeerErrorCounters};
+use super::threads::NodeThreads;
 use crate::base::clock::Clock;
 use crate::base::format::FormatLevels;
 use crate::base::lock::Mutex;
@@ -100,7 +103,8 @@ pub enum LinkError {
 
 /// Serves the messages of other nodes. All methods run on the connection's own task and must not block.
 pub trait RequestHandler: Send + Sync + 'static {
-    /// Handles a request. The future runs as a separate task, to its end even if the connection breaks.
+    /// Handles a request. The future runs as a separate task on the connection's thread, to its end even if the connection
+    /// breaks.
     fn call(&self, from: &PeerHello, body: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
 
     /// Handles a message without a reply. Messages of one connection arrive in order.
@@ -127,6 +131,17 @@ pub struct PoolState {
     pub connections: Arc<ConnectionRegistry>,
     pub clock: Clock,
     pub closed: watch::Sender<bool>,
+    pub threads: NodeThreads,
+}
+
+/// Waits for about one period, and returns the time in ms. The wait ends at a multiple of the period, so a thread wakes
+/// once for the checks of all its connections.
+pub async fn next_tick(clock: &Clock, period_ms: u64) -> u64 {
+    let period_ns = period_ms * 1_000_000;
+    let now_ns = clock.mono_ns();
+    let wait_ns = (now_ns + period_ns / 2).next_multiple_of(period_ns) - now_ns;
+    sleep(Duration::from_nanos(wait_ns)).await;
+    wait_ns / 1_000_000
 }
 
 /// Sender side of an outbound connection's task.
@@ -144,6 +159,7 @@ impl PoolState {
         identity: watch::Receiver<Identity>,
         secrets: Secrets<'_>,
         clock: Clock,
+        threads: NodeThreads,
     ) -> Self {
         let secret = ClusterSecret::new(secrets, &identity.borrow().cluster_name);
         Self {
@@ -160,6 +176,7 @@ impl PoolState {
             connections: Arc::default(),
             clock,
             closed: watch::Sender::new(false),
+            threads,
         }
     }
 

@@ -100,7 +100,7 @@ impl From<&Key<'_>> for LostKey {
 pub struct SlotImport {
     /// Ascending.
     slots: Vec<Slot>,
-    /// The database of the keys in the next records.
+    /// The database of the slots.
     database: usize,
     partial_entry: Option<PartialEntry>,
     partial_collection: Option<PartialCollection>,
@@ -181,6 +181,15 @@ enum ImportedChange<'a> {
     Expiry(Option<u64>),
 }
 
+/// Short changes of one shard.
+struct Batch<'a> {
+    changes: Vec<(Key<'a>, ImportedChange<'a>)>,
+    /// Length of their records.
+    encoded_bytes: usize,
+    /// Approximate memory that they need.
+    wanted_bytes: usize,
+}
+
 impl SlotImport {
     /// Hides slots of one database and accepts their records. They keep their keys until a record replaces or removes
     /// them.
@@ -188,21 +197,14 @@ impl SlotImport {
         for &slot in slots {
             keyspace.hide_slot(slot);
         }
-        let mut import = Self::default();
-        import.set_slots(slots.iter().copied());
-        import.set_database(slots.first().map_or(0, |slot| slot.database()));
-        import
+        Self::of_hidden(slots.iter().copied())
     }
 
-    /// Accepts records of other slots from now on, which must be hidden.
-    pub fn set_slots(&mut self, slots: impl IntoIterator<Item = Slot>) {
-        self.slots = slots.into_iter().collect();
-        self.slots.sort_unstable();
-    }
-
-    /// Sets the database of the keys in the next records.
-    pub fn set_database(&mut self, database: usize) {
-        self.database = database;
+    /// Accepts the records of hidden slots of one database.
+    pub fn of_hidden(slots: impl IntoIterator<Item = Slot>) -> Self {
+        let mut slots: Vec<Slot> = slots.into_iter().collect();
+        slots.sort_unstable();
+        Self { database: slots.first().map_or(0, |slot| slot.database()), slots, ..Self::default() }
     }
 
     fn key<'a>(&self, keyspace: &Keyspace, name: &'a [u8]) -> Key<'a> {
@@ -231,27 +233,22 @@ impl SlotImport {
         }
     }
 
-    /// Whether one call of [`SlotImport::apply`] applies all these records, under one hold of a lock.
-    pub fn is_one_step(&self, keyspace: &Keyspace, mut records: &[u8]) -> bool {
-        if records.len() + RECORDS_PER_STEP * ENTRY_OVERHEAD_BYTES >= BYTES_PER_STEP {
-            return false;
+    /// Applies all these records under one hold of a lock. Returns false, and applies none, if they need several calls of
+    /// [`SlotImport::apply`].
+    pub fn apply_at_once(
+        &mut self,
+        keyspace: &Keyspace,
+        records: &[u8],
+        now_ms: u64,
+    ) -> Result<bool, ImportError> {
+        if records.len() >= BYTES_PER_STEP || self.is_long_step(records) {
+            return Ok(false);
         }
-        let mut shard = None;
-        for _ in 0..RECORDS_PER_STEP {
-            let Ok((record, length)) = Record::decode(records) else { break };
-            let key = match record {
-                _ if is_long_patch(&record) => break,
-                Record::Entry { meta, key, .. } if meta.body.is_whole() => key,
-                Record::Absent { key } | Record::Patch { key, .. } | Record::Expiry { key, .. } => key,
-                _ => break,
-            };
-            let number = keyspace.shard_map().shard_of(keyspace.map_of(self.database).slot_of(key));
-            if *shard.get_or_insert(number) != number {
-                break;
-            }
-            records = &records[length..];
+        let batch = self.decode_batch(keyspace, records)?;
+        if batch.encoded_bytes < records.len() {
+            return Ok(false);
         }
-        records.is_empty()
+        self.apply_batch(keyspace, batch, now_ms).map(|_| true)
     }
 
     /// Whether the next call of [`SlotImport::apply`] may take long: it decodes a large collection, or may reallocate a
@@ -276,7 +273,8 @@ impl SlotImport {
                 Ok(length)
             }
             Record::Entry { .. } | Record::Absent { .. } | Record::Patch { .. } | Record::Expiry { .. } => {
-                self.apply_batch(keyspace, records, now_ms)
+                let batch = self.decode_batch(keyspace, records)?;
+                self.apply_batch(keyspace, batch, now_ms)
             }
             Record::Clear { slot } => {
                 let shard_map = keyspace.map_of(self.database);
@@ -428,14 +426,9 @@ impl SlotImport {
         shard.db(MIGRATION_DB).put_imported(key, imported, now_ms)
     }
 
-    /// Applies short changes from the start of `records`, within the bounds and as long as they belong to one
+    /// Decodes short changes from the start of `records`, within the bounds and as long as they belong to one
     /// shard.
-    fn apply_batch(
-        &mut self,
-        keyspace: &Keyspace,
-        records: &[u8],
-        now_ms: u64,
-    ) -> Result<usize, ImportError> {
+    fn decode_batch<'a>(&mut self, keyspace: &Keyspace, records: &'a [u8]) -> Result<Batch<'a>, ImportError> {
         let mut run = Vec::with_capacity(RECORDS_PER_STEP);
         let mut done = 0;
         let mut wanted = 0;
@@ -466,11 +459,21 @@ impl SlotImport {
             run.push((key, change));
             done += length;
         }
-        let Some(shard) = shard else { return Ok(done) };
-        keyspace.evict_for_import(shard, wanted)?;
+        Ok(Batch { changes: run, encoded_bytes: done, wanted_bytes: wanted })
+    }
+
+    /// Applies a batch under one hold of its shard's lock, and returns the length of its records.
+    fn apply_batch(
+        &mut self,
+        keyspace: &Keyspace,
+        batch: Batch<'_>,
+        now_ms: u64,
+    ) -> Result<usize, ImportError> {
+        let Some(shard) = batch.changes.first().map(|(key, _)| key.shard) else { return Ok(0) };
+        keyspace.evict_for_import(shard, batch.wanted_bytes)?;
         let mut guard = keyspace.lock(shard);
         let db = guard.db(MIGRATION_DB);
-        for (key, change) in run {
+        for (key, change) in batch.changes {
             let is_applied = match change {
                 ImportedChange::Entry(entry) => {
                     self.entries += 1;
@@ -484,7 +487,7 @@ impl SlotImport {
                 self.lost_keys.push(LostKey::from(&key));
             }
         }
-        Ok(done)
+        Ok(batch.encoded_bytes)
     }
 
     /// Decodes a short change and its key; `None` for a record of another kind.
@@ -550,6 +553,9 @@ impl Db {
             return Ok(());
         };
         let metadata = Metadata { expires_at_ms: meta.expires_at_ms, raw: meta.raw, attributes };
+        // Most entries are replaced in their cell, so the next look-up need not search the index.
+        let key =
+            &Key { probable_entry: found.map_or(key.probable_entry, |found| self.handle(found)), ..*key };
         self.put(key, found, value, metadata, now_ms)?;
         self.restore_access_stats(key, meta.queue, meta.frequency, meta.access_clock);
         Ok(())

@@ -273,11 +273,13 @@ impl ReplicationLog {
         Some(self.sealed.range(first..).cloned().collect())
     }
 
-    /// Drops the sealed blocks before `number`.
-    pub(super) fn release_blocks(&mut self, number: u64) {
+    /// Drops the sealed blocks before `number`. Returns whether there were any.
+    pub(super) fn release_blocks(&mut self, number: u64) -> bool {
+        let before = self.sealed.len();
         while self.sealed.front().is_some_and(|block| block.number < number) {
             self.drop_oldest_block();
         }
+        self.sealed.len() < before
     }
 
     /// Drops all changes, so that every replica must copy its slots again. The caller must have taken the listed

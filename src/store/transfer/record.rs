@@ -35,7 +35,7 @@ use crate::store::value::PackedEncoding;
 
 /// Longest key and value together in one record, and the longest part of a split entry.
 pub const PART_BYTES: usize = 256 * 1024;
-/// Values from this size on take more than some milliseconds to copy, encode or decode. The cluster's thread leaves
+/// Values from this size on take more than some milliseconds to copy, encode or decode. A replication thread leaves
 /// that work to another thread, because it must renew the node's lease in time.
 pub const LONG_VALUE_BYTES: usize = 8 << 20;
 /// Longest key, and longest value: as long as a request may be.

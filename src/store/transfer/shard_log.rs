@@ -153,8 +153,8 @@ impl Db {
     }
 
     fn release_log_blocks(&mut self, before: u64) {
-        if let Some(log) = self.log_mut() {
-            log.release_blocks(before);
+        // A change wakes the sealer, which calls this again. So it would never rest if each call were one.
+        if self.log_mut().is_some_and(|log| log.release_blocks(before)) {
             self.has_changed = true;
         }
     }

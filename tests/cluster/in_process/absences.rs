@@ -127,7 +127,7 @@ fn no_key_returns_to_a_slot_that_has_started_empty() {
         copy_slot(other.node.id, &other.node.hub, &own.node.hub, &own.ownership, *slot);
         migrate(table, &[(slot.number(), slot.number())], own.node.id);
         scene.install();
-        scene.own.ownership.serve_logged();
+        scene.own.ownership.serve_logged(&scene.own.ownership.unlogged().all);
         scene.check_own("EXISTS @kept @deleted", "0");
         scene.check_own("LRANGE @list 0 -1", "[\"c\"]");
     }

@@ -18,6 +18,7 @@ use larder::peer::transport::net::{BoxFuture, Net, TcpNet};
 use larder::peer::transport::noise::Secrets;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::pool::{ConnectionPool, Identity, RequestHandler};
+use larder::peer::transport::threads::NodeThreads;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -90,6 +91,7 @@ impl Node {
             identity.subscribe(),
             Secrets { own: b"secret", accepted: None },
             Clock::system(),
+            NodeThreads::new(Vec::new()),
         );
         let config = GossipConfig {
             cluster_name: "larder".to_owned(),

@@ -14,6 +14,7 @@ use larder::peer::transport::frame::PeerHello;
 use larder::peer::transport::net::{BoxFuture, Net, TcpNet};
 use larder::peer::transport::noise::Secrets;
 use larder::peer::transport::pool::{ConnectionPool, Identity, RequestHandler};
+use larder::peer::transport::threads::NodeThreads;
 use tokio::sync::{mpsc, watch};
 
 use crate::nodes::id;
@@ -54,7 +55,13 @@ impl Node {
             peer_addr: address,
         });
         let secrets = Secrets { own: secret.as_bytes(), accepted: None };
-        let pool = ConnectionPool::new(Arc::new(TcpNet), identity.subscribe(), secrets, Clock::system());
+        let pool = ConnectionPool::new(
+            Arc::new(TcpNet),
+            identity.subscribe(),
+            secrets,
+            Clock::system(),
+            NodeThreads::new(Vec::new()),
+        );
         let handler = Arc::new(Handler::default());
         let accepted = handler.0.listen();
         tokio::spawn(pool.clone().dial_links(handler.0.take_dial_requests().expect("the first call")));

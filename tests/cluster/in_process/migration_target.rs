@@ -127,9 +127,11 @@ fn records_of_an_aborted_migration_do_not_reach_the_next_one() {
     let begun = taking.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     assert!(begun.is_pending(), "the target yields before it has applied all records");
     ownership.release_copies(source.id, &SlotSet::default());
+    let next = ownership.begin_copies(source.id, &SlotSet::from_iter([slot]));
+    assert!(next.is_none(), "another thread may be amid a step of the first migration");
+    assert!(finish(taking).is_err(), "its migration is over");
     // The source has no keys left.
     copy_slot(source.id, &empty, &hub, &ownership, slot);
-    assert!(finish(taking).is_err(), "its migration is over");
     migrate(&mut table, &[(slot.number(), slot.number())], me.id);
     ownership.install(Arc::new(table));
     assert!(hub.cluster.router.serves(slot));

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,13 +27,16 @@ use larder::peer::replication::receiver::ReplicaReceiver;
 use larder::peer::replication::stream::MESSAGE_BYTES;
 use larder::peer::replication::streams::{ReplicaStreams, UnsealedShards};
 use larder::peer::rpc::message::{RpcRequest, RpcResponse};
+use larder::peer::slots::claim::Claim;
 use larder::peer::slots::ownership::SlotOwnership;
 use larder::peer::start::{NodeConfig, start};
 use larder::peer::transport::frame::{LinkClass, PeerHello};
 use larder::peer::transport::net::TcpNet;
 use larder::peer::transport::peer_error::PeerError;
+use larder::peer::transport::threads::NodeThreads;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
+use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use crate::migration_target::copy_slot;
@@ -51,7 +55,7 @@ pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 /// Two nodes that replicate each other's slots, over loopback. They have no ports for clients, and different numbers of
-/// shards.
+/// shards. The replication threads of both are the thread of the test.
 pub struct Pair {
     pub nodes: [Arc<Node>; 2],
     /// Expected values of the keys of the first node.
@@ -109,7 +113,8 @@ impl Pair {
             dir: None,
             write_mode: WriteMode::Blocking,
         };
-        start(hub, settings, Arc::new(TcpNet), rng).await.expect("the port is free")
+        let threads = NodeThreads::new(vec![Handle::current(); 2]);
+        start(hub, settings, Arc::new(TcpNet), threads, rng).await.expect("the port is free")
     }
 
     /// Writes keys of the first node.
@@ -317,7 +322,7 @@ fn invalid_messages_are_counted_and_change_nothing() {
     });
 }
 
-/// The thread that seals the changes also renews the lease.
+/// One thread seals the changes of all shards.
 #[test]
 fn a_long_command_does_not_block_the_replication() {
     let node = nodes::start_node(0);
@@ -328,6 +333,20 @@ fn a_long_command_does_not_block_the_replication() {
     drop(command);
     // Background expiry may hold the shard's lock for a moment, too.
     wait_until("the shard is sealed", || streams.seal(unsealed.reserved) == UnsealedShards::default());
+}
+
+/// Otherwise the sealer would wake itself for good.
+#[test]
+fn sealing_an_unchanged_shard_is_no_change() {
+    let node = nodes::start_node(0);
+    let keyspace = &node.hub.keyspace;
+    let streams = ReplicaStreams::new(Arc::clone(&node.hub));
+    streams.adopt(&SlotSet::all(), &[]);
+    wait_until("the sealer rests", || {
+        streams.seal(keyspace.take_logged_shards());
+        keyspace.poll_logged_shards(&mut Context::from_waker(Waker::noop())).is_pending()
+    });
+    assert!(!*streams.subscribe_to_activity().borrow());
 }
 
 /// A primary and its replica without a network. The test writes the slot table and copies a slot.
@@ -381,6 +400,13 @@ impl Copied {
             copy_slot(self.primary.id, &self.primary.hub, &self.replica.hub, &self.ownership, self.slot);
         assert_eq!(self.replica.hub.keyspace.entries(0), 0, "the copy is hidden");
         keys
+    }
+
+    /// Claims the copy, as a replication thread does before it applies changes.
+    fn claim(&self) -> Claim {
+        let slots = SlotSet::from_iter([self.slot]);
+        let claim = self.ownership.claim(self.primary.id, &slots, |copies| copies.complete == slots);
+        claim.expect("the copy is complete")
     }
 
     fn set_in_sync(&mut self) {
@@ -486,15 +512,32 @@ fn a_slot_is_not_served_within_a_unit() {
     let mut copied = Copied::new();
     copied.copy();
     copied.set_in_sync();
-    let mut unit = SlotSet::default();
-    unit.insert(copied.slot);
-    copied.ownership.begin_unit(&unit);
+    let claim = copied.claim();
     copied.declare_dead();
     let router = Arc::clone(&copied.replica.hub.cluster.router);
     assert!(!router.serves(copied.slot));
-    copied.ownership.end_unit(&unit);
+    drop(claim);
     assert!(router.serves(copied.slot));
     copied.check("\"value\"");
+}
+
+/// The snapshot must not be saved while a replication thread changes its keys.
+#[test]
+fn a_node_stops_after_its_last_claim() {
+    let mut copied = Copied::new();
+    copied.copy();
+    copied.set_in_sync();
+    let claim = copied.claim();
+    copied.ownership.stop();
+    let slots = SlotSet::from_iter([copied.slot]);
+    assert!(claim.begin_unit(&slots).is_none(), "it would leave half of a unit if it failed");
+    run(async {
+        tokio::time::pause();
+        assert!(timeout(LIMIT, copied.ownership.stopped()).await.is_err());
+        drop(claim);
+        let (saved, _) = copied.ownership.stopped().await.expect("it has stopped");
+        assert_eq!(saved.complete, slots.to_ranges());
+    });
 }
 
 /// The rest of the unit would bring keys back that the primary has deleted since.
@@ -503,9 +546,9 @@ fn a_copy_waits_for_the_end_of_a_unit() {
     let copied = Copied::new();
     copied.copy();
     let unit = SlotSet::from_iter([copied.slot]);
-    copied.ownership.begin_unit(&unit);
+    let claim = copied.claim();
     assert!(copied.ownership.begin_copies(copied.primary.id, &unit).is_none());
-    copied.ownership.end_unit(&unit);
+    drop(claim);
     assert!(copied.ownership.begin_copies(copied.primary.id, &unit).is_some());
 }
 

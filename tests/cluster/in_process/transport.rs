@@ -24,6 +24,7 @@ use larder::peer::transport::noise::OPENING_BYTES;
 use larder::peer::transport::noise::Secrets;
 use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::pool::{ConnectionPool, Destination, Identity, LinkError, RequestHandler};
+use larder::peer::transport::threads::NodeThreads;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -106,6 +107,7 @@ impl Node {
             identity.subscribe(),
             Secrets { own: secret, accepted: None },
             Clock::system(),
+            NodeThreads::new(Vec::new()),
         );
         let echo = Arc::new(Echo::default());
         let serving = links.clone();

@@ -27,12 +27,14 @@ use larder::hub::shutdown_signal::ShutdownMode;
 use larder::peer::node::Node;
 use larder::peer::raft::WriteMode;
 use larder::peer::start::{NodeConfig, start};
+use larder::peer::transport::threads::NodeThreads;
 use larder::persistence::save::SaveOptions;
 use larder::persistence::{file, restart};
 use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 use larder::server::shutdown::leave_cluster;
 use tempfile::TempDir;
+use tokio::runtime::Handle;
 use turmoil::Sim;
 
 use crate::STEP_MS;
@@ -359,7 +361,9 @@ async fn live(cell: Cell, settings: NodeConfig, plan: Plan, seed: u64) -> turmoi
     // Unlike a real process, this one leaves the file in place. The next one must notice that it is outdated.
     let restored = restart::load(&hub, restart::find_snapshot(&hub, &hub.config.load(), None)?)?;
     let settings = NodeConfig { saved: restored.map(|restored| restored.node), ..settings };
-    let node = start(Arc::clone(&hub), settings, Arc::new(SimNet), rng).await?;
+    // All threads are the simulation's one, but the nodes divide their work for one to four.
+    let threads = NodeThreads::new(vec![Handle::current(); 1 + plan.number % 4]);
+    let node = start(Arc::clone(&hub), settings, Arc::new(SimNet), threads, rng).await?;
     restart::end_load(&hub);
     let update = |change: &dyn Fn(&mut Process)| cell.borrow_mut().as_mut().map(change);
     update(&|process| process.node = Some(Arc::clone(&node)));

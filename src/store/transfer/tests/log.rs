@@ -461,7 +461,7 @@ fn replicate_block(primary: &Keyspace, replica: &mut Replica) -> (SealCost, usiz
     (cost, steps)
 }
 
-/// The cluster's thread leaves such work to another one.
+/// A replication thread leaves such work to another one.
 #[test]
 fn slow_encoding_and_decoding_are_detected_in_advance() {
     let primary = keyspace(0, Policy::NoEviction, 1);

@@ -6,16 +6,21 @@
 //!
 //! Changes are applied in units, so that a replica never takes a slot over with half of a transaction. A unit
 //! that fails halfway ends the copies of its slots. The primary copies them again.
+//!
+//! - `units`: applies the units of some messages, on several threads
+
+mod units;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc};
+use bytes::Bytes;
+use tokio::sync::{Mutex as AsyncMutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use self::units::{Applier, Unit, UnitError};
 use crate::base::lock::Mutex;
 use crate::base::slot::Slot;
 use crate::cluster::id::{NodeId, NodeProcess};
@@ -30,11 +35,9 @@ use crate::peer::rpc::client::RpcClient;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::peer::slots::followed::CopiesOf;
 use crate::peer::slots::ownership::SlotOwnership;
-use crate::peer::task_yield::{run_blocking, wait_for_shards, yield_to_others};
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::peer_error::PeerError;
-use crate::store::shard::set::ShardSet;
-use crate::store::transfer::import::{ImportError, LostKey, SlotImport};
+use crate::store::transfer::import::{ImportError, LostKey};
 
 /// Bytes that a primary may send before they are applied. One message may exceed them.
 const CREDIT_BYTES: usize = 4 * 1024 * 1024;
@@ -42,8 +45,6 @@ const CREDIT_BYTES: usize = 4 * 1024 * 1024;
 const QUEUE_MAX: usize = 1024;
 /// Longest unit: a value of the largest size, and the changes around it.
 const UNIT_MAX_BYTES: usize = 1 << 30;
-/// Steps of a unit that run without a pause. Each holds the lock of one shard, for some 20 µs.
-const STEPS_PER_TURN: usize = 8;
 /// Time after the last change of a primary in which this node asks it for free memory.
 const PRESSURE_MS: u64 = 500;
 /// Time between two requests for free memory.
@@ -98,8 +99,6 @@ struct Copies {
     stream: u64,
     /// Number of applied messages of the stream.
     messages: u64,
-    /// Accepts the slots with complete copies.
-    import: SlotImport,
     present: CopiesOf,
     /// Slots of which the primary believes that this node has a copy.
     promised: SlotSet,
@@ -132,9 +131,10 @@ impl ReplicaReceiver {
 
     /// The state of a primary. `None` if the process is no member.
     fn primary(&self, process: NodeProcess) -> Option<Arc<Primary>> {
+        let mut primaries = self.primaries.lock();
+        // An earlier table could lack a primary that another thread has added since.
         let table = self.ownership.table();
         table.current_member(process.id, process.incarnation)?;
-        let mut primaries = self.primaries.lock();
         primaries.retain(|_, known| {
             let is_current = table.current_member(known.process.id, known.process.incarnation).is_some();
             if !is_current {
@@ -318,7 +318,8 @@ impl ReplicaReceiver {
         let (messages, queue) = mpsc::channel(QUEUE_MAX);
         let room = Arc::new(Semaphore::new(CREDIT_BYTES + 4 * MESSAGE_BYTES));
         *primary.queue.lock() = Some(StreamQueue { stream, messages, room });
-        tokio::spawn(Arc::clone(self).apply_stream(Arc::clone(primary), stream, queue));
+        let applying = Arc::clone(self).apply_stream(Arc::clone(primary), stream, queue);
+        self.rpc.pool().threads().receiving(from).spawn(applying);
         Ok(RpcResponse::Attached {
             slots: copies.promised.to_ranges(),
             blocks: copies.applied.iter().map(|(shard, number)| (*shard, *number)).collect(),
@@ -327,7 +328,7 @@ impl ReplicaReceiver {
         })
     }
 
-    /// Accepts only changes of slots of which this node has a complete copy, by the current slot table.
+    /// Notes the complete copies that this node has by the current slot table.
     ///
     /// # Errors
     /// This node has lost a copy. The primary learns of it from the next stream.
@@ -335,10 +336,7 @@ impl ReplicaReceiver {
         if copies.present.revision == self.ownership.copies_revision() {
             return Ok(());
         }
-        let before = std::mem::replace(&mut copies.present, self.ownership.copies_of(from));
-        if before.complete != copies.present.complete {
-            copies.import.set_slots(copies.present.complete.iter());
-        }
+        copies.present = self.ownership.copies_of(from);
         let needed = copies.promised.intersection(&self.ownership.table().owned_slots(from));
         needed.is_subset(&copies.present.complete).then_some(()).ok_or(None)
     }
@@ -377,30 +375,45 @@ impl ReplicaReceiver {
         stream: u64,
         mut queue: mpsc::Receiver<QueuedBlocks>,
     ) {
+        let from = primary.process.id;
+        let mut changes = self.ownership.subscribe_to_changes();
+        // A long message may have the changes of one shard only, so each thread needs one.
+        let batch_max = self.rpc.pool().threads().count();
         let mut idle_ms = 0;
         let mut pressure_bytes = 0;
         loop {
             let wait_ms = if pressure_bytes > 0 { PRESSURE_PERIOD_MS } else { STREAM_IDLE_MS };
-            let next = timeout(Duration::from_millis(wait_ms), queue.recv()).await;
+            let mut messages = Vec::new();
+            let receiving =
+                timeout(Duration::from_millis(wait_ms), queue.recv_many(&mut messages, batch_max));
+            let has_timed_out = tokio::select! {
+                biased;
+                received = receiving => received.is_err(),
+                () = self.wait_for_loss(&primary, stream, &mut changes) => false,
+            };
             let mut copies = primary.copies.lock().await;
             if copies.stream != stream {
                 return;
             }
-            idle_ms = if next.is_ok() { 0 } else { idle_ms + wait_ms };
-            let result = match &next {
-                Ok(Some(message)) => self.apply_message(&mut copies, primary.process.id, message).await,
-                Err(_) if idle_ms < STREAM_IDLE_MS => Ok(()),
-                Ok(None) | Err(_) => Err(None),
+            idle_ms = if has_timed_out { idle_ms + wait_ms } else { 0 };
+            let result = if !messages.is_empty() {
+                self.apply_messages(&mut copies, from, &messages).await
+            } else if has_timed_out && idle_ms < STREAM_IDLE_MS {
+                Ok(())
+            } else {
+                Err(None)
             };
+            // The response allows further messages, which need the room of these.
+            drop(messages);
             if let Err(Some(error)) = result {
-                let address = self.rpc.address(primary.process.id);
+                let address = self.rpc.address(from);
                 if let Some(peer) = address {
                     self.rpc.pool().peer_errors().record(error, peer);
                 }
             }
             let is_growing = self.hub.clock.mono_ns() < copies.pressure_until_ns;
             pressure_bytes = if is_growing { self.hub.keyspace.pressure_bytes() } else { 0 };
-            let is_refused = self.note_missing(&mut copies) || result.is_err();
+            let is_refused = result.is_err();
             let response = RpcRequest::Applied {
                 stream,
                 messages: copies.messages,
@@ -412,7 +425,7 @@ impl ReplicaReceiver {
             };
             drop(copies);
             // If it is lost, the next one has the same, or the primary opens another stream.
-            self.rpc.notify(primary.process.id, &response, &[]);
+            self.rpc.notify(from, &response, &[]);
             if is_refused {
                 primary.queue.lock().take_if(|queue| queue.stream == stream);
                 return self.end_idle_copies(&primary, stream).await;
@@ -420,21 +433,36 @@ impl ReplicaReceiver {
         }
     }
 
+    /// Waits until a stream has lost a copy or has been replaced. Its primary should not learn of a loss only from the
+    /// response to its next heartbeat.
+    async fn wait_for_loss(&self, primary: &Primary, stream: u64, changes: &mut watch::Receiver<()>) {
+        while changes.changed().await.is_ok() {
+            let mut copies = primary.copies.lock().await;
+            if copies.stream != stream || self.update_slots(&mut copies, primary.process.id).is_err() {
+                return;
+            }
+        }
+    }
+
     /// Ends copies without a stream of changes, unless the primary opens another one in time.
     async fn end_idle_copies(&self, primary: &Primary, stream: u64) {
         sleep(Duration::from_millis(STREAM_IDLE_MS)).await;
-        if primary.copies.lock().await.stream == stream {
+        // The lock keeps the next stream from opening before the copies have ended.
+        let copies = primary.copies.lock().await;
+        if copies.stream == stream {
             primary.expected_bytes.store(0, Ordering::Relaxed);
             self.release_copies(primary, &SlotSet::default());
         }
     }
 
-    /// Notes the keys that the primary must send as a whole. The copies of slots with too many of them end. Returns
-    /// whether there are such slots.
-    fn note_missing(&self, copies: &mut Copies) -> bool {
+    /// Notes the keys that the primary must send as a whole.
+    ///
+    /// # Errors
+    /// They are too many, so the copies of some slots have ended.
+    fn note_missing(&self, copies: &mut Copies, lost_keys: Vec<LostKey>) -> Result<(), Refusal> {
         let mut bytes = name_bytes(&copies.missing);
         let mut broken = SlotSet::default();
-        for key in copies.import.take_lost_keys() {
+        for key in lost_keys {
             bytes += key.name.len();
             if bytes <= MISSING_MAX_BYTES {
                 copies.missing.push(key);
@@ -442,37 +470,64 @@ impl ReplicaReceiver {
                 broken.insert(slot);
             }
         }
-        if !broken.is_empty() {
-            self.ownership.discard_copies(&broken);
+        if broken.is_empty() {
+            return Ok(());
         }
-        !broken.is_empty()
+        self.ownership.discard_copies(&broken);
+        Err(None)
     }
 
-    async fn apply_message(
+    /// Applies the next messages of a stream. They count only if all their units are applied.
+    async fn apply_messages(
         &self,
         copies: &mut Copies,
         from: NodeId,
-        message: &QueuedBlocks,
+        messages: &[QueuedBlocks],
     ) -> Result<(), Refusal> {
-        if message.sequence != copies.messages {
-            return Err(Some(PeerError::MissingBlocks));
+        let mut units = Vec::new();
+        for (message, sequence) in messages.iter().zip(copies.messages..) {
+            if message.sequence != sequence {
+                return Err(Some(PeerError::MissingBlocks));
+            }
+            self.collect_units(copies, message, &mut units)?;
         }
+        let applier =
+            Applier { hub: Arc::clone(&self.hub), ownership: Arc::clone(&self.ownership), primary: from };
+        let mut result = Ok(());
+        for outcome in applier.apply(self.rpc.pool().threads(), units).await {
+            // Each group has made progress of its own, which the next stream must not repeat.
+            copies.applied.extend(outcome.applied);
+            result = result.and(self.note_missing(copies, outcome.lost_keys));
+            if let Some(error) = outcome.error {
+                result = result.and(Err(self.refusal(copies, from, error)));
+            }
+        }
+        result?;
+        copies.messages += messages.len() as u64;
+        self.update_slots(copies, from)
+    }
+
+    /// Appends the units that end in a message.
+    fn collect_units(
+        &self,
+        copies: &mut Copies,
+        message: &QueuedBlocks,
+        units: &mut Vec<Unit>,
+    ) -> Result<(), Refusal> {
         let known = message.known_missing.saturating_sub(copies.first_missing) as usize;
         copies.first_missing += copies.missing.drain(..known.min(copies.missing.len())).count() as u64;
         if !message.payload.is_empty() {
             copies.pressure_until_ns = self.hub.clock.mono_ns() + PRESSURE_MS * 1_000_000;
         }
-        copies.import.set_clock_offset(message.sent_ms, self.hub.clock.wall_ms());
+        let received_ms = self.hub.clock.wall_ms();
         for part in blocks::parts(&message.payload) {
             let BlockPart { shard, ends_unit, number, changes } = part.ok_or(Some(PeerError::Undecodable))?;
             let begun = copies.units.remove(&shard);
             if begun.as_ref().map_or(0, PartialUnit::bytes) + changes.len() > UNIT_MAX_BYTES {
                 return Err(Some(PeerError::ReplicationOverload));
             }
-            match begun {
-                None if ends_unit => {
-                    self.apply_unit(copies, from, &mut [message.payload.slice_ref(changes)]).await?
-                }
+            let chunks = match begun {
+                None if ends_unit => vec![message.payload.slice_ref(changes)],
                 begun => {
                     let mut unit = begun.unwrap_or_default();
                     unit.push(changes);
@@ -480,112 +535,31 @@ impl ReplicaReceiver {
                         copies.units.insert(shard, unit);
                         continue;
                     }
-                    self.apply_unit(copies, from, &mut unit.into_chunks()).await?;
+                    unit.into_chunks()
                 }
-            }
-            copies.applied.insert(shard, number);
-        }
-        copies.messages += 1;
-        self.update_slots(copies, from)
-    }
-
-    /// Applies a unit: all of it, or none if it has changes of foreign slots. Each chunk is freed once it is applied.
-    async fn apply_unit(&self, copies: &mut Copies, from: NodeId, unit: &mut [Bytes]) -> Result<(), Refusal> {
-        let keyspace = &self.hub.keyspace;
-        let changed = unit.iter().flat_map(|chunk| blocks::changes(chunk)).map(|change| Some(change?.0));
-        let slots: SlotSet = changed.collect::<Option<_>>().ok_or(Some(PeerError::Undecodable))?;
-        let shards = keyspace.shard_map().shards_of(slots.iter());
-        wait_for_shards(keyspace, shards).await;
-        // The slots may have a new owner since the last unit of the same message.
-        self.update_slots(copies, from)?;
-        if let Some(slot) = slots.iter().find(|slot| !copies.present.complete.contains(*slot)) {
-            // The primary may not know yet that the slot has a new owner.
-            return Err(Some(PeerError::ForeignSlot).filter(|_| !copies.promised.contains(slot)));
-        }
-        // A unit is from one shard of the primary, so all its slots belong to one database.
-        copies.import.set_database(slots.iter().next().map_or(0, |slot| slot.database()));
-        let is_split = unit.len() > 1;
-        let mut in_unit = None;
-        for chunk in unit.iter_mut().map(std::mem::take) {
-            let mut records = Vec::with_capacity(chunk.len());
-            for (_, change) in blocks::changes(&chunk).flatten() {
-                records.extend_from_slice(change);
-            }
-            if in_unit.is_some() {
-                yield_to_others().await;
-                wait_for_shards(&self.hub.keyspace, shards).await;
-            } else if is_split || !copies.import.is_one_step(keyspace, &records) {
-                // Clients that read from this replica must not see a part of the unit.
-                in_unit = Some(UnitInProgress::begin(&self.ownership, slots.clone()));
-            }
-            if let Err(error) = self.apply_records(&mut copies.import, records.into(), shards).await {
-                self.ownership.discard_copies(&slots);
-                return Err(refusal(error));
-            }
+            };
+            units.push(Unit { shard, block: number, chunks, sent_ms: message.sent_ms, received_ms });
         }
         Ok(())
     }
 
-    /// Applies records of these shards in steps. Long steps run on another thread.
-    async fn apply_records(
-        &self,
-        import: &mut SlotImport,
-        mut records: Bytes,
-        shards: ShardSet,
-    ) -> Result<(), ImportError> {
-        let mut steps = 0;
-        while !records.is_empty() {
-            if steps == STEPS_PER_TURN {
-                yield_to_others().await;
-                wait_for_shards(&self.hub.keyspace, shards).await;
-                steps = 0;
+    fn refusal(&self, copies: &Copies, from: NodeId, error: UnitError) -> Refusal {
+        match error {
+            UnitError::Undecodable
+            | UnitError::Import(ImportError::Malformed(_) | ImportError::OutOfSequence) => {
+                Some(PeerError::Undecodable)
             }
-            steps += 1;
-            let now_ms = self.hub.clock.wall_ms();
-            let done = if import.is_long_step(&records) {
-                let hub = Arc::clone(&self.hub);
-                let mut moved = std::mem::take(import);
-                let records = records.clone();
-                let result;
-                (result, *import) =
-                    run_blocking(move || (moved.apply(&hub.keyspace, &records, now_ms), moved)).await;
-                result
-            } else {
-                import.apply(&self.hub.keyspace, &records, now_ms)
-            }?;
-            records.advance(done.min(records.len()));
+            UnitError::Import(ImportError::UnexpectedSlot(_)) => Some(PeerError::ForeignSlot),
+            UnitError::Import(ImportError::OutOfMemory) => None,
+            UnitError::Unclaimed(slots) => {
+                // The primary may not know yet that a promised slot has a new owner.
+                let known = copies.promised.union(&self.ownership.copies_of(from).complete);
+                (!slots.is_subset(&known)).then_some(PeerError::ForeignSlot)
+            }
         }
-        Ok(())
-    }
-}
-
-/// A unit that is applied in several steps. It ends with the value, so a panic cannot leave its slots unserved.
-struct UnitInProgress<'a> {
-    ownership: &'a SlotOwnership,
-    slots: SlotSet,
-}
-
-impl<'a> UnitInProgress<'a> {
-    fn begin(ownership: &'a SlotOwnership, slots: SlotSet) -> Self {
-        ownership.begin_unit(&slots);
-        Self { ownership, slots }
-    }
-}
-
-impl Drop for UnitInProgress<'_> {
-    fn drop(&mut self) {
-        self.ownership.end_unit(&self.slots);
     }
 }
 
 fn name_bytes(keys: &[LostKey]) -> usize {
     keys.iter().map(|key| key.name.len()).sum()
-}
-
-fn refusal(error: ImportError) -> Refusal {
-    match error {
-        ImportError::Malformed(_) | ImportError::OutOfSequence => Some(PeerError::Undecodable),
-        ImportError::UnexpectedSlot(_) => Some(PeerError::ForeignSlot),
-        ImportError::OutOfMemory => None,
-    }
 }

@@ -1,0 +1,98 @@
+//! Claims: a replication thread changes copies while the control thread installs slot tables.
+//!
+//! A claim checks the copies once, and then keeps their slots from being served, purged or copied again until it ends. So
+//! its changes take effect as if they were all applied at its begin, and no lock is held in between.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::cluster::id::NodeId;
+use crate::cluster::slot_set::SlotSet;
+use crate::peer::slots::followed::CopiesOf;
+use crate::peer::slots::ownership::SlotOwnership;
+
+/// Time between two checks for the last claims of a node that has stopped.
+const STOP_CHECK_MS: u64 = 1;
+
+/// The right to change the copies of some slots. When the value is dropped, this node serves those that it has received
+/// in the meantime.
+pub struct Claim {
+    ownership: Arc<SlotOwnership>,
+    slots: SlotSet,
+    /// Revision of the copies at the begin.
+    revision: u64,
+}
+
+/// A unit of changes that is applied in several steps. Clients read no copies of its slots until the value is dropped.
+pub struct UnitInProgress<'a> {
+    ownership: &'a SlotOwnership,
+    slots: &'a SlotSet,
+}
+
+impl SlotOwnership {
+    /// Claims slots of a primary. `None` if `is_valid` rejects the present copies, or another claim has one of the slots.
+    pub fn claim(
+        self: &Arc<Self>,
+        primary: NodeId,
+        slots: &SlotSet,
+        is_valid: impl FnOnce(&CopiesOf) -> bool,
+    ) -> Option<Claim> {
+        let mut state = self.state.lock();
+        let copies = self.present_copies(&mut state, primary);
+        if !is_valid(&copies) || state.claimed.intersects(slots) {
+            return None;
+        }
+        state.claimed = state.claimed.union(slots);
+        Some(Claim { ownership: Arc::clone(self), slots: slots.clone(), revision: copies.revision })
+    }
+
+    /// Waits until no slot is claimed. A node that has stopped has no copies, so it grants no further claims.
+    pub(super) async fn wait_for_claims(&self) {
+        while !self.state.lock().claimed.is_empty() {
+            sleep(Duration::from_millis(STOP_CHECK_MS)).await;
+        }
+    }
+}
+
+impl Claim {
+    /// Begins a unit in some of the claimed slots. `None` if this node has stopped: its snapshot will have these copies as
+    /// complete ones, so they must never have half of a unit.
+    pub fn begin_unit<'a>(&'a self, slots: &'a SlotSet) -> Option<UnitInProgress<'a>> {
+        let ownership = &*self.ownership;
+        let mut state = ownership.state.lock();
+        if ownership.hub.cluster.router.is_stopped() {
+            return None;
+        }
+        state.copies.in_unit = state.copies.in_unit.union(slots);
+        ownership.publish_readable_copies(&state);
+        Some(UnitInProgress { ownership, slots })
+    }
+}
+
+impl Drop for UnitInProgress<'_> {
+    fn drop(&mut self) {
+        let mut state = self.ownership.state.lock();
+        state.copies.in_unit = state.copies.in_unit.without(self.slots);
+        self.ownership.publish_readable_copies(&state);
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let ownership = &*self.ownership;
+        let mut state = ownership.state.lock();
+        state.claimed = state.claimed.without(&self.slots);
+        if state.copies.revision == self.revision {
+            return;
+        }
+        ownership.has_dirty_slots.notify_one();
+        if self.slots.iter().any(|slot| state.view.is_local(slot)) {
+            ownership.hub.cluster.router.serve(&ownership.acquire(&mut state));
+            ownership.publish_copies(&mut state);
+            drop(state);
+            ownership.hub.cluster.wake_waiting_clients();
+        }
+    }
+}

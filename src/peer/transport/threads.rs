@@ -1,0 +1,76 @@
+//! The threads of a node: one for control, and some for the keys and changes that travel between nodes.
+
+use std::future::{Future, pending};
+use std::panic::resume_unwind;
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::task::{JoinError, JoinSet};
+
+use crate::cluster::id::NodeId;
+
+/// The runtimes of a node, each of which has one thread. Clones share them.
+#[derive(Clone)]
+pub struct NodeThreads {
+    control: Handle,
+    /// Never empty.
+    replication: Arc<[Handle]>,
+}
+
+impl NodeThreads {
+    /// The current runtime is that of the control thread. It does all work if there is no replication thread.
+    pub fn new(mut replication: Vec<Handle>) -> Self {
+        let control = Handle::current();
+        if replication.is_empty() {
+            replication.push(control.clone());
+        }
+        Self { control, replication: replication.into() }
+    }
+
+    /// The thread of Raft, gossip and leases. No other one installs slot tables.
+    pub fn control(&self) -> &Handle {
+        &self.control
+    }
+
+    /// Number of replication threads.
+    pub fn count(&self) -> usize {
+        self.replication.len()
+    }
+
+    /// A replication thread. Successive numbers select them in turn.
+    pub fn replication(&self, number: usize) -> &Handle {
+        &self.replication[number % self.count()]
+    }
+
+    /// The replication thread that seals the logs and builds the messages from them.
+    pub fn sealing(&self) -> &Handle {
+        self.replication(0)
+    }
+
+    /// The replication thread that receives from a node. Ids are random, so the nodes spread over the threads.
+    pub fn receiving(&self, from: NodeId) -> &Handle {
+        self.replication(usize::from(from.0[0]))
+    }
+
+    /// The replication thread that sends to a node: the next one after that which receives from it.
+    pub fn sending(&self, to: NodeId) -> &Handle {
+        self.replication(usize::from(to.0[0]) + 1)
+    }
+}
+
+/// Runs `work` on a thread, and waits for its result. The work is cancelled if the caller stops waiting.
+pub async fn run_on<R: Send + 'static>(thread: &Handle, work: impl Future<Output = R> + Send + 'static) -> R {
+    let mut task = JoinSet::new();
+    task.spawn_on(work, thread);
+    task_result(task.join_next().await.expect("the set has a task")).await
+}
+
+/// The result of a task that has ended. Its panic continues in the caller.
+pub async fn task_result<R>(joined: Result<R, JoinError>) -> R {
+    match joined.map_err(JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => resume_unwind(panic),
+        // The node is shutting down, and drops this task, too.
+        Err(Err(_)) => pending().await,
+    }
+}
