@@ -16,6 +16,7 @@ mod placed_databases;
 mod pubsub;
 mod queues_during_migration;
 mod replicas;
+mod replication_threads;
 mod rollouts;
 mod settings;
 mod slot_loss_notices;
