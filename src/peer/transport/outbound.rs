@@ -29,7 +29,7 @@ use crate::peer::transport::noise::{self, DisconnectReason, EncryptedReceiver, E
 use crate::peer::transport::peer_error::PeerError;
 use crate::peer::transport::shared::{Identity, LinkError, PoolState, QueuedMessage, ReplySender, next_tick};
 
-/// Time between two checks of a connection that carries keys, while it expects nothing from its peer.
+/// Time between two checks of a connection for changes, which has no requests, unless a ping is unanswered.
 const SLOW_TICK_MS: u64 = PEER_PROBE_AFTER_MS / 2;
 
 type OutboundKey = (SocketAddr, LinkClass);
@@ -357,6 +357,7 @@ async fn monitor_liveness(
     has_received: &AtomicBool,
     has_lasted: &AtomicBool,
 ) -> DisconnectReason {
+    let period_ms = if class == LinkClass::Replication { SLOW_TICK_MS } else { PEER_TICK_MS };
     let mut silent_ms = 0;
     let mut quiet_ms = 0;
     let mut idle_ms = 0;
@@ -372,7 +373,6 @@ async fn monitor_liveness(
         let is_doubted = shared.has_wrong_peer.swap(false, Ordering::Relaxed);
         idle_ms = if is_used || is_doubted { 0 } else { idle_ms + passed_ms };
         quiet_ms += passed_ms;
-        let period_ms = if class.carries_keys() && !is_waiting { SLOW_TICK_MS } else { PEER_TICK_MS };
         let is_probe_due = quiet_ms + period_ms > PEER_PROBE_AFTER_MS + PEER_TICK_MS;
         if has_received.swap(false, Ordering::Relaxed) {
             has_lasted.store(true, Ordering::Relaxed);
