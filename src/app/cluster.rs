@@ -26,6 +26,7 @@ use crate::peer::gossip::seeds::{Seed, SystemResolver};
 use crate::peer::node::Node;
 use crate::peer::raft::WriteMode;
 use crate::peer::start::{NodeConfig, start as start_node};
+use crate::peer::tick;
 use crate::peer::transport::net::TcpNet;
 use crate::peer::transport::threads::NodeThreads;
 use crate::persistence::restart::{LoadedFile, RestoredNode};
@@ -122,6 +123,7 @@ pub fn start(
             Ok(runtime) => runtime,
             Err(error) => return drop(report.send(Err(error))),
         };
+        tick::start();
         runtime.block_on(async {
             if settings.detects_address {
                 settings.set_ip(detect_own_ip(&settings).await);

@@ -1,9 +1,7 @@
 //! Records the events of the cluster as this node sees them: changes of the slot table, and times without a quorum.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::{sleep, timeout};
 
 use crate::base::text::duration;
 use crate::cluster::forecast::KeyCount;
@@ -12,10 +10,11 @@ use crate::hub::cluster::NodeState;
 use crate::hub::events::slots::SlotWatch;
 use crate::hub::events::{Event, EventKind, members};
 use crate::peer::node::Node;
+use crate::peer::tick;
 
-/// Minimum time between two counts of this node's keys.
+/// Time between two counts of this node's keys.
 const COUNT_PERIOD_MS: u64 = 1_000;
-/// Time between two checks of this node's state.
+/// Longest time between two checks of this node's state.
 const STATE_PERIOD_MS: u64 = 100;
 /// Time after which a node that does not serve yet logs the reason, and the time between further such lines.
 const FIRST_REMINDER_MS: u64 = 5_000;
@@ -26,7 +25,7 @@ pub async fn follow_tables(node: Arc<Node>) {
     let mut tables = node.ownership().subscribe();
     let mut before: Arc<SlotTable> = Arc::default();
     let mut slots = SlotWatch::default();
-    let mut count_at_ms = 0;
+    let mut next_count = pin!(tick::within_ms(0));
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
         if table.full_version() != before.full_version() {
@@ -34,13 +33,14 @@ pub async fn follow_tables(node: Arc<Node>) {
                 node.hub().events.record(event);
             }
         }
-        if node.now_ms() >= count_at_ms {
-            exchange_key_counts(&node, &table, &mut slots);
-            count_at_ms = node.now_ms() + COUNT_PERIOD_MS;
-        }
         before = table;
-        if let Ok(Err(_)) = timeout(Duration::from_millis(COUNT_PERIOD_MS), tables.changed()).await {
-            return;
+        tokio::select! {
+            biased;
+            changed = tables.changed() => if changed.is_err() { return },
+            () = &mut next_count => {
+                exchange_key_counts(&node, &before, &mut slots);
+                next_count.set(tick::within_ms(COUNT_PERIOD_MS));
+            }
         }
     }
 }
@@ -97,7 +97,7 @@ pub async fn follow_state(node: Arc<Node>) {
             tracing::info!("this node does not serve yet: {reason}");
             reminder_at_ms = node.now_ms() + REMINDER_PERIOD_MS;
         }
-        sleep(Duration::from_millis(STATE_PERIOD_MS)).await;
+        tick::within_ms(STATE_PERIOD_MS).await;
     }
     tracing::info!("ready to serve");
     let mut lost_ms = None;
@@ -118,6 +118,6 @@ pub async fn follow_state(node: Arc<Node>) {
             let text = |name: &str| format!("{name} serves again after {took} without a lease");
             hub.events.record(hub.own_event(EventKind::QuorumBack, text));
         }
-        sleep(Duration::from_millis(STATE_PERIOD_MS)).await;
+        tick::within_ms(STATE_PERIOD_MS).await;
     }
 }

@@ -26,6 +26,7 @@
 //! - `reports`: fetches the reports of other nodes for the overview
 //! - `events`: records the events of the cluster
 //! - `task_yield`: cooperative yielding during long work
+//! - `tick`: the common tick of the periodic tasks
 //! - `dispatch`: handles the requests of other nodes
 //! - `start`: creates a node and starts its tasks
 
@@ -47,4 +48,5 @@ pub mod slots;
 pub mod start;
 pub mod table_client;
 mod task_yield;
+pub mod tick;
 pub mod transport;

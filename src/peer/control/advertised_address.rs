@@ -11,13 +11,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::base::limits::{
     ADVERTISED_ADDRESS_CHECK_MS, ADVERTISED_ADDRESS_PEERS_MAX, ADVERTISED_ADDRESS_START_MS, SEEDS_BACKOFF_MS,
 };
 use crate::peer::gossip::seeds::{self, Resolver, Seed};
 use crate::peer::node::Node;
+use crate::peer::tick;
 use crate::peer::transport::net::Net;
 
 /// Reserved for documentation (RFC 5737), so no host has it. Its route is the default route.
@@ -42,11 +43,9 @@ pub async fn detect(net: &dyn Net, resolver: &dyn Resolver, seeds: &[Seed]) -> O
 
 /// Changes the advertised address when the local one has changed and other nodes are reachable from it.
 pub async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
-    let mut ticks = interval(Duration::from_millis(ADVERTISED_ADDRESS_CHECK_MS));
     // A candidate, and the end of the lease when it was found.
     let mut found: Option<(IpAddr, u64)> = None;
     loop {
-        ticks.tick().await;
         let before = node.local().peer_address().ip();
         let lease_ns = node.hub().cluster.router.lease_until_ns();
         // The members come from the slot table, not from gossip. If another node has taken this node's old
@@ -65,6 +64,7 @@ pub async fn track_changes(node: Arc<Node>, net: Arc<dyn Net>) {
             (Some(ip), _) => Some((ip, lease_ns)),
             (None, _) => None,
         };
+        tick::within_ms(ADVERTISED_ADDRESS_CHECK_MS).await;
     }
 }
 

@@ -2,14 +2,12 @@
 //! their primaries, and its own slots from their replicas. All of them are compared again.
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use crate::cluster::slot_set::SlotSet;
 use crate::peer::node::Node;
+use crate::peer::tick;
 
-/// Time between two checks.
+/// Longest time between two checks.
 const CHECK_MS: u64 = 100;
 /// A smaller change against the boot clock is no step. NTP corrects such errors gradually.
 const STEP_MIN_MS: i64 = 500;
@@ -19,7 +17,7 @@ pub async fn run(node: Arc<Node>) {
     let offset_ms = || node.clock().wall_ms().cast_signed() - node.now_ms().cast_signed();
     let mut known_ms = offset_ms();
     loop {
-        sleep(Duration::from_millis(CHECK_MS)).await;
+        tick::within_ms(CHECK_MS).await;
         let step_ms = offset_ms() - known_ms;
         known_ms += step_ms;
         if step_ms.abs() >= STEP_MIN_MS {

@@ -2,13 +2,10 @@
 //! voters and sends each new slot table to all members.
 //!
 //! Every decision is proposed through Raft, so a former leader does no harm. A failed step is repeated in the
-//! next round. Rounds run every `TICK_MS` and after each change of the slot table.
+//! next round. Rounds run at least every `TICK_MS` and after each change of the slot table.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-use tokio::time::timeout;
 
 use crate::cluster::absences::{Absences, Grace};
 use crate::cluster::id::NodeId;
@@ -20,6 +17,7 @@ use crate::peer::lease::grantor;
 use crate::peer::node::Node;
 use crate::peer::raft::{RaftStatus, ReconfigureOutcome};
 use crate::peer::rpc::message::RpcRequest;
+use crate::peer::tick;
 
 /// Maximum time between two rounds.
 const TICK_MS: u64 = 100;
@@ -71,7 +69,7 @@ pub async fn run(node: Arc<Node>) {
             was_leader = false;
         }
         // Leases expire without an event, so rounds also run periodically.
-        drop(timeout(Duration::from_millis(TICK_MS), table.changed()).await);
+        tick::wait_for(TICK_MS, table.changed()).await;
         // The yield lets `broadcast_table` run first, because paused slots resume only when the new table arrives.
         tokio::task::yield_now().await;
     }

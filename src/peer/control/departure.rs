@@ -18,6 +18,7 @@ use crate::peer::control::linger::Linger;
 use crate::peer::node::Node;
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::table_client::SubmitError;
+use crate::peer::tick;
 
 /// Maximum time between two checks whether this node has to leave.
 const CHECK_MS: u64 = 1_000;
@@ -242,8 +243,7 @@ pub async fn leave_when_drained(node: Arc<Node>) {
             continue;
         }
         let pause_ms = if linger.is_some() { RETRY_MS } else { CHECK_MS };
-        let changed = timeout(Duration::from_millis(pause_ms), tables.changed()).await;
-        if matches!(changed, Ok(Err(_))) {
+        if let Some(Err(_)) = tick::wait_for(pause_ms, tables.changed()).await {
             return;
         }
     }

@@ -6,20 +6,18 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use crate::base::limits::{GOSSIP_RECONNECTS_MAX, GOSSIP_SEED_PERIOD_MS};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::SlotTable;
 use crate::peer::gossip::membership::MembershipView;
 use crate::peer::node::Node;
+use crate::peer::tick;
 
 /// Contacts lost members periodically.
 pub async fn run(node: Arc<Node>) {
     for round in 0.. {
-        sleep(Duration::from_millis(GOSSIP_SEED_PERIOD_MS)).await;
+        tick::within_ms(GOSSIP_SEED_PERIOD_MS).await;
         let table = node.ownership().table();
         let view = node.gossip().view().borrow().clone();
         for (id, address) in silent_members(&table, &view, node.id(), round) {

@@ -2,9 +2,6 @@
 //! announce.
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::timeout;
 
 use crate::cluster::databases::load::DatabaseLoad;
 use crate::cluster::generation::Generation;
@@ -13,6 +10,7 @@ use crate::peer::control::bootstrap::no_leader_reason;
 use crate::peer::gossip::metadata::PeerMetadata;
 use crate::peer::node::Node;
 use crate::peer::table_client::SubmitError;
+use crate::peer::tick;
 
 /// Maximum time between two checks of this node's entry in the slot table.
 const CHECK_MS: u64 = 1_000;
@@ -22,7 +20,7 @@ pub async fn register(node: Arc<Node>) {
     let local = node.local();
     let mut load = DatabaseLoad::default();
     loop {
-        drop(timeout(Duration::from_millis(CHECK_MS), local.registration_requested()).await);
+        tick::wait_for(CHECK_MS, local.registration_requested()).await;
         let table = node.ownership().table();
         if !table.cluster.is_bootstrapped() || local.has_left() {
             continue;

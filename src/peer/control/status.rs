@@ -7,9 +7,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-use tokio::time::sleep;
 
 use crate::base::limits::GOSSIP_FULL_NODES;
 use crate::cluster::forecast::NodeMemory;
@@ -21,11 +18,12 @@ use crate::peer::gossip::membership::MembershipView;
 use crate::peer::node::Node;
 use crate::peer::pubsub_state::PeerQueues;
 use crate::peer::raft::RaftStatus;
+use crate::peer::tick;
 use crate::peer::transport::connections::PeerConnectionState;
 use crate::peer::transport::frame::LinkClass;
 use crate::peer::transport::peer_error::PeerError;
 
-/// Time between two updates of the status.
+/// Longest time between two updates of the status.
 const PERIOD_MS: u64 = 100;
 /// Time without progress after which missing slots and replicas no longer keep a node unready: the cluster may be full.
 const STALL_MS: u64 = 30_000;
@@ -56,7 +54,7 @@ pub async fn publish_status(node: Arc<Node>, queues: Arc<PeerQueues>) {
         }
         copy_gossip_counters(&node);
         node.hub().cluster.set_status(status);
-        sleep(Duration::from_millis(PERIOD_MS)).await;
+        tick::within_ms(PERIOD_MS).await;
     }
 }
 

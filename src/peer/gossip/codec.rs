@@ -24,6 +24,8 @@ const CHITCHAT_HEADER: [u8; 3] = [0x53, 0xb0, 0];
 const SYN: u8 = 0;
 const SYN_ACK: u8 = 1;
 const ACK: u8 = 2;
+/// A delta without blocks.
+const EMPTY_DELTA: [u8; 1] = [0];
 
 /// A gossip message with invalid content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +34,11 @@ pub struct MalformedGossip;
 /// Whether `message` starts an exchange.
 pub fn is_syn(message: &ChitchatMessage) -> bool {
     matches!(message, ChitchatMessage::Syn { .. })
+}
+
+/// Whether `message` ends an exchange without any news. No node waits for it.
+pub fn is_empty_ack(message: &ChitchatMessage) -> bool {
+    *message == ChitchatMessage::Ack { delta: Default::default() }
 }
 
 /// Encodes a message. Returns `None` if the name of a node does not have [`ID_PREFIX_DIGITS`] hex digits.
@@ -89,6 +96,12 @@ fn try_decode(body: &[u8], may_know: impl Fn(&ChitchatId) -> bool) -> Option<Chi
     }
     if matches!(kind, SYN_ACK | ACK) && count_blocks(input)? > GOSSIP_BLOCKS_MAX {
         return None;
+    }
+    // This is the usual response. chitchat would allocate 64 KiB to decode its delta, and the allocator's background
+    // thread would wake to release them.
+    if kind == SYN_ACK && input == EMPTY_DELTA {
+        let digest = Deserializable::deserialize(&mut &plain[CHITCHAT_HEADER.len() + 1..]).ok()?;
+        return Some(ChitchatMessage::SynAck { digest, delta: Default::default() });
     }
     plain.extend_from_slice(input);
     let mut rest = plain.as_slice();

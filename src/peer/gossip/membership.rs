@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -22,7 +23,7 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, FailureDetectorConfig,
 };
 use tokio::sync::{mpsc, watch};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
 use crate::base::limits::{
@@ -34,6 +35,7 @@ use crate::base::rng::Rng;
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::peer::gossip::codec::{self, GOSSIP_TAG, ID_PREFIX_DIGITS};
 use crate::peer::gossip::metadata::{self, MetadataError, NodeMetadata, PeerMetadata};
+use crate::peer::tick;
 use crate::peer::transport::frame::PeerHello;
 use crate::peer::transport::peer_error::PeerError;
 use crate::peer::transport::pool::ConnectionPool;
@@ -240,7 +242,7 @@ struct ChitchatSocket {
 #[async_trait]
 impl Socket for ChitchatSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        if codec::is_syn(&message) && !self.shared.should_initiate() {
+        if codec::is_empty_ack(&message) || codec::is_syn(&message) && !self.shared.should_initiate() {
             return Ok(());
         }
         // Gossip tolerates lost messages.
@@ -346,7 +348,7 @@ impl GossipTask {
     async fn run_until_failure(&mut self, handle: &ChitchatHandle) {
         let mut member = self.shared.metadata.subscribe();
         let mut live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
-        let mut rounds = interval(Duration::from_millis(GOSSIP_PERIOD_MS));
+        let mut next_round = pin!(tick::within_ms(0));
         let mut since_seed_ms = GOSSIP_SEED_PERIOD_MS;
         loop {
             tokio::select! {
@@ -358,7 +360,8 @@ impl GossipTask {
                     self.refresh_view(handle).await;
                 }
                 Some(addr) = self.contacts.recv() => self.start_exchange(handle, addr),
-                _ = rounds.tick() => {
+                () = &mut next_round => {
+                    next_round.set(tick::within_ms(GOSSIP_PERIOD_MS));
                     since_seed_ms += GOSSIP_PERIOD_MS;
                     let is_alone = self.view.borrow().alive().count() < 2;
                     if is_alone || since_seed_ms >= GOSSIP_SEED_PERIOD_MS {

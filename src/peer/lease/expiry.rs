@@ -13,8 +13,9 @@ use crate::cluster::slot_set::SlotSet;
 use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::peer::slots::ownership::SlotOwnership;
+use crate::peer::tick;
 
-/// Period of the checks. A shorter gap between two leases has no consequences: if another node has taken over
+/// Longest time between two checks. A shorter gap between two leases has no consequences: if another node has taken over
 /// slots, the next slot table shows it.
 const CHECK_MS: u64 = 100;
 
@@ -34,7 +35,13 @@ pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodePr
             hub.replication.wake_all();
             ownership.loss_notifier().notify_lost(&SlotSet::all());
         }
-        sleep(Duration::from_millis(CHECK_MS)).await;
+        // The leader's answers need the whole period.
+        let pause = if lease.is_deferred {
+            sleep(Duration::from_millis(CHECK_MS))
+        } else {
+            tick::within_ms(CHECK_MS)
+        };
+        pause.await;
     }
 }
 

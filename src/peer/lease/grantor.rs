@@ -20,6 +20,7 @@
 //! recovered the cluster without its voters, which would still confirm each other. It becomes active again
 //! after [`is_newest_generation`](crate::peer::control::recovery::is_newest_generation) has ruled that out.
 
+use std::iter::from_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,7 @@ use crate::hub::Hub;
 use crate::hub::cluster::counters::increment;
 use crate::peer::raft::Consensus;
 use crate::peer::rpc::message::{LeaseRequest, RpcResponse, voters_digest};
+use crate::peer::tick;
 
 /// Maximum number of confirmations during the shortest lease.
 const CONFIRMATIONS_PER_LEASE: u32 = 20;
@@ -46,7 +48,7 @@ const CONFIRMATIONS_PER_LEASE_LARGE: u32 = 10;
 /// Number of members that makes a cluster large.
 const LARGE_CLUSTER_NODES: usize = 12;
 
-/// Time between two measurements of this process's pauses. Shorter delays of a timer do not count as pauses, because
+/// Longest time between two measurements of this process's pauses. Shorter delays of a timer do not count as pauses, because
 /// the leader still answers in time.
 const PAUSE_CHECK_MS: u64 = 100;
 
@@ -251,7 +253,7 @@ pub fn generation_and_term(consensus: &Consensus) -> LeaderTerm {
 async fn measure_pauses(grantor: Arc<LeaseGrantor>) {
     let mut checked_ns = grantor.clock.boot_ns();
     loop {
-        sleep(Duration::from_millis(PAUSE_CHECK_MS)).await;
+        tick::within_ms(PAUSE_CHECK_MS).await;
         let now_ns = grantor.clock.boot_ns();
         let expected_ns = checked_ns + 2 * PAUSE_CHECK_MS * 1_000_000;
         let pause_ns = now_ns.saturating_sub(expected_ns);
@@ -271,7 +273,14 @@ async fn run_confirmations(
 ) {
     let mut round = Vec::new();
     let table = consensus.table();
-    while requests.recv_many(&mut round, CLUSTER_NODES_MAX).await > 0 {
+    let mut pause = None;
+    while let Some(first) = requests.recv().await {
+        // The rest of the pause is only awaited now, so that its end wakes no idle leader.
+        if let Some(pause) = pause.take() {
+            pause.await;
+        }
+        round.push(first);
+        round.extend(from_fn(|| requests.try_recv().ok()).take(CLUSTER_NODES_MAX));
         let (members, shortest_ns) = {
             let table = table.borrow();
             let shortest_ns = table.present().map(Member::lease_ns).fold(lease_ns, u64::min);
@@ -282,13 +291,12 @@ async fn run_confirmations(
         } else {
             CONFIRMATIONS_PER_LEASE_LARGE
         };
-        let pause = sleep(Duration::from_nanos(shortest_ns) / rounds);
+        pause = Some(sleep(Duration::from_nanos(shortest_ns) / rounds));
         let is_leader = consensus.status().borrow().is_leader;
         let is_confirmed = is_leader && consensus.confirm().await.is_ok();
         for requester in round.drain(..) {
             // The requester may have stopped waiting.
             let _ = requester.send(is_confirmed);
         }
-        pause.await;
     }
 }

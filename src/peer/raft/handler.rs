@@ -1,7 +1,5 @@
 //! Incoming Raft messages: passed to openraft in their generation, or refused.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use super::network::{RaftMessage, RaftReply, RaftRequest, decode_message, encode_reply};
 use super::{Consensus, ConsensusError};
 use crate::cluster::generation::Generation;
@@ -53,7 +51,7 @@ impl Consensus {
         self.note_leader_message(is_leaders, reply.map_err(|error| error.to_string()))
     }
 
-    /// Counts a message of a leader, unless this node knows a later leader.
+    /// Notes a message of a leader, unless this node knows a later leader.
     fn note_leader_message(
         &self,
         is_leaders: bool,
@@ -64,7 +62,7 @@ impl Consensus {
             Err(_) | Ok(RaftReply::Append(openraft::raft::AppendEntriesResponse::HigherVote(_)))
         );
         if is_leaders && !is_late {
-            self.shared.leader_messages.fetch_add(1, Relaxed);
+            self.shared.contact.notify_one();
         }
         reply
     }

@@ -24,12 +24,11 @@ mod types;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
 use openraft::{Config, ReadPolicy, SnapshotPolicy};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::base::limits::{RAFT_LOG_BATCH, RAFT_SNAPSHOT_ENTRIES};
 use crate::base::lock::{Mutex, RwLock};
@@ -66,6 +65,11 @@ impl Timing {
         Duration::from_millis(self.node_timeout_ms.max(Self::MIN_MS))
     }
 
+    /// Longest time between two messages of a leader to each follower.
+    fn heartbeat_ms(self) -> u64 {
+        self.node_timeout().as_millis() as u64 / 10
+    }
+
     /// Time after its last message during which followers trust a leader and refuse other candidates.
     fn leader_lease(self) -> Duration {
         self.node_timeout() * 2 / 5
@@ -78,7 +82,7 @@ impl Timing {
         let total = self.node_timeout().as_millis() as u64;
         Config {
             cluster_name: "larder".to_owned(),
-            heartbeat_interval: total / 10,
+            heartbeat_interval: self.heartbeat_ms(),
             election_timeout_min: total / 5,
             election_timeout_max: total * 2 / 5,
             install_snapshot_timeout: total,
@@ -143,8 +147,8 @@ struct Shared {
     unreachable: Arc<Mutex<BTreeSet<NodeId>>>,
     table: watch::Sender<Arc<SlotTable>>,
     status: watch::Sender<RaftStatus>,
-    /// Number of accepted messages from leaders.
-    leader_messages: Arc<AtomicU64>,
+    /// Notified when a leader's message is accepted, and when a quorum has confirmed this node as the leader.
+    contact: Arc<Notify>,
 }
 
 /// The openraft instance of one generation, and the task that watches its metrics.
@@ -175,12 +179,11 @@ impl Consensus {
         let (id, _) = storage.identity();
         let table = watch::Sender::new(Arc::<SlotTable>::default());
         let status = watch::Sender::new(RaftStatus::default());
-        let leader_messages = Arc::new(AtomicU64::new(0));
+        let contact = Arc::new(Notify::new());
         let parts = CoreParts { id, storage: &storage, transport: &transport, timing, table: &table };
         let raft = RaftRuntime::scope(rng.next_u64(), parts.start()).await?;
         let generation = storage.generation();
-        let watcher =
-            status::watch_metrics(&raft, id, generation, timing, &storage, &status, &leader_messages);
+        let watcher = status::watch_metrics(&raft, id, generation, timing, &storage, &status, &contact);
         let core = RwLock::new(RaftCore { raft, generation, watcher });
         let shared = Shared {
             id,
@@ -194,7 +197,7 @@ impl Consensus {
             unreachable: Arc::default(),
             table,
             status,
-            leader_messages,
+            contact,
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -274,7 +277,10 @@ impl Consensus {
         let raft = self.raft();
         let ensure = self.with_rng_seed(raft.ensure_linearizable(ReadPolicy::ReadIndex));
         match tokio::time::timeout(self.shared.timing.node_timeout(), ensure).await {
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(_)) => {
+                self.shared.contact.notify_one();
+                Ok(())
+            }
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 Err(ConfirmError::NotLeader { leader: self.unless_self(forward.leader_id) })
             }
@@ -397,7 +403,7 @@ impl Consensus {
             shared.timing,
             &shared.storage,
             &shared.status,
-            &shared.leader_messages,
+            &shared.contact,
         );
         let before = self.generation();
         *shared.core.write() = RaftCore { raft, generation, watcher };

@@ -2,18 +2,24 @@
 //!
 //! The leader is a hint, at most one node timeout old: a follower has heard it, or a quorum has answered it.
 //! Decisions that must be right need [`super::Consensus::confirm`].
+//!
+//! openraft checks its timers five times for each heartbeat. That would be most of the wake-ups of an idle node. So its
+//! tick only runs while an election may be due: none is before the leader has been silent for its lease. Otherwise the
+//! task here sends the leader's heartbeats.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, ServerState};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
 
 use crate::cluster::generation::{Generation, Term};
 use crate::cluster::id::NodeId;
+use crate::peer::tick;
 
 use super::Timing;
 use super::storage::RaftStorage;
@@ -43,7 +49,7 @@ pub struct RaftStatus {
     pub failure: Option<String>,
 }
 
-/// Updates `status` until the task is aborted.
+/// Updates `status` and drives the timers of `raft`, until the task is aborted.
 pub(super) fn watch_metrics(
     raft: &Raft,
     id: NodeId,
@@ -51,21 +57,23 @@ pub(super) fn watch_metrics(
     timing: Timing,
     storage: &RaftStorage,
     status: &watch::Sender<RaftStatus>,
-    leader_messages: &Arc<AtomicU64>,
+    contact: &Arc<Notify>,
 ) -> tokio::task::AbortHandle {
     let mut metrics = raft.metrics();
-    let mut liveness = LeaderLiveness {
-        messages: Arc::clone(leader_messages),
-        last_count: leader_messages.load(Relaxed),
-        silent_periods: SILENT_PERIODS,
-    };
+    let raft = raft.clone();
+    let contact = Arc::clone(contact);
     let storage = storage.clone();
     let status = status.clone();
     let task = async move {
-        let mut period = tokio::time::interval(timing.leader_lease() / SILENT_PERIODS);
+        let mut is_heard = false;
+        let mut silence = pin!(sleep(timing.leader_lease()));
+        let mut period = pin!(tick::within_ms(timing.heartbeat_ms()));
         loop {
             let latest = metrics.borrow_watched().clone();
-            let next = summarize(&latest, id, generation, timing, &storage, liveness.is_alive());
+            let next = summarize(&latest, id, generation, timing, &storage, is_heard);
+            raft.runtime_config().tick(needs_tick(&latest, &next, id));
+            let is_leader = next.is_leader;
+            let has_learners = !next.learners.is_empty();
             let failed = latest.running_state.is_err();
             status.send_if_modified(|status| {
                 let differs = *status != next;
@@ -78,8 +86,24 @@ pub(super) fn watch_metrics(
             }
             tokio::select! {
                 biased;
+                () = contact.notified() => {
+                    is_heard = true;
+                    silence.set(sleep(timing.leader_lease()));
+                    // A confirmation was a heartbeat to each voter.
+                    if !has_learners {
+                        period.set(sleep(Duration::from_millis(timing.heartbeat_ms())));
+                    }
+                }
+                () = &mut silence, if is_heard => is_heard = false,
+                // No event announces a failure of the storage, so the status is also updated without messages.
+                () = &mut period, if is_leader || !is_heard => {
+                    period.set(tick::within_ms(timing.heartbeat_ms()));
+                    if is_leader {
+                        // It fails only if Raft has stopped, which the metrics show.
+                        let _ = raft.trigger().heartbeat().await;
+                    }
+                }
                 changed = metrics.changed() => if changed.is_err() { return },
-                _ = period.tick() => liveness.tick(),
             }
         }
     };
@@ -105,30 +129,13 @@ fn log_changes(before: &RaftStatus, now: &RaftStatus, storage: &RaftStorage) {
     }
 }
 
-/// Periods without a message after which a leader counts as silent. Together they last one leader lease.
-const SILENT_PERIODS: u32 = 4;
-
-/// Detects whether messages of a leader arrive.
-struct LeaderLiveness {
-    messages: Arc<AtomicU64>,
-    last_count: u64,
-    silent_periods: u32,
-}
-
-impl LeaderLiveness {
-    fn tick(&mut self) {
-        self.silent_periods += 1;
-    }
-
-    fn is_alive(&mut self) -> bool {
-        let count = self.messages.load(Relaxed);
-        if count != self.last_count {
-            self.last_count = count;
-            self.silent_periods = 0;
-        }
-        // The first period may be a short one.
-        self.silent_periods <= SILENT_PERIODS
-    }
+/// Whether this node may have to start an election, or leads without a quorum.
+fn needs_tick(metrics: &Metrics, status: &RaftStatus, id: NodeId) -> bool {
+    // A voter may campaign until its removal is committed. The only voter does so at once.
+    let may_campaign =
+        status.is_voter || metrics.committed_membership_config.voter_ids().any(|voter| voter == id);
+    let needs_leader = status.leader.is_none() || status.voters == [id];
+    !status.is_leader && (metrics.state == ServerState::Leader || may_campaign && needs_leader)
 }
 
 fn summarize(
