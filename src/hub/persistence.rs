@@ -42,6 +42,8 @@ pub struct Persistence {
     /// While loading: all keys of the slots below this number are in memory.
     loaded_slots: AtomicU16,
     status: Mutex<PersistenceStatus>,
+    /// [`Self::notify`] was called since the last wait ended.
+    has_request: Mutex<bool>,
     requested: Condvar,
     /// Held during a walk over the keys, of which only one may run.
     pub walk_turn: Mutex<()>,
@@ -298,12 +300,15 @@ impl Persistence {
 
     /// Wakes the thread that starts the requested work.
     pub fn notify(&self) {
+        *self.has_request.lock() = true;
         self.requested.notify_all();
     }
 
-    /// Waits for [`Self::notify`], at most for `limit`. A request just before the call waits that long.
+    /// Waits for [`Self::notify`], at most for `limit`.
     pub fn wait_for_request(&self, limit: Duration) {
-        self.requested.wait_for(&mut self.status(), limit);
+        let mut has_request = self.has_request.lock();
+        self.requested.wait_while_for(&mut has_request, |has_request| !*has_request, limit);
+        *has_request = false;
     }
 
     /// Requests a snapshot in `dir`. Returns the number of attempts at its end, or `None` if one is running.

@@ -19,8 +19,10 @@ use crate::persistence::redis::serve;
 use crate::persistence::save::SaveOptions;
 use crate::persistence::upgrade::Program;
 
-/// Longest time between two checks.
-const CHECK: Duration = Duration::from_millis(100);
+/// Longest time between two checks. The conditions of `save` are in seconds.
+const CHECK: Duration = Duration::from_secs(1);
+/// The same while a request may wait for the end of a thread, which sends no notification.
+const THREAD_CHECK: Duration = Duration::from_millis(100);
 /// Pause after a failed snapshot before `save` starts another, as in Redis.
 const RETRY_MS: u64 = 5_000;
 
@@ -80,7 +82,7 @@ impl Jobs {
             self.start_senders();
             self.start_replication();
             self.start_upgrade();
-            self.hub.persistence.wait_for_request(CHECK);
+            self.hub.persistence.wait_for_request(if self.awaits_thread() { THREAD_CHECK } else { CHECK });
         }
         let replication = self.replication.map(|(thread, link)| {
             link.progress.is_cancelled.store(true, Ordering::Release);
@@ -90,6 +92,13 @@ impl Jobs {
         for thread in self.save.into_iter().chain(self.senders).chain(replication) {
             let _ = thread.join();
         }
+    }
+
+    /// Whether a snapshot is running, or the replication of the next primary has yet to start.
+    fn awaits_thread(&self) -> bool {
+        let primary = self.hub.persistence.status().primary.clone();
+        let is_started = |link| self.replication.as_ref().is_some_and(|(_, known)| Arc::ptr_eq(known, &link));
+        self.save.is_some() || !primary.is_none_or(is_started)
     }
 
     /// Whether the conditions of `save` ask for a snapshot. After FLUSHALL they do at once, so that a crash does not bring
@@ -112,7 +121,8 @@ impl Jobs {
             return;
         };
         let now_ms = self.hub.clock.wall_ms();
-        if self.save.as_ref().is_some_and(|thread| !thread.is_finished()) {
+        self.save.take_if(|thread| thread.is_finished());
+        if self.save.is_some() {
             return;
         }
         if self.needs_snapshot(now_ms) {

@@ -76,6 +76,7 @@ fn flushall(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let databases = if cx.is_cluster_client() { 1 } else { cx.worker.config().databases as usize };
     flush(cx, args, 0..databases)?;
     cx.hub.persistence.status().save.is_flushed = true;
+    cx.hub.persistence.notify();
     Ok(())
 }
 
