@@ -41,6 +41,8 @@
 //! - TLS: `config/tls.rs`, `server/net/tls.rs`
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`
 //! - reads of a hot key do not exclude each other: `command/dispatch/locks/hot_reads.rs`
+//! - the worker of a connection: `server/net/listener.rs` chooses it, `server/balance.rs` moves busy connections
+//! - periodic work, and the rest of idle workers: `server/timer.rs`; on the thread of a cluster node: `peer/tick.rs`
 //! - MOVED, CROSSSLOT and CLUSTERDOWN: `command/dispatch/route.rs` decides with `cluster/routing.rs`
 //! - replies that wait for replicas: `command/dispatch/acks.rs` and the rule in a command's row, then
 //!   `server/connection/held.rs`

@@ -147,10 +147,14 @@ impl Hub {
         has_share
     }
 
-    /// A worker's periodic share of the work for client tracking. `worker` is its index among all `workers`.
+    /// Follows the maintenance of a worker's shards: publishes its events, and does that worker's share of the work for
+    /// client tracking.
     ///
-    /// Costs almost nothing while no client tracks. The caller holds no lock.
-    pub fn maintain_tracking(&self, worker: usize, workers: usize, now_ms: u64) {
+    /// Costs almost nothing while no client subscribes to events or tracks. The caller holds no lock.
+    pub fn finish_maintenance(&self, worker: usize, now_ms: u64) {
+        if self.keyspace.has_events() {
+            self.keyspace_events.publish_store_events(&self.keyspace);
+        }
         if !self.tracking.needs_maintenance() {
             return;
         }
@@ -160,7 +164,7 @@ impl Hub {
         self.tracking.maintain(
             &self.keyspace,
             worker,
-            workers,
+            self.stats.workers.len(),
             usize::try_from(max_keys).unwrap_or(usize::MAX),
             &mut pending,
         );

@@ -100,6 +100,7 @@ catalog! {
     ACCEPTED = Counter "larder_connections_accepted_total" [] "Connections accepted.";
     REJECTED = Counter "larder_connections_rejected_total" []
         "Connections rejected because of maxclients or protected mode.";
+    CONNECTIONS_MOVED = Counter "larder_connections_moved_total" [] "Busy connections moved from a loaded worker to an idle one.";
     CLIENTS_DISCONNECTED = Counter "larder_clients_disconnected_total" ["reason"]
         "Clients disconnected for exceeding a buffer limit: unread replies (output), unprocessed requests \
          (query) or maxmemory-clients (memory).";

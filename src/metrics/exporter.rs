@@ -326,6 +326,7 @@ impl Exporter {
             (&catalog::MISSES, totals.keyspace_misses),
             (&catalog::ACCEPTED, totals.connections_opened),
             (&catalog::REJECTED, totals.connections_rejected),
+            (&catalog::CONNECTIONS_MOVED, totals.connections_moved_out),
             (&catalog::RECEIVED, totals.net_input_bytes),
             (&catalog::SENT, totals.net_output_bytes),
             (&catalog::ERROR_REPLIES, totals.error_replies),

@@ -139,6 +139,10 @@ counters! {
     connections_opened;
     /// Connections closed.
     connections_closed;
+    /// Connections taken over from a loaded worker.
+    connections_moved_in;
+    /// Connections given to an idle worker.
+    connections_moved_out;
     /// Connections rejected because of maxclients or protected mode.
     connections_rejected;
     /// Clients disconnected for too many unread replies.
@@ -166,8 +170,8 @@ impl WorkerStats {
     /// Connections currently open on this worker.
     pub fn connections(&self) -> u64 {
         // Reading `closed` first keeps the difference from becoming negative while connections open and close.
-        let closed = self.connections_closed.get();
-        self.connections_opened.get().saturating_sub(closed)
+        let closed = self.connections_closed.get() + self.connections_moved_out.get();
+        (self.connections_opened.get() + self.connections_moved_in.get()).saturating_sub(closed)
     }
 }
 

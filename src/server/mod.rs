@@ -1,11 +1,13 @@
 //! Server: sockets, tasks and timers for clients. The worker that owns a connection executes its commands in
 //! place. This layer does not know what a command means.
 //!
-//! Threads: one accepts connections and runs the shutdown, `threads` workers serve clients, and one runs long
-//! scripts.
+//! Threads: one accepts connections and runs the shutdown, `threads` workers serve clients, one runs long
+//! scripts, and one does the periodic work.
 //!
 //! - [`net`]: listeners, client sockets, the HTTP port, and the limit of file descriptors.
 //! - [`worker`]: a thread with its runtime and connections.
+//! - [`timer`]: the thread for periodic work, which lets idle workers sleep.
+//! - [`balance`]: moves busy connections from a loaded worker to an idle one.
 //! - [`connection`]: reads requests, executes them and writes replies.
 //! - [`gateway`]: forwards requests to other nodes, for clients without cluster support.
 //! - [`pubsub_delivery`]: delivers messages published on other nodes.
@@ -15,6 +17,7 @@
 //! - [`shutdown`]: signals, the final drain, and the end of all connections.
 //! - [`yield_task`]: cooperative yielding between tasks.
 
+pub mod balance;
 pub mod connection;
 pub mod gateway;
 pub mod net;
@@ -23,13 +26,14 @@ pub mod replacement;
 pub mod script_thread;
 pub mod shutdown;
 pub mod threads;
+pub mod timer;
 pub mod worker;
 pub mod yield_task;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::mpsc::sync_channel;
 
 use anyhow::Context;
 use tokio::runtime::Builder;
@@ -43,10 +47,10 @@ use crate::config::Config;
 use crate::hub::Hub;
 use crate::hub::persistence::Ending;
 use crate::hub::shutdown_signal::ShutdownMode;
-use crate::server::net::listener::{Acceptor, BoundListener, WorkerHandle};
+use crate::server::net::listener::{Acceptor, BoundListener};
 use crate::server::replacement::InheritedState;
 use crate::server::threads::Threads;
-use crate::server::worker::WorkerConfig;
+use crate::server::worker::{WorkerConfig, WorkerHandle};
 
 /// Running server. Dropping it stops all threads and waits for them.
 pub struct Server {
@@ -80,23 +84,29 @@ impl Server {
 
     fn start_threads(&self, bound: Vec<BoundListener>) -> io::Result<()> {
         let (stop, stopped) = watch::channel(false);
-        let mut workers = Vec::new();
-        for index in 0..self.hub.stats.workers.len() {
-            let (sender, queue) = mpsc::channel(HANDOFF_MAX);
-            let connections = Arc::new(AtomicUsize::new(0));
+        let (resumed, resumptions) = sync_channel(1);
+        let (senders, queues): (Vec<_>, Vec<_>) =
+            self.hub.stats.workers.iter().map(|_| mpsc::channel(HANDOFF_MAX)).unzip();
+        let workers: Arc<[WorkerHandle]> = senders.into_iter().map(WorkerHandle::new).collect();
+        for (index, queue) in queues.into_iter().enumerate() {
             let config = WorkerConfig {
                 index,
                 hub: Arc::clone(&self.hub),
-                connections: Arc::clone(&connections),
+                workers: Arc::clone(&workers),
                 queue,
-                queue_sender: sender.downgrade(),
+                resumed: resumed.clone(),
                 stop: stopped.clone(),
                 threads: Arc::clone(&self.threads),
                 inherited: InheritedState::default(),
             };
-            workers.push(WorkerHandle { connections, queue: sender });
             self.threads.spawn(format!("larder-{index}"), move || worker::run(config))?;
         }
+        let hub = Arc::clone(&self.hub);
+        let handles = Arc::clone(&workers);
+        self.threads.spawn("larder-timer".to_owned(), move || {
+            timer::run(&hub, &handles, &resumptions, &stopped);
+            Ok(())
+        })?;
         let hub = Arc::clone(&self.hub);
         let requests = self.hub.scripting.running.open_offload_queue();
         self.threads.spawn("larder-scripts".to_owned(), move || {
@@ -108,7 +118,7 @@ impl Server {
         let threads = Arc::clone(&self.threads);
         self.acceptor.spawn("larder-accept".to_owned(), move || {
             let mut drained_since_ns = hub.clock.mono_ns();
-            let outcome = accept(&hub, bound, &kept, workers, &mut drained_since_ns);
+            let outcome = accept(&hub, bound, &kept, &workers, &mut drained_since_ns);
             stop.send_replace(true);
             hub.scripting.running.close_offload_queue();
             shutdown::wait_for_threads(&hub, &threads, drained_since_ns);
@@ -147,7 +157,7 @@ fn accept(
     hub: &Arc<Hub>,
     mut bound: Vec<BoundListener>,
     kept: &Mutex<Vec<TcpListener>>,
-    workers: Vec<WorkerHandle>,
+    workers: &Arc<[WorkerHandle]>,
     drained_since_ns: &mut u64,
 ) -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
@@ -158,10 +168,10 @@ fn accept(
             let mut duplicates: Vec<TcpListener> =
                 bound.iter().filter_map(BoundListener::duplicate).collect();
             for listener in bound {
-                acceptors.spawn(Acceptor::new(Arc::clone(hub), workers.clone()).run(listener));
+                acceptors.spawn(Acceptor::new(Arc::clone(hub), Arc::clone(workers)).run(listener));
             }
             let links = hub.cluster.gateway_links.listen();
-            acceptors.spawn(Acceptor::new(Arc::clone(hub), workers.clone()).run_links(links));
+            acceptors.spawn(Acceptor::new(Arc::clone(hub), Arc::clone(workers)).run_links(links));
             let outcome = tokio::select! {
                 () = hub.shutdown_signal.wait_requested(ShutdownMode::Graceful) => Ok(()),
                 Some(Ok(Err(error))) = acceptors.join_next() => Err(error),

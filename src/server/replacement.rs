@@ -35,7 +35,7 @@ use crate::server::connection::scratch::WorkerContext;
 use crate::server::connection::transfer::{ConnectionSlot, HandoffTiming};
 use crate::server::net::listener::Handoff;
 use crate::server::threads::Threads;
-use crate::server::worker::{self, WorkerConfig};
+use crate::server::worker::{self, WorkerConfig, WorkerHandle};
 
 type BackgroundTask = RefCell<Option<Pin<Box<dyn Future<Output = ()>>>>>;
 
@@ -55,7 +55,12 @@ pub struct WorkerThread {
     stop: watch::Receiver<bool>,
     /// Accepted connections; `None` after the replacement.
     queue: RefCell<Option<mpsc::Receiver<Handoff>>>,
-    queue_sender: mpsc::WeakSender<Handoff>,
+    /// All workers, by their index.
+    pub(super) workers: Arc<[WorkerHandle]>,
+    /// See [`WorkerConfig::resumed`].
+    pub(super) resumed: SyncSender<()>,
+    /// A connection was polled in this round of the client checks.
+    pub(super) is_active: Cell<bool>,
     background_tasks: RefCell<Vec<Weak<BackgroundTask>>>,
     is_replaced: Cell<bool>,
     /// A replacement has failed, and the log says so.
@@ -72,13 +77,16 @@ impl WorkerThread {
         threads: Arc<Threads>,
         stop: watch::Receiver<bool>,
         queue: mpsc::Receiver<Handoff>,
-        queue_sender: mpsc::WeakSender<Handoff>,
+        workers: Arc<[WorkerHandle]>,
+        resumed: SyncSender<()>,
     ) -> Self {
         Self {
             threads,
             stop,
             queue: RefCell::new(Some(queue)),
-            queue_sender,
+            workers,
+            resumed,
+            is_active: Cell::new(false),
             background_tasks: RefCell::default(),
             is_replaced: Cell::new(false),
             has_failed: Cell::new(false),
@@ -165,9 +173,9 @@ impl WorkerContext {
         let config = WorkerConfig {
             index: self.index,
             hub: Arc::clone(&self.hub),
-            connections: Arc::clone(&self.connection_count),
+            workers: Arc::clone(&self.thread.workers),
             queue,
-            queue_sender: self.thread.queue_sender.clone(),
+            resumed: self.thread.resumed.clone(),
             stop: self.thread.stop.clone(),
             threads: Arc::clone(&self.thread.threads),
             inherited,
@@ -219,10 +227,8 @@ impl WorkerContext {
             self.thread.connection_left.notified().await;
             let returning = self.thread.returning.take();
             for connection in returning {
-                // Without a sender or receiver the server is stopping.
-                if let Some(queue) = self.thread.queue_sender.upgrade() {
-                    drop(queue.send(connection).await);
-                }
+                // Without a receiver the server is stopping.
+                drop(self.handle().queue.send(connection).await);
             }
             // While this thread waited for room in the queue, another connection may have returned.
             let has_left = |entry: &Weak<ConnectionSlot>| entry.upgrade().is_none_or(|slot| slot.is_empty());

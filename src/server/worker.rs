@@ -3,17 +3,20 @@
 //!
 //! Buffers and clock readings that a connection needs only during a poll belong to the worker, in `Scratch`.
 //! So an idle connection costs little more than its socket. No borrow of them may live across an await.
+//!
+//! A worker has no timer while it rests. It is then woken by its sockets, or by the [timer thread](super::timer).
 
 use std::future::poll_fn;
 use std::io;
 use std::mem;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::sleep;
 use tracing::warn;
@@ -21,13 +24,14 @@ use tracing::warn;
 use crate::base::limits::{
     CLIENT_CHECK_PERIOD_MS, CLIENT_CHECK_SLICES, CLOSE_LINGER_MS, WAKE_BATCH, YIELDS_PER_TICK,
 };
+use crate::base::lock::Mutex;
 use crate::command::core::context::WorkerLocal;
 use crate::command::scripting;
 use crate::hub::Hub;
 use crate::hub::clients::{flag, signal};
 use crate::hub::purge::PurgeProgress;
 use crate::hub::security::audit::AuditEvent;
-use crate::hub::stats::rates::Throughput;
+use crate::server::balance::Balancer;
 use crate::server::connection::Connection;
 use crate::server::connection::scratch::{ClientGuard, WorkerContext};
 use crate::server::connection::transfer::{ConnectionSlot, ConnectionTask};
@@ -37,20 +41,51 @@ use crate::server::net::stream::ClientStream;
 use crate::server::pubsub_delivery;
 use crate::server::replacement::InheritedState;
 use crate::server::threads::Threads;
+use crate::server::timer::Rest;
 use crate::store::maintenance::MaintenanceLoop;
 
 /// Pause before a worker tries again to advance a purge.
 const PURGE_RETRY: Duration = Duration::from_millis(1);
 
+/// The part of a worker that other threads use. Aligned like its counters, so that no two workers share a cache line.
+#[repr(align(128))]
+pub struct WorkerHandle {
+    /// Connections for the worker to serve.
+    pub queue: mpsc::Sender<Handoff>,
+    /// Number of connections that the worker has or will get.
+    pub connections: AtomicUsize,
+    /// See [`balance`](super::balance).
+    pub load_permille: AtomicU64,
+    /// Notified when one of the worker's shards needs maintenance.
+    pub backlog: Notify,
+    pub rest: Mutex<Option<Rest>>,
+    pub rest_ended: Notify,
+}
+
+impl WorkerHandle {
+    /// The handle of a worker that receives from `queue`.
+    pub fn new(queue: mpsc::Sender<Handoff>) -> Self {
+        Self {
+            queue,
+            connections: AtomicUsize::new(0),
+            load_permille: AtomicU64::new(0),
+            backlog: Notify::new(),
+            rest: Mutex::new(None),
+            rest_ended: Notify::new(),
+        }
+    }
+}
+
 /// Parameters of a worker, which are sent to its thread.
 pub struct WorkerConfig {
     pub index: usize,
     pub hub: Arc<Hub>,
-    pub connections: Arc<AtomicUsize>,
+    /// All workers, by their index.
+    pub workers: Arc<[WorkerHandle]>,
     /// Accepted connections.
     pub queue: mpsc::Receiver<Handoff>,
-    /// The other end of `queue`.
-    pub queue_sender: mpsc::WeakSender<Handoff>,
+    /// Tells the timer thread that the worker has ended its rest.
+    pub resumed: SyncSender<()>,
     /// Becomes true when the worker must stop, even with open connections.
     pub stop: watch::Receiver<bool>,
     pub threads: Arc<Threads>,
@@ -110,9 +145,39 @@ async fn accept_connections(context: Rc<WorkerContext>) {
 }
 
 impl WorkerContext {
+    /// The part of this worker that other threads use.
+    pub(super) fn handle(&self) -> &WorkerHandle {
+        &self.thread.workers[self.index]
+    }
+
+    /// Call it whenever a connection is polled. It ends the worker's rest.
+    #[inline]
+    pub(super) fn note_activity(&self) {
+        if !self.thread.is_active.get() {
+            self.become_active();
+        }
+    }
+
+    #[cold]
+    fn become_active(&self) {
+        self.thread.is_active.set(true);
+        self.handle().rest_ended.notify_waiters();
+    }
+
+    /// Waits until a connection is polled, or the timer thread finds that the rest has ended.
+    async fn rest(&self, rest: Rest) {
+        let handle = self.handle();
+        let ended = handle.rest_ended.notified();
+        handle.load_permille.store(0, Ordering::Relaxed);
+        *handle.rest.lock() = Some(rest);
+        ended.await;
+    }
+
     fn start_connection(self: &Rc<Self>, handoff: Handoff) {
         let Handoff { socket, client, origin } = handoff;
         let guard = ClientGuard { context: Rc::clone(self), client: Arc::clone(&client), has_moved: false };
+        let has_changed_worker = client.worker.swap(self.index, Ordering::Relaxed) != self.index;
+        self.stats.borrow().connections_moved_in.add(u64::from(has_changed_worker));
         let connection = match (ClientStream::register(socket), origin) {
             (Ok(stream), HandoffOrigin::Accepted(listener_kind)) => {
                 self.stats.borrow().connections_opened.add(1);
@@ -127,7 +192,7 @@ impl WorkerContext {
                 return;
             }
         };
-        let slot = ConnectionSlot::new(connection);
+        let slot = ConnectionSlot::new(connection, has_changed_worker.then(|| self.hub.clock.mono_ns()));
         self.connections.borrow_mut().push_back(Rc::downgrade(&slot));
         spawn_local(ConnectionTask(slot));
     }
@@ -150,48 +215,74 @@ impl WorkerContext {
     }
 
     /// Checks one of [`CLIENT_CHECK_SLICES`] parts of the connections. Closes those that are idle, closing,
-    /// unauthenticated or over their output limit for too long.
-    fn enforce_client_limits(&self, now_ms: u64) {
+    /// unauthenticated or over their output limit for too long. Returns the time until which those connections need no
+    /// further check, unless they are polled.
+    fn enforce_client_limits(&self, now_ms: u64) -> u64 {
         let config = self.hub.config.load();
         let timeout_ms = config.timeout.saturating_mul(1000);
         let auth_ms = config.auth_timeout * 1000;
         let memory_bytes = config.clients_limit_bytes();
         let limits = &config.client_output_buffer_limit;
         let mut connections = self.connections.borrow_mut();
+        let mut due_ms = u64::MAX;
         for _ in 0..connections.len().div_ceil(CLIENT_CHECK_SLICES) {
-            let Some(entry) = connections.pop_front() else { return };
+            let Some(entry) = connections.pop_front() else { break };
             let Some(slot) = entry.upgrade() else { continue };
             let client = &slot.client;
             let idle_ms = client.idle_ms(now_ms);
             let may_be_idle =
                 client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK | flag::IMPORT_SOURCE);
-            let is_late = auth_ms > 0 && client.has(flag::STRANGER) && now_ms > client.connected_ms + auth_ms;
+            let can_time_out = timeout_ms > 0 && !may_be_idle;
+            let must_log_in = auth_ms > 0 && client.has(flag::STRANGER);
+            let is_late = must_log_in && now_ms > client.connected_ms + auth_ms;
             self.hub.update_client_share(client, memory_bytes);
             if is_late {
                 self.hub.audit(client, AuditEvent::Denial, "did not authenticate within auth-timeout");
             }
             if is_late || client.has(flag::CLOSING) && idle_ms > CLOSE_LINGER_MS {
                 client.kill();
-            } else if timeout_ms > 0 && idle_ms > timeout_ms && !may_be_idle {
+            } else if can_time_out && idle_ms > timeout_ms {
                 client.signal(signal::IDLE);
             } else if client.exceeds_output_limit(client.unsent_bytes(), client.output_limit(limits), now_ms)
             {
                 client.kill_for_output_limit();
             }
+            if client.has(flag::CLOSING) || client.unsent_bytes() > 0 {
+                due_ms = now_ms;
+            }
+            if must_log_in {
+                due_ms = due_ms.min(client.connected_ms + auth_ms);
+            }
+            if can_time_out {
+                due_ms = due_ms.min(now_ms.saturating_add(timeout_ms.saturating_sub(idle_ms)));
+            }
             connections.push_back(entry);
         }
+        due_ms
     }
 }
 
+/// Checks all connections and balances the load, in rounds of a second. After a round without activity, the worker rests.
 async fn run_client_checks(context: Rc<WorkerContext>) {
+    let hub = &context.hub;
+    let mut balancer = Balancer::new(&context);
     loop {
-        sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
-        context.enforce_client_limits(context.hub.clock.wall_ms());
-        if context.index == 0 {
-            context.hub.check_memory();
-            context.hub.record_floods(false);
+        if context.handle().rest.lock().take().is_some() {
+            // If the channel is full, the timer thread is about to wake anyway.
+            let _ = context.thread.resumed.try_send(());
+            balancer = Balancer::new(&context);
         }
-        context.end_remaining_subscriptions().await;
+        context.thread.is_active.set(false);
+        let mut rest = Rest { until_ms: u64::MAX, config_version: hub.config.version() };
+        for _ in 0..CLIENT_CHECK_SLICES {
+            sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
+            rest.until_ms = rest.until_ms.min(context.enforce_client_limits(hub.clock.wall_ms()));
+            context.end_remaining_subscriptions().await;
+        }
+        balancer.balance(&context);
+        if !context.thread.is_active.get() && hub.clock.wall_ms() < rest.until_ms {
+            context.rest(rest).await;
+        }
     }
 }
 
@@ -204,35 +295,31 @@ async fn run_wake_queue(context: Rc<WorkerContext>) {
     }
 }
 
-/// Runs this worker's share of the store's maintenance: expiration, eviction and defragmentation.
+/// Works off the backlog that the timer thread finds in this worker's shards: expiration, eviction and defragmentation.
 async fn run_maintenance(context: Rc<WorkerContext>) {
-    let mut maintenance = MaintenanceLoop::new(context.index, context.hub.stats.workers.len());
+    let hub = &context.hub;
+    let mut maintenance = MaintenanceLoop::new(context.index, hub.stats.workers.len());
     loop {
-        if context.hub.process.background_paused.load(Ordering::Relaxed) {
-            sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
-            continue;
-        }
-        let now_ms = context.hub.clock.wall_ms();
-        let started_ns = context.hub.clock.mono_ns();
-        let clock = || context.hub.clock.mono_ns();
-        let may_remove = || context.hub.clients.paused(now_ms).is_none();
-        let pause_ms = maintenance.tick(&context.hub.keyspace, now_ms, clock, may_remove);
-        if context.hub.keyspace.has_events() {
-            context.hub.keyspace_events.publish_store_events(&context.hub.keyspace);
-        }
-        context.hub.maintain_tracking(context.index, context.hub.stats.workers.len(), now_ms);
-        let elapsed_ns = context.hub.clock.mono_ns().saturating_sub(started_ns);
-        let threshold_ms = context.hub.config.load().latency_monitor_threshold;
-        context.hub.stats.latency.record("expire-cycle", threshold_ms, elapsed_ns, now_ms);
-        context.hub.stats.rates.sample(now_ms, || throughput(&context.hub));
-        match pause_ms {
-            // The runtime polls the sockets in between.
-            0 => {
-                for _ in 0..YIELDS_PER_TICK {
-                    yield_now().await;
+        context.handle().backlog.notified().await;
+        while !hub.process.background_paused.load(Ordering::Relaxed) {
+            let now_ms = hub.clock.wall_ms();
+            let started_ns = hub.clock.mono_ns();
+            let may_remove = || hub.clients.paused(now_ms).is_none();
+            let pause_ms = maintenance.tick(&hub.keyspace, now_ms, || hub.clock.mono_ns(), may_remove);
+            hub.finish_maintenance(context.index, now_ms);
+            let elapsed_ns = hub.clock.mono_ns().saturating_sub(started_ns);
+            let threshold_ms = hub.config.load().latency_monitor_threshold;
+            hub.stats.latency.record("expire-cycle", threshold_ms, elapsed_ns, now_ms);
+            match pause_ms {
+                None => break,
+                // The runtime polls the sockets in between.
+                Some(0) => {
+                    for _ in 0..YIELDS_PER_TICK {
+                        yield_now().await;
+                    }
                 }
+                Some(pause_ms) => sleep(Duration::from_millis(pause_ms)).await,
             }
-            _ => sleep(Duration::from_millis(pause_ms)).await,
         }
     }
 }
@@ -249,13 +336,4 @@ async fn run_purges(context: Rc<WorkerContext>) {
             PurgeProgress::Finished => drop(additions.changed().await),
         }
     }
-}
-
-/// Sums the statistics of all workers.
-fn throughput(hub: &Hub) -> Throughput {
-    hub.stats.threads().fold(Throughput::default(), |sum, stats| Throughput {
-        commands: sum.commands + stats.commands_processed.get() as f64,
-        input_bytes: sum.input_bytes + stats.net_input_bytes.get() as f64,
-        output_bytes: sum.output_bytes + stats.net_output_bytes.get() as f64,
-    })
 }

@@ -6,6 +6,8 @@
 //! the time on clients pauses for a millisecond. Maintenance then takes at most about half of its time.
 //!
 //! Housekeeping alone is not urgent: its ticks are a tenth as long, with a pause after each.
+//!
+//! The cycle ends when no work remains. [`visit_shards`] finds out when it must start again.
 
 use super::keyspace::{Backlog, Keyspace};
 
@@ -19,9 +21,33 @@ const SLICES_MAX: usize = 1024;
 const TICKS_PER_REST: u32 = 32;
 /// Time spent on clients during those ticks from which the pause takes place.
 const REST_SERVED_NS: u64 = TICKS_PER_REST as u64 * TICK_NS / 5;
-/// Interval of ticks without work, and the shortest pause while work remains.
-const IDLE_INTERVAL_MS: u64 = 50;
+/// The shortest pause while work remains.
 const REST_MS: u64 = 1;
+
+/// Runs one slice on each shard of `worker` among `workers`, until one has more work. Returns whether that happened. The
+/// worker's [`MaintenanceLoop`] must then run.
+pub fn visit_shards(
+    keyspace: &Keyspace,
+    worker: usize,
+    workers: usize,
+    now_ms: u64,
+    may_remove: impl Fn() -> bool,
+) -> bool {
+    let mut shards = (worker..keyspace.shards()).step_by(workers);
+    shards.any(|shard| keyspace.maintain(shard, now_ms, may_remove()) != Backlog::None)
+}
+
+/// No key or hash field expires before this time. It is 0 if a shard is busy.
+pub fn next_expiry_ms(keyspace: &Keyspace) -> u64 {
+    let mut next_ms = u64::MAX;
+    for number in 0..keyspace.shards() {
+        let Some(shard) = keyspace.try_lock(number) else { return 0 };
+        for (_, db) in shard.dbs() {
+            next_ms = next_ms.min(db.expiry.next_ms()).min(db.field_expiry.next_ms());
+        }
+    }
+    next_ms
+}
 
 /// One worker's maintenance state. The shards are distributed among the workers.
 #[derive(Debug)]
@@ -43,7 +69,8 @@ impl MaintenanceLoop {
         Self { shard: worker, worker, workers, idle_shards: 0, ticks: 0, served_ns: 0, ended_ns: 0 }
     }
 
-    /// Runs one tick. Returns the milliseconds until the next one; 0 means as soon as waiting clients are served.
+    /// Runs one tick. Returns the milliseconds until the next one; 0 means as soon as waiting clients are served,
+    /// and `None` that no work remains.
     /// `may_remove` is asked before each slice: while it returns false, nothing expires or is evicted. `mono_ns`
     /// must be a monotonic clock.
     pub fn tick(
@@ -52,7 +79,7 @@ impl MaintenanceLoop {
         now_ms: u64,
         mono_ns: impl Fn() -> u64,
         may_remove: impl Fn() -> bool,
-    ) -> u64 {
+    ) -> Option<u64> {
         let began_ns = mono_ns();
         let mut longest_ns = HOUSEKEEPING_NS;
         if self.ticks > 0 {
@@ -64,7 +91,7 @@ impl MaintenanceLoop {
                 self.idle_shards = 0;
                 self.ticks = 0;
                 self.served_ns = 0;
-                return IDLE_INTERVAL_MS;
+                return None;
             }
             match keyspace.maintain(self.shard, now_ms, may_remove()) {
                 Backlog::None => self.idle_shards += 1,
@@ -84,14 +111,14 @@ impl MaintenanceLoop {
             }
         }
         if longest_ns == HOUSEKEEPING_NS {
-            return REST_MS;
+            return Some(REST_MS);
         }
         self.ticks += 1;
         if self.ticks < TICKS_PER_REST {
-            return 0;
+            return Some(0);
         }
         self.ticks = 0;
-        if std::mem::take(&mut self.served_ns) > REST_SERVED_NS { REST_MS } else { 0 }
+        Some(if std::mem::take(&mut self.served_ns) > REST_SERVED_NS { REST_MS } else { 0 })
     }
 }
 
@@ -99,7 +126,7 @@ impl MaintenanceLoop {
 mod tests {
     use std::cell::Cell;
 
-    use super::{HOUSEKEEPING_NS, IDLE_INTERVAL_MS, MaintenanceLoop, REST_MS, TICK_NS, TICKS_PER_REST};
+    use super::{HOUSEKEEPING_NS, MaintenanceLoop, REST_MS, TICK_NS, TICKS_PER_REST};
     use crate::store::db::{ExpiryUpdate, NewString};
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
@@ -142,7 +169,7 @@ mod tests {
                 true
             };
             let rest_ms = maintenance.tick(&keyspace, NOW_MS, || clock_ns.get(), slice);
-            rests += u32::from(rest_ms == REST_MS && keyspace.entries(0) > 0);
+            rests += u32::from(rest_ms == Some(REST_MS) && keyspace.entries(0) > 0);
             ticks += 1;
             clock_ns.set(clock_ns.get() + served_ns);
         }
@@ -166,16 +193,16 @@ mod tests {
             clock_ns.set(clock_ns.get() + HOUSEKEEPING_NS);
             true
         };
-        let pauses: Vec<u64> =
+        let pauses: Vec<Option<u64>> =
             (0..5).map(|_| maintenance.tick(&keyspace, NOW_MS, || clock_ns.get(), visit)).collect();
-        assert_eq!(pauses, [REST_MS, REST_MS, REST_MS, REST_MS, IDLE_INTERVAL_MS]);
+        assert_eq!(pauses, [Some(REST_MS), Some(REST_MS), Some(REST_MS), Some(REST_MS), None]);
     }
 
     #[test]
     fn defragmentation_runs_in_short_ticks_with_pauses() {
         let keyspace = filled(ExpiryUpdate::Clear);
         let mut maintenance = MaintenanceLoop::new(0, 1);
-        assert_eq!(maintenance.tick(&keyspace, NOW_MS, || 0, || true), IDLE_INTERVAL_MS);
+        assert_eq!(maintenance.tick(&keyspace, NOW_MS, || 0, || true), None);
         for number in (0..10_000u32).filter(|number| !number.is_multiple_of(4)) {
             let name = number.to_string();
             let key = keyspace.shard_map().key(name.as_bytes());
@@ -186,7 +213,7 @@ mod tests {
         let before = keyspace.reusable_bytes();
         let clock_ns = Cell::new(0);
         // Defragmentation waits while entries are removed in large numbers.
-        assert_eq!(maintenance.tick(&keyspace, NOW_MS + 1_000, || 0, || true), IDLE_INTERVAL_MS);
+        assert_eq!(maintenance.tick(&keyspace, NOW_MS + 1_000, || 0, || true), None);
         assert_eq!(keyspace.reusable_bytes(), before);
         let mut ticks = 0;
         loop {
@@ -197,10 +224,10 @@ mod tests {
             };
             let rest_ms = maintenance.tick(&keyspace, NOW_MS + 2_000, || clock_ns.get(), slice);
             assert!(clock_ns.get() - began_ns <= HOUSEKEEPING_NS);
-            if rest_ms == IDLE_INTERVAL_MS {
+            if rest_ms.is_none() {
                 break;
             }
-            assert_eq!(rest_ms, REST_MS);
+            assert_eq!(rest_ms, Some(REST_MS));
             ticks += 1;
         }
         assert!(keyspace.reusable_bytes() < before / 2, "{before}, then {}", keyspace.reusable_bytes());

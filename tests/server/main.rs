@@ -1,5 +1,5 @@
-//! One server process: protocol, connections, configuration, memory limit, metrics, shutdown and client
-//! libraries.
+//! One server process: protocol, connections, configuration, memory limit, metrics, shutdown, workers and
+//! client libraries.
 
 mod advice;
 mod clients;
@@ -15,3 +15,4 @@ mod shutdown;
 #[path = "../support/mod.rs"]
 mod support;
 mod support_selftest;
+mod workers;

@@ -151,7 +151,8 @@ pub struct Client {
     pub peer: String,
     /// `ip:port` of this server, or `path:0`.
     pub local: String,
-    pub worker: usize,
+    /// Index of the worker that serves it.
+    pub worker: AtomicUsize,
     /// For CLIENT LIST only.
     pub descriptor: i32,
     /// Unix time.
@@ -208,7 +209,7 @@ impl Client {
             id,
             peer: new.peer,
             local: new.local,
-            worker: new.worker,
+            worker: AtomicUsize::new(new.worker),
             descriptor: new.descriptor,
             connected_ms: new.now_ms,
             active_ms: AtomicU64::new(new.now_ms),
@@ -314,8 +315,8 @@ impl Client {
         self.signals.load(Ordering::Relaxed) & signal::KILL != 0
     }
 
-    /// Time since the client last sent or received bytes, or stopped being blocked. The owning worker calls this at
-    /// least once a second; activity since the previous call counts as present.
+    /// Time since the client last sent or received bytes, or stopped being blocked. The owning worker calls this
+    /// within a second of any activity; activity since the previous call counts as present.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
         let traffic = self.net_input_bytes.get().wrapping_add(self.net_output_bytes.get());
         let activity = (traffic << 1) | u64::from(self.has(flag::BLOCKED));

@@ -180,12 +180,13 @@ impl PubSub {
             PushOutcome::Queued => receivers += 1,
             PushOutcome::NeedsWake => {
                 receivers += 1;
-                if direct_wakes > 0 || client.worker >= self.wake_queues.len() {
+                let worker = client.worker.load(Ordering::Relaxed);
+                if direct_wakes > 0 || worker >= self.wake_queues.len() {
                     direct_wakes = direct_wakes.saturating_sub(1);
                     return client.wake_for_outbox();
                 }
                 batches.resize_with(self.wake_queues.len(), Vec::new);
-                batches[client.worker].push(Arc::clone(client));
+                batches[worker].push(Arc::clone(client));
             }
         });
         for (queue, batch) in self.wake_queues.iter().zip(batches) {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -35,8 +35,6 @@ pub struct WorkerContext {
     pub(in crate::server) thread: WorkerThread,
     /// The batch of `scratch`.
     pub(in crate::server) batch: Rc<ReadBatch>,
-    /// Number of connections, for the accepting thread.
-    pub(in crate::server) connection_count: Arc<AtomicUsize>,
     /// All connections in the order of the next check, which drops the closed ones.
     pub(in crate::server) connections: RefCell<VecDeque<Weak<ConnectionSlot>>>,
     /// Subscriptions of closed connections that are still being removed.
@@ -48,7 +46,7 @@ pub struct WorkerContext {
 impl WorkerContext {
     /// Creates the context of a worker, on its thread.
     pub fn new(config: WorkerConfig) -> Rc<Self> {
-        let WorkerConfig { index, hub, connections, queue, queue_sender, stop, threads, inherited } = config;
+        let WorkerConfig { index, hub, workers, queue, resumed, stop, threads, inherited } = config;
         let mut worker = WorkerLocal::new(Arc::clone(&hub), index);
         let batch = Rc::new(ReadBatch::default());
         Rc::new_cyclic(|context: &Weak<Self>| {
@@ -66,9 +64,8 @@ impl WorkerContext {
                 }),
                 hub,
                 index,
-                thread: WorkerThread::new(threads, stop, queue, queue_sender),
+                thread: WorkerThread::new(threads, stop, queue, workers, resumed),
                 batch,
-                connection_count: connections,
                 connections: RefCell::default(),
                 ending_subscriptions: RefCell::new(inherited.ending_subscriptions),
                 undelivered: RefCell::new(inherited.undelivered),
@@ -120,7 +117,7 @@ impl Drop for ClientGuard {
         }
         self.context.hub.clients.unregister(&self.client);
         self.context.hub.cluster.forget_waiting_client(&self.client);
-        self.context.connection_count.fetch_sub(1, Ordering::Relaxed);
+        self.context.handle().connections.fetch_sub(1, Ordering::Relaxed);
         self.context.stats.borrow().connections_closed.add(1);
     }
 }

@@ -1,10 +1,11 @@
-//! Transfer of a connection to the thread that replaces its own (`server::replacement`).
+//! Transfer of a connection to another thread: one that replaces its own (`server::replacement`), or that of another
+//! worker (`server::balance`).
 //!
 //! A connection is in a [`ConnectionSlot`], from which a command that runs on its thread can take it. Socket,
 //! session, buffers and waits move to the other thread. Requests that other nodes have not answered cannot move,
 //! because their upstreams belong to the old thread. The client gets an error for each.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::mem;
 use std::pin::Pin;
@@ -30,6 +31,10 @@ use crate::server::net::stream::ClientStream;
 /// A connection, or nothing after it has moved to another thread.
 pub struct ConnectionSlot {
     pub client: Arc<Client>,
+    /// Monotonic time at which the connection came from another worker.
+    pub moved_ns: Option<u64>,
+    /// The client's number of commands at the last [`Self::take_new_commands`].
+    known_commands: Cell<u64>,
     context: Rc<WorkerContext>,
     /// Borrowed while the connection's task runs.
     connection: RefCell<Option<Connection>>,
@@ -42,30 +47,53 @@ pub enum HandoffTiming {
     Now,
     /// As soon as no reply from another node is outstanding.
     WhenAnswered,
+    /// Only if the client cannot notice it: it waits for nothing, and watches no keys of another node.
+    Unnoticed,
 }
 
 impl ConnectionSlot {
     /// The slot of a new connection.
-    pub fn new(connection: Connection) -> Rc<Self> {
+    pub fn new(connection: Connection, moved_ns: Option<u64>) -> Rc<Self> {
         let ClientGuard { client, context, .. } = &connection.guard;
         let client = Arc::clone(client);
         let context = Rc::clone(context);
-        Rc::new(Self { client, context, connection: RefCell::new(Some(connection)) })
+        let known_commands = Cell::new(client.commands.get());
+        Rc::new(Self {
+            client,
+            moved_ns,
+            known_commands,
+            context,
+            connection: RefCell::new(Some(connection)),
+        })
     }
 
-    /// Takes the connection out for another thread. `None` if it stays, or if its task is running.
+    /// Number of the client's commands since the last call.
+    pub fn take_new_commands(&self) -> u64 {
+        let commands = self.client.commands.get();
+        commands - self.known_commands.replace(commands)
+    }
+
+    /// Whether the connection is here, its task is not running, and `timing` lets it go.
+    pub fn may_leave(&self, timing: HandoffTiming) -> bool {
+        let Ok(held) = self.connection.try_borrow() else { return false };
+        let Some(connection) = held.as_ref() else { return false };
+        let MovableState { session, blocked, .. } = &connection.movable;
+        match timing {
+            HandoffTiming::Now => !connection.pipeline.as_ref().is_some_and(|pipeline| pipeline.is_blocked()),
+            HandoffTiming::WhenAnswered => !connection.awaits_remote_replies(),
+            HandoffTiming::Unnoticed => {
+                let is_remote = connection.pipeline.as_ref().is_some_and(|pipeline| !pipeline.is_detached());
+                !is_remote && blocked.is_none() && connection.pause.is_none() && session.purge.is_none()
+            }
+        }
+    }
+
+    /// Takes the connection out for another thread, if it [may leave](Self::may_leave).
     pub fn take(&self, timing: HandoffTiming) -> Option<Handoff> {
-        let mut held = self.connection.try_borrow_mut().ok()?;
-        let stays = held.as_ref()?.pipeline.as_ref().is_some_and(|pipeline| match timing {
-            HandoffTiming::Now => pipeline.is_blocked(),
-            HandoffTiming::WhenAnswered => pipeline.has_pending(),
-        });
-        if stays {
+        if !self.may_leave(timing) {
             return None;
         }
-        let connection = held.take()?;
-        drop(held);
-        connection.into_handoff()
+        self.connection.take()?.into_handoff()
     }
 
     /// Whether the connection has moved.
@@ -98,6 +126,7 @@ impl Future for ConnectionTask {
         let slot = &self.0;
         let mut held = slot.connection.borrow_mut();
         let Some(connection) = held.as_mut() else { return Poll::Ready(()) };
+        slot.context.note_activity();
         let outcome = connection.poll(cx, &mut slot.context.scratch.borrow_mut());
         if outcome.is_ready() || !slot.context.thread.is_replaced() {
             return outcome;

@@ -34,8 +34,13 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 pub async fn maintain_feeds(hub: Arc<Hub>) {
     let mut tasks: HashMap<(SocketAddr, FeedKind), JoinHandle<()>> = HashMap::new();
     loop {
-        // The tick finds new nodes and lost feeds.
-        drop(timeout(Duration::from_millis(GATEWAY_TICK_MS), hub.tracking.feeds.requested()).await);
+        let requested = hub.tracking.feeds.requested();
+        if FeedKind::ALL.into_iter().any(|kind| hub.tracking.needs_feeds(kind)) {
+            // The tick finds new nodes and lost feeds.
+            drop(timeout(Duration::from_millis(GATEWAY_TICK_MS), requested).await);
+        } else {
+            requested.await;
+        }
         tasks.retain(|_, task| !task.is_finished());
         for kind in FeedKind::ALL.into_iter().filter(|kind| hub.tracking.needs_feeds(*kind)) {
             for address in other_nodes(&hub) {

@@ -61,6 +61,7 @@ pub async fn maintain(pool: &UpstreamPool, receives_invalidations: bool) {
         spawn_local(maintain_feeds(Arc::clone(&pool.hub)));
     }
     loop {
+        pool.wait_until_used().await;
         sleep(Duration::from_millis(GATEWAY_TICK_MS)).await;
         pool.close_stale();
     }

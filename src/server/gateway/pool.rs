@@ -8,6 +8,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use ahash::RandomState;
+use tokio::sync::Notify;
 
 use crate::base::limits::{GATEWAY_SCRIPT_UPSTREAMS, GATEWAY_SPARE_UPSTREAMS};
 use crate::cluster::slot_table::Member;
@@ -27,6 +28,7 @@ pub struct UpstreamPool {
     spare: RefCell<Vec<Rc<Upstream>>>,
     /// 0 once another thread has taken the clients over.
     spare_max: Cell<usize>,
+    opened: Notify,
 }
 
 impl UpstreamPool {
@@ -39,7 +41,13 @@ impl UpstreamPool {
             dedicated: RefCell::default(),
             spare: RefCell::default(),
             spare_max: Cell::new(GATEWAY_SPARE_UPSTREAMS),
+            opened: Notify::new(),
         }
+    }
+
+    fn open(&self, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
+        self.opened.notify_waiters();
+        Upstream::open(&self.hub, key, purpose)
     }
 
     /// Returns the shared upstream with this key, and opens it if necessary.
@@ -48,7 +56,7 @@ impl UpstreamPool {
         match upstreams.get(&key) {
             Some(upstream) if !upstream.is_closed() => Rc::clone(upstream),
             _ => {
-                let upstream = Upstream::open(&self.hub, key, Purpose::Requests);
+                let upstream = self.open(key, Purpose::Requests);
                 upstreams.insert(key, Rc::clone(&upstream));
                 upstream
             }
@@ -70,14 +78,14 @@ impl UpstreamPool {
         {
             return Rc::clone(upstream);
         }
-        let upstream = Upstream::open(&self.hub, key, Purpose::Scripts);
+        let upstream = self.open(key, Purpose::Scripts);
         upstreams.push(Rc::clone(&upstream));
         upstream
     }
 
     /// Opens an upstream for a single client.
     pub fn dedicated_upstream(&self, key: UpstreamKey, purpose: Purpose) -> Rc<Upstream> {
-        let upstream = Upstream::open(&self.hub, key, purpose);
+        let upstream = self.open(key, purpose);
         self.dedicated.borrow_mut().push(Rc::downgrade(&upstream));
         upstream
     }
@@ -107,14 +115,18 @@ impl UpstreamPool {
         }
     }
 
-    /// Closes upstreams that are unused, or whose node is silent or has left the cluster.
-    pub fn close_stale(&self) {
+    /// Waits until the pool has an upstream.
+    pub async fn wait_until_used(&self) {
         let is_empty = self.shared.borrow().is_empty()
             && self.for_scripts.borrow().is_empty()
             && self.dedicated.borrow().is_empty();
         if is_empty {
-            return;
+            self.opened.notified().await;
         }
+    }
+
+    /// Closes upstreams that are unused, or whose node is silent or has left the cluster.
+    pub fn close_stale(&self) {
         let view = self.hub.cluster.router.view();
         let now_ns = self.hub.clock.mono_ns();
         let is_usable = |upstream: &Upstream| {

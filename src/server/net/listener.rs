@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -35,6 +35,7 @@ use crate::server::connection::transfer::MovedConnection;
 use crate::server::net::link::LinkSocket;
 use crate::server::net::stream::AcceptedSocket;
 use crate::server::net::tls::TlsSocket;
+use crate::server::worker::WorkerHandle;
 
 /// Bound socket that does not accept yet.
 #[derive(Debug)]
@@ -279,7 +280,7 @@ pub struct Handoff {
 /// Where a connection comes from.
 pub enum HandoffOrigin {
     Accepted(ListenerKind),
-    /// From another thread of the same worker.
+    /// From another thread, of the same worker or of another one.
     Moved(Box<MovedConnection>),
 }
 
@@ -297,18 +298,10 @@ pub enum ListenerKind {
     Link,
 }
 
-/// The accepting thread's access to one worker.
-#[derive(Clone, Debug)]
-pub struct WorkerHandle {
-    /// Number of connections that the worker has or will get.
-    pub connections: Arc<AtomicUsize>,
-    pub queue: mpsc::Sender<Handoff>,
-}
-
 /// Accepts connections on one listener and distributes them to the workers.
 pub struct Acceptor {
     hub: Arc<Hub>,
-    workers: Vec<WorkerHandle>,
+    workers: Arc<[WorkerHandle]>,
     next_worker: usize,
     backoff_ms: u64,
     listener_kind: ListenerKind,
@@ -319,7 +312,7 @@ pub struct Acceptor {
 
 impl Acceptor {
     /// Creates an acceptor for at least one worker.
-    pub fn new(hub: Arc<Hub>, workers: Vec<WorkerHandle>) -> Self {
+    pub fn new(hub: Arc<Hub>, workers: Arc<[WorkerHandle]>) -> Self {
         assert!(!workers.is_empty());
         Self {
             hub,

@@ -81,6 +81,12 @@ impl ExpiryIndex {
         self.len
     }
 
+    /// No entry expires before this time.
+    pub fn next_ms(&self) -> u64 {
+        let first = self.sets.iter().find(|(_, set)| !set.is_empty());
+        first.map_or(u64::MAX, |(&(bound_ms, _), _)| bound_ms.max(self.earliest_ms))
+    }
+
     /// Heap memory in bytes.
     pub fn bytes(&self) -> usize {
         self.set_bytes + (self.sets.len() - 1) * SET_OVERHEAD_BYTES

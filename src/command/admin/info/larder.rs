@@ -23,6 +23,7 @@ pub(super) fn write(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
             ),
         );
     }
+    text.field("connections_moved", context.totals.connections_moved_out);
     context.cx.data.for_each_shard(|number, shard| {
         // The shard of an unused database has nothing to show.
         if shard.dbs().next().is_none() {

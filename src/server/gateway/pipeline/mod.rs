@@ -174,6 +174,11 @@ impl Pipeline {
         self.remote_block.is_some()
     }
 
+    /// Whether nothing of the client depends on an upstream, so that a new pipeline could continue.
+    pub fn is_detached(&self) -> bool {
+        !self.has_pending() && !self.is_blocked() && self.watch.is_none()
+    }
+
     /// Delays the next request until nothing is pending. Returns false if nothing is.
     pub fn wait_until_drained(&mut self) -> bool {
         let has_pending = self.has_pending();
