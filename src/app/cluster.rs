@@ -20,6 +20,7 @@ use crate::config::Config;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::hub::shutdown_signal::ShutdownMode;
+use crate::metrics::allocator;
 use crate::peer::control::advertised_address;
 use crate::peer::gossip::metadata::is_safe_text;
 use crate::peer::gossip::seeds::{Seed, SystemResolver};
@@ -124,6 +125,8 @@ pub fn start(
             Err(error) => return drop(report.send(Err(error))),
         };
         tick::start();
+        // chitchat allocates 64 KiB for each message. A failure only costs wake-ups.
+        let _ = allocator::keep_freed_pages_of_thread();
         runtime.block_on(async {
             if settings.detects_address {
                 settings.set_ip(detect_own_ip(&settings).await);

@@ -68,6 +68,15 @@ pub fn set_page_release(release: PageRelease) {
     }
 }
 
+/// Gives the calling thread an arena of its own, whose freed pages return to the system slowly. This is for a thread that
+/// holds little memory, but frees large buffers even at rest. Each of them would wake jemalloc's background thread.
+pub fn keep_freed_pages_of_thread() -> tikv_jemalloc_ctl::Result<()> {
+    const DECAY_MS: isize = 10_000;
+    let arena: u32 = "arenas.create\0".name().read()?;
+    format!("arena.{arena}.dirty_decay_ms\0").name().write(DECAY_MS)?;
+    "thread.arena\0".name().write(arena)
+}
+
 /// Returns free pages to the operating system (MEMORY PURGE). Fails if an arena rejects the setting.
 pub fn purge() -> tikv_jemalloc_ctl::Result<()> {
     let count = arenas::narenas::read()?;

@@ -24,8 +24,6 @@ const CHITCHAT_HEADER: [u8; 3] = [0x53, 0xb0, 0];
 const SYN: u8 = 0;
 const SYN_ACK: u8 = 1;
 const ACK: u8 = 2;
-/// A delta without blocks.
-const EMPTY_DELTA: [u8; 1] = [0];
 
 /// A gossip message with invalid content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,12 +94,6 @@ fn try_decode(body: &[u8], may_know: impl Fn(&ChitchatId) -> bool) -> Option<Chi
     }
     if matches!(kind, SYN_ACK | ACK) && count_blocks(input)? > GOSSIP_BLOCKS_MAX {
         return None;
-    }
-    // This is the usual response. chitchat would allocate 64 KiB to decode its delta, and the allocator's background
-    // thread would wake to release them.
-    if kind == SYN_ACK && input == EMPTY_DELTA {
-        let digest = Deserializable::deserialize(&mut &plain[CHITCHAT_HEADER.len() + 1..]).ok()?;
-        return Some(ChitchatMessage::SynAck { digest, delta: Default::default() });
     }
     plain.extend_from_slice(input);
     let mut rest = plain.as_slice();
