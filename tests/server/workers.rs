@@ -76,12 +76,15 @@ fn keys_expire_and_clients_time_out_while_their_workers_rest() {
     subscriber.line("SUBSCRIBE __keyevent@0__:expired");
     let mut idle = server.connect();
     let mut active = server.connect();
+    // The history waits for the next whole second. A clock that has stopped just before one would keep it busy.
+    let microseconds: u64 = active.line("TIME").items()[1].text().parse().expect("a number");
+    active.advance_clock(1_000 - microseconds / 1_000);
     let mut set = vec!["MSETEX".to_owned(), "5000".to_owned()];
     set.extend((0..5_000).flat_map(|number| [format!("key:{number}"), "value".to_owned()]));
     set.extend(["EX", "100"].map(str::to_owned));
     assert!(!active.cmd(&set).is_error());
     wait_until_at_rest(&server);
-    active.advance_clock(100_001);
+    active.advance_clock(101_000);
     for _ in 0..5_000 {
         assert_eq!(subscriber.receive().items()[0].text(), "message");
     }
