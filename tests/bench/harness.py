@@ -1,5 +1,6 @@
 """Server processes and a minimal client, for the benchmarks in Python."""
 import contextlib
+import ctypes
 import os
 import pathlib
 import socket
@@ -57,7 +58,7 @@ class Server:
     def __enter__(self):
         while self.process.poll() is None:
             try:
-                if self.info("loading") == "0":
+                if self.is_ready():
                     return self
             except OSError:
                 pass
@@ -67,6 +68,9 @@ class Server:
     def __exit__(self, *_):
         self.process.kill()
         self.process.wait()
+
+    def is_ready(self):
+        return self.info("loading") == "0"
 
     def connect(self, port=None):
         client = Client(port or self.port)
@@ -81,6 +85,13 @@ class Server:
     def status_bytes(self, field):
         lines = pathlib.Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
         return next(int(line.split()[1]) * 1024 for line in lines if line.startswith(f"{field}:"))
+
+    def cpu_seconds(self):
+        """The CPU time of all threads, the kernel's included. Unlike `cpu_times`, it is not rounded to ticks."""
+        clock = ctypes.c_int()
+        if error := ctypes.CDLL(None).clock_getcpuclockid(self.process.pid, ctypes.byref(clock)):
+            raise OSError(error, "cannot read the server's CPU time")
+        return time.clock_gettime(clock.value)
 
     def cpu_times(self):
         """Seconds in user space and in the kernel."""

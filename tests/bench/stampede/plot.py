@@ -1,28 +1,12 @@
 """Draws the results as SVG: a column for each variant, and a row for each measure."""
 import math
 
+from svg import document, line, text
+
 WIDTH, HEIGHT = 920, 440
 LEFT, TOP = 56, 84
 PANEL_WIDTH, PANEL_HEIGHT = 200, 120
 COLUMN_STEP, ROW_STEP = 216, 168
-# The picture has its own background, because a page's theme need not be that of the system.
-STYLE = """
-text { font: 12px sans-serif; fill: #1f2328 } .title { font-weight: bold; font-size: 14px } .back { fill: #fff }
-.grid { stroke: #d8dee4 } .limit { stroke: #1f2328; stroke-dasharray: 4 3 } polygon { fill-opacity: 0.3; stroke-width: 1.5; stroke-linejoin: round }
-.Redis { fill: #c2570c; stroke: #c2570c } .Larder { fill: #0969da; stroke: #0969da }
-@media (prefers-color-scheme: dark) {
-  text { fill: #e6edf3 } .back { fill: #0d1117 } .grid { stroke: #30363d } .limit { stroke: #e6edf3 }
-  .Redis { fill: #f0883e; stroke: #f0883e } .Larder { fill: #58a6ff; stroke: #58a6ff }
-}
-"""
-
-
-def text(x, y, words, anchor="start", kind="label"):
-    return f'<text x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}" class="{kind}">{words}</text>'
-
-
-def line(x1, y1, x2, y2, kind="grid"):
-    return f'<line x1="{x1:.1f}" y1="{y1:.1f}" x2="{x2:.1f}" y2="{y2:.1f}" class="{kind}"/>'
 
 
 def ticks(highest):
@@ -62,7 +46,7 @@ def draw(results, events, seconds, capacity):
     starts = [second / seconds for second in events.values()]
     queries = {name: result.query_rates() for name, result in results.items()}
     latencies = {name: result.p99s() for name, result in results.items()}
-    parts = [f'<rect width="{WIDTH}" height="{HEIGHT}" rx="6" class="back"/>']
+    parts = []
     parts += row(TOP, "Queries per second that reach the database. The dashed line is its capacity.", queries, starts, capacity)
     parts += row(TOP + ROW_STEP, "p99 of the callers' reads, in seconds", latencies, starts)
     bottom = TOP + ROW_STEP + PANEL_HEIGHT
@@ -74,5 +58,4 @@ def draw(results, events, seconds, capacity):
             x = left + second / seconds * PANEL_WIDTH
             parts.append(text(x, bottom + 16, f"{second} s"))
             parts += [text(x, bottom + 31 + 14 * at, word) for at, word in enumerate(event.split())]
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" width="{WIDTH}" height="{HEIGHT}">'
-    return "\n".join([head, f"<style>{STYLE}</style>", *parts, "</svg>\n"])
+    return document(WIDTH, HEIGHT, parts)
