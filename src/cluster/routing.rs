@@ -3,11 +3,13 @@
 //! The hot path reads two atomics, the slot's bit and the end of the lease. To stop serving a slot, a task
 //! clears the bit and then acquires and releases the lock of its shard once. Commands read the bit under that
 //! lock, so none is still running on the slot afterwards. All else, such as the owner of a remote slot, is in
-//! [`SlotRouter::view`] and is read off the hot path.
+//! [`SlotRouter::view`], behind a lock. Workers that need it for each request keep it in a [`ViewReader`].
 //!
 //! A slot is *paused* if its bit is clear while the view names this node as the owner. Its commands wait until
 //! it is served here or by another node.
 
+use std::ops::Deref;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +20,7 @@ use super::id::NodeId;
 use crate::base::lock::RwLock;
 use crate::base::slot::Slot;
 use crate::cluster::slot_set::{SlotSet, WORDS};
-use crate::cluster::slot_table::{ClientNetwork, Member, SlotTable};
+use crate::cluster::slot_table::{ClientAddress, Member, SlotTable};
 
 /// Replies that are cached for each table, by command, protocol version and client network.
 pub const CACHED_REPLY_KINDS: usize = 16;
@@ -52,14 +54,44 @@ impl RoutingView {
     }
 }
 
+/// One thread's reference to a view.
+#[derive(Debug)]
+pub struct VersionedView {
+    /// The view may be later than its [version](SlotRouter::view_version), but never earlier.
+    pub version: u64,
+    view: Arc<RoutingView>,
+}
+
+impl Deref for VersionedView {
+    type Target = RoutingView;
+
+    fn deref(&self) -> &RoutingView {
+        &self.view
+    }
+}
+
+/// Gives one thread the current view, without a write to memory that other threads use.
+#[derive(Debug, Default)]
+pub struct ViewReader(Option<Rc<VersionedView>>);
+
+impl ViewReader {
+    /// The newest installed view. While it does not change, this costs one atomic load.
+    #[inline]
+    pub fn current(&mut self, router: &SlotRouter) -> &Rc<VersionedView> {
+        let version = router.view_version();
+        self.0.take_if(|known| known.version != version);
+        self.0.get_or_insert_with(|| Rc::new(VersionedView { version, view: router.view() }))
+    }
+}
+
 /// Where a client's command on a slot must run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SlotLocation {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlotLocation<'a> {
     Local,
     /// The owner is about to change. The command must wait.
     Paused,
-    /// Host and port of the owner.
-    Remote(String, u16),
+    /// Another node owns the slot, and has this address.
+    Remote(&'a ClientAddress),
     /// The slot has no owner, or its owner has stopped or failed.
     Unassigned,
     /// The slot is that of an unused database. The command must ask for its placement, and wait.
@@ -196,10 +228,8 @@ impl SlotRouter {
         self.view_version.load(Ordering::Acquire)
     }
 
-    /// Finds where a command on the slot must run, with the address for the client's network.
-    #[cold]
-    pub fn locate(&self, slot: Slot, network: ClientNetwork) -> SlotLocation {
-        let view = self.view();
+    /// Finds where a command on the slot must run. `view` must be the current one.
+    pub fn locate<'a>(&self, view: &'a RoutingView, slot: Slot) -> SlotLocation<'a> {
         if self.serves(slot) {
             return SlotLocation::Local;
         }
@@ -215,17 +245,16 @@ impl SlotRouter {
             None => SlotLocation::Unassigned,
             Some(owner) if owner.id == view.node_id && self.is_stopped() => SlotLocation::Unassigned,
             Some(owner) if owner.id == view.node_id => SlotLocation::Paused,
-            Some(owner) => {
-                let (host, port) = owner.client_address.endpoint_for(network);
-                SlotLocation::Remote(host.to_owned(), port)
-            }
+            Some(owner) => SlotLocation::Remote(&owner.client_address),
         }
     }
 
     /// Installs the view of another table. Slots that it takes from this node must have [stopped being
     /// served](Self::stop_serving), with no command still running on them.
     pub fn install_view(&self, view: Arc<RoutingView>) {
-        *self.view.write() = view;
+        // The version changes under the lock. So once any thread has seen the view, no reader keeps the old one.
+        let mut installed = self.view.write();
+        *installed = view;
         self.view_version.fetch_add(1, Ordering::AcqRel);
     }
 
@@ -267,9 +296,8 @@ impl SlotRouter {
 mod tests {
     use std::sync::Arc;
 
-    use super::{RoutingView, SlotLocation, SlotRouter, SlotSet};
+    use super::{RoutingView, SlotLocation, SlotRouter, SlotSet, ViewReader};
     use crate::base::slot::{SLOT_COUNT, Slot};
-    use crate::cluster::slot_table::ClientNetwork;
     use crate::cluster::slot_table::tests::{member, table_of};
 
     fn slot(number: u16) -> Slot {
@@ -299,40 +327,36 @@ mod tests {
     #[test]
     fn a_slot_is_paused_until_it_is_served_here_or_remotely() {
         let router = SlotRouter::clustered();
-        assert_eq!(router.locate(slot(1), ClientNetwork::Internal), SlotLocation::Unassigned);
+        let mut views = ViewReader::default();
+        assert_eq!(router.locate(views.current(&router), slot(1)), SlotLocation::Unassigned);
         let table = Arc::new(table_of(2));
         let local = table.merged_ranges(member(0).id)[0].0;
         let other = table.merged_ranges(member(1).id)[0].0;
         router.install_view(Arc::new(RoutingView::new(table, member(0).id)));
-        assert_eq!(router.locate(slot(local), ClientNetwork::Internal), SlotLocation::Paused);
+        assert_eq!(router.locate(views.current(&router), slot(local)), SlotLocation::Paused);
         assert_eq!(
-            router.locate(slot(other), ClientNetwork::Internal),
-            SlotLocation::Remote("127.0.0.1".to_owned(), 7001)
+            router.locate(views.current(&router), slot(other)),
+            SlotLocation::Remote(&member(1).client_address)
         );
         let mut slots = SlotSet::default();
         let mut arrived = SlotSet::default();
         arrived.insert(slot(other));
         router.set_importing(&arrived, true);
         assert_eq!(
-            router.locate(slot(other), ClientNetwork::Internal),
+            router.locate(views.current(&router), slot(other)),
             SlotLocation::Paused,
             "its keys have arrived"
         );
         router.set_importing(&arrived, false);
         assert_eq!(
-            router.locate(slot(other), ClientNetwork::Internal),
-            SlotLocation::Remote("127.0.0.1".to_owned(), 7001)
-        );
-        assert_eq!(
-            router.locate(slot(other), ClientNetwork::External),
-            SlotLocation::Remote("127.0.0.1".to_owned(), 7001),
-            "no external address is announced"
+            router.locate(views.current(&router), slot(other)),
+            SlotLocation::Remote(&member(1).client_address)
         );
         slots.insert(slot(local));
         router.serve(&slots);
-        assert_eq!(router.locate(slot(local), ClientNetwork::Internal), SlotLocation::Local);
+        assert_eq!(router.locate(views.current(&router), slot(local)), SlotLocation::Local);
         router.stop_serving(&slots);
-        assert_eq!(router.locate(slot(local), ClientNetwork::Internal), SlotLocation::Paused);
+        assert_eq!(router.locate(views.current(&router), slot(local)), SlotLocation::Paused);
         assert!(!router.is_leased(0), "no lease was granted");
         router.extend_lease(10);
         router.extend_lease(5);

@@ -266,7 +266,7 @@ impl Exporter {
         self.set_security(&sample.security);
         self.set_commands(sample);
         if let Some(cluster) = &sample.cluster {
-            self.set_cluster(cluster);
+            self.set_cluster(cluster, &sample.totals);
         }
         let mut page = TextPage::after(self.handle.render());
         append_names(&mut page, sample);
@@ -385,7 +385,7 @@ impl Exporter {
         }
     }
 
-    fn set_cluster(&self, cluster: &ClusterSample) {
+    fn set_cluster(&self, cluster: &ClusterSample, totals: &Totals) {
         for (metric, number) in [
             (&catalog::CLUSTER_MEMBERS, cluster.members),
             (&catalog::CLUSTER_MEMBERS_DOWN, cluster.members_down),
@@ -411,6 +411,9 @@ impl Exporter {
         for (reason, count) in &cluster.dropped {
             self.counter(&catalog::CLUSTER_PEER_ERRORS, &[reason], *count);
         }
+        self.counter(&catalog::CLUSTER_REDIRECTS, &[], totals.redirects);
+        self.counter(&catalog::GATEWAY_REQUESTS, &["local"], totals.gateway_local);
+        self.counter(&catalog::GATEWAY_REQUESTS, &["remote"], totals.gateway_remote);
         for sample in &cluster.counters {
             self.counter(sample.metric, sample.labels, sample.count);
         }

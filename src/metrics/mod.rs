@@ -2,6 +2,7 @@
 //!
 //! - [`workers`], [`histogram`]: the counters on the hot path; relaxed loads and stores, no lock, no lookup by
 //!   name
+//! - [`errors`]: error replies by code
 //! - [`catalog`]: name, kind, labels and help of every metric; add a metric there
 //! - [`counters`]: groups of counters that know their metrics
 //! - [`exporter`], [`text`]: render the page from a sample
@@ -13,6 +14,7 @@
 pub mod allocator;
 pub mod catalog;
 pub mod counters;
+pub mod errors;
 pub mod exporter;
 pub mod histogram;
 pub mod prefixes;

@@ -3,6 +3,7 @@
 //! Counters only grow, as Prometheus requires. CONFIG RESETSTAT cannot reset them, since a second writer would
 //! lose counts. INFO instead subtracts the [`Totals`] saved at the last reset.
 
+use crate::metrics::errors::ErrorCounts;
 use crate::metrics::histogram::{Distribution, Histogram};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -75,6 +76,8 @@ macro_rules! counters {
         #[repr(align(128))]
         pub struct WorkerStats {
             $( $(#[doc = $doc])+ pub $field: Count, )+
+            /// Error replies by code.
+            pub errors: ErrorCounts,
             commands: Box<[CommandStats]>,
         }
 
@@ -91,6 +94,7 @@ macro_rules! counters {
             pub fn new(commands: usize) -> Self {
                 Self {
                     $( $field: Count::default(), )+
+                    errors: ErrorCounts::default(),
                     commands: std::iter::repeat_with(CommandStats::default).take(commands).collect(),
                 }
             }
@@ -127,6 +131,12 @@ counters! {
     keys_changed;
     /// Error replies sent.
     error_replies;
+    /// Commands answered with MOVED.
+    redirects;
+    /// Requests of gateway clients that were executed on this node.
+    gateway_local;
+    /// Requests of gateway clients, or parts of one, that were sent to another node.
+    gateway_remote;
     /// Bytes read from clients.
     net_input_bytes;
     /// Bytes written to clients.
@@ -165,6 +175,12 @@ impl WorkerStats {
     #[inline]
     pub fn command(&self, id: usize) -> Option<&CommandStats> {
         self.commands.get(id)
+    }
+
+    /// Counts an error reply with this code.
+    pub fn count_error(&self, code: &str) {
+        self.error_replies.add(1);
+        self.errors.count(code);
     }
 
     /// Connections currently open on this worker.

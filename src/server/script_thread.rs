@@ -47,8 +47,7 @@ fn reject_queued_requests(hub: &Hub, requests: &Receiver<Arc<Waiter>>) {
     let Some(busy) = hub.scripting.running.busy_error(ShardSet::ALL) else { return };
     while let Ok(waiter) = requests.try_recv() {
         let Some(mut parked) = take_request(&waiter) else { continue };
-        hub.stats.errors.count(busy.code());
-        hub.stats.script_thread.error_replies.add(1);
+        hub.stats.script_thread.count_error(busy.code());
         parked.reply.error(&busy);
         return_request(hub, &waiter, parked, true);
     }
@@ -90,6 +89,7 @@ fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
 
 /// Whether a gateway client's slot has migrated before the request ran. The gateway then forwards the request.
 fn slot_has_moved(hub: &Hub, parked: &ParkedCommand) -> bool {
-    let location = parked.slot.map(|slot| hub.cluster.router.locate(slot, parked.session.network));
-    parked.session.via_gateway() && matches!(location, Some(SlotLocation::Remote(..)))
+    let router = &hub.cluster.router;
+    let is_remote = |slot| matches!(router.locate(&router.view(), slot), SlotLocation::Remote(_));
+    parked.session.via_gateway() && parked.slot.is_some_and(is_remote)
 }

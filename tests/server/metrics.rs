@@ -28,6 +28,8 @@ fn sample() -> MetricsSample {
     worker.net_input_bytes.add(5_000_000_000);
     worker.connections_opened.add(4);
     worker.connections_closed.add(1);
+    worker.redirects.add(17);
+    worker.gateway_remote.add(23);
     worker.busy_ns.add(1_250_000_000);
     worker.query_limit_closed.add(2);
     worker.scripts_out_of_memory.add(3);
@@ -114,9 +116,8 @@ fn counter_samples() -> Vec<CounterSample> {
     let forward = ForwardCounts::default();
     for (counter, count) in [
         (&cluster.leases_refused, 4),
-        (&cluster.redirects, 17),
         (&cluster.gossip_received_bytes, 5_000_000_001),
-        (&gateway.remote, 23),
+        (&gateway.retries, 19),
         (&forward.dropped, 12),
     ] {
         counter.store(count, Ordering::Relaxed);
@@ -301,6 +302,21 @@ fn a_running_server_exports_its_activity() {
     // The connection that waited for the server's start may still be counted.
     assert!(after["larder_connected_clients"] >= 1.0);
     assert!(after["process_resident_memory_bytes"] > 1e6);
+}
+
+#[test]
+fn error_counts_of_all_workers_are_summed_and_reset() {
+    let server = Server::start(&["--threads", "2"]);
+    // A connection goes to the worker with the fewest.
+    let mut clients = [server.connect(), server.connect(), server.connect()];
+    for client in &mut clients {
+        client.line("INCR");
+    }
+    let counts = clients[0].line("INFO errorstats").text();
+    assert!(counts.contains("errorstat_ERR:count=3"), "{counts}");
+    clients[0].line("CONFIG RESETSTAT");
+    let counts = clients[0].line("INFO errorstats").text();
+    assert!(!counts.contains("errorstat_"), "{counts}");
 }
 
 #[test]

@@ -177,7 +177,9 @@ fn resetstat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     let totals = Totals::of(cx.hub.stats.threads());
     cx.hub.stats.baseline.set(totals, cx.data.removal_stats());
     cx.hub.clients.reset_counters();
-    cx.hub.stats.errors.reset();
+    for stats in cx.hub.stats.threads() {
+        stats.errors.reset();
+    }
     cx.hub.scripting.cache.reset_stats();
     cx.reply.ok();
     Ok(())

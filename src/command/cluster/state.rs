@@ -111,6 +111,7 @@ fn write_larder_fields(cx: &mut Cx<'_>, view: &RoutingView, status: &NodeStatus,
         rebalance_eta_ms(cx, view).map_or_else(String::new, |ms| ms.to_string()),
     );
     lines.field("cluster_migrations_active", table.migrations().len());
+    lines.field("cluster_stats_redirects", cx.hub.stats.redirects());
     for CounterSample { name, count, .. } in cx.hub.cluster.counters.samples() {
         lines.field(&format!("cluster_stats_{name}"), count);
     }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::slot::Slot;
+use crate::cluster::routing::ViewReader;
 use crate::command::core::data::Data;
 use crate::command::core::pending_wait::PendingWait;
 use crate::command::core::registry::{Command, LastCommand};
@@ -53,6 +54,7 @@ pub struct WorkerState {
     pub stats: Arc<WorkerStats>,
     pub clock: Clock,
     pub config: ConfigReader,
+    pub routing: ViewReader,
     pub rng: Rng,
     pub sampler: Sampler,
     /// Cache for the lookup of the next request's command.
@@ -124,6 +126,7 @@ impl WorkerLocal {
             number,
             stats,
             config: hub.config.reader(),
+            routing: ViewReader::default(),
             rng: Rng::from_entropy(),
             sampler: Sampler::default(),
             last_command: LastCommand::default(),

@@ -204,8 +204,7 @@ fn reject(
     // The rejected request may be a retry. No later one must take its outcome.
     session.login.proposal = None;
     session.purge = None;
-    worker.hub.stats.errors.count(error.code());
-    worker.state.stats.error_replies.add(1);
+    worker.state.stats.count_error(error.code());
     if let Some(command) = command {
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();
@@ -243,8 +242,7 @@ pub fn record_timeout(worker: &mut WorkerLocal, command: &Command, error: Option
         row.record(0, tracks_latency);
     }
     if let Some(error) = error {
-        worker.hub.stats.errors.count(error.code());
-        stats.error_replies.add(1);
+        stats.count_error(error.code());
         if let Some(row) = row {
             row.fail();
         }

@@ -10,7 +10,7 @@
 use crate::base::limits::MIGRATION_PAUSE_MAX_MS;
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::routing::SlotLocation;
-use crate::command::core::context::WorkerLocal;
+use crate::command::core::context::{WorkerLocal, WorkerState};
 use crate::command::core::keys;
 use crate::command::core::link::Refusal;
 use crate::command::core::registry::Command;
@@ -69,7 +69,7 @@ pub fn admit(
     // A node that has stopped for good serves no slot, but knows the new owners.
     if !worker.state.has_lease || slot.is_none() && worker.hub.cluster.router.is_stopped() {
         if let Some(slot) = slot.filter(|_| worker.hub.cluster.router.is_stopped()) {
-            return Err(not_served_here(&worker.hub, session, slot, worker.state.now_ms));
+            return Err(not_served_here(&worker.hub, &mut worker.state, session, slot));
         }
         count_clusterdown(&worker.hub, session);
         record_refusal(session, slot);
@@ -84,7 +84,7 @@ pub fn admit(
             if !worker.hub.cluster.router.serves(slot)
                 && !reads_replica(&worker.hub, session, command, slot) =>
         {
-            Err(not_served_here(&worker.hub, session, slot, worker.state.now_ms))
+            Err(not_served_here(&worker.hub, &mut worker.state, session, slot))
         }
         _ => Ok(slot),
     }
@@ -127,21 +127,23 @@ pub fn record_refusal(session: &mut Session, slot: Option<Slot>) {
 
 /// Returns why a command does not run, given that this node does not serve its slot.
 #[cold]
-pub fn not_served_here(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64) -> AdmitError {
-    let reason = not_served_reason(hub, session, slot, now_ms);
+pub fn not_served_here(hub: &Hub, worker: &mut WorkerState, session: &mut Session, slot: Slot) -> AdmitError {
+    let reason = not_served_reason(hub, worker, session, slot);
     if matches!(reason, AdmitError::Rejected(_)) {
         record_refusal(session, Some(slot));
     }
     reason
 }
 
-fn not_served_reason(hub: &Hub, session: &mut Session, slot: Slot, now_ms: u64) -> AdmitError {
-    let counters = &hub.cluster.counters;
-    match hub.cluster.router.locate(slot, session.network) {
-        SlotLocation::Remote(..) if session.via_gateway() => AdmitError::Remote(Some(slot)),
-        SlotLocation::Remote(host, port) => {
-            increment(&counters.redirects);
-            AdmitError::Rejected(Error::moved(slot.number(), &host, port))
+fn not_served_reason(hub: &Hub, worker: &mut WorkerState, session: &mut Session, slot: Slot) -> AdmitError {
+    let router = &hub.cluster.router;
+    let now_ms = worker.now_ms;
+    match router.locate(worker.routing.current(router), slot) {
+        SlotLocation::Remote(_) if session.via_gateway() => AdmitError::Remote(Some(slot)),
+        SlotLocation::Remote(address) => {
+            worker.stats.redirects.add(1);
+            let (host, port) = address.endpoint_for(session.network);
+            AdmitError::Rejected(Error::moved(slot.number(), host, port))
         }
         SlotLocation::Unassigned => {
             count_clusterdown(hub, session);

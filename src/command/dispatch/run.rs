@@ -249,8 +249,7 @@ fn finish(
     let has_failed = error.is_some();
     audit::record(cx, command, *args, has_failed);
     if let Some(error) = error {
-        cx.hub.stats.errors.count(error.code());
-        cx.worker.stats.error_replies.add(1);
+        cx.worker.stats.count_error(error.code());
     }
     let ended_ns = cx.worker.clock.mono_ns();
     cx.worker.last_end_ns = ended_ns;

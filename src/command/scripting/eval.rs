@@ -293,8 +293,7 @@ fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>) {
 }
 
 fn count_error(cx: &Cx<'_>, line: &[u8]) {
-    cx.hub.stats.errors.count(&error_code(line));
-    cx.worker.stats.error_replies.add(1);
+    cx.worker.stats.count_error(&error_code(line));
 }
 
 /// The code of an error line that a script wrote. As in Redis, a line without a space near its start has the code

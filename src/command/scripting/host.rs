@@ -11,7 +11,6 @@ use tracing::{debug, info, warn};
 
 use crate::base::slot::{Slot, slot_in};
 use crate::cluster::routing::SlotLocation;
-use crate::cluster::slot_table::ClientNetwork;
 use crate::command::acl;
 use crate::command::acl::check::{AclRequest, DenialContext};
 use crate::command::cache::rule_effects;
@@ -125,8 +124,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 
     /// Replies with `error` and counts it.
     fn refuse(&mut self, command: Option<&Command>, error: &Error) {
-        self.cx.hub.stats.errors.count(error.code());
-        self.cx.worker.stats.error_replies.add(1);
+        self.cx.worker.stats.count_error(error.code());
         if let Some(row) = command.and_then(|command| self.cx.worker.stats.command(command.id)) {
             row.reject();
         }
@@ -306,7 +304,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         let router = &self.cx.hub.cluster.router;
         let has_entered = || self.entered_slots.binary_search(&slot).is_ok();
         let is_local = router.serves(slot)
-            || has_entered() && router.locate(slot, ClientNetwork::Internal) == SlotLocation::Paused;
+            || has_entered() && router.locate(&router.view(), slot) == SlotLocation::Paused;
         is_local && !(self.script_run.has_lost(slot, router) && has_entered())
     }
 

@@ -1,4 +1,5 @@
-//! Counters of the cluster and of the gateway, over all workers.
+//! Counters of the cluster and of the gateway, over all workers. Those that ordinary requests change are in
+//! [`WorkerStats`](crate::metrics::workers::WorkerStats) instead, so that workers do not write to the same memory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,8 +20,6 @@ counters! {
         nodes_failed = CLUSTER_NODES_FAILED [];
         /// Leader elections won by this node.
         elections_won = CLUSTER_ELECTIONS_WON [];
-        /// Commands answered with MOVED.
-        redirects = CLUSTER_REDIRECTS [];
         /// Commands answered with CROSSSLOT.
         crossslot_errors = CLUSTER_ERRORS ["CROSSSLOT"];
         /// Commands answered with CLUSTERDOWN.
@@ -49,10 +48,6 @@ counters! {
 counters! {
     /// Counters of the gateway since the start.
     pub struct GatewayCounters {
-        /// Requests executed on this node.
-        local = GATEWAY_REQUESTS ["local"];
-        /// Requests, or parts of one, sent to another node.
-        remote = GATEWAY_REQUESTS ["remote"];
         /// Requests, or parts of one, retried because their slot had moved or a node was unreachable.
         retries = GATEWAY_RETRIES [];
         /// Transactions that ran as one transaction for each slot.

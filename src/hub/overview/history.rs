@@ -2,8 +2,6 @@
 //!
 //! Steps begin at multiples of their duration in Unix time, so the steps of all nodes can be added.
 
-use std::sync::atomic::Ordering;
-
 use crate::hub::Hub;
 use crate::hub::overview::model::{Load, Series};
 use crate::metrics::histogram::Distribution;
@@ -53,7 +51,6 @@ impl History {
         if let Some(removals) = hub.keyspace.removals_unless_busy() {
             self.evictions = removals.evicted;
         }
-        let redirects = hub.cluster.counters.redirects.load(Ordering::Relaxed);
         let totals = Totals::of(hub.stats.threads());
         let mut latency = Distribution::default();
         for command in &totals.commands {
@@ -65,7 +62,7 @@ impl History {
                 totals.keyspace_hits,
                 totals.keyspace_misses,
                 self.evictions,
-                totals.error_replies.saturating_sub(redirects),
+                totals.error_replies.saturating_sub(totals.redirects),
             ],
             latency,
             used_bytes: hub.keyspace.counted_bytes(),

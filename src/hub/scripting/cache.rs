@@ -15,6 +15,10 @@ pub const EVAL_SCRIPTS_MAX: usize = 500;
 /// Memory of an entry without its body.
 const ENTRY_BYTES: u64 = 200;
 
+/// Resolution of the time of a script's last use. All workers that run a script read its cache line, so each write to
+/// it is expensive.
+const USE_RESOLUTION_NS: u64 = 1_000_000;
+
 /// A script's SHA1 in lower-case hexadecimal.
 pub type ScriptDigest = [u8; 40];
 
@@ -60,7 +64,9 @@ impl Script {
     /// Records the time of use.
     #[inline]
     pub fn touch(&self, now_ns: u64) {
-        self.last_used_ns.store(now_ns, Ordering::Relaxed);
+        if now_ns >= self.last_used_ns.load(Ordering::Relaxed) + USE_RESOLUTION_NS {
+            self.last_used_ns.store(now_ns, Ordering::Relaxed);
+        }
     }
 }
 
@@ -203,8 +209,8 @@ mod tests {
         digest
     }
 
-    fn evaluate(scripts: &SharedScriptCache, number: usize, now_ns: u64) {
-        scripts.insert(Script::new(digest(number), b"return 1"), false, now_ns);
+    fn evaluate(scripts: &SharedScriptCache, number: usize, now_ms: u64) {
+        scripts.insert(Script::new(digest(number), b"return 1"), false, now_ms * 1_000_000);
     }
 
     #[test]

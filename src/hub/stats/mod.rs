@@ -1,14 +1,12 @@
 //! Statistics of INFO, SLOWLOG, LATENCY and HOTKEYS.
 //!
 //! - [`baseline`]: counters at the last CONFIG RESETSTAT
-//! - [`errors`]: error replies by code
 //! - [`latency`]: the latency monitor
 //! - [`rates`]: commands and bytes per second
 //! - [`slowlog`]: the slow log
 //! - [`usage`]: the most used keys and prefixes, which [`top`] counts
 
 pub mod baseline;
-pub mod errors;
 pub mod latency;
 pub mod rates;
 pub mod slowlog;
@@ -39,8 +37,6 @@ pub struct Stats {
     commands: usize,
     /// The counters at the last CONFIG RESETSTAT.
     pub baseline: baseline::Baseline,
-    /// Error replies by code.
-    pub errors: errors::ErrorCounts,
     /// Commands and bytes per second.
     pub rates: rates::Rates,
     pub latency: latency::LatencyMonitor,
@@ -60,7 +56,6 @@ impl Stats {
             choice: Mutex::new(()),
             commands,
             baseline: Default::default(),
-            errors: Default::default(),
             rates: Default::default(),
             latency: Default::default(),
             slowlog: Default::default(),
@@ -77,6 +72,11 @@ impl Stats {
     /// Number of changes to keys since the start.
     pub fn changes(&self) -> u64 {
         self.threads().map(|stats| stats.keys_changed.get()).sum()
+    }
+
+    /// Number of commands that were answered with MOVED since the start.
+    pub fn redirects(&self) -> u64 {
+        self.threads().map(|stats| stats.redirects.get()).sum()
     }
 
     /// Hits and misses since the start.

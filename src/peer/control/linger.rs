@@ -6,8 +6,6 @@
 //! `cluster-linger` is the shortest linger while clients are connected. Some clients learn of a migration only from
 //! MOVED, and need a command for one of the last slots to get it. With 2 s, node-redis lost commands under full load.
 
-use std::sync::atomic::Ordering;
-
 use crate::peer::node::Node;
 
 /// Time without a redirect after which the node assumes that its clients know the new owners.
@@ -35,7 +33,7 @@ impl Linger {
     /// Whether the node need not redirect clients any longer. A shutdown or restart must be complete at `deadline_ms`.
     /// Call it several times within `QUIET_MS`.
     pub(super) fn is_over(&mut self, node: &Node, deadline_ms: Option<u64>) -> bool {
-        let redirects = node.hub().cluster.counters.redirects.load(Ordering::Relaxed);
+        let redirects = node.hub().stats.redirects();
         let min_ms = node.hub().config.load().cluster_linger * 1_000;
         let is_useful =
             node.hub().clients.connected() > 0 && node.ownership().table().has_successor_for(node.id());

@@ -192,7 +192,7 @@ impl Connection {
             return self.evict_for_reply(worker, reply);
         }
         if let Some(pipeline) = &mut self.pipeline {
-            pipeline.finish_batch(&worker.hub, reply);
+            pipeline.finish_batch(worker, reply);
         }
         hold(&mut self.movable.held, &mut self.movable.session, start, reply);
         self.check_output(worker, reply.pending_bytes(), hard_bytes);

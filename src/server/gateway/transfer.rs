@@ -15,7 +15,6 @@ use tokio::time::sleep;
 use crate::base::limits::{GATEWAY_RETRY_MAX_MS, GATEWAY_RETRY_MS, MIGRATION_PAUSE_MAX_MS};
 use crate::base::slot::Slot;
 use crate::cluster::routing::SlotLocation;
-use crate::cluster::slot_table::ClientNetwork;
 use crate::command::cluster::gateway::{KeyTransfer, SourceValue};
 use crate::hub::cluster::counters::increment;
 use crate::resp::error::Error;
@@ -149,7 +148,7 @@ async fn confirm(
 async fn upstream_key(pool: &UpstreamPool, slot: Slot) -> Result<UpstreamKey, StepError> {
     let cluster = &pool.hub.cluster;
     let deadline_ms = pool.hub.clock.wall_ms() + MIGRATION_PAUSE_MAX_MS;
-    while cluster.router.locate(slot, ClientNetwork::Internal) == SlotLocation::Unplaced {
+    while cluster.router.locate(&cluster.router.view(), slot) == SlotLocation::Unplaced {
         if pool.hub.clock.wall_ms() >= deadline_ms {
             return Err(StepError::Failed(format!("-{}\r\n", Error::DatabaseNotPlaced).into_bytes()));
         }

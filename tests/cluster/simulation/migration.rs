@@ -10,7 +10,7 @@ use larder::base::slot::{Slot, slot_of};
 use larder::cluster::id::NodeId;
 use larder::cluster::routing::SlotLocation;
 use larder::cluster::slot_set::SlotSet;
-use larder::cluster::slot_table::{ClientNetwork, SlotMigration, SlotTable};
+use larder::cluster::slot_table::{SlotMigration, SlotTable};
 
 use crate::clients::ask;
 use crate::host::Host;
@@ -123,9 +123,11 @@ fn is_at(world: &World, table: &SlotTable, movement: &SlotMigration, step: Step)
     let Some(source) = node(movement.source) else { return false };
     let Some(target) = node(movement.target) else { return false };
     let first = Slot::new(movement.start).expect("a slot");
-    let place = |routes: &larder::cluster::routing::SlotRouter| routes.locate(first, ClientNetwork::Internal);
-    let is_held = place(&source.hub().cluster.router) == SlotLocation::Paused;
-    let is_whole = place(&target.hub().cluster.router) == SlotLocation::Paused;
+    let is_paused = |routes: &larder::cluster::routing::SlotRouter| {
+        routes.locate(&routes.view(), first) == SlotLocation::Paused
+    };
+    let is_held = is_paused(&source.hub().cluster.router);
+    let is_whole = is_paused(&target.hub().cluster.router);
     let is_source =
         |table: &SlotTable| table.owner(movement.start).is_some_and(|owner| owner.id == movement.source);
     let is_under_way = is_source(table);

@@ -14,6 +14,7 @@ use crate::hub::Hub;
 use crate::hub::clients::{Client, flag};
 use crate::hub::pubsub::SubscriptionKind;
 use crate::metrics::counters::CounterSample;
+use crate::metrics::errors::ErrorCounts;
 use crate::metrics::{allocator, process};
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
@@ -260,7 +261,7 @@ pub(super) fn commandstats(text: &mut InfoText, context: &mut InfoContext<'_, '_
 }
 
 pub(super) fn errorstats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
-    for (code, count) in context.cx.hub.stats.errors.list() {
+    for (code, count) in ErrorCounts::sum(context.cx.hub.stats.threads().map(|stats| &stats.errors)) {
         // Scripts choose their codes, and clients split the lines at these characters.
         let code = code.replace(['#', ':', '\r', '\n'], "_");
         text.field(&format!("errorstat_{code}"), format_args!("count={count}"));
@@ -308,6 +309,7 @@ pub(super) fn cluster(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("cluster_lease_ms", left_ns / 1_000_000);
     text.field("cluster_leads", u8::from(vitals.leader == Some(vitals.node_id)));
     text.field("cluster_migrations_active", view.table.migrations().len());
+    text.field("cluster_redirects", context.cx.hub.stats.redirects());
     for CounterSample { name, count, .. } in cluster.counters.samples() {
         text.field(&format!("cluster_{name}"), count);
     }

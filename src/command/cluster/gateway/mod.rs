@@ -242,8 +242,8 @@ fn admit_here(
         }
         (GATEWAY_RETRY_MAX_MS, Error::ClusterDown)
     } else {
-        match cluster.router.locate(slot, session.network) {
-            SlotLocation::Remote(..) => return Err(AdmitError::Remote(Some(slot))),
+        match cluster.router.locate(worker.state.routing.current(&cluster.router), slot) {
+            SlotLocation::Remote(_) => return Err(AdmitError::Remote(Some(slot))),
             SlotLocation::Unassigned => (GATEWAY_RETRY_MAX_MS, Error::SlotNotServed),
             SlotLocation::Unplaced => {
                 cluster.request_placement(slot);

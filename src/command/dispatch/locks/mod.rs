@@ -225,7 +225,7 @@ pub fn recheck_ownership(cx: &mut Cx<'_>, changes_all: bool) -> Result<(), Error
         }
         Some(slot) => {
             cx.data.unlock();
-            route::not_served_here(cx.hub, cx.session, slot, cx.now_ms)
+            route::not_served_here(cx.hub, cx.worker, cx.session, slot)
         }
         None => return Ok(()),
     };
@@ -261,7 +261,7 @@ pub fn check_slot_kept(cx: &mut Cx<'_>) -> Result<(), Error> {
                 && !router.view().is_local(slot) =>
         {
             unlock(cx);
-            let error = route::not_served_here(cx.hub, cx.session, slot, cx.now_ms);
+            let error = route::not_served_here(cx.hub, cx.worker, cx.session, slot);
             Err(reject_or_retry(cx, error))
         }
         _ => Ok(()),

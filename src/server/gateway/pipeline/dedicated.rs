@@ -40,7 +40,7 @@ impl Pipeline {
         if context.session.reply_mode == ReplyMode::Skip {
             context.session.reply_mode = ReplyMode::On;
         }
-        self.finish_batch(&context.worker.hub, reply);
+        self.finish_batch(context.worker, reply);
     }
 
     pub(super) fn begin_block(
@@ -65,7 +65,7 @@ impl Pipeline {
         slot: Slot,
         args: Args<'_>,
     ) -> bool {
-        let view = self.current_view(&context.worker.hub);
+        let view = self.current_view(context.worker);
         if self.watch.is_none() {
             let owner = view.owner(slot);
             if owner.is_some_and(|owner| owner.id == view.node_id) {

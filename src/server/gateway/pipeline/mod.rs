@@ -36,7 +36,6 @@ mod waves;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -48,12 +47,13 @@ use crate::base::limits::{
     GATEWAY_PENDING_MAX, GATEWAY_PENDING_MIN, GATEWAY_RETRY_MS, MIGRATION_PAUSE_MAX_MS,
 };
 use crate::base::slot::Slot;
-use crate::cluster::routing::RoutingView;
+use crate::cluster::routing::{RoutingView, VersionedView};
 use crate::cluster::slot_table::Member;
 use crate::command::cluster::gateway::{
     GatewayPlan, MergeRule, PartTarget, PlannedPart, RemoteBlockingCommand, plan, record_reads,
     remember_scripts,
 };
+use crate::command::core::context::WorkerLocal;
 use crate::command::core::link::LinkClient;
 use crate::command::core::session::{ReplyMode, Session};
 use crate::command::dispatch::run::feed_monitors_forwarded;
@@ -91,8 +91,8 @@ pub struct Pipeline {
     pending: VecDeque<PendingRequest>,
     /// Output after this position belongs behind the last pending request.
     mark: Option<OutputMark>,
-    /// Routing view of this batch, with its version.
-    view: Option<(u64, Arc<RoutingView>)>,
+    /// Routing view of this batch.
+    view: Option<Rc<VersionedView>>,
     /// Bytes of local replies that wait, and their limit.
     deferred_bytes: usize,
     high_watermark_bytes: usize,
@@ -239,11 +239,9 @@ impl Pipeline {
     }
 
     /// Ends a batch: keeps output that must wait for pending replies.
-    pub fn finish_batch(&mut self, hub: &Hub, reply: &mut Reply) {
+    pub fn finish_batch(&mut self, worker: &WorkerLocal, reply: &mut Reply) {
         self.defer_output(reply);
-        if self.local_requests > 0 {
-            hub.cluster.gateway.local.fetch_add(std::mem::take(&mut self.local_requests), Ordering::Relaxed);
-        }
+        worker.state.stats.gateway_local.add(std::mem::take(&mut self.local_requests));
     }
 
     /// Ends a batch whose output was discarded. No later reply may be sent.
@@ -263,7 +261,7 @@ impl Pipeline {
         raw: Option<&[u8]>,
         slot: Option<Slot>,
     ) -> bool {
-        let view = self.current_view(&context.worker.hub);
+        let view = self.current_view(context.worker);
         let plan = plan(&view, context.worker.state.config(), context.session, args, slot);
         let must_be_first = plan.is_exclusive() || reply.proto() != self.proto || self.would_overtake(&plan);
         if must_be_first && self.wait_until_drained() {
@@ -338,7 +336,7 @@ impl Pipeline {
             }
             GatewayPlan::Cover { mut coverage, merge_rule, writes, is_long } => {
                 coverage.began_ms = Some(context.worker.state.now_ms);
-                let parts = coverage.begin_round(&self.current_view(&context.worker.hub));
+                let parts = coverage.begin_round(&self.current_view(context.worker));
                 let parts = parts.into_iter().map(RequestPart::from).collect();
                 let request = PendingRequest::new(request_kind(is_long), parts, merge_rule, writes);
                 self.send_request(context, reply, PendingRequest { coverage: Some(coverage), ..request });
@@ -371,8 +369,7 @@ impl Pipeline {
                 true
             }
             GatewayPlan::Refused(error) => {
-                context.worker.hub.stats.errors.count(error.code());
-                context.worker.state.stats.error_replies.add(1);
+                context.worker.state.stats.count_error(error.code());
                 if error.code() == Error::ClusterDown.code() {
                     increment(&context.worker.hub.cluster.counters.clusterdown_errors);
                 }
@@ -438,7 +435,7 @@ impl Pipeline {
 
     /// Sends the parts of a request that are not done.
     fn send_parts(&mut self, context: &mut GatewayContext<'_>, proto: Proto, request: &mut PendingRequest) {
-        let view = self.current_view(&context.worker.hub);
+        let view = self.current_view(context.worker);
         let mut sent = true;
         let rules = context.worker.rules.current(&context.worker.hub.rules);
         let meets_leases = request.fill_wait_ms.is_some() || rules.is_some_and(RuleReader::has_guard);
@@ -473,7 +470,7 @@ impl Pipeline {
         request.deferred_output = Reply::new(reply.proto());
         self.defer_output(reply);
         if self.pending.is_empty() {
-            self.view_version = self.view.as_ref().map_or(0, |(version, _)| *version);
+            self.view_version = self.view.as_ref().map_or(0, |view| view.version);
             self.refusal_acks = refusal_acks(&context.worker.hub);
             self.proto = reply.proto();
             if let Some(gateway) = context.session.gateway_mut() {
@@ -542,7 +539,7 @@ impl Pipeline {
             }
             return false;
         };
-        increment(&context.worker.hub.cluster.gateway.remote);
+        context.worker.state.stats.gateway_remote.add(1);
         let key = UpstreamKey { address, proto, database: part.target.database() };
         if kind == RequestKind::Blocking {
             self.send_blocking(context, key, part);
@@ -632,12 +629,9 @@ impl Pipeline {
         }
     }
 
-    fn current_view(&mut self, hub: &Hub) -> Arc<RoutingView> {
-        let router = &hub.cluster.router;
-        // The version is read first. So the view may be later than its version, which is detected, but never
-        // earlier.
-        let (_, view) = self.view.get_or_insert_with(|| (router.view_version(), router.view()));
-        Arc::clone(view)
+    fn current_view(&mut self, worker: &mut WorkerLocal) -> Rc<VersionedView> {
+        let router = &worker.hub.cluster.router;
+        Rc::clone(self.view.get_or_insert_with(|| Rc::clone(worker.state.routing.current(router))))
     }
 
     fn stall_until_retry(&mut self) {

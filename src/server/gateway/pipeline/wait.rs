@@ -12,7 +12,7 @@ use crate::server::gateway::pending::PendingRequest;
 impl Pipeline {
     /// Records the slots of a write, so that WAIT can detect their failover.
     pub(super) fn record_write(&self, session: &mut Session, request: &PendingRequest) {
-        let table_version = self.view.as_ref().map_or(0, |(_, view)| view.table.version);
+        let table_version = self.view.as_ref().map_or(0, |view| view.table.version);
         let Some(gateway) = session.gateway_mut() else { return };
         gateway.forwarded_writes.take_if(|known| known.is_awaited);
         for part in &request.parts {
@@ -25,9 +25,9 @@ impl Pipeline {
 
     /// Whether a failover may have lost a write of the client. Each loss is reported once.
     pub(super) fn take_lost_writes(&mut self, context: &mut GatewayContext<'_>) -> bool {
+        let view = self.current_view(context.worker);
         let hub = &context.worker.hub;
         let session = &mut *context.session;
-        let view = self.current_view(hub);
         let has_new_owner = |writes: &mut ForwardedWrites| {
             writes.is_awaited = true;
             let ForwardedWrites { table_version, slots: (first, last), .. } = *writes;
