@@ -5,7 +5,8 @@
 
 Two nodes run under callgrind, and replicate each other. Each gets the same number of SETs of 100 bytes, in pipelines of
 16, so it sends one write and applies one for each write of a client. The busiest replication thread limits the writes
-of a node, and the control thread should have no part in them. The table has the mean of both nodes.
+of a node, and the control thread should have no part in them. The table has the mean of both nodes. It includes
+periodic work, which grows with the time of a run, so use an idle machine.
 """
 import argparse
 import binascii
@@ -122,7 +123,7 @@ def measure(program, workers, requests):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program")
-    parser.add_argument("--requests", type=int, default=200_000, help="SETs for each node")
+    parser.add_argument("--requests", type=int, default=100_000, help="SETs for each node")
     options = parser.parse_args()
     INSTRUCTIONS["hide_kernel_auxv"]()
     print("| workers | control thread | busiest replication thread | all replication threads |\n|---|---|---|---|")
