@@ -128,8 +128,8 @@ pub const HTTP_HEADERS_MAX: usize = 64;
 pub const HTTP_CONNECTION_MAX_MS: u64 = 30_000;
 /// File descriptors reserved for listeners, log, probes and metrics.
 pub const DESCRIPTORS_RESERVED: u64 = 32;
-/// File descriptors of one worker's runtime.
-pub const DESCRIPTORS_PER_WORKER: u64 = 4;
+/// File descriptors of the runtime of one thread.
+pub const DESCRIPTORS_PER_RUNTIME: u64 = 4;
 /// Most nodes of a cluster.
 pub const CLUSTER_NODES_MAX: usize = 1024;
 /// Most replicas of a slot.

@@ -433,7 +433,7 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
-    use super::Data;
+    use super::{Data, PrefetchTarget, ShardSet};
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
     use crate::store::keyspace::Keyspace;
@@ -444,11 +444,12 @@ mod tests {
         thread::spawn(move || {
             let keyspace = Keyspace::new(ShardMap::new(1), Policy::NoEviction, 0, 1, 0);
             let key = keyspace.shard_map().key(b"k");
+            let target = PrefetchTarget::new(0, &key, false);
             let mut data = Data::new(&keyspace, 0, 0, true);
-            data.lock_key(key);
+            data.lock_key(b"k", &target);
             data.with_shard(key.shard, |_| visited.send("the only one")).expect("the test waits");
             data.unlock();
-            data.lock_shards(0b11);
+            data.lock_shards(ShardSet::of_range(0..2));
             data.with_shard(key.shard, |_| visited.send("one of several")).expect("the test waits");
         });
         for expected in ["the only one", "one of several"] {

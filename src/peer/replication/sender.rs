@@ -179,7 +179,7 @@ mod tests {
         thread::scope(|scope| {
             let _command = keyspace.lock(0);
             scope.spawn(|| {
-                seal_units(&keyspace, 0b11);
+                seal_units(&keyspace, ShardSet::of_range(0..2));
                 report.send(())
             });
             assert_eq!(has_returned.recv_timeout(Duration::from_secs(30)), Ok(()));

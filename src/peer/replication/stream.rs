@@ -262,7 +262,7 @@ impl Stream {
 
     /// Whether the stream is open, and has all slots for which replies wait.
     pub fn is_whole(&self) -> bool {
-        self.is_open && self.lacking == 0
+        self.is_open && self.lacking.is_empty()
     }
 
     /// Whether messages other than heartbeats await their response.

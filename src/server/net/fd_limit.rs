@@ -9,7 +9,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
 use crate::base::limits::{
-    DESCRIPTORS_PER_WORKER, DESCRIPTORS_RESERVED, GATEWAY_LINKS_MAX, HTTP_CONNECTIONS_MAX,
+    DESCRIPTORS_PER_RUNTIME, DESCRIPTORS_RESERVED, GATEWAY_LINKS_MAX, HTTP_CONNECTIONS_MAX,
 };
 use crate::config::Config;
 use crate::hub::Hub;
@@ -17,7 +17,10 @@ use crate::hub::Hub;
 /// Ensures descriptors for `maxclients` clients, now and at each CONFIG SET. Fails with a single line if none
 /// are left for clients.
 pub fn ensure_limit(hub: &Arc<Hub>) -> anyhow::Result<()> {
-    let reserved = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_WORKER * hub.stats.workers.len() as u64;
+    let workers = hub.stats.workers.len() as u64;
+    // A cluster node has a replication thread for every two workers.
+    let runtimes = workers + if hub.cluster.is_enabled() { workers.div_ceil(2) } else { 0 };
+    let reserved = DESCRIPTORS_RESERVED + DESCRIPTORS_PER_RUNTIME * runtimes;
     let wanted = hub.config.load().maxclients;
     // Links and viewers of the page come on top of the clients, as far as the system allows.
     let links = if hub.cluster.is_enabled() { GATEWAY_LINKS_MAX as u64 } else { 0 };

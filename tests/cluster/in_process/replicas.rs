@@ -36,6 +36,7 @@ use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::threads::NodeThreads;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
+use larder::store::shard::set::ShardSet;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
@@ -328,8 +329,12 @@ fn a_long_command_does_not_block_the_replication() {
     let node = nodes::start_node(0);
     let streams = ReplicaStreams::new(Arc::clone(&node.hub));
     let command = node.hub.keyspace.lock(0);
-    let unsealed = streams.seal(1);
-    assert_eq!(unsealed, UnsealedShards { reserved: 1, ..UnsealedShards::default() }, "it is sealed later");
+    let unsealed = streams.seal(ShardSet::of(0));
+    assert_eq!(
+        unsealed,
+        UnsealedShards { reserved: ShardSet::of(0), ..UnsealedShards::default() },
+        "it is sealed later"
+    );
     drop(command);
     // Background expiry may hold the shard's lock for a moment, too.
     wait_until("the shard is sealed", || streams.seal(unsealed.reserved) == UnsealedShards::default());

@@ -21,6 +21,7 @@ use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::shard::Shard;
+use larder::store::shard::set::ShardSet;
 use larder::store::value::set::Set;
 use larder::store::value::{Thresholds, Value};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -364,9 +365,10 @@ fn a_write_checks_slot_ownership_again_after_eviction() {
         for key in &fillers {
             node.assert_reply(&["SET", key, &value], "+OK\r\n");
         }
-        let reserved = run_in_gap(&mut node, &mine, words, |hub, _| hub.keyspace.reserve_shards(1 << own));
+        let reserved =
+            run_in_gap(&mut node, &mine, words, |hub, _| hub.keyspace.reserve_shards(ShardSet::of(own)));
         assert_eq!(reserved, None, "{words:?} while a script keeps the shard");
-        node.hub.keyspace.end_reservation(1 << own);
+        node.hub.keyspace.end_reservation(ShardSet::of(own));
         node.assert_reply(&["EXISTS", &mine], ":0\r\n");
         assert!(node.reply_to(words).is_some_and(|reply| !reply.starts_with('-')), "{words:?}");
         node.assert_reply(&["DEL", &mine], ":1\r\n");
