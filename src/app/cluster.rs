@@ -77,7 +77,11 @@ impl ReplicationThread {
         let handle = runtime.handle().clone();
         let (is_needed, released) = oneshot::channel();
         let builder = thread::Builder::new().name(format!("larder-repl-{number}"));
-        let thread = builder.spawn(move || drop(runtime.block_on(released)));
+        let thread = builder.spawn(move || {
+            tick::start();
+            // The sender is only ever dropped.
+            let _ = runtime.block_on(released);
+        });
         let thread = thread.context("cannot start a replication thread")?;
         Ok(Self { runtime: handle, running: Some((is_needed, thread)) })
     }

@@ -256,8 +256,8 @@ pub const GOSSIP_MESSAGE_MAX_BYTES: usize = 64 * 1024;
 pub const GOSSIP_BLOCKS_MAX: usize = 64;
 /// Received gossip messages that await processing.
 pub const GOSSIP_INBOX_MAX: usize = 256;
-/// Interval of gossip rounds.
-pub const GOSSIP_PERIOD_MS: u64 = 200;
+/// Interval of gossip rounds. A round wakes an idle node about six times.
+pub const GOSSIP_PERIOD_MS: u64 = 384;
 /// In clusters larger than this, each node contacts fewer peers a round, so that a node's traffic stays constant.
 pub const GOSSIP_FULL_NODES: u64 = 20;
 /// A silent node is forgotten after this long, and no longer gossiped about after half of it. Every restart of a

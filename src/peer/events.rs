@@ -15,7 +15,7 @@ use crate::peer::tick;
 /// Time between two counts of this node's keys.
 const COUNT_PERIOD_MS: u64 = 1_000;
 /// Longest time between two checks of this node's state.
-const STATE_PERIOD_MS: u64 = 100;
+const STATE_PERIOD_MS: u64 = tick::TICK_MS;
 /// Time after which a node that does not serve yet logs the reason, and the time between further such lines.
 const FIRST_REMINDER_MS: u64 = 5_000;
 const REMINDER_PERIOD_MS: u64 = 60_000;

@@ -1,7 +1,7 @@
 //! The common tick of a node's periodic tasks, so that an idle node wakes once for all of them.
 //!
 //! tokio keeps its timers in a wheel with slots of 64 ms, counted from the start of the runtime. For a timer in a later
-//! slot, the thread wakes at the start of that slot, and again at the deadline. So the ticks are the starts of the slots.
+//! slot, the thread wakes at the start of that slot, and again at the deadline. So a tick is the start of every second slot.
 //! Only the number of wake-ups depends on that.
 
 use std::cell::Cell;
@@ -11,7 +11,9 @@ use tokio::time::{Sleep, sleep, timeout_at};
 
 use crate::base::clock::system_boot_ns;
 
-const TICK_NS: u64 = 64_000_000;
+/// Time between two ticks, and so the period of the most frequent tasks.
+pub const TICK_MS: u64 = 128;
+const TICK_NS: u64 = TICK_MS * 1_000_000;
 /// tokio rounds a deadline up to a millisecond. A tick is this much early, so that it does not end in the next one.
 const LEAD_NS: u64 = 900_000;
 
@@ -27,12 +29,17 @@ pub fn start() {
 
 /// Waits until the last tick within `period_ms`, or for that time if it is shorter than a tick.
 pub fn within_ms(period_ms: u64) -> Sleep {
+    sleep(time_within_ms(period_ms))
+}
+
+/// The time for which [`within_ms`] would wait.
+pub fn time_within_ms(period_ms: u64) -> Duration {
     let period_ns = period_ms * 1_000_000;
     let early_ns = match ORIGIN_NS.get() {
         Some(origin_ns) if period_ns >= TICK_NS => (system_boot_ns() + period_ns - origin_ns) % TICK_NS,
         _ => 0,
     };
-    sleep(Duration::from_nanos(period_ns - early_ns))
+    Duration::from_nanos(period_ns - early_ns)
 }
 
 /// Waits for `event`, at most [`within_ms`]. Returns `None` if it has not happened.

@@ -8,7 +8,7 @@ use crate::peer::node::Node;
 use crate::peer::tick;
 
 /// Longest time between two checks.
-const CHECK_MS: u64 = 100;
+const CHECK_MS: u64 = tick::TICK_MS;
 /// A smaller change against the boot clock is no step. NTP corrects such errors gradually.
 const STEP_MIN_MS: i64 = 500;
 

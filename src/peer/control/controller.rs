@@ -17,10 +17,8 @@ use crate::peer::lease::grantor;
 use crate::peer::node::Node;
 use crate::peer::raft::{RaftStatus, ReconfigureOutcome};
 use crate::peer::rpc::message::RpcRequest;
-use crate::peer::tick;
+use crate::peer::tick::{self, TICK_MS};
 
-/// Maximum time between two rounds.
-const TICK_MS: u64 = 100;
 /// Period of the checks of the voters.
 const VOTER_CHECK_MS: u64 = 500;
 /// Time for which a node may still have clients after it has left: it waits up to 5 s for its successor as a voter.

@@ -24,7 +24,7 @@ use crate::peer::transport::frame::LinkClass;
 use crate::peer::transport::peer_error::PeerError;
 
 /// Longest time between two updates of the status.
-const PERIOD_MS: u64 = 100;
+const PERIOD_MS: u64 = tick::TICK_MS;
 /// Time without progress after which missing slots and replicas no longer keep a node unready: the cluster may be full.
 const STALL_MS: u64 = 30_000;
 /// Minimum time between two announcements of this node's memory.

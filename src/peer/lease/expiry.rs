@@ -17,7 +17,7 @@ use crate::peer::tick;
 
 /// Longest time between two checks. A shorter gap between two leases has no consequences: if another node has taken over
 /// slots, the next slot table shows it.
-const CHECK_MS: u64 = 100;
+const CHECK_MS: u64 = tick::TICK_MS;
 
 /// Notifies clients each time that the lease of `process` (id and incarnation) expires while it is a member.
 pub async fn watch(hub: Arc<Hub>, ownership: Arc<SlotOwnership>, process: NodeProcess) {

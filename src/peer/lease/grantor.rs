@@ -50,7 +50,7 @@ const LARGE_CLUSTER_NODES: usize = 12;
 
 /// Longest time between two measurements of this process's pauses. Shorter delays of a timer do not count as pauses, because
 /// the leader still answers in time.
-const PAUSE_CHECK_MS: u64 = 100;
+const PAUSE_CHECK_MS: u64 = tick::TICK_MS;
 
 /// Grants leases while this node leads; see the module.
 pub struct LeaseGrantor {

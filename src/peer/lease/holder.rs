@@ -1,4 +1,4 @@
-//! Lease of this node: requested every quarter of its length, and valid from the time of the request (R1).
+//! Lease of this node: requested at least every quarter of its length, and valid from the time of the request (R1).
 //!
 //! It is valid only with the slot table that the leader had when it granted it, or a later one of the same
 //! generation (R3). A response includes that table if this node has another one.
@@ -14,12 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::command::new_settings;
 use crate::hub::cluster::counters::increment;
 use crate::peer::node::Node;
 use crate::peer::rpc::message::{LeaseRequest, RpcRequest, RpcResponse, decode_table, voters_digest};
+use crate::peer::tick;
 
 /// Maximum number of slot tables installed during one attempt.
 const TABLES_PER_RENEWAL: usize = 8;
@@ -73,7 +74,7 @@ pub async fn renew_forever(node: Arc<Node>) {
         let took = Duration::from_nanos(node.clock().boot_ns().saturating_sub(began_ns));
         // A refused request is repeated soon: there may be a new leader by then.
         let period = if is_granted { lease / 4 } else { lease / 20 };
-        sleep(period.saturating_sub(took).max(Duration::from_millis(5))).await;
+        tick::within_ms((period.saturating_sub(took).as_millis() as u64).max(5)).await;
     }
 }
 

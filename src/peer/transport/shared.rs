@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
@@ -20,6 +19,7 @@ use crate::base::format::FormatLevels;
 use crate::base::lock::Mutex;
 use crate::cluster::id::{ClusterId, NodeId};
 use crate::hub::cluster::links::Link;
+use crate::peer::tick;
 use crate::peer::transport::noise::Secrets;
 
 /// Identity that this node presents to its peers. They get a new hello when it changes; name, id and
@@ -134,14 +134,13 @@ pub struct PoolState {
     pub threads: NodeThreads,
 }
 
-/// Waits for about one period, and returns the time in ms. The wait ends at a multiple of the period, so a thread wakes
-/// once for the checks of all its connections.
+/// Waits for about one period, and returns the time in ms. The wait ends at the last tick before a multiple of the period,
+/// so a thread wakes once for the checks of all its connections.
 pub async fn next_tick(clock: &Clock, period_ms: u64) -> u64 {
-    let period_ns = period_ms * 1_000_000;
-    let now_ns = clock.mono_ns();
-    let wait_ns = (now_ns + period_ns / 2).next_multiple_of(period_ns) - now_ns;
-    sleep(Duration::from_nanos(wait_ns)).await;
-    wait_ns / 1_000_000
+    let now_ms = clock.mono_ns() / 1_000_000;
+    let wait = tick::time_within_ms((now_ms + period_ms / 2).next_multiple_of(period_ms) - now_ms);
+    sleep(wait).await;
+    wait.as_millis() as u64
 }
 
 /// Sender side of an outbound connection's task.
