@@ -21,7 +21,7 @@ use crate::command::dispatch::blocking::{self, ParkedCommand};
 use crate::command::dispatch::execute::{self, CommandOutcome};
 use crate::hub::Hub;
 use crate::hub::clients::blocked::Waiter;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Runs the scripts from `requests` until all senders are gone.
 pub fn run(hub: Arc<Hub>, requests: Receiver<Arc<Waiter>>) {

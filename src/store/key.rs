@@ -11,7 +11,7 @@ use ahash::RandomState;
 use super::index::KeyHash;
 use super::local_slot::LocalSlot;
 use super::memory::arena::Handle;
-use super::shard::set::ShardSet;
+use super::shard_set::ShardSet;
 use crate::base::limits::DATABASES_MAX;
 use crate::base::slot::{SLOT_COUNT, Slot, slot_of};
 

@@ -4,7 +4,8 @@
 //! values are dropped after the shard's lock is released.
 //!
 //! ```text
-//! keyspace     all shards behind their locks, and the memory limit
+//! shard        one shard: the same hash slots of every logical database
+//! shard_set    sets of shards
 //! db           one database in one shard: keeps index, queues, expirations and memory usage consistent
 //! key          a key with its slot, shard and hash
 //! local_slot   the number of a slot within its shard
@@ -17,7 +18,7 @@
 //! recovery     clears a shard after a panic
 //! cpu          prefetching and SIMD, the only unsafe code
 //!
-//! shard/       one shard: the same hash slots of every logical database; its locks, and sets of shards
+//! keyspace/    all shards behind their locks, and the memory limit
 //! index/       key → entry, SCAN and batched prefetching
 //! value/       the data types: lists, sets, sorted sets, hashes and streams
 //! attributes/  the format of stale window, cache tags and cost of the load
@@ -50,6 +51,7 @@ pub mod put;
 mod recovery;
 pub mod rename;
 pub mod shard;
+pub mod shard_set;
 pub mod string_edit;
 #[cfg(test)]
 mod tests;

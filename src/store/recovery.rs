@@ -7,8 +7,8 @@
 use std::sync::atomic::Ordering;
 
 use super::db::Db;
+use super::keyspace::guard::ShardGuard;
 use super::shard::Shard;
-use super::shard::guard::ShardGuard;
 use crate::store::memory::stats::MemoryUsage;
 
 impl ShardGuard<'_> {

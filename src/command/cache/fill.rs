@@ -5,16 +5,15 @@
 
 use crate::command::cache::guard::guarding_rule;
 use crate::command::cache::lease::lease_of_token;
+use crate::command::cache::refresh::WINDOW_COSTS;
 use crate::command::core::context::Cx;
 use crate::resp::args::Args;
-use crate::store::db::{Db, Found};
+use crate::store::db::Db;
 use crate::store::key::Key;
 use crate::store::observe::fill_leases::FillLease;
 
 /// Longest load that GUARD recognises. A key that is written later after its first miss was polled, not loaded.
 pub(super) const COST_MAX_MS: u64 = 10_000;
-/// The early refresh begins this many times the cost before the end of the TTL.
-const WINDOW_COSTS: u64 = 2;
 /// The TTL is at least this many times as long as the window of the early refresh.
 const TTL_WINDOWS_MIN: u64 = 4;
 /// Longest TTL of a value that may have been loaded before a deletion of its key.
@@ -134,16 +133,6 @@ impl Fill {
 /// Returns whether one of the tags of a write may have been purged since a lease was opened.
 fn has_purged_tag(db: &Db, lease: &FillLease, tags: Option<Args<'_>>) -> bool {
     tags.into_iter().flat_map(Args::iter).any(|tag| db.is_purged_since(lease, tag))
-}
-
-/// Returns whether an entry was filled, and its TTL ends so soon that a client should reload it.
-#[inline(always)]
-pub(in crate::command) fn is_refresh_time(db: &Db, found: Found, now_ms: u64) -> bool {
-    let attributes = db.attributes(found);
-    !attributes.is_empty()
-        && db.expires_at_ms(found).is_some_and(|expires_at_ms| {
-            expires_at_ms <= now_ms + WINDOW_COSTS * u64::from(attributes.cost_ms())
-        })
 }
 
 impl Cx<'_> {

@@ -9,7 +9,8 @@
 
 use crate::base::rules::counts::cost_percentile_ms;
 use crate::base::rules::lookup::Rule;
-use crate::command::cache::fill::{COST_MAX_MS, is_refresh_time};
+use crate::command::cache::fill::COST_MAX_MS;
+use crate::command::cache::refresh::is_refresh_time;
 use crate::command::core::context::Cx;
 use crate::command::core::pending_wait::FillWait;
 use crate::command::data::string::{get_string, write_value};

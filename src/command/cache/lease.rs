@@ -4,7 +4,7 @@
 //! unknown without any agreement. [`fill`](super::fill) checks it for SET.
 
 use crate::base::num::parse_u64;
-use crate::command::cache::fill::is_refresh_time;
+use crate::command::cache::refresh::is_refresh_time;
 use crate::command::core::context::Cx;
 use crate::command::core::pending_wait::FillWait;
 use crate::command::core::spec::arg::Arg;

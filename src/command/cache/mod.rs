@@ -3,6 +3,7 @@
 //! - `lease`: GETLEASE and UNLEASE, which choose the client that loads a key.
 //! - `guard`: the reads under GUARD, which do that for unchanged clients.
 //! - `fill`: the writes and deletions that meet a fill lease.
+//! - `refresh`: the time for the early refresh of a value.
 //! - `prefix`: PREFIX, which sets and lists the rules for the keys with a prefix.
 //! - `prefix_stats`: PREFIX STATS and RESETSTAT.
 //! - `hotkeys`: HOTKEYS.
@@ -18,6 +19,7 @@ pub mod lease;
 pub mod prefix;
 mod prefix_stats;
 pub mod purge;
+pub mod refresh;
 pub mod rule_effects;
 pub mod rule_sources;
 pub mod sample;

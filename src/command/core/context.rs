@@ -29,7 +29,7 @@ use crate::metrics::workers::WorkerStats;
 use crate::resp::long_input::LongInput;
 use crate::resp::reply::Reply;
 use crate::store::observe::invalidation::ModifiedKeys;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Longest time that clients wait for a thread because of another client's command. A lower `busy-reply-threshold`
 /// comes first.

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use crate::base::rules::lookup::Rule;
 use crate::base::slot::Slot;
+use crate::command::core::hot_keys::HotKeys;
 use crate::command::core::locked_shards::{LockedShards, ShardLock};
-use crate::command::dispatch::locks::hot_reads::HotKeys;
 use crate::hub::clients::blocked::BlockedKey;
 use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::hub::rules::RuleReader;
@@ -14,10 +14,10 @@ use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found, ReadEntry};
 use crate::store::index::prefetch::PrefetchTarget;
 use crate::store::key::{Key, ShardMap};
 use crate::store::keyspace::Keyspace;
+use crate::store::keyspace::guard::ShardGuard;
 use crate::store::memory::stats::RemovalStats;
 use crate::store::shard::Shard;
-use crate::store::shard::guard::ShardGuard;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
 

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 
 use crate::store::keyspace::Keyspace;
+use crate::store::keyspace::guard::{ShardGuard, SharedGuard};
 use crate::store::shard::Shard;
-use crate::store::shard::guard::{ShardGuard, SharedGuard};
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Positions that [`LockedShards`] remembers. With more shards, some locks must be searched.
 const POSITIONS_MAX: usize = 32;
@@ -90,7 +90,7 @@ impl<'a> LockedShards<'a> {
     fn release_list(&mut self) {
         self.list.clear();
         // Collecting the items of a vector keeps its allocation, and here ends the lifetime in its type.
-        SPARE_LIST.set(std::mem::take(&mut self.list).into_iter().filter_map(|_| None).collect());
+        SPARE_LIST.set(std::mem::take(&mut self.list).into_iter().map_while(|_| None).collect());
     }
 
     #[inline(always)]

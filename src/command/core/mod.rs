@@ -8,6 +8,7 @@
 //! - `subscriptions`, `pending_wait` and `replicated_writes`: parts of that state.
 //! - `context`: the context of a running command.
 //! - `data` and `locked_shards`: the keys that it sees, and the locks that it holds.
+//! - `hot_keys`: the keys whose reads need no exclusive lock.
 //! - `cover`: a node's share of a command on all slots of the cluster.
 //! - `link`: the protocol on a link from a node's gateway, and the state of that link.
 //! - `client_line`: the text that describes a client.
@@ -16,9 +17,10 @@ pub mod client_line;
 pub mod context;
 pub mod cover;
 pub mod data;
+pub mod hot_keys;
 pub mod keys;
 pub mod link;
-pub(in crate::command) mod locked_shards;
+pub mod locked_shards;
 pub mod options;
 pub mod pending_wait;
 pub mod registry;

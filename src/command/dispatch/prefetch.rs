@@ -6,13 +6,10 @@
 //! Keys are identified by their address, so the input must stay unchanged until [`Lookahead::clear`].
 
 use crate::base::slot::Slot;
-use crate::command::core::keys;
-use crate::command::core::spec::Spec;
-use crate::command::dispatch::locks::hot_reads::HotKeys;
+use crate::command::core::hot_keys::HotKeys;
 use crate::resp::args::Args;
 use crate::store::index::prefetch::{PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget};
 use crate::store::keyspace::Keyspace;
-use crate::store::shard::set::ShardSet;
 use crate::store::value::hash_table::element_hash;
 
 /// Position of the element to look up in a collection.
@@ -153,34 +150,16 @@ impl Lookahead {
         self.own_key = self.hash(keyspace, db, bytes);
     }
 
-    /// Hashes the keys of a command that may have several into `command_keys`, as far as they fit. Returns the shards of
-    /// all, or `None` if the request is malformed.
-    pub fn hash_command_keys(
-        &mut self,
-        keyspace: &Keyspace,
-        db: usize,
-        spec: &Spec,
-        args: Args<'_>,
-    ) -> Option<ShardSet> {
+    /// Begins the keys of a command that may have several.
+    #[inline]
+    pub fn begin_command_keys(&mut self) {
         self.access = Access::SeveralKeys;
         self.command_keys.clear();
-        let mut shards = ShardSet::EMPTY;
-        if spec.all_keys && spec.key_finder.is_none() {
-            for bytes in args.from_index(1).iter() {
-                shards.insert(self.add_command_key(keyspace, db, bytes));
-            }
-        } else {
-            keys::for_each_key(spec, args, |at, _| {
-                shards.insert(self.add_command_key(keyspace, db, &args[at]))
-            })
-            .ok()?;
-        }
-        Some(shards)
     }
 
-    /// Returns the shard of the key.
+    /// Hashes the next key of the command into `command_keys`, if it fits. Returns the shard of the key.
     #[inline(always)]
-    fn add_command_key(&mut self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> usize {
+    pub fn add_command_key(&mut self, keyspace: &Keyspace, db: usize, bytes: &[u8]) -> usize {
         let target = self.hash(keyspace, db, bytes);
         if self.command_keys.len() < COMMAND_KEYS_MAX {
             self.command_keys.push(target);

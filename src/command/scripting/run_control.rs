@@ -35,7 +35,7 @@ use crate::command::dispatch::locks;
 use crate::hub::scripting::running::{RunningScript, ScriptKind};
 use crate::hub::shutdown_signal::ShutdownMode;
 use crate::resp::args::Args;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Longest time that a script holds its shards' locks before it reserves the shards instead.
 const LOCK_HOLD_MAX_NS: u64 = 1_000_000;

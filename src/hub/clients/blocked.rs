@@ -17,7 +17,7 @@ use dashmap::DashMap;
 
 use crate::base::lock::{Mutex, MutexGuard};
 use crate::hub::clients::{Client, signal};
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Conditions that a blocked client waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

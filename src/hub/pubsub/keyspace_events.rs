@@ -17,9 +17,9 @@ use crate::base::limits::SHARDS_MAX;
 use crate::base::lock::{Condvar, Mutex, RwLock};
 use crate::config::choices::KeyspaceEvents;
 use crate::store::keyspace::Keyspace;
+use crate::store::keyspace::guard::ShardGuard;
 use crate::store::observe::events::{KeyEvent, ShardEvent};
-use crate::store::shard::guard::ShardGuard;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Event classes of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use crate::hub::clients::blocked::Waiter;
 use crate::resp::error::Error;
 use crate::store::key::ShardMap;
 use crate::store::keyspace::Keyspace;
-use crate::store::shard::set::{AtomicShardSet, ShardSet};
+use crate::store::shard_set::{AtomicShardSet, ShardSet};
 
 /// Kind of a script; it decides between SCRIPT KILL and FUNCTION KILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -232,7 +232,7 @@ mod tests {
     use crate::store::eviction::policy::Policy;
     use crate::store::key::ShardMap;
     use crate::store::keyspace::Keyspace;
-    use crate::store::shard::set::ShardSet;
+    use crate::store::shard_set::ShardSet;
 
     fn run(kind: ScriptKind, started_ns: u64) -> std::sync::Arc<RunningScript> {
         RunningScript::new(kind, "name".to_owned(), Vec::new(), started_ns)

@@ -23,7 +23,7 @@ use crate::peer::replication::checksum::{checksums, digest_seed, key_checksums, 
 use crate::peer::rpc::message::{RpcRequest, RpcResponse};
 use crate::peer::task_yield::wait_for_shards;
 use crate::store::index::ScanPosition;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 use crate::store::transfer::digest::KEY_BYTES;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 

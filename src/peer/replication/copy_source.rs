@@ -27,7 +27,7 @@ use crate::peer::replication::stream::MESSAGE_BYTES;
 use crate::peer::rpc::message::{CopyRequest, RpcRequest, RpcResponse};
 use crate::peer::slots::pause::Pause;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 use crate::store::transfer::export::SlotExport;
 use crate::store::transfer::send_buffer::SendBuffer;
 

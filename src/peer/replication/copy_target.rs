@@ -13,7 +13,7 @@ use crate::peer::slots::followed::CopiesOf;
 use crate::peer::slots::ownership::SlotOwnership;
 use crate::peer::task_yield::{wait_for_shards, yield_to_others};
 use crate::store::index::ScanPosition;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 use crate::store::transfer::export::UNCHANGED_KEYS_MAX;
 use crate::store::transfer::import::{LostKey, SlotImport};
 

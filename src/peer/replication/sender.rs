@@ -23,7 +23,7 @@ use crate::peer::rpc::message::RpcResponse;
 use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
 use crate::peer::transport::threads::run_on;
 use crate::store::keyspace::Keyspace;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Time for which changes gather in a block if no reply waits for them. A longer time spreads the fixed cost of a message
 /// over more writes, but a crash loses more of them.

@@ -11,7 +11,7 @@ use crate::base::slot::Slot;
 use crate::cluster::slot_set::SlotSet;
 use crate::peer::replication::blocks::{BlockPart, PART_HEAD_BYTES, put_change};
 use crate::store::keyspace::Keyspace;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 use crate::store::transfer::block::BlockReader;
 
 /// Approximate length of a message. Longer blocks are split.

@@ -22,7 +22,7 @@ use crate::peer::replication::stream::Stream;
 use crate::peer::rpc::message::{self, RpcRequest, RpcResponse};
 use crate::peer::task_yield::LOCK_WAIT;
 use crate::store::local_slot::LocalSlot;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 use crate::store::transfer::import::LostKey;
 use crate::store::transfer::log::SealCost;
 

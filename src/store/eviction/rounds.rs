@@ -21,9 +21,9 @@ use crate::store::eviction::decisions::{MAIN, SMALL};
 use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::{EvictionSlice, Stop};
 use crate::store::keyspace::Keyspace;
+use crate::store::keyspace::guard::ShardGuard;
 use crate::store::shard::Shard;
-use crate::store::shard::guard::ShardGuard;
-use crate::store::shard::set::{AtomicShardSet, ShardSet};
+use crate::store::shard_set::{AtomicShardSet, ShardSet};
 
 /// Rounds in which eviction passes once through a queue. With more, writers would leave their own shard more often.
 const ROUNDS_PER_PASS: i64 = 8;

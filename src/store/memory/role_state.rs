@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-use crate::store::shard::set::AtomicShardSet;
+use crate::store::shard_set::AtomicShardSet;
 
 /// Time without a new slot table after which a rebalance has probably ended.
 const SETTLE_MS: u64 = 500;

@@ -26,7 +26,7 @@ use std::sync::atomic::Ordering;
 
 use crate::store::eviction::rounds::VictimSearch;
 use crate::store::keyspace::{BACKGROUND_LOCK_WAIT, Keyspace};
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
 /// The excess that a node with copies tolerates: the limit divided by this.

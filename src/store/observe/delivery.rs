@@ -6,7 +6,7 @@ use crate::store::keyspace::Keyspace;
 use crate::store::observe::events::ShardEvent;
 use crate::store::observe::invalidation::ModifiedKeys;
 use crate::store::shard::Shard;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 impl Shard {
     /// Enables or disables the recording of events.

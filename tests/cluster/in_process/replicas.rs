@@ -36,7 +36,7 @@ use larder::peer::transport::peer_error::PeerError;
 use larder::peer::transport::threads::NodeThreads;
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::eviction::policy::Policy;
-use larder::store::shard::set::ShardSet;
+use larder::store::shard_set::ShardSet;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 

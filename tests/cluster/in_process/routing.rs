@@ -21,7 +21,7 @@ use larder::resp::args::OwnedArgs;
 use larder::resp::reply::{Proto, Reply};
 use larder::store::db::{ExpiryUpdate, NewString};
 use larder::store::shard::Shard;
-use larder::store::shard::set::ShardSet;
+use larder::store::shard_set::ShardSet;
 use larder::store::value::set::Set;
 use larder::store::value::{Thresholds, Value};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

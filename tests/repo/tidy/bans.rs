@@ -81,10 +81,10 @@ const BANS: &[Ban] = &[
         instead: "these layers are synchronous; sockets and tasks live in server",
     },
     Ban {
-        words: &["lock_key", "lock_declared", "lock_shards", "relock_reserved"],
+        words: &["lock_key", "hold_key", "lock_shards", "relock_reserved"],
         within: &["src/command"],
         except: &[
-            "src/command/core/context.rs",
+            "src/command/core/data.rs",
             "src/command/dispatch/locks",
             "src/command/scripting/run_control.rs",
             "src/command/transaction.rs",

@@ -5,10 +5,9 @@
 //! remembers such keys in [`HotKeys`]. For their next read it takes the shared lock, and checks under it that this read
 //! will change nothing either. Otherwise it takes the exclusive lock after all, before the handler runs.
 
-use std::cell::Cell;
-
-use crate::command::cache::fill::is_refresh_time;
+use crate::command::cache::refresh::is_refresh_time;
 use crate::command::core::context::Cx;
+use crate::command::core::hot_keys::HotKeys;
 use crate::command::core::locked_shards::ShardLock;
 use crate::command::dispatch::wait;
 use crate::config::choices::WriteAcks;
@@ -16,42 +15,7 @@ use crate::store::db::Found;
 use crate::store::index::prefetch::PrefetchTarget;
 use crate::store::key::Key;
 use crate::store::shard::Shard;
-use crate::store::shard::set::ShardSet;
-
-/// Keys that a worker remembers at most.
-const HOT_KEYS_MAX: usize = 256;
-
-/// Fingerprints of the keys whose last read by this worker changed nothing. A new one replaces the one in its place.
-#[derive(Debug)]
-pub struct HotKeys([Cell<u32>; HOT_KEYS_MAX]);
-
-impl Default for HotKeys {
-    fn default() -> Self {
-        Self([const { Cell::new(0) }; HOT_KEYS_MAX])
-    }
-}
-
-impl HotKeys {
-    /// Whether the key with this hash is probably hot.
-    #[inline(always)]
-    pub fn contains(&self, hash: u64) -> bool {
-        self.place(hash).get() == hash as u32
-    }
-
-    #[inline]
-    pub fn insert(&self, hash: u64) {
-        self.place(hash).set(hash as u32);
-    }
-
-    fn remove(&self, hash: u64) {
-        self.place(hash).set(0);
-    }
-
-    #[inline(always)]
-    fn place(&self, hash: u64) -> &Cell<u32> {
-        &self.0[(hash >> u32::BITS) as usize % HOT_KEYS_MAX]
-    }
-}
+use crate::store::shard_set::ShardSet;
 
 /// Locks the shard of a command's only key, which is probably hot.
 #[inline(never)]

@@ -13,9 +13,9 @@ use crate::command::core::data::Data;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;
 use crate::command::core::session::RunMode;
-use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{NO_MANDATORY_KEYS, NOSCRIPT, READONLY, WRITE};
 use crate::command::core::spec::rules::{GatewayRule, MultiRule};
+use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::dispatch::prefetch::{Access, Lookahead};
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::command::dispatch::{acks, invalidation};
@@ -26,7 +26,7 @@ use crate::store::index::prefetch::{
     BatchParts, PREFETCHED_KEYS_MAX, PrefetchDepth, PrefetchTarget, prefetch_entries,
 };
 use crate::store::keyspace::Keyspace;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 
 /// Locks the shards of the command's keys, or all shards for a command without keys that writes.
 ///
@@ -67,8 +67,7 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     let locks_itself = spec.multi == MultiRule::Exec || spec.gateway == GatewayRule::WholeCluster;
     let slot_shard = cx.data.shards_of(cx.slot.filter(|_| !locks_itself));
     let has_plain_keys = spec.has_keys() && spec.script.is_none() && spec.hidden_keys.is_none();
-    let hashed =
-        has_plain_keys.then(|| lookahead.hash_command_keys(cx.data.keyspace, cx.data.db, spec, args));
+    let hashed = has_plain_keys.then(|| hash_keys(&cx.data, lookahead, spec, args));
     let Some(shards) = hashed.flatten() else {
         return cx.data.lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
     };
@@ -81,6 +80,21 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     }
     prefetch_keys(&cx.data, command_keys);
     cx.data.hashed_keys = command_keys;
+}
+
+/// Hashes the keys of a command into the lookahead. Returns their shards, or `None` if the request is malformed.
+fn hash_keys(data: &Data<'_>, lookahead: &mut Lookahead, spec: &Spec, args: Args<'_>) -> Option<ShardSet> {
+    lookahead.begin_command_keys();
+    let mut shards = ShardSet::EMPTY;
+    if spec.all_keys && spec.key_finder.is_none() {
+        for bytes in args.from_index(1).iter() {
+            shards.insert(lookahead.add_command_key(data.keyspace, data.db, bytes));
+        }
+    } else {
+        let add = |at: usize, _| shards.insert(lookahead.add_command_key(data.keyspace, data.db, &args[at]));
+        keys::for_each_key(spec, args, add).ok()?;
+    }
+    Some(shards)
 }
 
 /// Prefetches the entries of a command's keys under its locks, so that each lock is taken only once.

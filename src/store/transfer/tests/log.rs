@@ -15,7 +15,7 @@ use crate::store::eviction::policy::Policy;
 use crate::store::eviction::s3fifo::EvictionSlice;
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
-use crate::store::shard::set::ShardSet;
+use crate::store::shard_set::ShardSet;
 use crate::store::tests::each_seed;
 use crate::store::transfer::block::{Block, BlockReader};
 use crate::store::transfer::export::SlotExport;

@@ -1,10 +1,4 @@
 //! One shard of the keyspace: its databases, their memory usage, eviction and defragmentation.
-//!
-//! - [`guard`]: its exclusive and its shared lock
-//! - [`set`]: sets of shards
-
-pub mod guard;
-pub mod set;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

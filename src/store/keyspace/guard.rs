@@ -3,10 +3,10 @@
 use std::ops::{Deref, DerefMut};
 use std::thread::panicking;
 
-use super::Shard;
+use super::{Keyspace, SharedShard};
 use crate::base::lock::{RwLockReadGuard, RwLockWriteGuard};
-use crate::store::keyspace::{Keyspace, SharedShard};
 use crate::store::observe::invalidation::ModifiedKeys;
+use crate::store::shard::Shard;
 
 /// An exclusively locked shard. Its release publishes the shard's memory usage and drops removed values.
 #[derive(Debug)]

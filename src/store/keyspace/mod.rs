@@ -9,6 +9,10 @@
 //! up to a minimum for each shard. Beyond that they count as used until their blocks are emptied. Database 0 has
 //! its tables from the start, and an emptied database keeps them. A limit set relative to an empty keyspace is
 //! therefore entirely available to entries.
+//!
+//! - [`guard`]: the exclusive and the shared lock of a shard
+
+pub mod guard;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
@@ -16,11 +20,11 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use self::guard::{ShardGuard, SharedGuard};
 use super::db::Db;
 use super::key::{Key, ShardMap};
-use super::shard::guard::{ShardGuard, SharedGuard};
-use super::shard::set::{AtomicShardSet, ShardSet};
 use super::shard::{REUSABLE_MIN_BYTES, Shard};
+use super::shard_set::{AtomicShardSet, ShardSet};
 use crate::base::limits::{DATABASES_MAX, SHARDS_MAX};
 use crate::base::lock::{Mutex, RwLock};
 use crate::base::slot::Slot;
