@@ -84,30 +84,24 @@ fn crc16_of_tag(key: &[u8]) -> u16 {
     crc16::<false>(hash_tag(key)).unwrap_or_default()
 }
 
-/// CRC16/XMODEM (polynomial 0x1021, initial value 0), four bytes a step. The crate `crc` needs 60 to 85 % more
+/// CRC16/XMODEM (polynomial 0x1021, initial value 0), eight bytes a step. The crate `crc` needs 60 to 85 % more
 /// instructions for keys of 8 to 15 bytes. With `STOPS_AT_BRACE` it is `None` for bytes with a `{`, so that a key without
 /// a hash tag is read only once.
 #[inline(always)]
 fn crc16<const STOPS_AT_BRACE: bool>(bytes: &[u8]) -> Option<u16> {
-    let step = |crc: u16, four: &[u8]| {
-        TABLES[3][(four[0] ^ (crc >> 8) as u8) as usize]
-            ^ TABLES[2][(four[1] ^ crc as u8) as usize]
-            ^ TABLES[1][four[2] as usize]
-            ^ TABLES[0][four[3] as usize]
-    };
     let mut crc = 0;
     let (words, mut rest) = bytes.as_chunks::<8>();
     for word in words {
         if STOPS_AT_BRACE && has_brace(word) {
             return None;
         }
-        crc = step(step(crc, &word[..4]), &word[4..]);
+        crc = crc_step(crc, word);
     }
     if let Some((four, after)) = rest.split_first_chunk::<4>() {
         if STOPS_AT_BRACE && has_brace(&u64::from(u32::from_le_bytes(*four)).to_le_bytes()) {
             return None;
         }
-        crc = step(crc, four);
+        crc = crc_step(crc, four);
         rest = after;
     }
     for &byte in rest {
@@ -119,11 +113,23 @@ fn crc16<const STOPS_AT_BRACE: bool>(bytes: &[u8]) -> Option<u16> {
     Some(crc)
 }
 
-/// `TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
-static TABLES: [[u16; 256]; 4] = build_tables();
+/// Continues a CRC with two to eight bytes.
+#[inline(always)]
+fn crc_step<const BYTES: usize>(crc: u16, bytes: &[u8; BYTES]) -> u16 {
+    let [high, low] = crc.to_be_bytes();
+    let mut next =
+        TABLES[BYTES - 1][usize::from(bytes[0] ^ high)] ^ TABLES[BYTES - 2][usize::from(bytes[1] ^ low)];
+    for at in 2..BYTES {
+        next ^= TABLES[BYTES - 1 - at][usize::from(bytes[at])];
+    }
+    next
+}
 
-const fn build_tables() -> [[u16; 256]; 4] {
-    let mut tables = [[0u16; 256]; 4];
+/// `TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
+static TABLES: [[u16; 256]; 8] = build_tables();
+
+const fn build_tables() -> [[u16; 256]; 8] {
+    let mut tables = [[0u16; 256]; 8];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
@@ -136,7 +142,7 @@ const fn build_tables() -> [[u16; 256]; 4] {
         byte += 1;
     }
     let mut level = 1;
-    while level < 4 {
+    while level < tables.len() {
         let mut byte = 0;
         while byte < 256 {
             let before = tables[level - 1][byte];

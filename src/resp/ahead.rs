@@ -34,7 +34,7 @@ struct Extent {
 
 impl ScannedRequests {
     /// Scans up to `max` requests at the start of `input`. Returns their number.
-    #[inline]
+    #[inline(always)]
     pub fn scan(&mut self, input: &[u8], max: usize) -> usize {
         self.requests.clear();
         let mut rest = &input[..input.len().min(SCANNED_BYTES_MAX)];

@@ -175,7 +175,17 @@ impl Output {
     ///
     /// # Panics
     /// If fewer bytes are pending.
-    pub fn advance(&mut self, mut sent: usize) {
+    #[inline]
+    pub fn advance(&mut self, sent: usize) {
+        let copied = if self.shared.is_empty() { sent } else { self.advance_shared(sent) };
+        self.head += copied;
+        assert!(self.head <= self.copied.len(), "more sent than pending");
+        self.reclaim();
+    }
+
+    /// Advances up to the end of the last shared segment that was reached. Returns the rest of `sent`.
+    #[inline(never)]
+    fn advance_shared(&mut self, mut sent: usize) -> usize {
         while let Some(segment) = self.shared.front() {
             let before = (segment.at - self.dropped) as usize - self.head;
             let step = before.min(sent);
@@ -196,9 +206,7 @@ impl Output {
             self.shared_dropped += 1;
             self.shared_head = 0;
         }
-        self.head += sent;
-        assert!(self.head <= self.copied.len(), "more sent than pending");
-        self.reclaim();
+        sent
     }
 
     /// Moves all pending output to the end of `into`. Swaps the buffers instead of copying if `into` is empty and

@@ -134,6 +134,12 @@ impl Reply {
     /// `$length` and a copy of the bytes.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
+        self.bulk_inline(bytes);
+    }
+
+    /// As [`Self::bulk`], without a call; for the values of GET and MGET.
+    #[inline(always)]
+    pub fn bulk_inline(&mut self, bytes: &[u8]) {
         if bytes.len() <= SHORT_MAX {
             return self.short_bulk(bytes);
         }

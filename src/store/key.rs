@@ -6,6 +6,8 @@
 
 use std::ops::Range;
 
+use std::hash::{BuildHasher, Hasher};
+
 use ahash::RandomState;
 
 use super::index::KeyHash;
@@ -178,9 +180,13 @@ impl ShardMap {
     }
 
     /// The key's 64-bit hash.
-    #[inline]
+    #[inline(always)]
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        self.hasher.hash_one(bytes)
+        // `hash_one` does the same, but is not inlined.
+        let mut hasher = self.hasher.build_hasher();
+        hasher.write_usize(bytes.len());
+        hasher.write(bytes);
+        hasher.finish()
     }
 }
 

@@ -287,12 +287,16 @@ impl<'a> Data<'a> {
     /// As [`Data::get`], and passes the entry to `with`.
     #[inline(always)]
     pub fn read<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
-        let visit = |entry: ReadEntry<'_>| (entry.found, entry.is_hot, with(entry));
         let visited = match self.locked.get_mut(key.shard) {
             Some(ShardLock::Exclusive(guard)) if self.counts_access && !self.keeps_expired => {
-                guard.db(self.db).read(key, self.now_ms, visit)
+                guard.db(self.db).read(
+                    key,
+                    self.now_ms,
+                    #[inline(always)]
+                    |entry| (entry.found, entry.is_hot, with(entry)),
+                )
             }
-            _ => self.find_unusually(key).map(|found| visit(self.read_db(key).read_entry(found))),
+            _ => self.read_unusually(key, with),
         };
         let Some((found, is_hot, result)) = visited else {
             self.miss(key);
@@ -304,6 +308,16 @@ impl<'a> Data<'a> {
         self.hits += 1;
         self.report_read(key, Some(found));
         Some(result)
+    }
+
+    #[inline(never)]
+    fn read_unusually<R>(
+        &mut self,
+        key: &Key<'_>,
+        with: impl FnOnce(ReadEntry<'_>) -> R,
+    ) -> Option<(Found, bool, R)> {
+        let found = self.find_unusually(key)?;
+        Some((found, false, with(self.read_db(key).read_entry(found))))
     }
 
     /// Finds and touches the key of a read that has a shared lock, must keep expired entries, or counts no access.

@@ -39,6 +39,8 @@ pub struct Lookahead {
     own_key: PrefetchTarget,
     /// Those of the running command, if it has several, in the order of the arguments.
     pub command_keys: Vec<PrefetchTarget>,
+    /// Whether one of them is probably hot.
+    pub has_hot_key: bool,
     pub access: Access,
     pub hot_keys: HotKeys,
 }
@@ -51,6 +53,7 @@ impl Default for Lookahead {
             request: 0,
             own_key: PrefetchTarget::NONE,
             command_keys: Vec::new(),
+            has_hot_key: false,
             access,
             hot_keys: HotKeys::default(),
         }
@@ -155,6 +158,7 @@ impl Lookahead {
     pub fn begin_command_keys(&mut self) {
         self.access = Access::SeveralKeys;
         self.command_keys.clear();
+        self.has_hot_key = false;
     }
 
     /// Hashes the next key of the command into `command_keys`, if it fits. Returns the shard of the key.
@@ -163,6 +167,7 @@ impl Lookahead {
         let target = self.hash(keyspace, db, bytes);
         if self.command_keys.len() < COMMAND_KEYS_MAX {
             self.command_keys.push(target);
+            self.has_hot_key |= target.is_hot;
         }
         target.shard()
     }

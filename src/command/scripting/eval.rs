@@ -151,6 +151,7 @@ fn evalsha_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 ///
 /// # Errors
 /// `numkeys` is not an integer, negative, or larger than the number of arguments.
+#[inline]
 pub fn parse_keys_and_argv(args: Args<'_>, at: usize, bad: Error) -> Result<(Args<'_>, Args<'_>), Error> {
     let count = parse_i64(&args[at]).ok_or(bad)?;
     let rest = args.from_index(at + 1);
@@ -212,14 +213,14 @@ fn run_compiled(
     keys: Args<'_>,
     argv: Args<'_>,
 ) -> Result<(), Error> {
-    let reply = std::mem::take(&mut cache.reply);
+    let reply = cache.reply.take().unwrap_or_default();
     let (engine, code) = cache.code(script)?;
     let script_run = ScriptRun::new(cx, ScriptKind::Script, &script.name, args);
     let input = RunInput { name: &script.name, keys, argv };
     let reply = run_on_engine(cx, engine, script_run, permissions, reply, |engine, host| {
         engine.run(host, &code, input)
     });
-    cache.reply = reply;
+    cache.reply = Some(reply);
     Ok(())
 }
 
@@ -232,9 +233,9 @@ pub fn run_on_engine<'p>(
     engine: &mut Engine,
     script_run: ScriptRun<'p>,
     permissions: ScriptPermissions,
-    reply: Reply,
+    reply: Box<Reply>,
     run: impl FnOnce(&mut Engine, &mut ScriptHost<'_, '_, 'p>) -> Result<ReturnValue, Failure>,
-) -> Reply {
+) -> Box<Reply> {
     let db = cx.session.db;
     let slot = cx.slot;
     let kept_locks = cx.data.keeps_locks;

@@ -66,7 +66,7 @@ pub struct ScriptHost<'h, 'a, 'p> {
     pub cx: &'h mut Cx<'a>,
     script_run: ScriptRun<'p>,
     permissions: ScriptPermissions,
-    reply: Reply,
+    reply: Box<Reply>,
     /// Slots whose keys the script has used, ascending. A migration of such a slot waits until the script
     /// ends, so ownership is checked once per slot.
     entered_slots: SmallVec<[Slot; 4]>,
@@ -83,7 +83,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         cx: &'h mut Cx<'a>,
         script_run: ScriptRun<'p>,
         permissions: ScriptPermissions,
-        mut reply: Reply,
+        mut reply: Box<Reply>,
     ) -> Self {
         reply.set_proto(Proto::Resp2);
         reply.set_limit(cx.worker.config().lua_memory_limit as usize);
@@ -103,12 +103,12 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     }
 
     fn swap_replies(&mut self) {
-        std::mem::swap(self.cx.reply, &mut self.reply);
+        std::mem::swap(self.cx.reply, &mut *self.reply);
         self.has_swapped_replies = !self.has_swapped_replies;
     }
 
     /// Ends the run. Returns the reply buffer and the reason for an early stop.
-    pub fn finish(mut self) -> (Reply, Option<run_control::ScriptStopReason>) {
+    pub fn finish(mut self) -> (Box<Reply>, Option<run_control::ScriptStopReason>) {
         // A command panicked while the buffers were swapped, and left part of a reply in the script's buffer.
         if self.has_swapped_replies {
             self.swap_replies();
@@ -255,9 +255,10 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         command: &Command,
         args: Args<'_>,
     ) -> Result<Option<Error>, run_control::ScriptStopReason> {
-        let wanted = locks::needed_shards(&self.cx.data, command, args, true);
-        for shard in wanted.without(self.cx.data.locked_shards()) {
-            self.script_run.lock_undeclared(self.cx, shard)?;
+        for shard in locks::needed_shards(&self.cx.data, command, args, true) {
+            if self.cx.data.locked.get(shard).is_none() {
+                self.script_run.lock_undeclared(self.cx, shard)?;
+            }
         }
         let is_served = !self.cx.worker.is_cluster_member || self.enter_slots(command, args);
         Ok((!is_served).then_some(NOT_LOCAL))

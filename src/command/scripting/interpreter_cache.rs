@@ -47,7 +47,7 @@ pub struct ScriptCache {
     hasher: RandomState,
     reported_memory: ReportedMemory,
     /// The buffer for replies of `redis.call`; empty between runs.
-    pub reply: Reply,
+    pub reply: Option<Box<Reply>>,
 }
 
 impl ScriptCache {

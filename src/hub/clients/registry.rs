@@ -231,10 +231,13 @@ impl Clients {
     }
 
     /// The pause at `now_ms` and its end; one relaxed load if there is none.
+    #[inline]
     pub fn paused(&self, now_ms: u64) -> Option<(PauseKind, u64)> {
-        if !self.paused.load(Ordering::Relaxed) {
-            return None;
-        }
+        if self.paused.load(Ordering::Relaxed) { self.check_pause(now_ms) } else { None }
+    }
+
+    #[cold]
+    fn check_pause(&self, now_ms: u64) -> Option<(PauseKind, u64)> {
         let mut pause = self.pause.lock();
         match *pause {
             Some((kind, until_ms)) if until_ms > now_ms => Some((kind, until_ms)),

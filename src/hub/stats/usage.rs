@@ -198,8 +198,8 @@ impl RecentKeys {
 /// `user:*:`. A key without a colon has the empty prefix.
 pub fn prefix_of(key: &[u8]) -> Name {
     let mut prefix = Name::new();
-    let parts = key[..key.len().min(PREFIX_MAX_BYTES)].split_inclusive(|&byte| byte == b':');
-    for part in parts.take(PREFIX_PARTS_MAX).filter_map(|part| part.strip_suffix(b":")) {
+    let Some(end) = memchr::memrchr(b':', &key[..key.len().min(PREFIX_MAX_BYTES)]) else { return prefix };
+    for part in key[..end].split(|&byte| byte == b':').take(PREFIX_PARTS_MAX) {
         prefix.extend_from_slice(if is_identifier(part) { b"*" } else { part });
         prefix.push(b':');
     }

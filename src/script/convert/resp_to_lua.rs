@@ -59,7 +59,8 @@ impl<'a> ReplyReader<'a> {
     /// The rest of the line, without `\r\n`.
     fn line(&mut self) -> &'a [u8] {
         let rest = self.bytes.get(self.at..).unwrap_or_default();
-        let len = memchr::memchr(b'\r', rest).unwrap_or(rest.len());
+        // Most lines have a few digits, for which a call of `memchr` costs more than it saves.
+        let len = rest.iter().position(|&byte| byte == b'\r').unwrap_or(rest.len());
         self.at += len + 2;
         &rest[..len]
     }

@@ -289,6 +289,8 @@ impl Engine {
             }
         };
         if let Err(failure) = &mut result {
+            // The error may have come while the limit was lifted.
+            self.tainted |= self.lua.set_memory_limit(self.bridge.limit_bytes.get()).is_err();
             failure.stopped = stopped;
             failure.explain_memory();
         }
@@ -304,8 +306,7 @@ impl Engine {
     ) -> Result<(bool, Value), Error> {
         let Self { lua, bridge, sandbox, error_handler, .. } = self;
         // The request bounds the memory of `KEYS` and `ARGV`. Without a limit mlua creates them without
-        // protected calls, and cannot fail. If an error returns before the limit is set again, `clean_up`
-        // sets it.
+        // protected calls, and cannot fail. If an error returns before the limit is set again, `run` sets it.
         lua.set_memory_limit(0)?;
         let Some(keys_argv) = &mut self.keys_argv else {
             let (keys, argv) = keys_argv::function_tables(lua, function.visible_tables, run.keys, run.argv)?;
@@ -339,9 +340,8 @@ impl Engine {
         }
     }
 
-    /// Restores the interpreter's limits and settings, and collects garbage if the heap is large.
+    /// Restores the interpreter's settings, and collects garbage if the heap is large.
     fn clean_up(&mut self, stopped: bool) {
-        self.tainted |= self.lua.set_memory_limit(self.bridge.limit_bytes.get()).is_err();
         if let Some(setting) = &self.cjson_settings {
             setting.reset();
         }
@@ -353,11 +353,12 @@ impl Engine {
             self.bridge.collector.has_coroutines.set(false);
         }
         self.bridge.collector.catch_up(&self.lua);
-        self.bridge.set_long_gc_pause(&self.lua, self.lua.used_memory() < self.base_bytes + SMALL_HEAP_BYTES);
+        let used_bytes = self.lua.used_memory();
+        self.bridge.set_long_gc_pause(&self.lua, used_bytes < self.base_bytes + SMALL_HEAP_BYTES);
         // Lua does not collect when an allocation fails, so the next run needs room under a small limit, too.
         let kept_bytes = (self.limit_bytes / 4).max(FORCED_GC_MIN_BYTES).min(self.limit_bytes / 2);
         let limit = self.base_bytes + kept_bytes;
-        if self.lua.used_memory() <= limit {
+        if used_bytes <= limit {
             return;
         }
         let is_renewed = self.keys_argv.as_mut().is_none_or(|one| one.renew(&self.lua).is_ok());

@@ -40,7 +40,7 @@ struct HeldBatch {
 pub(super) struct UnknownOutcome;
 
 /// Holds the output from `start` on, by default all, if one of its replies waits for replicas.
-#[inline]
+#[inline(always)]
 pub(super) fn hold(
     held: &mut Option<Box<HeldReplies>>,
     session: &mut Session,

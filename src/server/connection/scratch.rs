@@ -125,6 +125,7 @@ impl Drop for ClientGuard {
 /// Returns the buffer for a connection's next replies: its unsent ones, or the worker's `output` if there are
 /// none. Between two polls `output` is empty, unless a handler panicked and left part of another client's reply.
 /// That part is discarded.
+#[inline(always)]
 pub fn reply_buffer<'a>(
     unsent: &'a mut Option<Box<Reply>>,
     output: &'a mut Reply,

@@ -66,6 +66,7 @@ impl ClientStream {
     }
 
     /// Reads to the start of `buffer`. A result of 0 bytes means that the client has closed its sending side.
+    #[inline(always)]
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         use tokio::io::AsyncRead;
         let mut buffer = ReadBuf::new(buffer);

@@ -67,11 +67,25 @@ pub(in crate::command) fn write_value(reply: &mut Reply, db: &Db, found: Option<
     }
 }
 
+/// Reads a key and writes its string. Returns whether the value is a string, or `None` if the key is missing.
+#[inline(always)]
+fn read_and_write(cx: &mut Cx<'_>, key: &Key<'_>) -> Option<bool> {
+    cx.data.read(
+        key,
+        #[inline(always)]
+        |entry| {
+            let Some(value) = entry.string() else { return false };
+            write_string(cx.reply, value);
+            true
+        },
+    )
+}
+
 /// Writes a stored string.
 #[inline(always)]
 fn write_string(reply: &mut Reply, value: StringValue<'_>) {
     match value {
-        StringValue::Inline(bytes) => reply.bulk(bytes),
+        StringValue::Inline(bytes) => reply.bulk_inline(bytes),
         StringValue::Shared(bytes) => reply.bulk_shared(bytes.clone()),
     }
 }

@@ -8,9 +8,9 @@ use crate::command::core::spec::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::core::spec::key_spec::{ACCESS, INSERT, KeySpec, OW, RO, UPDATE};
 use crate::command::core::spec::rules::{AckRule, GatewayRule, SlotMerge};
 use crate::command::core::spec::{CommandGroup, Spec};
+use crate::command::data::string::read_and_write;
 use crate::command::data::string::set::{SET_EXPIRATION, set_key};
 use crate::command::data::string::set_options::{SetCondition, SetOptions};
-use crate::command::data::string::write_string;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -86,9 +86,8 @@ fn mget(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     cx.reply.array(args.len() - 1);
     for (position, bytes) in args.from_index(1).iter().enumerate() {
         let key = cx.data.nth_key(position, bytes);
-        let written = cx.data.read(&key, |entry| entry.string().map(|value| write_string(cx.reply, value)));
         // A value of another type counts as missing.
-        if written.flatten().is_none() {
+        if read_and_write(cx, &key) != Some(true) {
             cx.reply.null();
         }
     }

@@ -10,7 +10,7 @@ use crate::command::core::spec::flags::{FAST, READONLY};
 use crate::command::core::spec::key_spec::{ACCESS, RO};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::access::KEY;
-use crate::command::data::string::{get_string, write_string};
+use crate::command::data::string::{get_string, read_and_write};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
@@ -75,10 +75,9 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if cx.data.rules.is_some() {
         return guard::get(cx, &key);
     }
-    let written = cx.data.read(&key, |entry| entry.string().map(|value| write_string(cx.reply, value)));
-    match written {
-        Some(Some(())) => {}
-        Some(None) => return Err(Error::WrongType),
+    match read_and_write(cx, &key) {
+        Some(true) => {}
+        Some(false) => return Err(Error::WrongType),
         None => cx.reply.null(),
     }
     Ok(())

@@ -30,15 +30,16 @@ pub fn lock_key<'a>(cx: &mut Cx<'a>, hot_keys: &HotKeys, bytes: &'a [u8], target
     cx.data.lock_key(bytes, target);
 }
 
-/// Locks the shards of a command's `keys`, which `targets` describe, if some shards have only hot keys. These get a shared
-/// lock. Returns false if the caller must lock all shards exclusively instead.
+/// Locks the shards of a command's `keys`, which `targets` describe, if some of them are hot. Shards with only hot keys
+/// get a shared lock. Returns false if the caller must lock all shards exclusively instead.
+#[inline(never)]
 pub fn lock_keys<'k>(
     cx: &mut Cx<'_>,
     hot_keys: &HotKeys,
     targets: &[PrefetchTarget],
     keys: impl Iterator<Item = &'k [u8]>,
 ) -> bool {
-    if !targets.iter().any(|target| target.is_hot) || !may_share(cx) {
+    if !may_share(cx) {
         return false;
     }
     let shards_of = |is_hot| -> ShardSet {

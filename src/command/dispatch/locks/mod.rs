@@ -71,11 +71,14 @@ fn lock_others<'a>(cx: &mut Cx<'a>, lookahead: &'a mut Lookahead, args: &Args<'a
     let Some(shards) = hashed.flatten() else {
         return cx.data.lock_shards(slot_shard | needed_shards(&cx.data, command, args, false));
     };
-    let Lookahead { command_keys, hot_keys, .. } = lookahead;
+    let Lookahead { command_keys, has_hot_key, hot_keys, .. } = lookahead;
     // The lookahead has only the first keys of a very long command.
     let shares_locks = spec.shares_locks && command_keys.len() == args.len() - 1;
     cx.data.hot_keys = shares_locks.then_some(&*hot_keys);
-    if !shares_locks || !hot_reads::lock_keys(cx, hot_keys, command_keys, args.from_index(1).iter()) {
+    let is_locked = shares_locks
+        && *has_hot_key
+        && hot_reads::lock_keys(cx, hot_keys, command_keys, args.from_index(1).iter());
+    if !is_locked {
         cx.data.lock_shards(slot_shard | shards);
     }
     prefetch_keys(&cx.data, command_keys);

@@ -61,16 +61,17 @@ fn run_loaded(
     loaded: &LoadedFunction,
     read_only: bool,
 ) -> Result<(), Error> {
-    let function = loaded.function()?;
+    let function = loaded.function();
     let (keys, argv) = parse_keys_and_argv(args, 2, Error::Fixed("ERR Bad number of keys provided"))?;
     let permissions = permissions(cx, function.flags, read_only, true)?;
-    let reply = std::mem::take(&mut cache.reply);
+    let reply = cache.reply.take().unwrap_or_default();
     let interpreter = cache.interpreter(cx)?;
-    let code = interpreter.function(loaded.number).ok_or(NOT_FOUND)?;
+    let Some(code) = interpreter.function(loaded.number) else { return Err(NOT_FOUND) };
     let script_run = ScriptRun::new(cx, ScriptKind::Function, &function.name, args);
     let input = RunInput { name: &function.name, keys, argv };
-    cache.reply = run_on_engine(cx, interpreter.engine(), script_run, permissions, reply, |engine, host| {
+    let reply = run_on_engine(cx, interpreter.engine(), script_run, permissions, reply, |engine, host| {
         engine.run(host, &code, input)
     });
+    cache.reply = Some(reply);
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! replaced, and its libraries are loaded again on demand.
 
 use std::collections::HashMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ahash::RandomState;
@@ -33,11 +34,8 @@ pub struct LoadedFunction {
 
 impl LoadedFunction {
     /// The function's description.
-    ///
-    /// # Errors
-    /// [`NOT_FOUND`] if the library lacks the function; [`FunctionCache::find`] has checked that it does not.
-    pub fn function(&self) -> Result<&Function, Error> {
-        self.library.functions.get(self.index).ok_or(NOT_FOUND)
+    pub fn function(&self) -> &Function {
+        &self.library.functions[self.index]
     }
 }
 
@@ -54,9 +52,11 @@ pub struct FunctionCache {
     libraries: Arc<LibrarySet>,
     /// Loaded libraries by library ID.
     loaded: HashMap<u64, FunctionNumbers, RandomState>,
+    /// The functions that were called, by name. A call so changes no reference count that the workers share.
+    called: HashMap<Vec<u8>, Rc<LoadedFunction>, RandomState>,
     reported_memory: ReportedMemory,
     /// The buffer for replies of `redis.call`; empty between runs.
-    pub reply: Reply,
+    pub reply: Option<Box<Reply>>,
 }
 
 impl FunctionCache {
@@ -64,8 +64,20 @@ impl FunctionCache {
     ///
     /// # Errors
     /// The function is unknown, or its library fails to load.
-    pub fn find(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<LoadedFunction, Error> {
+    pub fn find(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<Rc<LoadedFunction>, Error> {
         self.refresh_libraries(cx);
+        if self.interpreter.as_mut().is_some_and(|old| old.engine().is_tainted()) {
+            self.clear();
+        }
+        if let Some(function) = self.called.get(name) {
+            return Ok(Rc::clone(function));
+        }
+        let function = Rc::new(self.find_in_libraries(cx, name)?);
+        self.called.insert(function.function().name.as_bytes().to_vec(), Rc::clone(&function));
+        Ok(function)
+    }
+
+    fn find_in_libraries(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<LoadedFunction, Error> {
         let (library, at) = self.libraries.find(name).ok_or(NOT_FOUND)?;
         let library = Arc::clone(library);
         // First of all, since a new interpreter clears `loaded`.
@@ -95,6 +107,7 @@ impl FunctionCache {
             return;
         }
         self.libraries = cx.hub.scripting.functions.current();
+        self.called.clear();
         let current: Vec<u64> = self.libraries.iter().map(|library| library.id).collect();
         let deleted: Vec<u64> =
             self.loaded.keys().filter(|number| !current.contains(number)).copied().collect();
@@ -117,10 +130,9 @@ impl FunctionCache {
     pub fn interpreter(&mut self, cx: &mut Cx<'_>) -> Result<&mut FunctionInterpreter, Error> {
         let limit_bytes = cx.worker.config().lua_memory_limit as usize;
         if self.interpreter.as_mut().is_some_and(|old| old.engine().is_tainted()) {
-            self.interpreter = None;
+            self.clear();
         }
         if self.interpreter.is_none() {
-            self.loaded.clear();
             self.interpreter = Some(FunctionInterpreter::new(limit_bytes).map_err(failure_to_error)?);
         }
         let Some(interpreter) = &mut self.interpreter else { return Err(Error::OutOfMemory) };
@@ -170,6 +182,7 @@ impl FunctionCache {
     /// Drops the interpreter and every loaded library.
     pub fn clear(&mut self) {
         self.loaded.clear();
+        self.called.clear();
         self.interpreter = None;
     }
 }
