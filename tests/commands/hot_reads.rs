@@ -63,14 +63,6 @@ fn read_beside_another_reader(server: &mut EmbeddedServer, read: &str) -> Frame 
 
 #[test]
 fn reads_of_hot_keys_do_not_wait_for_other_readers() {
-    let specs = registry::table().all().iter().map(|command| command.spec);
-    for spec in specs.filter(|spec| spec.shares_locks) {
-        assert!(
-            READS.iter().any(|read| read.starts_with(&format!("{} ", spec.name.to_uppercase()))),
-            "{}",
-            spec.name
-        );
-    }
     for rule in ["PING", "PREFIX SET \"\" GUARD yes"] {
         let mut server = EmbeddedServer::with_manual_clock(Config::default());
         for line in [rule].into_iter().chain(WRITES) {
@@ -80,6 +72,14 @@ fn reads_of_hot_keys_do_not_wait_for_other_readers() {
             let expected = warm(&mut server, read);
             assert_eq!(read_beside_another_reader(&mut server, read), expected, "{read}");
         }
+    }
+    let specs = registry::table().all().iter().map(|command| command.spec);
+    for spec in specs.filter(|spec| spec.shares_locks) {
+        assert!(
+            READS.iter().any(|read| read.starts_with(&format!("{} ", spec.name.to_uppercase()))),
+            "{}",
+            spec.name
+        );
     }
 }
 

@@ -40,8 +40,9 @@ const BLOCKS_MAX: usize = (1 << 20) - 1;
 const PAGE_BYTES: usize = 4096;
 /// Neighbouring classes that are searched for a free cell.
 const NEIGHBOUR_CLASSES_MAX: usize = 32;
-/// A size is common if its class holds at least this share of all memory.
-const COMMON_SHARE: usize = 64;
+/// A size is common if its class holds at least this share of all memory, or this many bytes.
+const COMMON_SHARE: usize = 16;
+const COMMON_BYTES: usize = 512 * 1024;
 /// Classes for uncommon sizes in each doubling of the size.
 const COARSE_STEPS: usize = 32;
 const NO_CELL: u16 = u16::MAX;
@@ -306,7 +307,7 @@ impl Arena {
         let step = (bytes.next_power_of_two() / 2 / COARSE_STEPS).max(1);
         let coarse = class_of(bytes.next_multiple_of(step));
         let held = |class: usize| self.classes.get(class).map_or(0, |class| class.bytes);
-        let common = held(own).max(held(coarse)) * COMMON_SHARE >= self.touched_bytes;
+        let common = held(own).max(held(coarse)) >= COMMON_BYTES.min(self.touched_bytes / COMMON_SHARE);
         if common { own } else { coarse }
     }
 

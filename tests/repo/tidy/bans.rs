@@ -85,7 +85,8 @@ const BANS: &[Ban] = &[
         within: &["src/command"],
         except: &[
             "src/command/core/data.rs",
-            "src/command/dispatch/locks",
+            "src/command/dispatch/locks/hot_reads.rs",
+            "src/command/dispatch/locks/mod.rs",
             "src/command/scripting/run_control.rs",
             "src/command/transaction.rs",
         ],
