@@ -2,21 +2,18 @@
 
 use std::rc::Rc;
 
-use mlua::{Error, Lua, LuaString, MultiValue, Table, Value, Variadic};
+use mlua::{Error, Lua, LuaString, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 
 use crate::base::version::REDIS_VERSION;
 use crate::resp::reply::Proto;
 use crate::script::callback;
-use crate::script::convert::number_format::format_argument;
+use crate::script::convert::call_arguments::StagedCommand;
 use crate::script::convert::resp_to_lua::{self, CommonStrings, LuaReply};
 use crate::script::failure::RaisedError;
 use crate::script::host::ScriptLogLevel;
 use crate::script::host_bridge::HostBridge;
 use crate::script::readonly_tables::error_table;
-
-const NO_ARGUMENT: &str = "Please specify at least one argument for this redis lib call";
-const BAD_ARGUMENT: &str = "Lua redis lib command arguments must be strings or integers";
 
 /// All bits that `redis.set_repl` accepts.
 const REPL_ALL: i64 = 3;
@@ -50,18 +47,20 @@ pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Tabl
 }
 
 fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), Error> {
+    lua.set_app_data(Rc::clone(bridge));
     let common = Rc::new(CommonStrings::new(lua)?);
     let own = Rc::clone(bridge);
     let strings = Rc::clone(&common);
-    let call =
-        callback::create(lua, move |lua, args: MultiValue| match command(lua, &own, &strings, &args)? {
+    let call = callback::create(lua, move |lua, staged: StagedCommand| {
+        match command(lua, &own, &strings, staged)? {
             LuaReply::Value(value) => Ok(value),
             LuaReply::Error(line) => Err(RaisedError::Reply { line, counted: true }.into()),
-        })?;
+        }
+    })?;
     api.raw_set("call", call)?;
     let own = Rc::clone(bridge);
-    let pcall = callback::create(lua, move |lua, args: MultiValue| {
-        let table = match command(lua, &own, &common, &args) {
+    let pcall = callback::create(lua, move |lua, staged: StagedCommand| {
+        let table = match command(lua, &own, &common, staged) {
             Ok(LuaReply::Value(value)) => return Ok(value),
             Ok(LuaReply::Error(line)) => error_table(lua, &line, true)?,
             Err(error) => match RaisedError::find(&error) {
@@ -73,8 +72,8 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     })?;
     api.raw_set("pcall", pcall)?;
     let own = Rc::clone(bridge);
-    let may_call = callback::create(lua, move |lua, args: MultiValue| {
-        stage_command(&own, &args)?;
+    let may_call = callback::create(lua, move |lua, staged: StagedCommand| {
+        staged.0?;
         match own.may_call(lua)? {
             Some(allowed) => Ok(allowed),
             None => Err(RaisedError::err("Invalid command passed to redis.acl_check_cmd()")),
@@ -88,36 +87,12 @@ fn command(
     lua: &Lua,
     bridge: &Rc<HostBridge>,
     common: &CommonStrings,
-    args: &MultiValue,
+    staged: StagedCommand,
 ) -> Result<LuaReply, Error> {
-    stage_command(bridge, args)?;
+    staged.0?;
     bridge.call(lua)?;
     let reply = bridge.reply.borrow();
     bridge.with_room(lua, reply.len(), || resp_to_lua::read_reply(lua, &reply, common))
-}
-
-/// Stores a command's arguments for the host.
-fn stage_command(bridge: &HostBridge, args: &MultiValue) -> Result<(), Error> {
-    if args.is_empty() {
-        return Err(RaisedError::err(NO_ARGUMENT));
-    }
-    let mut request = bridge.request.borrow_mut();
-    request.clear();
-    // Each argument may be the same long string.
-    let max_bytes = bridge.limit_bytes.get();
-    for arg in args {
-        match arg {
-            Value::String(text) => {
-                request.push(max_bytes, |bytes| bytes.extend_from_slice(&text.as_bytes()))?
-            }
-            Value::Integer(number) => {
-                request.push(max_bytes, |bytes| format_argument(*number as f64, bytes))?
-            }
-            Value::Number(number) => request.push(max_bytes, |bytes| format_argument(*number, bytes))?,
-            _ => return Err(RaisedError::err(BAD_ARGUMENT)),
-        }
-    }
-    Ok(())
 }
 
 /// Adds `setresp`, `set_repl` and `log`.

@@ -1,4 +1,4 @@
-//! Cache prefetching and SIMD tag comparison: the only unsafe code of the crate. No function here
+//! Cache prefetching and SIMD tag comparison: the only unsafe code of the store. No function here
 //! may read or write through a pointer.
 //!
 //! *Prefetch.* A look-up waits for two or three cache lines, one after the other: 60 % of the CPU time of a

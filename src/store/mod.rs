@@ -16,7 +16,7 @@
 //! rename       RENAME, COPY and MOVE
 //! maintenance  a worker's background cycle
 //! recovery     clears a shard after a panic
-//! cpu          prefetching and SIMD, the only unsafe code
+//! cpu          prefetching and SIMD, the only unsafe code of the store
 //!
 //! keyspace/    all shards behind their locks, and the memory limit
 //! index/       key → entry, SCAN and batched prefetching

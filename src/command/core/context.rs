@@ -59,6 +59,8 @@ pub struct WorkerState {
     pub sampler: Sampler,
     /// Cache for the lookup of the next request's command.
     pub last_command: LastCommand,
+    /// The same for the commands of scripts.
+    pub last_script_command: LastCommand,
     /// Unix ms. All commands of a batch see the same time.
     pub now_ms: u64,
     pub is_cluster_member: bool,
@@ -130,6 +132,7 @@ impl WorkerLocal {
             rng: Rng::from_entropy(),
             sampler: Sampler::default(),
             last_command: LastCommand::default(),
+            last_script_command: LastCommand::default(),
             now_ms: clock.wall_ms(),
             is_cluster_member: hub.cluster.is_enabled(),
             is_restricted: false,

@@ -132,7 +132,9 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
     }
 
     fn run(&mut self, args: Args<'_>) -> Result<(), run_control::ScriptStopReason> {
-        let Ok(command) = registry::table().resolve_name(args) else {
+        // A wrong number of arguments has another error in a script, which `check` returns.
+        let resolved = self.cx.worker.last_script_command.resolve(&args);
+        let Ok(command) = resolved.or_else(|_| registry::table().resolve_name(args)) else {
             self.refuse(None, &UNKNOWN);
             return Ok(());
         };

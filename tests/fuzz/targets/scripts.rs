@@ -1,8 +1,15 @@
-//! Fuzz target: the Lua libraries for JSON, MessagePack and C structures.
+//! Fuzz target: the Lua libraries for JSON, MessagePack and C structures, and the arguments of `redis.call`.
 //!
 //! The first byte selects the library. No input may cause a panic, and the interpreter, whose memory is
-//! limited, stays usable. A decoded value can be encoded and decoded again with the same result.
+//! limited, stays usable. A decoded value can be encoded and decoded again with the same result. A command reaches the
+//! host unchanged, or not at all.
 
+use std::cell::RefCell;
+
+use larder::resp::args::{Args, OwnedArgs};
+use larder::resp::reply::Proto;
+use larder::script::engine::{CompiledCode, Engine, LuaEnvironment, RunInput};
+use larder::script::host::{Host, ScriptAbort, ScriptLogLevel};
 use larder::script::lib::{bit, cjson, cmsgpack, structs};
 use mlua::{Function, Lua, LuaString};
 
@@ -46,6 +53,67 @@ return function(kind, bytes)
     if kind == 0 then json(bytes) elseif kind == 1 then packed(bytes) else structures(bytes) end
 end";
 
+/// Most arguments of a command.
+const WORDS_MAX: usize = 1000;
+
+/// The first byte of a word selects the type of its argument. Every second command runs in a coroutine.
+const CALLING_SCRIPT: &str = r"
+local args = {}
+for at, word in ipairs(ARGV) do
+    local kind = string.byte(word)
+    if kind == 1 then args[at] = {} elseif kind == 2 then args[at] = #word elseif kind ~= 0 then args[at] = word end
+end
+local function call() redis.pcall(unpack(args, 1, #ARGV)) end
+if #ARGV % 2 == 0 then call() else coroutine.wrap(call)() end";
+
+/// Keeps the arguments of the last command.
+#[derive(Default)]
+struct RecordingHost(Option<Vec<Vec<u8>>>);
+
+impl Host for RecordingHost {
+    fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
+        self.0 = Some(args.iter().map(<[u8]>::to_vec).collect());
+        reply.extend_from_slice(b"+OK\r\n");
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> Result<(), ScriptAbort> {
+        Ok(())
+    }
+
+    fn log(&mut self, _: ScriptLogLevel, _: &[u8]) {}
+
+    fn set_resp(&mut self, _: Proto) {}
+
+    fn may_call(&mut self, _: Args<'_>) -> Option<bool> {
+        None
+    }
+
+    fn entropy(&mut self) -> u32 {
+        0
+    }
+}
+
+fn engine() -> (Engine, CompiledCode) {
+    let engine = Engine::new(LuaEnvironment::Scripts, MEMORY_MAX_BYTES, |_, _| Ok(())).expect("memory");
+    let code = engine.compile(CALLING_SCRIPT.as_bytes()).expect("a script");
+    (engine, code)
+}
+
+fn call_command(bytes: &[u8]) {
+    let words: Vec<&[u8]> = bytes.split(|&byte| byte == b',').take(WORDS_MAX).collect();
+    let argument = |word: &&[u8]| match word.first() {
+        Some(0 | 1) => None,
+        Some(2) => Some(word.len().to_string().into_bytes()),
+        _ => Some(word.to_vec()),
+    };
+    let argv = OwnedArgs::from_slices(&words);
+    let input = RunInput { name: "fuzz", keys: Args::new(&[], &[]), argv: argv.as_args() };
+    let mut host = RecordingHost::default();
+    ENGINE.with_borrow_mut(|(engine, code)| drop(engine.run(&mut host, code, input).expect("it ends")));
+    assert_eq!(host.0, words.iter().map(argument).collect());
+}
+
 fn interpreter() -> (Lua, Function) {
     let lua = Lua::new();
     let globals = lua.globals();
@@ -60,10 +128,12 @@ fn interpreter() -> (Lua, Function) {
 
 thread_local! {
     static INTERPRETER: (Lua, Function) = interpreter();
+    static ENGINE: RefCell<(Engine, CompiledCode)> = RefCell::new(engine());
 }
 
 pub fn run(input: &[u8]) {
     let Some((kind, bytes)) = input.split_first() else { return };
+    call_command(bytes);
     INTERPRETER.with(|(lua, run)| {
         let text: LuaString = lua.create_string(bytes).expect("memory");
         if let Err(error) = run.call::<()>((kind % 3, text)) {

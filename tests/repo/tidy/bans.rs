@@ -53,8 +53,8 @@ const BANS: &[Ban] = &[
     Ban {
         words: &["unsafe"],
         within: &["src/", "tests/"],
-        except: &["src/store/cpu.rs", "src/lib.rs"],
-        instead: "it belongs into the store, with a measured gain",
+        except: &["src/store/cpu.rs", "src/script/convert/call_arguments.rs", "src/lib.rs"],
+        instead: "it needs a measured gain, a stated invariant, a fuzz target and an exception here",
     },
     Ban {
         words: &["todo!", "unimplemented!", "dbg!"],
