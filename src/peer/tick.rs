@@ -42,6 +42,12 @@ pub fn time_within_ms(period_ms: u64) -> Duration {
     Duration::from_nanos(period_ns - early_ns)
 }
 
+/// Waits until the tick that is nearest to the end of `period_ms`, or for that time if it is shorter than a tick.
+pub fn about_ms(period_ms: u64) -> Sleep {
+    let has_tick = ORIGIN_NS.get().is_some() && period_ms >= TICK_MS;
+    within_ms(if has_tick { period_ms + TICK_MS / 2 } else { period_ms })
+}
+
 /// Waits for `event`, at most [`within_ms`]. Returns `None` if it has not happened.
 pub async fn wait_for<T>(period_ms: u64, event: impl Future<Output = T>) -> Option<T> {
     timeout_at(within_ms(period_ms).deadline(), event).await.ok()

@@ -43,6 +43,10 @@ use crate::peer::transport::pool::ConnectionPool;
 /// Maximum number of chitchat restarts in a process. The number of the restart is part of chitchat's
 /// generation id.
 const RESTARTS_MAX: u64 = 255;
+/// A node counts as alive after three heartbeats. A new one contacts the seeds this often within the first period, so that
+/// chitchat has them at its end.
+const QUICK_ROUNDS: u64 = 6;
+const QUICK_ROUND_MS: u64 = GOSSIP_PERIOD_MS / QUICK_ROUNDS;
 
 /// Start settings of [`Gossip`].
 #[derive(Clone, Debug)]
@@ -349,6 +353,7 @@ impl GossipTask {
         let mut member = self.shared.metadata.subscribe();
         let mut live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
         let mut next_round = pin!(tick::within_ms(0));
+        let mut rounds = 0;
         let mut since_seed_ms = GOSSIP_SEED_PERIOD_MS;
         loop {
             tokio::select! {
@@ -361,9 +366,11 @@ impl GossipTask {
                 }
                 Some(addr) = self.contacts.recv() => self.start_exchange(handle, addr),
                 () = &mut next_round => {
-                    next_round.set(tick::within_ms(GOSSIP_PERIOD_MS));
-                    since_seed_ms += GOSSIP_PERIOD_MS;
                     let is_alone = self.view.borrow().alive().count() < 2;
+                    let period_ms = if is_alone && rounds < QUICK_ROUNDS { QUICK_ROUND_MS } else { GOSSIP_PERIOD_MS };
+                    next_round.set(tick::within_ms(period_ms));
+                    rounds += 1;
+                    since_seed_ms += period_ms;
                     if is_alone || since_seed_ms >= GOSSIP_SEED_PERIOD_MS {
                         self.contact_seeds(handle, is_alone);
                         since_seed_ms = 0;

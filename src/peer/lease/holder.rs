@@ -1,4 +1,4 @@
-//! Lease of this node: requested at least every quarter of its length, and valid from the time of the request (R1).
+//! Lease of this node: requested every quarter of its length, and valid from the time of the request (R1).
 //!
 //! It is valid only with the slot table that the leader had when it granted it, or a later one of the same
 //! generation (R3). A response includes that table if this node has another one.
@@ -74,7 +74,7 @@ pub async fn renew_forever(node: Arc<Node>) {
         let took = Duration::from_nanos(node.clock().boot_ns().saturating_sub(began_ns));
         // A refused request is repeated soon: there may be a new leader by then.
         let period = if is_granted { lease / 4 } else { lease / 20 };
-        tick::within_ms((period.saturating_sub(took).as_millis() as u64).max(5)).await;
+        tick::about_ms((period.saturating_sub(took).as_millis() as u64).max(5)).await;
     }
 }
 

@@ -21,6 +21,7 @@ use crate::peer::replication::stream::{KEEPALIVE_MS, MESSAGE_BYTES};
 use crate::peer::replication::streams::UnsealedShards;
 use crate::peer::rpc::message::RpcResponse;
 use crate::peer::task_yield::{LOCK_WAIT, run_blocking, yield_to_others};
+use crate::peer::tick::{self, TICK_MS};
 use crate::peer::transport::threads::run_on;
 use crate::store::keyspace::Keyspace;
 use crate::store::shard_set::ShardSet;
@@ -132,8 +133,8 @@ async fn send_messages(node: Arc<Node>, to: NodeProcess, wake: Arc<Notify>) {
         } else if streams.open_stream(to).is_some() {
             // After the timeout, the next call sends a heartbeat or detects an unresponsive replica. An idle stream
             // frees its buffer.
-            let wait_ms = if *activity.borrow() { RESPONSE_CHECK_MS } else { KEEPALIVE_MS };
-            if timeout(Duration::from_millis(wait_ms), wake.notified()).await.is_err() {
+            let wait_ms = if *activity.borrow() { RESPONSE_CHECK_MS } else { KEEPALIVE_MS + TICK_MS };
+            if tick::wait_for(wait_ms, wake.notified()).await.is_none() {
                 buffer = Vec::new();
             }
         }
