@@ -6,7 +6,7 @@
 //! therefore pay four bytes for a reference, and all code is bounds-checked and safe.
 //!
 //! Free cells in many classes add up in a small cache with mixed sizes. Three rules limit them: a new block is
-//! about an eighth of its class's total size. An entry may use a cell that is up to a sixteenth too large
+//! at most an eighth of its class's total size. An entry may use a cell that is up to a sixteenth too large
 //! ([`is_good_fit`]). It then fills a free cell of a neighbouring class before new memory is touched, and small
 //! changes of size need no move. Blocks of the finest classes are allocated only for sizes that are common here.
 //! Otherwise sizes up to 3 % apart share a class, because hundreds of half-empty blocks would cost more.
@@ -27,6 +27,10 @@ const BLOCK_BYTES_MIN: usize = 4096;
 const CELLS_MIN: usize = 4;
 /// A new block has the total size of the class's blocks divided by this.
 const CLASS_SHARE: usize = 8;
+/// The same for blocks above this size. They must fit into the free cells that a full cache may have, or defragmentation
+/// would move entries all the time without releasing a block.
+const LARGE_BLOCK_BYTES: usize = 32 * 1024;
+const LARGE_BLOCK_SHARE: usize = 64;
 /// Largest entry in a block; larger values become objects.
 pub const CELL_BYTES_MAX: usize = 16 * 1024;
 /// Largest share of its cell that an entry may leave unused.
@@ -495,7 +499,8 @@ impl Arena {
     fn add_block(&mut self, class: usize) -> Result<u32, ArenaFull> {
         let cell_bytes = class_bytes(class);
         let least = (CELLS_MIN * cell_bytes).next_multiple_of(BLOCK_BYTES_MIN);
-        let share = self.classes.get(class).map_or(0, |class| class.bytes) / CLASS_SHARE;
+        let held = self.classes.get(class).map_or(0, |class| class.bytes);
+        let share = (held / CLASS_SHARE).min(LARGE_BLOCK_BYTES.max(held / LARGE_BLOCK_SHARE));
         let most = BLOCK_BYTES.min(cell_bytes << CELL_BITS);
         let block_bytes =
             block_bytes_for(cell_bytes, (1 << share.max(1).ilog2()).clamp(least, most.max(least)));
