@@ -1,4 +1,4 @@
-//! Slab allocator for entries: blocks of 4 to 256 KiB, each divided into cells of one size class.
+//! Slab allocator for entries: blocks of 4 to 512 KiB, each divided into cells of one size class.
 //!
 //! The general allocator's size classes lie up to 25 % apart, which would waste more on entries of 50–400 bytes
 //! than all other overhead. Classes here are one byte apart up to 512 bytes, at most 0.8 % up to 4 KiB, and 6.3 %
@@ -19,9 +19,8 @@
 use crate::base::rng::Rng;
 use crate::store::cpu;
 
-/// Size of the largest block. Blocks of half this size cost 3 bytes an entry of 1 KB, in the allocator's tables and in
-/// their unusable ends.
-pub const BLOCK_BYTES: usize = 256 * 1024;
+/// Size of the largest block. Blocks of half this size cost a byte more for each entry of 1 KB, in their unusable ends.
+pub const BLOCK_BYTES: usize = 512 * 1024;
 /// Size of the smallest block, and the least number of cells in a block.
 const BLOCK_BYTES_MIN: usize = 4096;
 const CELLS_MIN: usize = 4;
@@ -56,7 +55,7 @@ const NOT_PARTIAL: u32 = u32::MAX;
 const _: () = assert!(CELLS_MIN * CELL_BYTES_MAX <= BLOCK_BYTES);
 const _: () = assert!(CLASS_COUNT == class_of(CELL_BYTES_MAX) + 1);
 
-pub const CLASS_COUNT: usize = 1041;
+pub const CLASS_COUNT: usize = 1425;
 
 /// The address of an arena cell: block number and cell number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -97,13 +96,13 @@ pub const fn class_of(bytes: usize) -> usize {
     } else if bytes <= 512 {
         bytes - CELL_BYTES_MIN
     } else if bytes <= 2048 {
-        496 + (bytes - 512).div_ceil(4)
+        496 + (bytes - 512).div_ceil(2)
     } else if bytes <= 4096 {
-        880 + (bytes - 2048).div_ceil(16)
+        1264 + (bytes - 2048).div_ceil(16)
     } else if bytes <= 8192 {
-        1008 + (bytes - 4096).div_ceil(256)
+        1392 + (bytes - 4096).div_ceil(256)
     } else {
-        1024 + (bytes - 8192).div_ceil(512)
+        1408 + (bytes - 8192).div_ceil(512)
     }
 }
 
@@ -111,14 +110,14 @@ pub const fn class_of(bytes: usize) -> usize {
 pub const fn class_bytes(class: usize) -> usize {
     if class <= 496 {
         CELL_BYTES_MIN + class
-    } else if class <= 880 {
-        512 + (class - 496) * 4
-    } else if class <= 1008 {
-        2048 + (class - 880) * 16
-    } else if class <= 1024 {
-        4096 + (class - 1008) * 256
+    } else if class <= 1264 {
+        512 + (class - 496) * 2
+    } else if class <= 1392 {
+        2048 + (class - 1264) * 16
+    } else if class <= 1408 {
+        4096 + (class - 1392) * 256
     } else {
-        8192 + (class - 1024) * 512
+        8192 + (class - 1408) * 512
     }
 }
 
