@@ -150,7 +150,8 @@ impl Cache {
                 }
             }
         }
-        self.client.check("PING", "PONG");
+        // PING would fail while the node has no lease, as it may after the end of the leader.
+        self.client.check("ECHO done", "\"done\"");
         self.remove_changed();
     }
 }
