@@ -262,7 +262,8 @@ impl WorkerContext {
     }
 }
 
-/// Checks all connections and balances the load, in rounds of a second. After a round without activity, the worker rests.
+/// Once a second, checks the worker's connections and moves busy ones to idle workers. After a second without activity,
+/// the checks pause until the next request, or until the timer thread wakes the worker.
 async fn run_client_checks(context: Rc<WorkerContext>) {
     let hub = &context.hub;
     let mut balancer = Balancer::new(&context);

@@ -32,7 +32,8 @@ pub struct Data<'a> {
     hashed_key: Option<(&'a [u8], &'a PrefetchTarget)>,
     /// The same for a command with several keys.
     pub(in crate::command) hashed_keys: &'a [PrefetchTarget],
-    /// Takes the keys whose read has changed nothing, if the command [shares locks](crate::command::core::spec::Spec::shares_locks).
+    /// The worker's hot keys. A read adds its key if it left the entry unchanged. `None` unless the command may use
+    /// [shared locks](crate::command::core::spec::Spec::shares_locks).
     pub(in crate::command) hot_keys: Option<&'a HotKeys>,
     /// EXEC or a script holds the locks across several commands.
     pub keeps_locks: bool,

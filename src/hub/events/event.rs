@@ -6,9 +6,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Events about nodes and their slots that a log keeps.
+/// Maximum number of events about nodes and their slots in the event log.
 const NODE_EVENTS_MAX: usize = 100;
-/// Events of each other kind that a log keeps. So no client can push the failure of a node out of the log.
+/// The same for each other kind of event. The limits are separate, so no client can push the failure of a node
+/// out of the log.
 const EVENTS_PER_KIND_MAX: usize = 25;
 
 /// The kind of an event. The JSON form is in snake case.

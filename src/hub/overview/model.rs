@@ -127,7 +127,7 @@ pub enum Condition {
     Waiting,
     /// It gives its slots away, and then leaves.
     Draining,
-    /// It stops for a restart, or is awaited after that.
+    /// It is shutting down for a restart, or it is down and the cluster waits for its return.
     Restarting,
     /// It does not answer, but the cluster has not declared it down.
     Unreachable,

@@ -63,7 +63,7 @@ struct Ends {
     bytes: usize,
 }
 
-/// A bounded number of entries. Memory grows with their number.
+/// The sampled keys of one simulated cache. Their number is bounded, and memory is allocated as they arrive.
 #[derive(Debug)]
 pub(super) struct Table {
     capacity: usize,
