@@ -4,12 +4,16 @@
 //! of gossip, and the branches of `select!`. mad-turmoil replaces that function by a seeded generator. A new
 //! process has no counters from other simulations. A new thread draws its keys for hash maps after the seed
 //! is set. mad-turmoil also stops the clocks, so that this code must not wait for them.
+//!
+//! ahash also mixes addresses into its keys, and those differ between processes. So it gets a counter instead.
 
 use std::env;
 use std::panic::resume_unwind;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
+use ahash::random_state::{RandomSource, set_random_source};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -23,9 +27,19 @@ pub fn own() -> Option<(String, u64)> {
     Some((env::var(NAME).ok()?, env::var(SEED).ok()?.parse().ok()?))
 }
 
+/// Gives each of ahash's maps the next number as its seed.
+struct CountingSource(AtomicUsize);
+
+impl RandomSource for CountingSource {
+    fn gen_hasher_seed(&self) -> usize {
+        self.0.fetch_add(1, Ordering::Relaxed)
+    }
+}
+
 /// Runs a simulation in this process, which must run no other.
 pub fn play(seed: u64, simulation: impl FnOnce() + Send) {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
+    set_random_source(CountingSource(AtomicUsize::new(0))).expect("no map exists yet");
     thread::scope(|scope| scope.spawn(simulation).join().unwrap_or_else(|panic| resume_unwind(panic)));
 }
 
