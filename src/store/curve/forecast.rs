@@ -21,8 +21,8 @@ pub const LIMIT_MIN_BYTES: u64 = 32 << 20;
 const MEMORY_DIVISOR: u64 = 200;
 /// Bound of the memory that does not depend on the number of keys.
 const FIXED_BYTES: usize = 4096;
-/// Most keys of a simulation. All together then take 2.2 MB.
-const KEYS_MAX: usize = 8192;
+/// Most keys of a simulation: four times as many as an exact prediction needs. All together then take 0.8 MB.
+const KEYS_MAX: usize = 3072;
 /// Keys that each full simulation needs for any prediction, and for one that is not rough.
 const KEYS_MIN: usize = 50;
 const EXACT_KEYS_MIN: usize = 700;

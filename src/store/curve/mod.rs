@@ -4,7 +4,7 @@
 //! reads, writes, deletions and flushes of commands. Keys from a snapshot or from another node enter at their first
 //! read. A request for a key outside the sample costs one comparison; the others take one more lock, always last.
 //!
-//! Bound: the simulations take at most 0.5 % of `maxmemory` and 2.2 MB, and less while they have few keys.
+//! Bound: the simulations take at most 0.5 % of `maxmemory` and 0.8 MB, and less while they have few keys.
 //!
 //! - [`forecast`]: the simulations of all sizes, and the hit ratios that follow from them
 //! - `simulation`: one simulated cache
