@@ -15,4 +15,4 @@ resources:
 images:
   # newName: your registry's name for the image that docker/Dockerfile makes.
   - name: larder
-    newTag: "0.1.0"
+    newTag: "1.0.0"

@@ -9,7 +9,7 @@ pub const LARDER_COMMIT: &str = match option_env!("BUILD_COMMIT") {
     None => "",
 };
 
-/// Version and commit, such as `0.1.0 (9e2492a)`.
+/// Version and commit, such as `1.0.0 (9e2492a)`.
 pub fn with_commit() -> String {
     match LARDER_COMMIT {
         "" => LARDER_VERSION.to_owned(),

@@ -33,7 +33,7 @@ fn an_upgrade_keeps_process_keys_and_port_without_a_disk() {
         let _end = SetOnDrop(&is_over);
         let output = larder(address, &["upgrade"]).all();
         assert!(
-            output.contains(&format!("upgraded to larder 0.1.0 with {} keys", expected.len())),
+            output.contains(&format!("upgraded to larder 1.0.0 with {} keys", expected.len())),
             "{output}"
         );
     });

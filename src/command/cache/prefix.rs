@@ -17,7 +17,7 @@ use crate::resp::shape::Shape;
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("prefix", SUBCOMMANDS)
     .group(CommandGroup::Server)
-    .since("0.1.0")
+    .since("1.0.0")
     .complexity("Depends on the subcommand.")
     .summary("Manages the rules for the keys with a prefix.")
     .finish()];
@@ -30,7 +30,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
         .group(CommandGroup::Server)
-        .since("0.1.0")
+        .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Creates or replaces the rule for the keys with a prefix.")
         .args(&[
@@ -48,7 +48,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(ADMIN | NOSCRIPT | NO_MULTI | LOADING | STALE)
         .group(CommandGroup::Server)
-        .since("0.1.0")
+        .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Removes a rule that PREFIX SET has created.")
         .args(&[Arg::string("prefix"), DB])
@@ -58,7 +58,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(2)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .group(CommandGroup::Server)
-        .since("0.1.0")
+        .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Returns the rules in effect.")
         .reply(Shape::Array(&Shape::Map(&Shape::Bulk, &Shape::OneOf(&[Shape::BulkOrNull, Shape::Integer]))))
@@ -68,7 +68,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .flags(ADMIN | NOSCRIPT | NO_MULTI | STALE)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .group(CommandGroup::Server)
-        .since("0.1.0")
+        .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Returns the use of this node's keys, for each rule and for the most used prefixes.")
         .args(&[Arg::string("prefix").optional()])
@@ -79,12 +79,12 @@ const SUBCOMMANDS: &[Spec] = &[
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .group(CommandGroup::Server)
-        .since("0.1.0")
+        .since("1.0.0")
         .complexity("O(N) where N is the number of rules.")
         .summary("Sets the counts of `PREFIX STATS` to zero.")
         .reply(Shape::Ok)
         .finish(),
-    help_row("0.1.0", CommandGroup::Server, 0),
+    help_row("1.0.0", CommandGroup::Server, 0),
 ];
 
 fn set(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {

@@ -32,7 +32,7 @@ const TAGS_PER_PURGE_MAX: usize = 1000;
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("purge", SUBCOMMANDS)
     .group(CommandGroup::Generic)
-    .since("0.1.0")
+    .since("1.0.0")
     .complexity("Depends on the subcommand.")
     .summary("Removes many keys, in a cluster on all nodes.")
     .finish()];
@@ -61,7 +61,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .summary("Removes all keys that have one of the tags.")
         .args(&[Arg::string("tag").multiple()])
         .finish(),
-    help_row("0.1.0", CommandGroup::Generic, category::KEYSPACE),
+    help_row("1.0.0", CommandGroup::Generic, category::KEYSPACE),
 ];
 
 /// The row has no tips, so cluster clients send the command to one node.
@@ -69,7 +69,7 @@ const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .flags(WRITE | NOSCRIPT | NO_MULTI)
         .group(CommandGroup::Generic)
-        .since("0.1.0")
+        .since("1.0.0")
         .gateway(GatewayRule::WholeCluster)
         .whole_database()
         .reply(Shape::Integer)

@@ -207,7 +207,7 @@ pub const SUBCOMMANDS: &[Spec] = &[
         databases::list,
         2,
         STALE,
-        "0.1.0",
+        "1.0.0",
         "Lists the databases from 1 to 15 that are in use, with their nodes, and the size of this node's own.",
     )
     .tips(NONDETERMINISTIC)
@@ -349,7 +349,7 @@ const fn admin_spec(
 
 /// A subcommand of Larder that changes the cluster. Scripts cannot call it, because an import replays those of its source.
 const fn own_spec(name: &'static str, handler: Handler, arity: i32, summary: &'static str) -> SpecBuilder {
-    base_spec(name, handler, arity, ADMIN | STALE | NO_ASYNC_LOADING | NOSCRIPT, "0.1.0", summary)
+    base_spec(name, handler, arity, ADMIN | STALE | NO_ASYNC_LOADING | NOSCRIPT, "1.0.0", summary)
 }
 
 const fn node_spec(
