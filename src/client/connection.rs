@@ -22,6 +22,8 @@ const ARRAY_LINES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 64 * 1024;
 /// Maximum nesting of a reply, since `redis-protocol` decodes recursively. Redis's replies stay below ten levels.
 const REPLY_LEVELS_MAX: usize = 16;
+/// The first byte of a TLS record with an alert, which a TLS port sends in answer to a plain request.
+const TLS_ALERT: u8 = 21;
 const INVALID_REPLY: &str = "invalid reply: is this a Redis-protocol port?";
 
 /// Values of `field:value` lines, by field.
@@ -101,18 +103,31 @@ impl ServerConnection {
         self.reply_within(REPLY_BYTES_MAX)
     }
 
+    /// Reads the next reply or push message in RESP2 or RESP3, and does not decode it. Its nesting is bounded.
+    pub fn encoded_reply(&mut self) -> anyhow::Result<&[u8]> {
+        let reply = self.receive(REPLY_BYTES_MAX)?;
+        if is_nesting_within(reply, REPLY_LEVELS_MAX) { Ok(reply) } else { bail!(INVALID_REPLY) }
+    }
+
     fn reply_within(&mut self, max_bytes: usize) -> anyhow::Result<OwnedFrame> {
+        let reply = self.receive(max_bytes)?;
+        if reply[0] != b'$' && memchr::memchr_iter(b'\n', reply).count() > ARRAY_LINES_MAX {
+            bail!("the reply exceeds {ARRAY_LINES_MAX} lines");
+        }
+        decode_reply(reply).context(INVALID_REPLY)
+    }
+
+    fn receive(&mut self, max_bytes: usize) -> anyhow::Result<&[u8]> {
         let mut framer = ReplyFramer::default();
         loop {
             let unused = &self.received[self.used..];
+            if unused.first() == Some(&TLS_ALERT) {
+                bail!("this port uses TLS; connect with --tls and --cacert FILE, or with a rediss:// URL");
+            }
             match framer.find_end(unused) {
                 Ok(Some(length)) => {
                     self.used += length;
-                    let reply = &unused[..length];
-                    if reply[0] != b'$' && memchr::memchr_iter(b'\n', reply).count() > ARRAY_LINES_MAX {
-                        bail!("the reply exceeds {ARRAY_LINES_MAX} lines");
-                    }
-                    return decode_reply(reply).context(INVALID_REPLY);
+                    return Ok(&self.received[self.used - length..self.used]);
                 }
                 Ok(None) if unused.len() < max_bytes => {}
                 Ok(None) => bail!("the reply exceeds {max_bytes} bytes"),

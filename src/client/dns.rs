@@ -1,6 +1,6 @@
 //! Host names, by `/etc/hosts` and `/etc/resolv.conf`. A static binary cannot use the resolver of the C library.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use anyhow::anyhow;
@@ -30,6 +30,10 @@ pub fn new_resolver() -> anyhow::Result<TokioResolver> {
 pub fn resolve_blocking(host: &str) -> anyhow::Result<Vec<IpAddr>> {
     if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
         return Ok(vec![ip]);
+    }
+    // This name must work on a machine without `/etc/resolv.conf`, too.
+    if host.eq_ignore_ascii_case("localhost") {
+        return Ok(vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
     }
     let runtime = Builder::new_current_thread().enable_io().enable_time().build()?;
     runtime.block_on(async {

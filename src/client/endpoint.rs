@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use url::Url;
 
 use crate::client::dns::resolve_blocking;
-use crate::client::tls;
+use crate::client::tls::{self, Trust};
 use crate::config::tls::TlsFiles;
 
 const DEFAULT_PORT: u16 = 6379;
@@ -157,14 +157,10 @@ impl Endpoint {
         let stream: io::Result<Box<dyn ByteStream>> = match self {
             Self::Tcp(host, port) => connect_tcp(host, *port, timeout).map(|stream| Box::new(stream) as _),
             Self::Tls(host, port, files) => {
-                let config = tls::source_config(files.as_deref())?;
-                let stream =
-                    connect_tcp(host, *port, timeout).and_then(|stream| start_tls(host, stream, config));
-                stream.map_err(|why| io::Error::other(format!("{why}{}", tls::advice(&why))))
+                connect_tls(host, *port, timeout, tls::config(files.as_deref(), Trust::Public)?)
             }
             Self::NodeTls(host, port, files) => {
-                let config = files.client_config()?;
-                connect_tcp(host, *port, timeout).and_then(|stream| start_tls(host, stream, config))
+                connect_tls(host, *port, timeout, tls::config(Some(files), Trust::Private)?)
             }
             Self::Unix(path) => UnixStream::connect(path)
                 .and_then(|stream| stream.set_write_timeout(Some(timeout)).map(|()| Box::new(stream) as _)),
@@ -186,14 +182,18 @@ fn connect_tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream
     Ok(stream)
 }
 
-fn start_tls(
+fn connect_tls(
     host: &str,
-    mut stream: TcpStream,
+    port: u16,
+    timeout: Duration,
     config: Arc<ClientConfig>,
 ) -> io::Result<Box<dyn ByteStream>> {
+    let mut stream = connect_tcp(host, port, timeout)?;
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
-    session.complete_io(&mut stream)?;
+    session
+        .complete_io(&mut stream)
+        .map_err(|why| io::Error::other(format!("{why}{}", tls::advice(&why))))?;
     Ok(Box::new(StreamOwned::new(session, stream)))
 }
 

@@ -4,7 +4,7 @@
 //! endpoint    addresses and URLs, and sockets with or without TLS
 //! connection  requests and replies
 //! topology    the primaries of a cluster with their slots
-//! tls         the certificates for the source of an import and for `--tls`
+//! tls         the certificates that a connection presents and accepts
 //! dns         host names
 //! ```
 

@@ -1,4 +1,4 @@
-//! TLS to the source of an import, and for the flag `--tls` of the subcommands.
+//! TLS to other servers: the source of an import, and the server of a subcommand.
 
 use std::io;
 use std::sync::Arc;
@@ -10,19 +10,34 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{AlertDescription, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
-use crate::config::tls::{TlsFiles, check_dates, provider};
+use crate::config::tls::{self, TlsFiles, check_dates, provider};
 
-/// The configuration for a source. It presents the certificate of `files`, if they have one.
+/// The authorities that a connection trusts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trust {
+    /// Those of `tls-ca-cert-file`.
+    Private,
+    /// Also those of the system.
+    Public,
+}
+
+/// The configuration for a connection. It presents the certificate of `files`, if they have one.
 ///
 /// # Errors
 /// One line with the parameter at fault.
-pub(super) fn source_config(files: Option<&TlsFiles>) -> anyhow::Result<Arc<ClientConfig>> {
-    let verifier = SourceVerifier {
+pub(super) fn config(files: Option<&TlsFiles>, trust: Trust) -> anyhow::Result<Arc<ClientConfig>> {
+    let verifier = ServerVerifier {
+        trusts_any: files.is_some_and(|files| files.trusts_any_server),
         private: files.map(TlsFiles::authorities).transpose()?.unwrap_or_default(),
-        public: rustls_native_certs::load_native_certs().certs,
+        public: if trust == Trust::Public {
+            rustls_native_certs::load_native_certs().certs
+        } else {
+            Vec::new()
+        },
         algorithms: provider().signature_verification_algorithms,
     };
-    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    let versions = files.map_or_else(|| rustls::DEFAULT_VERSIONS.to_vec(), TlsFiles::versions);
+    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&versions)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     Ok(match files {
         Some(files) => files.present_certificate(builder)?,
@@ -31,8 +46,12 @@ pub(super) fn source_config(files: Option<&TlsFiles>) -> anyhow::Result<Arc<Clie
 }
 
 /// The next step after a failed handshake or read, with a leading separator; empty if certificates are not the cause.
-pub(super) fn advice(error: &io::Error) -> &'static str {
-    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+pub(super) fn advice(error: &io::Error) -> String {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    if let Some(advice) = cause.and_then(tls::advice::of_handshake) {
+        return format!("; {advice}");
+    }
+    String::from(match cause {
         Some(rustls::Error::InvalidCertificate(_)) => {
             "; name the server's CA or its self-signed certificate in tls-ca-cert-file (LARDER_TLS_CA_CERT_FILE), \
              or with --cacert after --tls"
@@ -42,13 +61,14 @@ pub(super) fn advice(error: &io::Error) -> &'static str {
              or with --cert and --key after --tls"
         }
         _ => "",
-    }
+    })
 }
 
 /// Accepts a certificate that is itself trusted, that a private CA has signed, or that a public CA has signed for the
 /// server's name.
 #[derive(Debug)]
-struct SourceVerifier {
+struct ServerVerifier {
+    trusts_any: bool,
     /// The certificates of `tls-ca-cert-file`. As in Redis, those that they sign need no name.
     private: Vec<CertificateDer<'static>>,
     /// The certificates of the system, or of `SSL_CERT_FILE`.
@@ -56,7 +76,7 @@ struct SourceVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for SourceVerifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -65,6 +85,9 @@ impl ServerCertVerifier for SourceVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.trusts_any {
+            return Ok(ServerCertVerified::assertion());
+        }
         // `openssl req -x509` marks a self-signed certificate as a CA, which rustls would reject for a server.
         if self.private.iter().chain(&self.public).any(|trusted| trusted == certificate) {
             let dates = check_dates(certificate, now.as_secs() * 1000);
@@ -83,8 +106,9 @@ impl ServerCertVerifier for SourceVerifier {
                 self.algorithms.all,
             )
         };
-        if verify(&self.private).is_err() {
-            verify(&self.public)?;
+        if let Err(why) = verify(&self.private) {
+            // A private CA that has signed the certificate has the more useful error.
+            verify(&self.public).map_err(|_| why)?;
             verify_server_name(&parsed, name)?;
         }
         Ok(ServerCertVerified::assertion())

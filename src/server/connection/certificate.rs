@@ -1,10 +1,28 @@
-//! Authentication by the client's certificate (`tls-auth-clients-user`).
+//! The client's certificate: authentication by it (`tls-auth-clients-user`), and the reason why it is not taken.
+
+use std::io;
+
+use tracing::warn;
 
 use super::Connection;
+use crate::base::lock::Mutex;
 use crate::command::acl::login;
 use crate::command::core::context::WorkerLocal;
 use crate::config::choices::CertificateUser;
 use crate::config::tls;
+
+/// Logs the cause and the cure of a failed handshake, because the client gets only a code. Each cause is logged once,
+/// so that no client can fill the log.
+pub(super) fn explain_failure(peer: &str, error: &io::Error) {
+    static EXPLAINED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let Some(advice) = cause.and_then(tls::advice::of_handshake) else { return };
+    let mut explained = EXPLAINED.lock();
+    if !explained.contains(&advice) {
+        explained.push(advice);
+        warn!("the client {peer} cannot connect with TLS: {advice}");
+    }
+}
 
 impl Connection {
     /// Authenticates the session once, when the TLS handshake has ended.

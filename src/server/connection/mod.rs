@@ -337,6 +337,7 @@ impl Connection {
                 debug!("cannot read from {}: {error}", client.peer);
                 if error.kind() == io::ErrorKind::InvalidData {
                     context.hub.audit(client, AuditEvent::Denial, format_args!("TLS failed: {error}"));
+                    certificate::explain_failure(&client.peer, &error);
                 }
                 NextStep::Close
             }

@@ -1,22 +1,29 @@
 //! Certificates: reads the files of the `tls-` parameters, and makes the configurations of rustls from them.
+//!
+//! - [`advice`]: the cause and the cure for certificates that rustls does not take
+//! - `clients`: checks the certificates of clients
+
+pub mod advice;
+mod clients;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::WantsClientCert;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
-};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use x509_cert::Certificate;
-use x509_cert::der::Decode;
+use x509_cert::der::{Decode, Encode};
 
-use crate::config::choices::ClientAuth;
+use crate::config::choices::{ClientAuth, TlsVersions};
 use crate::config::error::SettingError;
+use crate::config::tls::clients::ClientVerifier;
 use crate::config::{Config, file};
 
 /// The clock of a certificate's issuer may be ahead by this much.
@@ -39,18 +46,19 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A PEM file with its parameter. Path and text are empty if the parameter is.
+/// A PEM file with its parameter. Path and contents are empty if the parameter is.
 #[derive(Clone, PartialEq, Eq)]
 struct PemFile {
     parameter: &'static str,
     path: String,
-    text: String,
+    /// The comments between the blocks may have any encoding.
+    bytes: Vec<u8>,
 }
 
 impl PemFile {
     fn read(parameter: &'static str, path: &str) -> Result<Self, SettingError> {
-        let text = if path.is_empty() { Ok(String::new()) } else { file::contents(Path::new(path)) };
-        Ok(Self { parameter, path: path.to_owned(), text: text.map_err(|error| error.at(parameter))? })
+        let bytes = if path.is_empty() { Ok(Vec::new()) } else { file::bytes(Path::new(path)) };
+        Ok(Self { parameter, path: path.to_owned(), bytes: bytes.map_err(|error| error.at(parameter))? })
     }
 
     fn error(&self, why: impl std::fmt::Display) -> SettingError {
@@ -61,9 +69,9 @@ impl PemFile {
     }
 
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, SettingError> {
-        let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.text.as_bytes()).collect();
+        let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
         let found = Some(parsed.map_err(|why| self.error(why))?).filter(|found| !found.is_empty());
-        found.ok_or_else(|| self.error("the file has no certificate in PEM format"))
+        found.ok_or_else(|| self.error(advice::NO_CERTIFICATE))
     }
 
     /// One for each well-formed certificate, in the order of the file.
@@ -87,13 +95,33 @@ struct Identity {
 }
 
 impl Identity {
-    fn private_key(&self) -> Result<PrivateKeyDer<'static>, SettingError> {
-        PrivateKeyDer::from_pem_slice(self.key.text.as_bytes())
-            .map_err(|_| self.key.error("the file has no private key in PEM format without a passphrase"))
+    /// Reads the files of two parameters, such as `tls-cert-file` and `tls-key-file`.
+    fn read(names: [&'static str; 2], certificate: &str, key: &str) -> Result<Self, SettingError> {
+        Ok(Self { certificate: PemFile::read(names[0], certificate)?, key: PemFile::read(names[1], key)? })
     }
 
-    fn unusable_key(&self, why: rustls::Error) -> SettingError {
-        self.key.error(format_args!("the key cannot be used with {}: {why}", self.certificate.path))
+    /// The chain with its key, after a check that they belong together. rustls's own check would reject a
+    /// certificate of X.509 version 1, which `openssl x509 -req` makes and most clients accept.
+    fn resolver(&self) -> Result<Arc<SingleCertAndKey>, SettingError> {
+        let chain = self.certificate.certificates()?;
+        let key = PrivateKeyDer::from_pem_slice(&self.key.bytes)
+            .map_err(|_| self.key.error(advice::of_key_file(&self.key.bytes)))?;
+        let key = provider()
+            .key_provider
+            .load_private_key(key)
+            .map_err(|_| self.key.error(advice::UNSUPPORTED_KEY))?;
+        let certified_key = Certificate::from_der(&chain[0])
+            .and_then(|parsed| parsed.tbs_certificate().subject_public_key_info().to_der());
+        let own_key = key.public_key().map(|public| public.to_vec());
+        let pair = CertifiedKey::new(chain, key);
+        // Each of the two parsers reads some certificates that the other does not.
+        if pair.keys_match().is_err() && certified_key.ok() != own_key {
+            let certificate = &self.certificate.path;
+            return Err(self
+                .key
+                .error(format_args!("this is not the key of the first certificate in {certificate}")));
+        }
+        Ok(Arc::new(pair.into()))
     }
 
     /// Checks only the server's own certificate. Clients may not need an expired one further up the chain.
@@ -126,8 +154,13 @@ pub fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), 
 pub struct TlsFiles {
     own: Identity,
     external: Identity,
+    /// For connections to other servers.
+    client: Identity,
     authorities: PemFile,
     client_auth: ClientAuth,
+    versions: TlsVersions,
+    /// Whether connections to other servers skip the check of their certificates, as `--insecure` asks.
+    pub trusts_any_server: bool,
 }
 
 impl std::fmt::Debug for TlsFiles {
@@ -191,16 +224,25 @@ impl TlsFiles {
     /// One line with the parameter whose file is unreadable.
     pub fn read(config: &Config) -> Result<Self, SettingError> {
         Ok(Self {
-            own: Identity {
-                certificate: PemFile::read("tls-cert-file", &config.tls_cert_file)?,
-                key: PemFile::read("tls-key-file", &config.tls_key_file)?,
-            },
-            external: Identity {
-                certificate: PemFile::read("tls-external-cert-file", &config.tls_external_cert_file)?,
-                key: PemFile::read("tls-external-key-file", &config.tls_external_key_file)?,
-            },
+            own: Identity::read(
+                ["tls-cert-file", "tls-key-file"],
+                &config.tls_cert_file,
+                &config.tls_key_file,
+            )?,
+            external: Identity::read(
+                ["tls-external-cert-file", "tls-external-key-file"],
+                &config.tls_external_cert_file,
+                &config.tls_external_key_file,
+            )?,
+            client: Identity::read(
+                ["tls-client-cert-file", "tls-client-key-file"],
+                &config.tls_client_cert_file,
+                &config.tls_client_key_file,
+            )?,
             authorities: PemFile::read("tls-ca-cert-file", &config.tls_ca_cert_file)?,
             client_auth: config.tls_auth_clients,
+            versions: config.tls_protocols,
+            trusts_any_server: false,
         })
     }
 
@@ -239,17 +281,19 @@ impl TlsFiles {
         dates.transpose().map(drop).map_err(|why| self.authorities.error(why))
     }
 
-    fn node_verifier(&self) -> Result<NodeVerifier, SettingError> {
-        Ok(NodeVerifier { roots: self.roots()?, provider: provider() })
-    }
-
-    fn roots(&self) -> Result<RootCertStore, SettingError> {
-        let mut roots = RootCertStore::empty();
-        let file = &self.authorities;
-        for root in file.certificates()? {
-            roots.add(root).map_err(|why| file.error(why))?;
+    fn client_verifier(&self, auth: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, SettingError> {
+        if auth == ClientAuth::No {
+            return Ok(WebPkiClientVerifier::no_client_auth());
         }
-        Ok(roots)
+        let file = &self.authorities;
+        let trusted = file.certificates()?;
+        let mut roots = RootCertStore::empty();
+        for root in &trusted {
+            roots.add(root.clone()).map_err(|why| file.error(why))?;
+        }
+        let required = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
+        let builder = if auth == ClientAuth::Optional { required.allow_unauthenticated() } else { required };
+        Ok(Arc::new(ClientVerifier { signed: builder.build().map_err(|why| file.error(why))?, trusted }))
     }
 
     fn server_config(
@@ -257,34 +301,22 @@ impl TlsFiles {
         identity: &Identity,
         auth: ClientAuth,
     ) -> Result<Arc<ServerConfig>, SettingError> {
-        let chain = identity.certificate.certificates()?;
-        let key = identity.private_key()?;
-        let verifier = if auth == ClientAuth::No {
-            WebPkiClientVerifier::no_client_auth()
-        } else {
-            let required = WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()?), provider());
-            let is_optional = auth == ClientAuth::Optional;
-            let builder = if is_optional { required.allow_unauthenticated() } else { required };
-            builder.build().map_err(|why| self.authorities.error(why))?
-        };
-        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let resolver = identity.resolver()?;
         let builder =
-            builder.map_err(|why| SettingError(why.to_string()))?.with_client_cert_verifier(verifier);
-        builder.with_single_cert(chain, key).map(Arc::new).map_err(|why| identity.unusable_key(why))
+            ServerConfig::builder_with_provider(provider()).with_protocol_versions(&self.versions());
+        let builder = builder.map_err(|why| SettingError(why.to_string()))?;
+        Ok(Arc::new(
+            builder.with_client_cert_verifier(self.client_verifier(auth)?).with_cert_resolver(resolver),
+        ))
     }
 
-    /// The configuration for connections to nodes. It presents the certificate, if there is one.
-    ///
-    /// # Errors
-    /// One line with the parameter at fault.
-    pub fn client_config(&self) -> Result<Arc<ClientConfig>, SettingError> {
-        let verifier = Arc::new(self.node_verifier()?);
-        let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let builder = builder
-            .map_err(|why| SettingError(why.to_string()))?
-            .dangerous()
-            .with_custom_certificate_verifier(verifier);
-        self.present_certificate(builder)
+    /// The versions of `tls-protocols`.
+    pub fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
+        match self.versions {
+            TlsVersions::Both => vec![&TLS13, &TLS12],
+            TlsVersions::Only12 => vec![&TLS12],
+            TlsVersions::Only13 => vec![&TLS13],
+        }
     }
 
     /// Completes the configuration of a client with the certificate, if there is one.
@@ -295,67 +327,10 @@ impl TlsFiles {
         &self,
         builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     ) -> Result<Arc<ClientConfig>, SettingError> {
-        if self.own.certificate.path.is_empty() {
-            return Ok(Arc::new(builder.with_no_client_auth()));
-        }
-        let config =
-            builder.with_client_auth_cert(self.own.certificate.certificates()?, self.own.private_key()?);
-        config.map(Arc::new).map_err(|why| self.own.unusable_key(why))
-    }
-}
-
-/// Accepts any valid server certificate signed by a trusted CA, as Redis does between nodes. It skips hostname
-/// verification, because the addresses of nodes change.
-#[derive(Debug)]
-struct NodeVerifier {
-    roots: RootCertStore,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for NodeVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        let algorithms = self.provider.signature_verification_algorithms;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        let identity = [&self.client, &self.own].into_iter().find(|known| !known.certificate.path.is_empty());
+        Ok(Arc::new(match identity {
+            Some(identity) => builder.with_client_cert_resolver(identity.resolver()?),
+            None => builder.with_no_client_auth(),
+        }))
     }
 }
