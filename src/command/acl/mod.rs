@@ -3,12 +3,14 @@
 //! - `specs`: the rows of ACL
 //! - `inspect`, `manage`: the subcommands that read users, and those that change them
 //! - `rules`: the language of ACL SETUSER
+//! - `lacking`: the commands that rules for Redis name, and that Larder does not have
 //! - `sources`: users from `aclfile`, from the slot table, and from the program before an upgrade
 //! - `check`: decides whether a session may run a request
 //! - `login`: AUTH, and the user of a new connection
 
 pub mod check;
 mod inspect;
+mod lacking;
 pub mod login;
 mod manage;
 pub mod rules;

@@ -1,5 +1,6 @@
 //! The language of ACL SETUSER and of `aclfile`. The errors have Redis's words.
 
+use crate::command::acl::lacking::is_lacking;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::spec::category;
 use crate::config::choices::InitialChannels;
@@ -12,6 +13,7 @@ const NAME_MAX_BYTES: usize = 256;
 
 const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
+const BY_DATABASE: &str = "Larder has no rules for databases; limit the user by key patterns, or by -select";
 const TOO_MANY: &str = "The user has too many rules";
 const INVALID_HASH: &str =
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
@@ -166,6 +168,9 @@ fn apply_to_selector(selector: &mut Selector, rule: &str) -> Result<(), &'static
         "resetkeys" => selector.keys.clear(),
         "allchannels" | "&*" => selector.channels = vec!["*".to_owned()],
         "resetchannels" => selector.channels.clear(),
+        // Valkey 9.1 writes this for each user.
+        "alldbs" => {}
+        _ if lower == "resetdbs" || lower.starts_with("db=") => return Err(BY_DATABASE),
         "allcommands" | "+@all" | "nocommands" | "-@all" => {
             let keys = std::mem::take(&mut selector.keys);
             let channels = std::mem::take(&mut selector.channels);
@@ -225,7 +230,10 @@ fn add_command_rule(selector: &mut Selector, rule: String) -> Result<(), &'stati
     let table = registry::table();
     let allows = rule.starts_with('+');
     let name = &rule[1..];
-    let commands: Vec<&Command> = if let Some(category) = name.strip_prefix('@') {
+    let commands: Vec<&Command> = if is_lacking(name) {
+        // The rule stays in the text form, so that a saved file still suits Redis.
+        Vec::new()
+    } else if let Some(category) = name.strip_prefix('@') {
         let category = category::by_name(category.as_bytes()).ok_or(UNKNOWN)?;
         table.all().iter().filter(|command| command.spec.categories & category != 0).collect()
     } else if let Some(command) = table.find_full(name.as_bytes()) {
@@ -291,6 +299,8 @@ mod tests {
         "-get",
         "+select|0",
         "-select",
+        "+failover",
+        "-@array",
         "+config",
         "-config|set",
         "+config|get",

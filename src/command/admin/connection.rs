@@ -21,6 +21,7 @@ use crate::command::dispatch::redact;
 use crate::command::pubsub;
 use crate::command::transaction;
 use crate::hub::clients::{Client, flag};
+use crate::hub::persistence::Restriction;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Proto;
@@ -273,6 +274,10 @@ fn ping(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let message = args.get(1);
     if args.len() > 2 {
         return Err(Error::wrong_arity("ping"));
+    }
+    // Health checks wait for PONG before they start the services that need the keys.
+    if cx.hub.persistence.has(Restriction::Loading) && !cx.session.is_internal() {
+        return Err(Error::Loading);
     }
     // Load balancers in front of gateways must avoid a node that cannot serve, as they avoid a replica with outdated
     // data in Redis. The client port still answers, because clients of the cluster and liveness probes rely on it.

@@ -1,0 +1,39 @@
+//! Commands and categories of Redis 8 and Valkey 9 that Larder lacks. Their ACL files name them, and a rule about a
+//! missing command changes nothing. All other unknown names are errors, so that a typing mistake cannot leave a command
+//! allowed.
+
+/// Commands, subcommands and categories, separated by spaces. A test compares them with both servers.
+const NAMES: &str = "\
+    arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring \
+    arscan arseek arset \
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim \
+    xackdel xcfgset xdelex xidmprecord xnack \
+    clusterscan commandlog failover sflush trimslots \
+    cluster|cancelslotmigrations cluster|flushslot cluster|migrateslots cluster|migration cluster|syncslots \
+    hotkeys|start hotkeys|stop module|load module|loadex module|unload script|show \
+    @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
+
+/// Whether the name in a rule, in lower case and without its sign, is one that only Redis or Valkey has.
+pub(super) fn is_lacking(name: &str) -> bool {
+    let command = name.split('|').next().unwrap_or(name);
+    // The commands of modules have a dot, as in `json.get`.
+    command.contains('.') || NAMES.split(' ').any(|lacking| lacking == name || lacking == command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NAMES;
+    use crate::command::core::spec::category;
+    use crate::command::families;
+
+    #[test]
+    fn larder_has_none_of_them() {
+        for name in NAMES.split(' ') {
+            assert!(families::table().find_full(name.as_bytes()).is_none(), "{name}");
+            assert!(
+                name.strip_prefix('@').is_none_or(|own| category::by_name(own.as_bytes()).is_none()),
+                "{name}"
+            );
+        }
+    }
+}
