@@ -1,9 +1,10 @@
-//! The `larder` program: parses the command line, starts the log and runs the server. An error is one line and an
-//! exit code.
+//! The `larder` program: parses the command line, starts the log and runs the server. An error is one line for
+//! each mistake, and an exit code.
 #![forbid(unsafe_code)]
 
 use anyhow::Context;
 use larder::app;
+use larder::cli::cluster::demo;
 use larder::cli::health::Output;
 use larder::cli::{self, Invocation, logging, watch};
 use larder::config::store::ConfigStore;
@@ -20,7 +21,9 @@ fn main() -> ExitCode {
     match run() {
         Ok(code) => code,
         Err(why) => {
-            eprintln!("larder: {}", cli::error_line(&why));
+            for line in cli::error_line(&why).lines() {
+                eprintln!("larder: {line}");
+            }
             ExitCode::FAILURE
         }
     }
@@ -35,6 +38,8 @@ fn run() -> anyhow::Result<ExitCode> {
             }
             print(&imported.toml)
         }
+        Invocation::Console(console) => return console.run().map(ExitCode::from),
+        Invocation::Demo(args) => demo::run(&args, &print),
         Invocation::Probe(probe) => print(probe.run()?),
         Invocation::Status { target, json } => return report(&watch::report::status(&target, json)?),
         Invocation::Top(target, args) => return report(&watch::top::run(&target, args)?),

@@ -65,6 +65,9 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     for warning in store.warnings() {
         tracing::warn!("{warning}");
     }
+    for note in store.notes() {
+        tracing::info!("{note}");
+    }
     warn_of_maxmemory(&store.load());
     let program = Program::of_this_process();
     let inherited = upgrade::inherit()?;
@@ -128,11 +131,12 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         0 => "none".to_owned(),
         bytes => human_memory(bytes),
     };
-    let keys = match hub.config.load().snapshot_path() {
-        Some(path) => format!("snapshots go to {}", path.display()),
+    let config = hub.config.load();
+    let keys = match config.snapshot_path() {
+        Some(path) if config.saves_unasked() => format!("snapshots go to {}", path.display()),
+        Some(_) => "keys are kept in memory only, unless a client sends SAVE".to_owned(),
         None => "keys are kept in memory only: set --dir to keep them over a restart".to_owned(),
     };
-    let config = hub.config.load();
     // A cluster node logs that it is ready when it has joined.
     let state = if config.is_clustered() { "looking for the cluster" } else { "ready to serve" };
     tracing::info!(
@@ -277,6 +281,7 @@ mod tests {
     use crate::command::core::session::Session;
     use crate::command::dispatch::execute::{CommandOutcome, execute};
     use crate::config::Config;
+    use crate::config::sources::Startup;
     use crate::config::store::ConfigStore;
     use crate::hub::clients::NewClient;
     use crate::resp::args::OwnedArgs;
@@ -342,7 +347,9 @@ mod tests {
         let metrics_port = taken.local_addr().expect("an address").port();
         let store = ConfigStore::new(Config { metrics_port, ..Config::default() }, None);
         assert!(http_port(&store, &store.load()).is_ok_and(|bound| bound.is_empty()));
-        let store = store.with_explicit(vec!["metrics-port"]);
+        let config = Config::clone(&store.load());
+        let startup = Startup { config, explicit: vec!["metrics-port"], ..Startup::default() };
+        let store = ConfigStore::of_startup(startup, None);
         let why = http_port(&store, &store.load()).expect_err("it is in use").to_string();
         assert!(why.contains(&metrics_port.to_string()), "{why}");
     }

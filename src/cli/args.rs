@@ -2,9 +2,12 @@
 
 use std::path::PathBuf;
 
-use clap::{ArgAction, Args, Subcommand, value_parser};
+use clap::{Args, Subcommand, value_parser};
+use clap_complete::Shell;
 
 use crate::cli::cluster::ClusterTask;
+use crate::cli::cluster::demo::DemoArgs;
+use crate::cli::console::ConsoleArgs;
 use crate::cli::transfer::{ExportArgs, ImportArgs};
 use crate::cli::watch::events::EventsArgs;
 use crate::cli::watch::top::TopArgs;
@@ -12,14 +15,17 @@ use crate::cli::watch::top::TopArgs;
 /// Default timeout of a subcommand's steps.
 pub const STEP_SECONDS: u64 = 5;
 
-/// A task for a running server.
+/// A subcommand.
 #[derive(Debug, Subcommand)]
 pub enum Task {
+    /// Send commands to a server, as redis-cli does; without a command, show a prompt
+    Cli(ConsoleArgs),
     /// Send PING to a running server
     Ping(ProbeArgs),
     /// Exit with status 0 if a running server is ready, otherwise 1
     Healthcheck(ProbeArgs),
     /// Show the health of a server or of its cluster; exit with 0 if ok, 2 if degraded, 3 if down
+    #[command(alias = "info")]
     Status {
         #[command(flatten)]
         server: ServerFlags,
@@ -49,9 +55,9 @@ pub enum Task {
         #[command(flatten)]
         server: ServerFlags,
     },
-    /// Administer a cluster through one of its nodes
+    /// Administer a cluster through one of its nodes, or start one to try it out
     #[command(subcommand, arg_required_else_help = false)]
-    Cluster(ClusterTask),
+    Cluster(ClusterWord),
     /// Copy the keys of a Redis or Valkey and follow its changes, or load an RDB file
     Import {
         #[command(flatten)]
@@ -68,6 +74,25 @@ pub enum Task {
     },
     /// Replace a running server by the installed program, and keep its keys
     Upgrade(ServerFlags),
+    /// Print the completions for a shell
+    Completions {
+        /// The shell; for bash, load them with `source <(larder completions bash)`
+        shell: Shell,
+    },
+    /// Print the manual page; read it with `larder man | man -l -`
+    Man,
+    /// Print the version
+    #[command(hide = true)]
+    Version,
+}
+
+/// A subcommand of `larder cluster`.
+#[derive(Debug, Subcommand)]
+pub enum ClusterWord {
+    /// Start three nodes on this machine, and stop them at Ctrl-C
+    Demo(DemoArgs),
+    #[command(flatten)]
+    Task(ClusterTask),
 }
 
 /// The flags of `ping` and `healthcheck`.
@@ -83,11 +108,7 @@ pub struct ProbeArgs {
 
 /// The flags for a connection. The short ones match redis-cli, so `-h` is the host.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[command(disable_help_flag = true)]
 pub struct ServerFlags {
-    /// Print help
-    #[arg(long, action = ArgAction::Help)]
-    help: Option<bool>,
     /// Server host [default: from the configuration]
     #[arg(short, long, value_name = "host")]
     pub host: Option<String>,
@@ -101,20 +122,23 @@ pub struct ServerFlags {
     #[arg(short, long, value_name = "user")]
     pub user: Option<String>,
     /// Password, visible to other users in `ps` [default: REDISCLI_AUTH, or from the configuration]
-    #[arg(short = 'a', long, value_name = "password", allow_hyphen_values = true)]
+    #[arg(short = 'a', long, alias = "pass", value_name = "password", allow_hyphen_values = true)]
     pub password: Option<String>,
     /// Connect with TLS [default: if the configuration has it for the port]
     #[arg(long, conflicts_with = "unixsocket")]
     pub tls: bool,
     /// Certificate of the CA to trust, in addition to those of the system
-    #[arg(long, value_name = "FILE", requires = "tls")]
+    #[arg(long, value_name = "FILE")]
     pub cacert: Option<String>,
     /// Client certificate
-    #[arg(long, value_name = "FILE", requires_all = ["tls", "key"])]
+    #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<String>,
     /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<String>,
+    /// Accept any certificate of the server
+    #[arg(long)]
+    pub insecure: bool,
     /// Configuration file of the server
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,

@@ -183,6 +183,43 @@ impl Choice for CertificateUser {
     const NAMES: &'static [(&'static str, Self)] = &[("off", Self::Off), ("CN", Self::CommonName)];
 }
 
+/// Value of `tls-protocols`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsVersions {
+    #[default]
+    Both,
+    Only12,
+    Only13,
+}
+
+impl Value for TlsVersions {
+    fn assign(&mut self, _: &ValueKind, text: &str) -> Result<(), InvalidValue> {
+        let lower = text.to_ascii_lowercase();
+        let words: Vec<&str> = lower.split_whitespace().collect();
+        let is_known = words.iter().all(|word| ["tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"].contains(word));
+        *self = match (words.contains(&"tlsv1.2"), words.contains(&"tlsv1.3")) {
+            _ if words.is_empty() => Self::Both,
+            (true, true) if is_known => Self::Both,
+            (true, false) if is_known => Self::Only12,
+            (false, true) if is_known => Self::Only13,
+            _ => return Err(InvalidValue::new("argument must be 'TLSv1.2', 'TLSv1.3' or both")),
+        };
+        Ok(())
+    }
+
+    fn print(&self, _: &ValueKind) -> String {
+        String::from(match self {
+            Self::Both => "",
+            Self::Only12 => "TLSv1.2",
+            Self::Only13 => "TLSv1.3",
+        })
+    }
+
+    fn expects(_: &ValueKind) -> String {
+        String::from("`TLSv1.2`, `TLSv1.3` or both")
+    }
+}
+
 /// Value of `acl-pubsub-default`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InitialChannels {

@@ -1,14 +1,14 @@
 //! The configuration file: TOML, one `name = value` line per parameter, no tables.
 //!
-//! Reading reports every mistake in one pass, each with file, line number and expected value. Writing is atomic: a
-//! temporary file is synced, then renamed over the old one.
+//! Each setting has its file and line number, for errors. Writing is atomic: a temporary file is synced, then renamed
+//! over the old one.
 
 use crate::base::file;
 use crate::config::error::SettingError;
-use crate::config::param::{self, Param, ValueKind};
+use crate::config::param::{self, Param};
 use crate::config::params::{Config, PARAMS};
 use crate::config::secret::HIDDEN;
-use crate::config::sources::Setting;
+use crate::config::sources::{Setting, Source};
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
@@ -22,19 +22,32 @@ const OWNER_AND_GROUP: u32 = 0o770;
 /// Maximum line length of written comments.
 const COMMENT_WIDTH: usize = 110;
 
-/// Reads the settings of the file at `path`.
-pub fn read(path: &Path) -> Result<Vec<Setting>, SettingError> {
-    let name = path.display().to_string();
-    parse(&name, &contents(path)?)
+/// Whether a file has the format of a `redis.conf`. Its extension decides, or else its first setting.
+pub fn is_redis_conf(path: &Path, text: &str) -> bool {
+    match path.extension().and_then(|extension| extension.to_str()) {
+        Some("conf") => true,
+        Some("toml") => false,
+        _ => {
+            let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+            let behind_name =
+                first.and_then(|line| line.find([' ', '\t', '=']).map(|at| line[at..].trim_start()));
+            behind_name.is_some_and(|rest| !rest.starts_with('='))
+        }
+    }
 }
 
 /// The text of a configuration file of at most `FILE_BYTES_MAX` bytes.
 pub fn contents(path: &Path) -> Result<String, SettingError> {
-    let cannot = |why: &dyn std::fmt::Display| {
-        SettingError(format!("cannot read the configuration file {}: {why}", path.display()))
-    };
-    let bytes = file::read(path, FILE_BYTES_MAX).map_err(|error| cannot(&error))?;
-    String::from_utf8(bytes).map_err(|_| cannot(&"not UTF-8 text"))
+    String::from_utf8(bytes(path)?).map_err(|_| unreadable(path, "not UTF-8 text"))
+}
+
+/// As [`contents`], in any encoding.
+pub fn bytes(path: &Path) -> Result<Vec<u8>, SettingError> {
+    file::read(path, FILE_BYTES_MAX).map_err(|error| unreadable(path, error))
+}
+
+fn unreadable(path: &Path, why: impl std::fmt::Display) -> SettingError {
+    SettingError(format!("cannot read the configuration file {}: {why}", path.display()))
 }
 
 /// Parses settings from `text`. Errors call the file `name`.
@@ -42,46 +55,31 @@ pub fn parse(name: &str, text: &str) -> Result<Vec<Setting>, SettingError> {
     let document = Document::parse(text).map_err(|error| {
         let line = line_of(text, error.span());
         let what = error.message().lines().next().unwrap_or("not TOML");
-        let hint = if name.ends_with(".conf") { "; `--import-config` converts a redis.conf" } else { "" };
-        SettingError(format!("{name}:{line}: {what}; expected lines such as `port = 6379` (TOML){hint}"))
+        SettingError(format!("{name}:{line}: {what}; expected lines such as `port = 6379` (TOML)"))
     })?;
     let mut settings = Vec::new();
-    let mut mistakes = Vec::new();
-    // A trial run reports invalid values together with the other mistakes.
-    let mut trial = Config::default();
     for (key, item) in document.iter() {
         let span = document.key(key).and_then(|key| key.span());
         let origin = format!("{name}:{}", line_of(text, span.or_else(|| item.span())));
-        let read = setting(key, item, origin, &settings);
-        match read.and_then(|setting| setting.store(&mut trial).map(|()| setting)) {
-            Ok(setting) => settings.push(setting),
-            Err(mistake) => mistakes.push(mistake.to_string()),
-        }
+        settings.push(setting(key, item, origin, &settings)?);
     }
-    if mistakes.is_empty() { Ok(settings) } else { Err(SettingError(mistakes.join("\n"))) }
+    Ok(settings)
 }
 
 /// Parses one line. `earlier` holds the settings before it, to detect duplicates.
 fn setting(key: &str, item: &Item, origin: String, earlier: &[Setting]) -> Result<Setting, SettingError> {
-    let param = param::find_for_start(key).map_err(|error| error.at(&origin))?;
-    if param.name.is_empty() {
-        // A stand-in for many parameters, whose warning must name this one.
-        return Ok(Setting {
-            param,
-            text: words(param, item).unwrap_or_default(),
-            origin: format!("{origin}: {key}"),
-        });
-    }
-    if let Some(earlier) = earlier.iter().find(|known| known.param.name == param.name) {
+    let param = param::find(key);
+    if let Some(earlier) = param.and_then(|param| earlier.iter().find(|known| param.is_named(&known.name))) {
         return Err(SettingError(format!(
             "{origin}: '{key}' sets the same parameter as {}; keep one of the two",
             earlier.origin
         )));
     }
-    match words(param, item) {
-        Some(text) => Ok(Setting { param, text, origin }),
-        None => Err(SettingError(format!("{origin}: {key}: expected {}, not a table", param.expects()))),
-    }
+    let Some(text) = words(item, param.map_or(" ", Param::separator)) else {
+        let expected = param.map_or_else(|| "a value".to_owned(), Param::expects);
+        return Err(SettingError(format!("{origin}: {key}: expected {expected}, not a table")));
+    };
+    Ok(Setting { name: key.to_owned(), text, origin, source: Source::Toml })
 }
 
 /// The line number, from 1, at which `span` begins.
@@ -90,12 +88,12 @@ fn line_of(text: &str, span: Option<Range<usize>>) -> usize {
     1 + text.as_bytes()[..start].iter().filter(|&&byte| byte == b'\n').count()
 }
 
-/// A TOML value in the words of CONFIG SET; `None` for tables and dates.
-fn words(param: &Param, item: &Item) -> Option<String> {
+/// A TOML value in the words of CONFIG SET, with `separator` between the elements of a list; `None` for tables and dates.
+fn words(item: &Item, separator: &str) -> Option<String> {
     match item.as_value()? {
         Value::Array(list) => {
             let words: Option<Vec<String>> = list.iter().map(word).collect();
-            words.map(|words| words.join(param.separator()))
+            words.map(|words| words.join(separator))
         }
         value => word(value),
     }
@@ -111,29 +109,27 @@ fn word(value: &Value) -> Option<String> {
     }
 }
 
-/// A complete file for `config`, with each parameter's documentation. Parameters without effect are commented out
-/// while they have their default. So are the secrets among `overridden`, without their values.
+/// A complete file for `config`, with each parameter's documentation. The secrets among `overridden` are commented out,
+/// without their values.
 pub fn render(config: &Config, overridden: &[&str]) -> String {
-    let defaults = Config::default();
     let mut text = String::from(
         "# Configuration of Larder with every parameter, as printed by `larder --print-config`.\n\
          # Precedence: flag (--maxmemory 1gb), environment variable (LARDER_MAXMEMORY=1gb), this file, default.\n\
          # `larder --check-config FILE` checks a file without starting the server.\n",
     );
     let mut section = "";
-    for param in PARAMS {
+    for param in param::listed() {
         if param.section != section {
             section = param.section;
             text.push_str(&format!("\n# ==== {section} ====\n"));
         }
         let is_hidden = is_withheld(param, overridden) && !param.print(config).is_empty();
         let value = if is_hidden { Value::from(HIDDEN) } else { param.toml(config) };
-        let idle = is_hidden || !param.effective && value.to_string() == param.toml(&defaults).to_string();
         text.push('\n');
         for line in wrapped(&comment_for(param, &value)) {
             text.push_str(&format!("# {line}\n"));
         }
-        let mark = if idle { "#" } else { "" };
+        let mark = if is_hidden { "#" } else { "" };
         text.push_str(&format!("{mark}{} = {value}\n", param.name));
     }
     text
@@ -147,7 +143,7 @@ fn is_withheld(param: &Param, overridden: &[&str]) -> bool {
 /// The comment above a parameter. It omits the type where the value shows it.
 fn comment_for(param: &Param, value: &Value) -> String {
     let expects = param.expects();
-    let plain = value.is_bool() || expects == "text" || matches!(param.kind, ValueKind::Only { .. });
+    let plain = value.is_bool() || expects == "text";
     let takes = if plain { String::new() } else { format!(" Takes {expects}.") };
     let when = if param.mutable { "" } else { " Requires a restart." };
     format!("{}{takes}{when}", param.doc())
@@ -172,9 +168,14 @@ fn wrapped(text: &str) -> Vec<String> {
 /// Changed values are replaced; missing ones are appended unless they are the default. Comments and order stay.
 /// `overridden` has the parameters that the environment or flags define; their secrets are not written.
 pub fn rewrite(path: &Path, config: &Config, overridden: &[&str]) -> Result<(), SettingError> {
-    let document: DocumentMut = contents(path)?
-        .parse()
-        .map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
+    let old = contents(path)?;
+    if is_redis_conf(path, &old) {
+        return Err(SettingError::new(
+            "Larder writes only TOML; convert the file with `larder --import-config`",
+        ));
+    }
+    let document: DocumentMut =
+        old.parse().map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
     let written = || PARAMS.iter().filter(|param| !is_withheld(param, overridden));
     let has_secrets = written().any(|param| param.secret && !param.print(config).is_empty());
     let text = updated(document, config, written());
@@ -186,7 +187,9 @@ fn updated(
     config: &Config,
     params: impl Iterator<Item = &'static Param>,
 ) -> String {
-    let defaults = Config::default();
+    let mut defaults = Config::default();
+    // An empty `save` in the file turns this off.
+    defaults.save_on_shutdown = !(document.contains_key("save") && config.save.0.is_empty());
     for param in params {
         let value = param.toml(config);
         let present = document.iter().map(|(key, _)| String::from(key)).find(|key| param.is_named(key));
@@ -213,7 +216,7 @@ fn updated(
 /// CONFIG GET's output for a value of the file; `None` if it is invalid.
 fn effective_value(param: &Param, value: &Value) -> Option<String> {
     let mut config = Config::default();
-    let text = words(param, &Item::Value(value.clone()))?;
+    let text = words(&Item::Value(value.clone()), param.separator())?;
     param.assign(&mut config, &text).ok()?;
     Some(param.print(&config))
 }
@@ -231,14 +234,28 @@ pub fn replace(path: &Path, text: &str, has_secrets: bool) -> std::io::Result<()
 
 #[cfg(test)]
 mod tests {
-    use super::{parse, render, rewrite};
+    use super::{is_redis_conf, parse, render, rewrite};
     use crate::config::params::{Config, PARAMS};
-    use crate::config::sources;
+    use crate::config::redis::Dialect;
+    use crate::config::sources::configure;
     use std::fs;
+    use std::path::Path;
+
+    fn read(text: &str) -> Config {
+        configure(&parse("f", text).expect("settings"), Dialect::Larder).expect("values").config
+    }
+
+    #[test]
+    fn a_redis_conf_is_known_by_its_name_or_its_first_setting() {
+        let is_redis = |name: &str, text: &str| is_redis_conf(Path::new(name), text);
+        assert!(is_redis("redis.conf", "") && is_redis("secret", "# a = b\nrequirepass a=b\n"));
+        assert!(
+            !is_redis("a.toml", "port 1") && !is_redis("larder", "port = 1") && !is_redis("larder", "port=1")
+        );
+    }
 
     fn complaint(text: &str) -> String {
-        let parsed =
-            parse("f.toml", text).and_then(|settings| sources::apply(&mut Config::default(), &settings));
+        let parsed = parse("f.toml", text).and_then(|settings| configure(&settings, Dialect::Larder));
         parsed.expect_err("the text is wrong").to_string()
     }
 
@@ -275,7 +292,7 @@ mod tests {
         assert!(lines[1].starts_with("f.toml:2: unknown parameter 'maxmemry'"), "{got}");
         assert_eq!(
             lines[2],
-            "f.toml:4: daemonize: expected `no`, got 'yes': use a supervisor or a container"
+            "f.toml:4: daemonize is not supported: the server runs in the foreground; start it by systemd, or with `&`"
         );
         assert!(lines[3].ends_with("got '101%' (percentage argument must be between 1 and 100)"), "{got}");
     }
@@ -286,32 +303,26 @@ mod tests {
         for (name, text) in [
             ("bind", "* -::*"),
             ("maxmemory", "100mb"),
-            ("appendfsync", "always"),
             ("requirepass", "a \"quoted\" # word\\"),
             ("latency-tracking-info-percentiles", "0 99.99"),
         ] {
             let param = crate::config::param::find(name).expect(name);
             param.assign(&mut config, text).expect(name);
         }
-        let mut read = Config::default();
-        let settings = parse("f", &render(&config, &[])).expect("our own file");
-        sources::apply(&mut read, &settings).expect("our own values");
-        assert_eq!(read, config);
+        assert_eq!(read(&render(&config, &[])), config);
     }
 
     #[test]
     fn rewrite_keeps_comments_order_and_permissions() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("larder.toml");
-        let text = "# top\nhz = 20 # often\n\n# memory\nmaxmemory = \"1gb\"\nslave-read-only = true\n# end\n";
+        let text = "# top\nhz = 20 # often\n\n# memory\nmaxmemory = \"1gb\"\nlua-time-limit = 5\n# end\n";
         fs::write(&path, text).expect("a file");
-        let mut config = Config::default();
-        let settings = parse("f", text).expect("settings");
-        sources::apply(&mut config, &settings).expect("values");
+        let mut config = read(text);
         rewrite(&path, &config, &[]).expect("nothing to change");
         assert_eq!(fs::read_to_string(&path).expect("text"), text);
         config.hz = 30;
-        config.replica_read_only = false;
+        config.busy_reply_threshold = 6;
         config.timeout = 7;
         rewrite(&path, &config, &[]).expect("three changes");
         let after = fs::read_to_string(&path).expect("text");
@@ -320,24 +331,22 @@ mod tests {
             "hz = 30 # often",
             "# memory",
             "maxmemory = \"1gb\"",
-            "slave-read-only = false",
+            "lua-time-limit = 6",
             "timeout = 7",
             "# end",
         ] {
             assert!(after.lines().any(|known| known == line), "{line} not in\n{after}");
         }
-        let mut read = Config::default();
-        sources::apply(&mut read, &parse("f", &after).expect("settings")).expect("values");
-        assert_eq!(read, config);
+        assert_eq!(read(&after), config);
         assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 1);
     }
 
     #[test]
-    fn every_parameter_is_in_the_file() {
+    fn the_file_has_the_parameters_with_an_effect() {
         let text = render(&Config::default(), &[]);
         for param in PARAMS {
             let line = format!("{} = ", param.name);
-            assert!(text.lines().any(|known| known.trim_start_matches('#').starts_with(&line)), "{line}");
+            assert_eq!(text.lines().any(|known| known.starts_with(&line)), param.effective, "{line}");
         }
         assert!(text.lines().all(|line| line.len() <= 120));
     }

@@ -6,9 +6,10 @@
 //!
 //! - [`params`]: the table of parameters; add a parameter there
 //! - [`param`]: a row of the table, and lookup by name
-//! - [`redis_only`]: parameters of Redis that Larder lacks
+//! - [`redis`]: settings that were written for Redis or Valkey
 //! - [`types`], [`choices`], [`persistence`]: value types, their parsing and printing
-//! - [`file`](mod@file), [`sources`]: the TOML file; precedence of flags, environment and file
+//! - [`file`](mod@file), [`environment`]: the TOML file, and the variables
+//! - [`sources`]: precedence of flags, environment and file
 //! - `rules`: the prefix rules
 //! - [`secret`], [`tls`]: passwords and certificates, and their files
 //! - [`error`]: invalid values and settings
@@ -17,12 +18,13 @@
 
 pub mod choices;
 pub mod container;
+pub mod environment;
 pub mod error;
 pub mod file;
 pub mod param;
 pub mod params;
 pub mod persistence;
-pub mod redis_only;
+pub mod redis;
 mod rules;
 pub mod secret;
 pub mod sources;

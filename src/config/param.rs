@@ -2,9 +2,8 @@
 //!
 //! Rows are constants. They hold no value, only the functions that read and write one in a [`Config`].
 
-use crate::config::error::{InvalidValue, SettingError};
+use crate::config::error::InvalidValue;
 use crate::config::params::{Config, PARAMS};
-use crate::config::redis_only;
 
 /// Longest name that is compared to find a similar one; bounds the work per unknown name.
 const NAME_COMPARED_MAX: usize = 64;
@@ -66,14 +65,12 @@ pub struct Param {
     pub default: &'static str,
     /// Whether CONFIG SET can change it.
     pub mutable: bool,
-    /// Whether it changes anything. If not, its documentation says so.
+    /// Whether it changes anything. If not, it exists only for clients and tools, and no list for operators shows it.
     pub effective: bool,
     /// Whether its flag takes several words (`--bind 127.0.0.1 ::1`).
     pub many: bool,
     /// Whether logs and help must hide its value.
     pub secret: bool,
-    /// Whether a value other than the only one stops the start. Otherwise the server starts with a warning.
-    pub strict: bool,
     documentation: &'static str,
     access: Access,
 }
@@ -101,13 +98,6 @@ impl Param {
         row
     }
 
-    /// The stand-in for a parameter of Redis that has no effect here.
-    pub(super) const fn ignored(why: &'static str) -> Self {
-        let mut row = Self::only("", "", why).many();
-        row.access.assign = |_, _, _| Ok(());
-        row
-    }
-
     const fn new(name: &'static str, kind: ValueKind, default: &'static str) -> Self {
         Self {
             name,
@@ -119,7 +109,6 @@ impl Param {
             effective: true,
             many: false,
             secret: false,
-            strict: false,
             documentation: "",
             access: Access {
                 assign: |_, _, _| Err(InvalidValue::new("row without a field")),
@@ -153,15 +142,14 @@ impl Param {
         if matches!(self.name, "user" | "prefix-rule") { "\n" } else { " " }
     }
 
+    /// Whether a repeated flag or line of a `redis.conf` adds to the value, instead of replacing it.
+    pub fn adds_up(&self) -> bool {
+        matches!(self.name, "user" | "prefix-rule" | "save" | "cluster-seeds")
+    }
+
     /// Hides its value in logs and help.
     pub const fn secret(mut self) -> Self {
         self.secret = true;
-        self
-    }
-
-    /// Stops the start if the value is not the only valid one.
-    pub const fn strict(mut self) -> Self {
-        self.strict = true;
         self
     }
 
@@ -241,19 +229,13 @@ pub fn find(name: &str) -> Option<&'static Param> {
     PARAMS.iter().find(|param| param.is_named(name))
 }
 
-/// The row for a setting of the start. Parameters that only Redis has may have a stand-in.
-///
-/// # Errors
-/// The parameter is unknown, or the server cannot do without it.
-pub fn find_for_start(name: &str) -> Result<&'static Param, SettingError> {
-    find(name).or_else(|| redis_only::ignored(name)).ok_or_else(|| SettingError(unknown(name)))
+/// The rows that operators see in the documentation, the help and the printed configuration.
+pub fn listed() -> impl Iterator<Item = &'static Param> {
+    PARAMS.iter().filter(|param| param.effective)
 }
 
-/// "unknown parameter 'x'", with the alternative or a similar name if there is one.
+/// "unknown parameter 'x'", with a similar name if there is one.
 pub fn unknown(name: &str) -> String {
-    if let Some(why) = redis_only::refusal(name) {
-        return format!("parameter '{name}' is not supported: {why}");
-    }
     match nearest(name) {
         Some(known) => format!("unknown parameter '{name}'; did you mean '{known}'?"),
         None => format!("unknown parameter '{name}'; `larder --print-config` lists all"),

@@ -1,8 +1,8 @@
 //! The table of parameters: name, documentation, type, bounds and default of each.
 //!
 //! To add a parameter, add a row: a doc comment, a field, its type and its properties. The macro derives the
-//! struct [`Config`] and the list [`PARAMS`]. Mark a parameter without effect `.ineffective()`; its documentation
-//! names the replacement.
+//! struct [`Config`] and the list [`PARAMS`]. A parameter that is `.ineffective()` exists only because clients and tools
+//! use it with CONFIG GET and SET.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,10 @@ use crate::base::limits::{
 use crate::base::rules::definition::{JITTER_PERCENT_MAX, RuleDefinitions};
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
-    LogFormat, LogLevel, WriteAcks,
+    LogFormat, LogLevel, TlsVersions, WriteAcks,
 };
 use crate::config::container;
-use crate::config::param::{Access, Param};
+use crate::config::param::{self, Access, Param};
 use crate::config::persistence::{FileName, HostAndPort, SavePoints};
 use crate::config::secret::{Lines, Secret};
 use crate::config::types::{
@@ -61,7 +61,7 @@ macro_rules! parameters {
 
 parameters! {
     "Network" {
-        /// Addresses to listen on. Prefix an address with `-` to ignore it if this machine does not have it.
+        /// Addresses or host names to listen on. Prefix one with `-` to ignore it if this machine does not have it.
         bind: Vec<BindAddress> = Param::plain("bind", "127.0.0.1 -::1").many();
         /// TCP port for clients. 0 for none if there is a unix socket or a `tls-port`, otherwise for any free port.
         port: u16 = Param::integer("port", 0, 65535, "6379");
@@ -79,7 +79,7 @@ parameters! {
         timeout: u64 = Param::integer("timeout", 0, INT_MAX, "0").mutable();
         /// Maximum number of connected clients; more are rejected with an error.
         maxclients: u64 = Param::integer("maxclients", 1, 4_294_967_295, "10000").mutable();
-        /// Reject clients from other machines unless a password or a bind address is set.
+        /// Reject clients from other machines unless they need a password or a certificate.
         protected_mode: bool = Param::plain("protected-mode", "yes").mutable();
         /// Password that clients must send with AUTH; empty for none.
         requirepass: Secret = Param::plain("requirepass", "").mutable().secret();
@@ -114,13 +114,20 @@ parameters! {
         tls_auth_clients: ClientAuth = Param::plain("tls-auth-clients", "yes").mutable();
         /// With `CN`, a client is the user that the common name of its certificate names, without a password.
         tls_auth_clients_user: CertificateUser = Param::plain("tls-auth-clients-user", "off").mutable();
+        /// Versions of TLS that clients may use; empty for both. Older ones are never offered.
+        tls_protocols: TlsVersions = Param::plain("tls-protocols", "").many();
+        /// PEM file with the certificate chain that this program presents as a client, for `REPLICAOF` and in its
+        /// subcommands; empty for `tls-cert-file`.
+        tls_client_cert_file: String = Param::plain("tls-client-cert-file", "");
+        /// PEM file with the private key of that certificate, without a passphrase.
+        tls_client_key_file: String = Param::plain("tls-client-key-file", "");
         /// PEM file with the certificate chain of `cluster-external-port`, which then uses TLS; empty for none.
         tls_external_cert_file: String = Param::plain("tls-external-cert-file", "");
         /// PEM file with the private key of that certificate, without a passphrase.
         tls_external_key_file: String = Param::plain("tls-external-key-file", "");
         /// Whether the HTTP port uses TLS. `tls-auth-clients` then applies to `/metrics`, but not to the probes.
         tls_metrics: bool = Param::plain("tls-metrics", "no");
-        /// Whether `REPLICAOF` uses TLS. It presents `tls-cert-file`, and trusts `tls-ca-cert-file` and the system's CAs.
+        /// Whether `REPLICAOF` uses TLS. It presents a client certificate, and trusts `tls-ca-cert-file` and the system's CAs.
         tls_replication: bool = Param::plain("tls-replication", "no").mutable();
         /// Whether a node announces `tls-port` to clients. `gateway-port`, `sentinel-port` and `cluster-external-port`
         /// then use TLS, too. All nodes need the same value.
@@ -209,14 +216,15 @@ parameters! {
     }
     "Snapshots" {
         /// Directory for the snapshot, and for a cluster node's id and slot table. Empty for none; a restart then
-        /// loses all keys, and a node restarts as a new one.
+        /// loses all keys, and a node restarts as a new one. With `save`, the default is the working directory.
         dir: String = Param::plain("dir", "");
         /// Name of the snapshot in `dir`, an RDB file that is loaded at the start.
         dbfilename: FileName = Param::plain("dbfilename", "dump.rdb");
         /// Pairs of seconds and changes: a snapshot is saved when both have been reached since the last one. Empty for
         /// no periodic snapshots.
         save: SavePoints = Param::plain("save", "").mutable().many();
-        /// Whether SIGTERM and SHUTDOWN save a snapshot in `dir`.
+        /// Whether SIGTERM and SHUTDOWN save a snapshot in `dir`. As in Redis, setting `save` to "" turns this off, unless
+        /// this is set, too.
         save_on_shutdown: bool = Param::plain("save-on-shutdown", "yes").mutable();
         /// Bytes per second of a background snapshot, so that clients do not notice it; 0 for no limit.
         save_max_rate: u64 = Param::memory("save-max-rate", 0, SIZE_MAX, "100mb").mutable();
@@ -278,7 +286,7 @@ parameters! {
         cluster_secret_accepted_file: String = Param::plain("cluster-secret-accepted-file", "");
         /// Allow connections between nodes without `cluster-secret` on addresses other than loopback.
         cluster_allow_insecure: bool = Param::plain("cluster-allow-insecure", "no");
-        /// TCP port for the other nodes; 0 for `port` + 10000.
+        /// TCP port for the other nodes; 0 for `port` + 10000, or with `tls-cluster` for `tls-port` + 10000.
         cluster_port: u16 = Param::integer("cluster-port", 0, 65535, "0");
         /// Addresses to listen on for the other nodes; empty for those of `bind`.
         cluster_bind: Vec<BindAddress> = Param::plain("cluster-bind", "").many();
@@ -382,7 +390,7 @@ parameters! {
         /// No effect: the expiry cycle adapts to the number of expired keys, in bounded slices.
         active_expire_effort: u64 = Param::integer("active-expire-effort", 1, 10, "1").mutable().ineffective();
         /// No effect: background tasks run when there is work, in bounded slices.
-        hz: u64 = Param::integer("hz", 1, 500, "10").mutable().ineffective();
+        hz: u64 = Param::integer("hz", 0, INT_MAX, "10").mutable().ineffective();
         /// No effect: the frequency counter of `lfu` is linear and ends at 3.
         lfu_log_factor: u64 = Param::integer("lfu-log-factor", 0, INT_MAX, "10").mutable().ineffective();
         /// No effect: frequency counters decay as the queue advances, not with time.
@@ -414,7 +422,7 @@ parameters! {
         /// Always `no`: the allocator limits fragmentation.
         activedefrag: Fixed = Param::only("activedefrag", "no", "the allocator limits fragmentation").mutable();
         /// Always `no`: run the server in the background with a supervisor or a container.
-        daemonize: Fixed = Param::only("daemonize", "no", "use a supervisor or a container").strict();
+        daemonize: Fixed = Param::only("daemonize", "no", "use a supervisor or a container");
     }
 }
 
@@ -461,6 +469,11 @@ impl Config {
     /// Path of the snapshot; `None` without `dir`.
     pub fn snapshot_path(&self) -> Option<PathBuf> {
         (!self.dir.is_empty()).then(|| Path::new(&self.dir).join(&self.dbfilename.0))
+    }
+
+    /// Whether the server saves snapshots in `dir` without a command: periodically, or when it stops.
+    pub fn saves_unasked(&self) -> bool {
+        self.save_on_shutdown || !self.save.0.is_empty()
     }
 
     /// The value of `maxmemory-clients` in bytes; 0 for no limit.
@@ -523,7 +536,7 @@ impl Config {
     pub fn markdown() -> String {
         let mut text = String::new();
         let mut section = "";
-        for param in PARAMS {
+        for param in param::listed() {
             if param.section != section {
                 section = param.section;
                 text.push_str(&format!(
@@ -603,10 +616,10 @@ mod tests {
     }
 
     #[test]
-    fn the_readme_table_names_every_parameter() {
+    fn the_readme_table_names_the_parameters_with_an_effect() {
         let text = Config::markdown();
         for param in PARAMS {
-            assert!(text.contains(&format!("`{}`", param.name)));
+            assert_eq!(text.contains(&format!("| `{}`", param.name)), param.effective, "{}", param.name);
         }
     }
 }

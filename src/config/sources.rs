@@ -1,223 +1,298 @@
-//! Sources of values and their precedence: flag, environment, file, default.
+//! Settings from all sources, their precedence, and the configuration that results from them.
 //!
-//! Parsing the command line belongs to `cli`; here a flag is already a [`Setting`].
+//! Parsing the command line and a `redis.conf` belongs to `cli`; here they are already [`Setting`]s.
+
+use std::collections::HashMap;
 
 use crate::config::error::{InvalidValue, SettingError};
-use crate::config::file;
 use crate::config::param::{self, Param, ValueKind};
-use crate::config::params::{Config, PARAMS};
-use std::path::Path;
+use crate::config::params::Config;
+use crate::config::redis::Dialect;
+use crate::config::redis::disk::{self, AppendOnly};
+use crate::config::redis::parameters::{Effect, effect};
 
-const PREFIX: &str = "LARDER_";
-const FILE_VARIABLE: &str = "LARDER_CONFIG";
-/// Set by a server for the program that replaces it in an upgrade.
-pub const UPGRADE_VARIABLE: &str = "LARDER_UPGRADE_FROM";
-/// Prefixes of unrelated `LARDER_` variables. Tests and benchmarks set some. Kubernetes and Docker set others in
-/// each container next to a service called "larder".
-const FOREIGN: [&str; 10] = [
-    UPGRADE_VARIABLE,
-    "LARDER_TEST_",
-    "LARDER_SIM_",
-    "LARDER_WRITE_",
-    "LARDER_FUZZ_",
-    "LARDER_BENCH_",
-    "LARDER_SERVICE_",
-    "LARDER_PORT_",
-    "LARDER_NAME",
-    "LARDER_ENV_",
-];
+/// The kind of place of a setting. A later variant overrides an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Source {
+    /// A variable that changes a default.
+    Default,
+    Toml,
+    RedisConf,
+    Environment,
+    Flag,
+}
 
-/// A parameter's value and its origin.
+/// A name and a value, as the operator has written them.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    pub param: &'static Param,
+    pub name: String,
     /// The value in the words of CONFIG SET.
     pub text: String,
-    /// Origin for errors: `larder.toml:3`, `LARDER_PORT` or `--port`.
+    /// For messages: `larder.toml:3`, `LARDER_PORT` or `--port`.
     pub origin: String,
-}
-
-/// Settings from the environment.
-#[derive(Debug, Default)]
-pub struct Environment {
-    pub settings: Vec<Setting>,
-    /// Path of the configuration file, from `LARDER_CONFIG`.
-    pub file: Option<String>,
-}
-
-/// Reads the `LARDER_` variables. One that names no parameter is an error.
-pub fn environment(variables: impl Iterator<Item = (String, String)>) -> Result<Environment, SettingError> {
-    let mut found = Environment::default();
-    for (variable, value) in variables {
-        let Some(name) = variable.strip_prefix(PREFIX) else {
-            continue;
-        };
-        if variable == FILE_VARIABLE {
-            found.file = Some(value).filter(|path| !path.is_empty());
-            continue;
-        }
-        let linked = variable == "LARDER_PORT" && value.contains("://");
-        if linked || FOREIGN.iter().any(|foreign| variable.starts_with(foreign)) {
-            continue;
-        }
-        let name = name.to_ascii_lowercase().replace('_', "-");
-        let param = param::find_for_start(&name).map_err(|error| error.at(&variable))?;
-        found.settings.push(Setting { param, text: value, origin: variable });
-    }
-    Ok(found)
+    pub source: Source,
 }
 
 impl Setting {
-    /// The warning for a value that is ignored, or for a secret in a flag.
-    pub fn warning(&self) -> Option<String> {
-        if let Some(why) = self.reason_to_ignore() {
-            return Some(format!("{} is ignored, because {why}; remove it", self.place()));
+    /// The setting of the flag `--name`.
+    pub fn flag(name: &str, text: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            text: text.to_owned(),
+            origin: format!("--{name}"),
+            source: Source::Flag,
         }
-        let is_exposed = self.param.secret && self.origin.starts_with("--") && !self.text.is_empty();
-        is_exposed.then(|| {
-            format!(
+    }
+
+    /// Whether it has this name, ignoring case.
+    pub fn is_named(&self, name: &str) -> bool {
+        self.name.eq_ignore_ascii_case(name)
+    }
+
+    /// The origin, and the name unless the origin contains it.
+    pub fn place(&self) -> String {
+        let is_in_file = matches!(self.source, Source::Toml | Source::RedisConf);
+        if is_in_file { format!("{}: {}", self.origin, self.name) } else { self.origin.clone() }
+    }
+
+    /// Whether Redis would add its value to that of an earlier setting, as for the lines of `save` and `user`.
+    fn continues(&self, earlier: &Self) -> bool {
+        let is_like_redis = |setting: &Self| matches!(setting.source, Source::RedisConf | Source::Flag);
+        is_like_redis(self) && is_like_redis(earlier)
+    }
+}
+
+/// The configuration of a start, with all that the operator should know about it.
+#[derive(Debug, Default)]
+pub struct Startup {
+    pub config: Config,
+    /// The parameters that the settings define, in their order.
+    pub explicit: Vec<&'static str>,
+    /// Those of them that the environment or flags define.
+    pub overridden: Vec<&'static str>,
+    /// One line for each setting whose effect differs from that in Redis, or that exposes a secret.
+    pub warnings: Vec<String>,
+    /// One line for each default that differs from Redis's, if the settings were written for Redis.
+    pub other_defaults: Vec<String>,
+    /// One line with the names of the settings that change nothing, if there are any.
+    pub without_effect: Option<String>,
+    pub append_only: Option<AppendOnly>,
+}
+
+/// The state while settings are applied.
+#[derive(Default)]
+struct Builder<'a> {
+    startup: Startup,
+    /// The last setting of each parameter that has one, and its value with those that it continues.
+    applied: Vec<(&'static str, &'a Setting, String)>,
+    without_effect: Vec<String>,
+}
+
+impl<'a> Builder<'a> {
+    /// Applies one setting. `is_final` says that no later one has the same name.
+    fn apply(&mut self, setting: &'a Setting, is_final: bool) -> Result<(), SettingError> {
+        let place = setting.place();
+        match effect(&setting.name, &setting.text) {
+            Effect::Unchanged => {
+                let Some(param) = param::find(&setting.name) else {
+                    return Err(SettingError(param::unknown(&setting.name)).at(&setting.origin));
+                };
+                self.store(param, setting, &setting.text)?;
+            }
+            Effect::Replaced { name, text, caveat } => {
+                self.store(param::find(name).expect("a parameter of Larder"), setting, &text)?;
+                if let Some(caveat) = caveat.filter(|_| is_final) {
+                    self.startup.warnings.push(format!("{place} is taken as `{name} {text}`; {caveat}"));
+                }
+            }
+            // A later setting has replaced this one, as `--daemonize no` does for a line of a file.
+            _ if !is_final => {}
+            Effect::None => self.note_without_effect(setting),
+            Effect::Ignored(why) => self.startup.warnings.push(format!("{place} is ignored: {why}")),
+            Effect::Refused(why) => return Err(SettingError(format!("{place} is not supported: {why}"))),
+        }
+        Ok(())
+    }
+
+    fn note_without_effect(&mut self, setting: &Setting) {
+        let name = setting.name.to_ascii_lowercase();
+        if !self.without_effect.contains(&name) {
+            self.without_effect.push(name);
+        }
+    }
+
+    /// Stores a value. The error is one line with the place and the expected value.
+    fn store(&mut self, param: &'static Param, setting: &'a Setting, text: &str) -> Result<(), SettingError> {
+        let earlier = self.applied.iter().rfind(|(name, ..)| *name == param.name);
+        let whole = match earlier {
+            Some((_, earlier, before))
+                if param.adds_up() && setting.continues(earlier) && !text.is_empty() =>
+            {
+                [before, text].join(param.separator())
+            }
+            _ => text.to_owned(),
+        };
+        param.assign(&mut self.startup.config, &whole).map_err(|why| invalid(param, setting, &why))?;
+        self.applied.retain(|(name, ..)| *name != param.name);
+        self.applied.push((param.name, setting, whole));
+        if !param.effective {
+            self.note_without_effect(setting);
+        }
+        if param.secret && setting.source == Source::Flag && !text.is_empty() {
+            let warning = format!(
                 "{} is visible to all users in the process list; use a file or the environment",
-                self.origin
-            )
-        })
-    }
-
-    /// A value is ignored if it asks for a feature that the server lacks.
-    fn reason_to_ignore(&self) -> Option<&'static str> {
-        let ValueKind::Only { value, why } = self.param.kind else { return None };
-        (!self.param.strict && !self.text.eq_ignore_ascii_case(value)).then_some(why)
-    }
-
-    /// The origin, and the parameter's name unless the origin contains it.
-    fn place(&self) -> String {
-        let Self { param, origin, .. } = self;
-        let is_named =
-            param.name.is_empty() || origin.trim_start_matches('-').eq_ignore_ascii_case(param.name);
-        if is_named { origin.clone() } else { format!("{origin}: {}", param.name) }
-    }
-
-    /// Stores the value unless it is ignored. The error is one line with the origin and the expected value.
-    pub fn store(&self, config: &mut Config) -> Result<(), SettingError> {
-        if self.reason_to_ignore().is_some() {
-            return Ok(());
+                setting.origin
+            );
+            if !self.startup.warnings.contains(&warning) {
+                self.startup.warnings.push(warning);
+            }
         }
-        let Self { param, text, .. } = self;
-        param.assign(config, text).map_err(|InvalidValue(why)| {
-            let got = if param.secret { "something else" } else { text };
-            // Redis's texts for CONFIG SET only repeat the expected value.
-            let is_usual = ["argument", "Invalid"].iter().any(|usual| why.starts_with(usual));
-            let reason = match param.kind {
-                ValueKind::Only { why, .. } => format!(": {why}"),
-                _ if is_usual => String::new(),
-                _ => format!(" ({why})"),
-            };
-            SettingError(format!("{}: expected {}, got '{got}'{reason}", self.place(), param.expects()))
-        })
+        Ok(())
+    }
+
+    /// Derives the values that depend on several settings, and checks those.
+    fn finish(self, dialect: Dialect, append_only: Option<AppendOnly>) -> Result<Startup, SettingError> {
+        let mut startup = self.startup;
+        for (name, setting, _) in self.applied {
+            if setting.source > Source::Default {
+                startup.explicit.push(name);
+            }
+            if setting.source >= Source::Environment {
+                startup.overridden.push(name);
+            }
+        }
+        let config = &mut startup.config;
+        config.reconcile();
+        disk::complete(config, dialect, &startup.explicit, append_only.is_some());
+        check(config)?;
+        config.read_secret_files()?;
+        startup.warnings.extend(append_only.iter().map(|request| request.warning(config)));
+        if dialect == Dialect::Redis && !startup.explicit.contains(&"maxmemory-policy") {
+            startup.other_defaults.push(format!(
+                "maxmemory-policy is not set: when its memory is full, Larder evicts keys ({}), whereas Redis refuses \
+                 writes; set it to noeviction for queues and sessions",
+                config.maxmemory_policy.name()
+            ));
+        }
+        if !self.without_effect.is_empty() {
+            let names = self.without_effect.join(", ");
+            startup.without_effect =
+                Some(format!("Larder needs none of these settings, and ignores them: {names}"));
+        }
+        Ok(Startup { append_only, ..startup })
     }
 }
 
-/// Stores all settings. The error has one line per invalid setting.
-pub fn apply(config: &mut Config, settings: &[Setting]) -> Result<(), SettingError> {
-    let mistakes: Vec<String> =
-        settings.iter().filter_map(|setting| setting.store(config).err()).map(|error| error.0).collect();
-    if mistakes.is_empty() { Ok(()) } else { Err(SettingError(mistakes.join("\n"))) }
+/// The error for a value that its parameter does not take.
+fn invalid(param: &Param, setting: &Setting, why: &InvalidValue) -> SettingError {
+    // A URL in the wrong place may have a password, too.
+    let is_secret = param.secret || setting.text.contains('@');
+    let got = if is_secret { "something else" } else { &setting.text };
+    // Redis's texts for CONFIG SET only repeat the expected value.
+    let is_usual = ["argument", "Invalid"].iter().any(|usual| why.0.starts_with(usual));
+    let reason = match param.kind {
+        ValueKind::Only { why, .. } => format!(": {why}"),
+        _ if is_usual => String::new(),
+        _ => format!(" ({why})"),
+    };
+    SettingError(format!("{}: expected {}, got '{got}'{reason}", setting.place(), param.expects()))
 }
 
-/// The settings of all sources; a later setting of the same parameter wins.
-pub fn gather(
-    file: Option<&Path>,
-    environment: &[Setting],
-    flags: &[Setting],
-) -> Result<Vec<Setting>, SettingError> {
-    let mut settings = file.map_or_else(|| Ok(Vec::new()), file::read)?;
-    settings.extend_from_slice(environment);
-    settings.extend_from_slice(flags);
-    Ok(settings)
+/// The request for an append-only file, if the last `appendonly` is one.
+fn append_only(settings: &[&Setting]) -> Option<AppendOnly> {
+    let last = |name: &str| settings.iter().rfind(|setting| setting.is_named(name));
+    let text = |name, default: &str| last(name).map_or(default, |setting| &setting.text).to_owned();
+    let request = last("appendonly").filter(|setting| is_append_only(setting))?;
+    Some(AppendOnly {
+        place: request.place(),
+        directory: text("appenddirname", "appendonlydir"),
+        file: text("appendfilename", "appendonly.aof"),
+    })
 }
 
-/// The configuration that results from `settings`.
-pub fn configure(settings: &[Setting]) -> Result<Config, SettingError> {
-    let mut config = Config::default();
-    apply(&mut config, settings)?;
-    config.reconcile();
-    if config.is_clustered() && config.replicaof.0.is_some() {
-        return Err(SettingError::new(
-            "replicaof: a cluster node cannot replicate another server; use `larder import`",
-        ));
-    }
-    if !config.user.0.is_empty() && !config.aclfile.is_empty() {
-        return Err(SettingError::new(
-            "user: cannot be combined with aclfile; move the users into that file",
-        ));
-    }
-    if config.tls_cluster && config.tls_port == 0 {
-        return Err(SettingError::new("tls-cluster: requires tls-port"));
-    }
-    if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {
-        return Err(SettingError::new("port 0: a cluster node with only tls-port requires tls-cluster"));
-    }
-    if config.gateway_default_database >= config.databases {
-        return Err(SettingError::new("gateway-default-database: this server has no such database"));
-    }
-    if config.sentinel_port != 0 && (!config.is_clustered() || config.gateway_port == 0) {
-        return Err(SettingError::new("sentinel-port: requires a cluster and gateway-port"));
-    }
-    config.check_rules()?;
-    config.read_secret_files()?;
-    Ok(config)
+fn is_append_only(setting: &Setting) -> bool {
+    setting.is_named("appendonly") && setting.text.eq_ignore_ascii_case("yes")
 }
 
-/// The environment variable of every parameter, in the table's order.
-pub fn variables() -> impl Iterator<Item = (String, &'static Param)> {
-    PARAMS.iter().map(|param| (param.variable(), param))
+/// The configuration that results from `settings`. Among those of one source, the last one counts.
+///
+/// # Errors
+/// One line for each mistake.
+pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, SettingError> {
+    let mut settings: Vec<&Setting> = settings.iter().collect();
+    settings.sort_by_key(|setting| setting.source);
+    let lower_names = settings.iter().map(|setting| setting.name.to_ascii_lowercase());
+    let last_places: HashMap<String, usize> = lower_names.zip(0..).collect();
+    let mut builder = Builder::default();
+    let mut mistakes = Vec::new();
+    for (at, setting) in settings.iter().enumerate().filter(|(_, setting)| !is_append_only(setting)) {
+        let is_final = last_places[&setting.name.to_ascii_lowercase()] == at;
+        if let Err(mistake) = builder.apply(setting, is_final) {
+            mistakes.push(mistake.0);
+        }
+    }
+    if !mistakes.is_empty() {
+        return Err(SettingError(mistakes.join("\n")));
+    }
+    builder.finish(dialect, append_only(&settings))
+}
+
+/// Checks the parameters that depend on each other.
+fn check(config: &Config) -> Result<(), SettingError> {
+    let mistake = if config.is_clustered() && config.replicaof.0.is_some() {
+        "replicaof: a cluster node cannot replicate another server; use `larder import`"
+    } else if !config.user.0.is_empty() && !config.aclfile.is_empty() {
+        "user: cannot be combined with aclfile; move the users into that file"
+    } else if config.tls_cluster && config.tls_port == 0 {
+        "tls-cluster: requires tls-port"
+    } else if config.is_clustered() && config.tls_port != 0 && config.port == 0 && !config.tls_cluster {
+        "port 0: a cluster node with only tls-port requires tls-cluster"
+    } else if config.gateway_default_database >= config.databases {
+        "gateway-default-database: this server has no such database"
+    } else if config.sentinel_port != 0 && (!config.is_clustered() || config.gateway_port == 0) {
+        "sentinel-port: requires a cluster and gateway-port"
+    } else {
+        return config.check_rules();
+    };
+    Err(SettingError::new(mistake))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{configure, environment};
-    use crate::config::param;
+    use super::{Dialect, Setting, Source, configure};
 
-    fn variables(list: &[(&str, &str)]) -> impl Iterator<Item = (String, String)> {
-        let owned: Vec<(String, String)> =
-            list.iter().map(|&(name, value)| (String::from(name), String::from(value))).collect();
-        owned.into_iter()
+    fn from(source: Source, name: &str, text: &str) -> Setting {
+        Setting { origin: "here".to_owned(), source, ..Setting::flag(name, text) }
     }
 
     #[test]
-    fn unrelated_variables_are_ignored() {
-        let list = [
-            ("HOME", "/"),
-            ("LARDER_MAXMEMORY_POLICY", "noeviction"),
-            ("LARDER_CONFIG", "/etc/larder.toml"),
-            ("LARDER_PORT", "tcp://10.0.0.7:6379"),
-            ("LARDER_PORT_6379_TCP_ADDR", "10.0.0.7"),
-            ("LARDER_SERVICE_HOST", "10.0.0.7"),
-            ("LARDER_TEST_SERVER", "x"),
-        ];
-        let found = environment(variables(&list)).expect("all of them are fine");
-        assert_eq!(found.file.as_deref(), Some("/etc/larder.toml"));
-        let names: Vec<&str> = found.settings.iter().map(|setting| setting.param.name).collect();
-        assert_eq!(names, ["maxmemory-policy"]);
-    }
-
-    #[test]
-    fn an_unknown_variable_and_a_wrong_value_are_named() {
-        let wrong = environment(variables(&[("LARDER_MAXMEMRY", "1")])).expect_err("no such name");
+    fn an_unknown_name_and_a_wrong_value_are_named() {
+        let settings = [from(Source::Environment, "maxmemry", "1"), Setting::flag("timeout", "soon")];
         assert_eq!(
-            wrong.to_string(),
-            "LARDER_MAXMEMRY: unknown parameter 'maxmemry'; did you mean 'maxmemory'?"
+            configure(&settings, Dialect::Larder).expect_err("two mistakes").0,
+            "here: unknown parameter 'maxmemry'; did you mean 'maxmemory'?\n\
+             --timeout: expected an integer of at least 0, got 'soon'"
         );
-        let found = environment(variables(&[("LARDER_HZ", "fast")])).expect("a known name");
-        let why = configure(&found.settings).expect_err("no number");
-        assert_eq!(why.to_string(), "LARDER_HZ: hz: expected an integer from 1 to 500, got 'fast'");
     }
 
     #[test]
-    fn every_parameter_has_a_variable_that_finds_it() {
-        for (variable, param) in super::variables() {
-            let found = environment(variables(&[(&variable, param.default)])).expect(param.name);
-            assert_eq!(found.settings[0].param.name, param.name);
-            assert!(param::find(param.name).is_some());
-        }
+    fn a_file_overrides_the_defaults_of_an_image() {
+        let settings =
+            [from(Source::RedisConf, "protected-mode", "yes"), from(Source::Default, "protected-mode", "no")];
+        assert!(configure(&settings, Dialect::Redis).expect("valid").config.protected_mode);
+        assert!(!configure(&settings[1..], Dialect::Redis).expect("valid").config.protected_mode);
+    }
+
+    #[test]
+    fn users_add_up_and_addresses_do_not() {
+        let settings = [
+            from(Source::RedisConf, "user", "default off"),
+            from(Source::RedisConf, "bind", "0.0.0.0"),
+            Setting::flag("user", "ann on"),
+            Setting::flag("bind", "127.0.0.1"),
+        ];
+        let config = configure(&settings, Dialect::Redis).expect("valid").config;
+        assert_eq!(config.user.0, ["default off", "ann on"]);
+        assert_eq!(config.bind.len(), 1);
     }
 }

@@ -10,6 +10,7 @@ use crate::config::file;
 use crate::config::param::{self, Param};
 use crate::config::params::{Config, PARAMS};
 use crate::config::secret::HIDDEN;
+use crate::config::sources::Startup;
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -70,6 +71,7 @@ pub struct ConfigStore {
     /// The values that a restart would give to the mutable parameters, unless the operator has edited their sources.
     configured: Mutex<BTreeMap<&'static str, String>>,
     warnings: Vec<String>,
+    notes: Vec<String>,
 }
 
 impl fmt::Debug for ConfigStore {
@@ -95,27 +97,25 @@ impl ConfigStore {
             file,
             explicit: Vec::new(),
             warnings: Vec::new(),
+            notes: Vec::new(),
         }
     }
 
-    /// Sets the parameters that file, environment or flags define.
-    pub fn with_explicit(self, explicit: Vec<&'static str>) -> Self {
-        Self { explicit, ..self }
-    }
-
-    /// Sets the parameters that environment or flags define.
-    pub fn with_overridden(self, overridden: Vec<&'static str>) -> Self {
-        Self { overridden, ..self }
-    }
-
-    /// Sets the warnings about ignored settings, one line each.
-    pub fn with_warnings(self, warnings: Vec<String>) -> Self {
-        Self { warnings, ..self }
+    /// Publishes the configuration of a start. CONFIG REWRITE writes to `file`.
+    pub fn of_startup(startup: Startup, file: Option<PathBuf>) -> Self {
+        let Startup { config, explicit, overridden, warnings, other_defaults, without_effect, .. } = startup;
+        let notes = other_defaults.into_iter().chain(without_effect).collect();
+        Self { explicit, overridden, warnings, notes, ..Self::new(config, file) }
     }
 
     /// The warnings to log at the start.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// The lines to log at the start that need no action.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
     }
 
     /// Whether file, environment or flags define the parameter, even with its default.
@@ -283,8 +283,15 @@ impl ParamChange<'_> {
 }
 
 fn assign_pairs(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
-    for change in resolve_pairs(pairs)? {
+    let had_save_points = !config.save.0.is_empty();
+    let changes = resolve_pairs(pairs)?;
+    let sets_shutdown = changes.iter().any(|change| change.param.name == "save-on-shutdown");
+    for change in changes {
         change.apply(config).map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name, why })?;
+    }
+    // In Redis, `save` also decides whether a shutdown saves.
+    if had_save_points == config.save.0.is_empty() && !sets_shutdown {
+        config.save_on_shutdown = !had_save_points;
     }
     Ok(())
 }

@@ -25,20 +25,21 @@ pub trait Value {
 
 /// Parses a memory size: digits and an optional unit, ignoring case.
 ///
-/// Units are Redis's: b, k (1000), kb (1024), m, mb, g, gb, t, tb. Returns `None` for other text and on overflow.
+/// Units are Redis's: b, k (1000), kb (1024), m, mb, g, gb, t, tb. Kubernetes's ki, mi, gi and ti are binary, too.
+/// Returns `None` for other text and on overflow.
 pub fn parse_memory(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let factor: u64 = match unit.to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" => 1000,
-        "kb" => 1 << 10,
+        "kb" | "ki" | "kib" => 1 << 10,
         "m" => 1_000_000,
-        "mb" => 1 << 20,
+        "mb" | "mi" | "mib" => 1 << 20,
         "g" => 1_000_000_000,
-        "gb" => 1 << 30,
+        "gb" | "gi" | "gib" => 1 << 30,
         "t" => 1_000_000_000_000,
-        "tb" => 1 << 40,
+        "tb" | "ti" | "tib" => 1 << 40,
         _ => return None,
     };
     number.parse::<u64>().ok()?.checked_mul(factor)
@@ -630,6 +631,7 @@ mod tests {
             ("1k", 1000),
             ("1KB", 1024),
             ("64mb", 64 << 20),
+            ("64Mi", 64 << 20),
             ("1Gb", 1 << 30),
             ("2t", 2_000_000_000_000),
             ("7b", 7),

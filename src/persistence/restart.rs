@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 use tracing::{error, info, warn};
 
 use crate::base::file::{create, create_directory, open, with_suffix};
@@ -107,8 +107,14 @@ pub fn find_snapshot(
         );
     }
     // A cluster node creates and checks the directory with its state.
-    if let Some(path) = config.snapshot_path().filter(|_| !config.is_clustered()) {
-        check_writable(&path).with_context(|| format!("dir: cannot write to {}", config.dir))?;
+    if let Some(path) = config.snapshot_path().filter(|_| !config.is_clustered() && config.saves_unasked()) {
+        check_writable(&path).map_err(|why| {
+            let dir = std::path::absolute(&config.dir).unwrap_or_default();
+            anyhow!(
+                "dir: cannot write to {}: {why}; give this user the directory, or turn snapshots off with --save \"\"",
+                dir.display()
+            )
+        })?;
     }
     let (file, path) = match (inherited, config.snapshot_path()) {
         (Some(file), _) => (file, None),

@@ -31,7 +31,8 @@ use crate::base::format::FormatLevels;
 use crate::base::rules::definition::print_lines;
 use crate::base::version::LARDER_VERSION;
 use crate::command::acl::sources::LocalUsers;
-use crate::config::sources::UPGRADE_VARIABLE;
+use crate::config::environment::UPGRADE_VARIABLE;
+use crate::config::redis::is_server_program;
 use crate::config::store::{ChangedParameter, ConfigStore};
 use crate::config::types::human_memory;
 use crate::config::{container, param};
@@ -90,12 +91,15 @@ impl Program {
     /// Call it at the start, before the file can be replaced. A path as typed is kept, because it may be a link that an
     /// installation changes.
     pub fn of_this_process() -> Self {
-        let mut arguments = env::args_os();
-        let typed = arguments.next().map(PathBuf::from).filter(|path| path.components().count() > 1);
-        Self {
-            path: typed.or_else(|| env::current_exe().ok()).unwrap_or_default(),
-            arguments: arguments.collect(),
+        let mut words = env::args_os();
+        let name = words.next().unwrap_or_default();
+        let mut arguments: Vec<OsString> = words.collect();
+        // The name `redis-server` selects Redis's defaults. The path below may be that of the link's target.
+        if is_server_program(&name) && !arguments.first().is_some_and(is_server_program) {
+            arguments.insert(0, name.clone());
         }
+        let typed = Some(PathBuf::from(name)).filter(|path| path.components().count() > 1);
+        Self { path: typed.or_else(|| env::current_exe().ok()).unwrap_or_default(), arguments }
     }
 
     /// Checks that the installed program runs, accepts the configuration and reads the formats. Returns the ending of this process, and the
@@ -108,7 +112,7 @@ impl Program {
             bail!("the server is loading or shutting down");
         }
         let version = self.output(&["--version".into()])?;
-        self.output(&[&["--print-config".into()], self.flags()].concat())?;
+        self.output(&self.arguments_with("--print-config"))?;
         if hub.cluster.is_enabled() {
             self.check_format_level(hub)?;
         }
@@ -138,7 +142,7 @@ impl Program {
 
     /// Checks that the installed program reads what the cluster writes, and so this node's files.
     fn check_format_level(&self, hub: &Hub) -> anyhow::Result<()> {
-        let printed = self.output(&[&["--print-formats".into()], self.flags()].concat())?;
+        let printed = self.output(&self.arguments_with("--print-formats"))?;
         let path = self.path.display();
         let levels: FormatLevels =
             printed.trim().parse().with_context(|| format!("{path} names no format levels"))?;
@@ -151,11 +155,8 @@ impl Program {
         Ok(())
     }
 
-    /// The arguments without the name of Redis's program, which is valid only as the first word.
-    fn flags(&self) -> &[OsString] {
-        let is_program =
-            self.arguments.first().is_some_and(|word| word == "redis-server" || word == "valkey-server");
-        &self.arguments[usize::from(is_program)..]
+    fn arguments_with(&self, flag: &str) -> Vec<OsString> {
+        [&self.arguments[..], &[flag.into()]].concat()
     }
 
     fn output(&self, arguments: &[OsString]) -> anyhow::Result<String> {

@@ -3,9 +3,12 @@
 //!
 //! Flags name one node, which lists the others. A node that does not answer is shown with its error; the command
 //! continues.
+//!
+//! `larder cluster demo` starts a cluster instead; see [`demo`].
 
 mod collect;
 mod databases;
+pub mod demo;
 mod parameters;
 mod render;
 
@@ -23,6 +26,10 @@ use std::time::Duration;
 
 /// Interval of status queries in `wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const RECOVERY_NEEDS_FORCE: &str = "a recovery drops the nodes that this one cannot reach, and the keys that only they \
+    have; if those nodes still run elsewhere, there will be two clusters. Start them again if you can, or else repeat \
+    this command with --force";
 
 /// A subcommand and its arguments. The comments on variants and fields are the help texts.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -57,7 +64,7 @@ pub enum ClusterTask {
         #[command(flatten)]
         server: ServerFlags,
         /// Confirm that most voters are permanently lost; data on them is discarded
-        #[arg(long, required = true)]
+        #[arg(long)]
         force: bool,
     },
     /// Set the number of replicas of each slot
@@ -137,7 +144,7 @@ impl ClusterCommand {
         self.execute().map_err(|error| {
             let text = format!("{error:#}");
             if text.contains("cluster support disabled") {
-                anyhow!("{text}; start the server with --cluster-enabled yes")
+                anyhow!("{text}; `larder status` shows a single server, and `larder cluster demo` starts a cluster")
             } else {
                 error
             }
@@ -149,6 +156,7 @@ impl ClusterCommand {
             ClusterTask::Status { json, .. } => return self.status(*json),
             ClusterTask::Drain { node, force, .. } => self.drain(node, *force),
             ClusterTask::Undrain { node, .. } => self.undrain(node.as_deref()),
+            ClusterTask::Recover { force: false, .. } => bail!(RECOVERY_NEEDS_FORCE),
             ClusterTask::Recover { .. } => self.recover(),
             ClusterTask::Replicas { count, .. } => self.set_replicas(*count),
             ClusterTask::MoveDatabase { database, node, .. } => {

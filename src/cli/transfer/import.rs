@@ -227,6 +227,7 @@ impl LiveImport {
                 let lag = lag_bytes.map_or("unknown".to_owned(), human_memory);
                 report(&match is_streaming {
                     true => format!("{keys} keys and {commands} commands copied; lag {lag}"),
+                    false if keys == 0 => "waiting for the source's snapshot".to_owned(),
                     false => format!("{keys} keys copied"),
                 });
             }

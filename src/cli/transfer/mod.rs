@@ -12,7 +12,7 @@ mod source;
 mod upgrade;
 mod verify;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -85,6 +85,10 @@ impl Transfer {
         if let [path] = &args.sources[..]
             && !path.contains("://")
         {
+            if path.contains(':') && !Path::new(path).exists() {
+                // The text may have a password.
+                bail!("import: the source is no file; for a server, write it as redis://host:port");
+            }
             return Ok(Self::ImportFile(path.into()));
         }
         let mut seeds = Vec::new();

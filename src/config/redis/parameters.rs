@@ -1,84 +1,209 @@
-//! Parameters of redis-server that Larder lacks.
+//! The parameters and values of Redis 8 and Valkey 9 that Larder lacks, and the effect of each on a start.
 //!
-//! People reuse command lines and compose files that they wrote for Redis. The server therefore starts despite a
-//! parameter that would change nothing here, and logs the reason. A parameter that restricts access or that clients
-//! depend on stops the start.
+//! A name with a final `*` stands for all names with this beginning. A test compares the lists with both servers.
 
-use crate::config::param::Param;
+use crate::config::param;
 
-/// Parameters that are ignored. A name with a final `*` stands for all names with this beginning.
-static IGNORED: &[(&[&str], Param)] = &[
-    (
-        &["rdb-*", "rdbchecksum", "rdbcompression", "sanitize-dump-payload"],
-        Param::ignored("snapshots always have checksums, are validated and are not compressed"),
+/// Parameters that tune what Larder does not have, or does in another way. No client and no operator notices their
+/// absence.
+const WITHOUT_EFFECT: &[&str] = &[
+    "active-defrag-*",
+    "always-show-logo",
+    "aof-*",
+    "array-*",
+    "auto-aof-*",
+    "close-on-replica-write",
+    "close-on-slave-write",
+    "cluster-allow-*",
+    "cluster-blacklist-ttl",
+    "cluster-compatibility-sample-ratio",
+    "cluster-config-*",
+    "cluster-databases",
+    "cluster-link-sendbuf-limit",
+    "cluster-manual-failover-timeout",
+    "cluster-message-gossip-perc",
+    "cluster-migration-barrier",
+    "cluster-ping-interval",
+    "cluster-replica-*",
+    "cluster-require-full-coverage",
+    "cluster-slave-*",
+    "cluster-slot-*",
+    "commandlog-*",
+    "crash-log-enabled",
+    "crash-memcheck-enabled",
+    "debug-context",
+    "disable-thp",
+    "dual-channel-replication-enabled",
+    "enable-debug-assert",
+    "enable-keymeta-runtime-registration",
+    "enable-module-command",
+    "enable-protected-configs",
+    "events-per-io-thread",
+    "extended-redis-compatibility",
+    "hash-seed",
+    "hide-user-data-from-log",
+    "ignore-warnings",
+    "io-threads-*",
+    "jemalloc-bg-thread",
+    "key-load-delay",
+    "key-memory-histograms",
+    "lazyexpire-nested-arbitrary-keys",
+    "list-max-ziplist-entries",
+    "list-max-ziplist-value",
+    "loading-process-events-interval-bytes",
+    "locale-collate",
+    "log-timestamp-format",
+    "lookahead",
+    "lua-replicate-commands",
+    "max-new-connections-per-cycle",
+    "max-new-tls-connections-per-cycle",
+    "min-io-threads-avoid-copy-reply",
+    "min-replicas-max-lag",
+    "min-slaves-max-lag",
+    "min-string-size-avoid-copy-reply*",
+    "no-appendfsync-on-rewrite",
+    "oom-score-adj-values",
+    "prefetch-batch-max-size",
+    "proc-title-template",
+    "propagation-error-behavior",
+    "rdb-*",
+    "rdbchecksum",
+    "rdbcompression",
+    "rdma-*",
+    "repl-*",
+    "replica-*",
+    "reply-copy-avoidance",
+    "sanitize-dump-payload",
+    "set-proc-title",
+    "slave-*",
+    "slot-migration-*",
+    "slowlog-entry-*",
+    "stream-idmp-*",
+    "supervised",
+    "syslog-*",
+    "tls-auto-reload-interval",
+    "tls-dh-params-file",
+    "tls-prefer-server-ciphers",
+    "tls-session-*",
+    "use-exit-on-panic",
+    "vset-*",
+    "watchdog-period",
+    // These matter only with `appendonly yes`; see `disk`.
+    "appenddirname",
+    "appendfilename",
+];
+
+/// Parameters for a feature that Larder lacks.
+struct Lacking {
+    names: &'static [&'static str],
+    /// The values that do not ask for the feature.
+    harmless: &'static [&'static str],
+    /// The reason with the alternative.
+    why: &'static str,
+}
+
+const fn lacking(
+    names: &'static [&'static str],
+    harmless: &'static [&'static str],
+    why: &'static str,
+) -> Lacking {
+    Lacking { names, harmless, why }
+}
+
+/// The server starts without these features, and warns.
+const WARNED: &[Lacking] = &[
+    lacking(&["io-threads"], &["1"], "the server has a thread for each core; `threads` sets their number"),
+    lacking(&["pidfile"], &[""], "the server writes no such file; take its process id from its supervisor"),
+    lacking(&["syslog-enabled"], &["no"], "the log goes to the standard output, or to `logfile`"),
+    lacking(&["oom-score-adj"], &["no"], "set the score in the supervisor, as with systemd's OOMScoreAdjust"),
+    lacking(&["mptcp", "repl-mptcp"], &["no"], "the server uses plain TCP"),
+    lacking(&["cluster-announce-human-nodename"], &[""], "`node-name` names a node"),
+    lacking(
+        &["cluster-preferred-endpoint-type"],
+        &["ip"],
+        "`cluster-announce-ip` sets the address for clients",
     ),
-    (
-        &["aof-*", "appenddirname", "appendfilename", "auto-aof-*", "no-appendfsync-on-rewrite"],
-        Param::ignored("a cache has no append-only file"),
+    lacking(&["replica-read-only", "slave-read-only"], &["yes"], "a replica never accepts writes"),
+    lacking(
+        &["server-cpulist", "bio-cpulist", "bgsave-cpulist", "aof-rewrite-cpulist"],
+        &[""],
+        "choose the cores with taskset, or with systemd's CPUAffinity",
     ),
-    (
-        &[
-            "close-on-replica-write",
-            "close-on-slave-write",
-            "min-replicas-*",
-            "min-slaves-*",
-            "primary*",
-            "repl-*",
-            "replica-*",
-            "slave-*",
-        ],
-        Param::ignored("a cluster places its replicas itself"),
+    lacking(
+        &["replica-serve-stale-data", "slave-serve-stale-data"],
+        &["yes"],
+        "a replica also serves reads while its link is down; watch master_link_status in INFO",
     ),
-    (
-        &[
-            "cluster-allow-*",
-            "cluster-announce-human-nodename",
-            "cluster-config-file",
-            "cluster-link-sendbuf-limit",
-            "cluster-migration-barrier",
-            "cluster-preferred-endpoint-type",
-            "cluster-replica-*",
-            "cluster-require-full-coverage",
-            "cluster-slave-*",
-        ],
-        Param::ignored("the nodes manage their cluster themselves"),
-    ),
-    (&["io-threads", "io-threads-do-reads"], Param::ignored("`threads` sets the number of threads")),
-    (&["active-defrag-*", "jemalloc-bg-thread"], Param::ignored("the allocator limits fragmentation")),
-    (&["tls-prefer-server-ciphers", "tls-session-*"], Param::ignored("TLS has safe defaults")),
-    (&["pidfile", "supervised"], Param::ignored("the server runs in the foreground")),
-    (
-        &[
-            "always-show-logo",
-            "crash-log-enabled",
-            "crash-memcheck-enabled",
-            "disable-thp",
-            "enable-module-command",
-            "ignore-warnings",
-            "locale-collate",
-            "max-new-connections-per-cycle",
-            "oom-score-adj",
-            "oom-score-adj-values",
-            "proc-title-template",
-            "set-proc-title",
-            "shutdown-on-sigint",
-            "shutdown-on-sigterm",
-            "syslog-*",
-        ],
-        Param::ignored("Larder has no such feature"),
+    lacking(
+        &["lua-enable-deprecated-api", "lua-enable-insecure-api"],
+        &["no"],
+        "scripts that use the deprecated functions of Lua need a change",
     ),
 ];
 
-/// Parameters that stop the start, and the reason with the alternative.
-const REFUSED: &[(&[&str], &str)] = &[
-    (&["include"], "copy the parameters of that file"),
-    (&["loadmodule"], "there are no modules"),
-    (&["rename-command"], "commands have fixed names; deny commands with ACL rules"),
-    (
-        &["tls-*"],
-        "TLS always offers versions 1.2 and 1.3 with safe ciphers, and `larder --help-all` lists its parameters",
+/// The server does not start without these features.
+const REFUSED: &[Lacking] = &[
+    lacking(&["include"], &[], "only a redis.conf can include files; copy the parameters of that file"),
+    lacking(&["loadmodule"], &[], "there are no modules; keep a Redis for the data that needs one"),
+    lacking(&["sentinel"], &[], "a cluster fails over without Sentinel; its clients can use `sentinel-port`"),
+    lacking(&["daemonize"], &["no"], "the server runs in the foreground; start it by systemd, or with `&`"),
+    lacking(&["rdma-port"], &["0"], "there is no RDMA; use `port`"),
+    lacking(&["import-mode"], &["no"], "keys would expire and be evicted; copy them with `larder import`"),
+    lacking(&["unixsocketgroup"], &[""], "give the socket's directory that group and the setgid bit"),
+    lacking(&["bind-source-addr"], &[""], "the routing table chooses the source address; set it there"),
+    lacking(&["socket-mark-id"], &["0"], "sockets have no mark; let the firewall match the server's user"),
+    lacking(&["cluster-announce-tls-port"], &["0"], "with `tls-cluster`, set `cluster-announce-port`"),
+    lacking(&["cluster-announce-client-*"], &["", "0"], "use `cluster-external-port` for such clients"),
+    lacking(&["shutdown-on-sigint"], &["default"], "SIGINT acts as SIGTERM does; set `save-on-shutdown`"),
+    lacking(
+        &["rename-command"],
+        &[],
+        "commands have fixed names; deny one with a rule, as in `user default on >PASSWORD ~* &* +@all -flushall`",
+    ),
+    lacking(
+        &["min-replicas-to-write", "min-slaves-to-write"],
+        &["0"],
+        "a single server accepts writes without replicas; use a cluster with `cluster-write-acks all`",
+    ),
+    lacking(
+        &["tls-ciphers", "tls-ciphersuites"],
+        &[""],
+        "TLS always uses ECDHE with AES-GCM or ChaCha20; remove the parameter if that is acceptable",
+    ),
+    lacking(
+        &["tls-ca-cert-dir"],
+        &[""],
+        "join the certificates with `cat DIRECTORY/*.pem > ca.pem`, and name that file in `tls-ca-cert-file`",
+    ),
+    lacking(
+        &["tls-key-file-pass", "tls-client-key-file-pass"],
+        &[""],
+        "remove the passphrase with `openssl pkey -in KEY -out plain.key`, and use that file",
     ),
 ];
+
+/// Classes of keyspace events that Redis 8 has and Larder does not publish.
+const LACKING_EVENT_CLASSES: &str = "ocaSTIV";
+
+/// The effect of a setting on the start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Redis knows nothing about the setting that Larder does not.
+    Unchanged,
+    /// The setting changes nothing here.
+    None,
+    /// The setting is ignored for this reason, which the operator should know.
+    Ignored(&'static str),
+    /// The start fails for this reason.
+    Refused(&'static str),
+    /// A parameter of Larder takes its place.
+    Replaced {
+        name: &'static str,
+        text: String,
+        /// The difference, if there is one.
+        caveat: Option<&'static str>,
+    },
+}
 
 fn is_among(names: &[&str], name: &str) -> bool {
     names.iter().any(|known| match known.strip_suffix('*') {
@@ -87,31 +212,78 @@ fn is_among(names: &[&str], name: &str) -> bool {
     })
 }
 
-/// The stand-in for a parameter that is ignored.
-pub fn ignored(name: &str) -> Option<&'static Param> {
-    let name = name.to_ascii_lowercase();
-    IGNORED.iter().find(|(names, _)| is_among(names, &name)).map(|(_, param)| param)
+/// The effect of giving the parameter `name` the value `text`.
+pub fn effect(name: &str, text: &str) -> Effect {
+    // Redis has a few old names with underscores, such as `server_cpulist`.
+    let name = name.to_ascii_lowercase().replace("_cpulist", "-cpulist").replace("aof_", "aof-");
+    let is_harmless = |row: &Lacking| row.harmless.iter().any(|value| value.eq_ignore_ascii_case(text));
+    if let Some(row) = REFUSED.iter().find(|row| is_among(row.names, &name)) {
+        return if is_harmless(row) { Effect::None } else { Effect::Refused(row.why) };
+    }
+    if let Some(row) = WARNED.iter().find(|row| is_among(row.names, &name)) {
+        return if is_harmless(row) { Effect::None } else { Effect::Ignored(row.why) };
+    }
+    if let Some(effect) = effect_of_value(&name, text) {
+        return effect;
+    }
+    if param::find(&name).is_none() && is_among(WITHOUT_EFFECT, &name) {
+        Effect::None
+    } else {
+        Effect::Unchanged
+    }
 }
 
-/// The reason why the server does not start with this parameter.
-pub fn refusal(name: &str) -> Option<&'static str> {
-    let name = name.to_ascii_lowercase();
-    REFUSED.iter().find(|(names, _)| is_among(names, &name)).map(|(_, why)| *why)
+/// The settings that Larder has under another name, or with other values.
+fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
+    let lower = text.to_ascii_lowercase();
+    let has_word = |word: &str| lower.split_whitespace().any(|own| own == word);
+    let same = |name, text: &str| Some(Effect::Replaced { name, text: text.to_owned(), caveat: None });
+    let similar = |name, text: String, caveat| Some(Effect::Replaced { name, text, caveat: Some(caveat) });
+    match name {
+        "activedefrag" => Some(Effect::None),
+        "commandlog-execution-slower-than" => same("slowlog-log-slower-than", text),
+        "commandlog-slow-execution-max-len" => same("slowlog-max-len", text),
+        // A list in YAML passes the quotes on, and Redis removes them.
+        "save" if matches!(text, "\"\"" | "''") => same("save", ""),
+        "log-format" if lower == "legacy" => same("logformat", "text"),
+        "log-format" if lower == "logfmt" => similar("logformat", "text".into(), "the log is text or JSON"),
+        "shutdown-on-sigterm" if has_word("nosave") => {
+            similar("save-on-shutdown", "no".into(), "that applies to SIGINT and SHUTDOWN, too")
+        }
+        "shutdown-on-sigterm" if has_word("save") => {
+            similar("save-on-shutdown", "yes".into(), "that applies to SIGINT and SHUTDOWN, too")
+        }
+        "shutdown-on-sigterm" => Some(Effect::None),
+        "maxmemory-policy" if matches!(lower.as_str(), "allkeys-lrm" | "volatile-lrm") => {
+            similar("maxmemory-policy", lower.replace("lrm", "lru"), "reads protect a key from eviction, too")
+        }
+        "notify-keyspace-events" if text.contains(|class| LACKING_EVENT_CLASSES.contains(class)) => {
+            let known = text.replace(|class| LACKING_EVENT_CLASSES.contains(class), "");
+            similar("notify-keyspace-events", known, "events of the classes `ocaSTIV` are not published")
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{IGNORED, REFUSED, ignored, refusal};
-    use crate::config::param;
+    use super::{Effect, effect};
+    use crate::config::params::PARAMS;
 
     #[test]
-    fn parameters_of_larder_are_not_among_them() {
-        let names = IGNORED.iter().flat_map(|(names, _)| *names);
-        for name in names.chain(REFUSED.iter().flat_map(|(names, _)| *names)) {
-            assert!(param::find(name).is_none(), "{name}");
+    fn no_list_hides_a_parameter_of_larder() {
+        for param in PARAMS.iter().filter(|param| param.effective) {
+            for name in param.names() {
+                assert_eq!(effect(name, param.default), Effect::Unchanged, "{name}");
+            }
         }
-        assert!(ignored("RDBchecksum").is_some() && ignored("repl-backlog-size").is_some());
-        assert!(ignored("maxmemry").is_none() && ignored("tls-port").is_none());
-        assert!(refusal("tls-port").is_some() && refusal("port").is_none());
+    }
+
+    #[test]
+    fn only_a_value_that_asks_for_the_feature_matters() {
+        assert_eq!(effect("TLS-ciphers", ""), Effect::None);
+        assert!(matches!(effect("tls-ciphers", "HIGH"), Effect::Refused(_)));
+        assert!(matches!(effect("aof_rewrite_cpulist", "1"), Effect::Ignored(_)));
+        assert_eq!(effect("maxmemry", "1"), Effect::Unchanged);
     }
 }

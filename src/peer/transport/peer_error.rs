@@ -144,7 +144,7 @@ impl PeerError {
 impl fmt::Display for PeerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::UnknownProtocol => "not a Larder node",
+            Self::UnknownProtocol => "not the protocol between nodes; cluster-seeds needs a node's cluster-port (by default port + 10000), and a client needs its port",
             Self::WrongVersion => "no format level in common; upgrade by one release at a time",
             Self::WrongClusterName => "different cluster-name",
             Self::WrongSecret => "different cluster-secret",

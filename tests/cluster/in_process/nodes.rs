@@ -9,7 +9,7 @@ use larder::cluster::slot_table::in_sync::ReplicaChange;
 use larder::cluster::slot_table::{
     Assignment, ClientAddress, Member, MembershipState, NewAbsence, Placement, SlotTable, TableChange,
 };
-use larder::config::param;
+use larder::config::redis::Dialect;
 use larder::config::sources::{self, Setting};
 use larder::config::store::ConfigStore;
 use larder::hub::Hub;
@@ -208,23 +208,18 @@ fn start(number: u8, with_gateway: bool) -> (Node, SocketAddr) {
 }
 
 fn try_start_node(number: u8, port: u16, gateway: u16) -> anyhow::Result<Node> {
-    let setting = |name: &str, text: &str| Setting {
-        param: param::find(name).expect("a parameter"),
-        text: text.to_owned(),
-        origin: "test".to_owned(),
-    };
     let port_text = port.to_string();
     let gateway = gateway.to_string();
     let settings = [
-        setting("cluster-enabled", "yes"),
-        setting("port", &port_text),
-        setting("gateway-port", &gateway),
-        setting("bind", "127.0.0.1"),
-        setting("metrics-port", "0"),
-        setting("threads", "1"),
-        setting("enable-debug-command", "yes"),
+        Setting::flag("cluster-enabled", "yes"),
+        Setting::flag("port", &port_text),
+        Setting::flag("gateway-port", &gateway),
+        Setting::flag("bind", "127.0.0.1"),
+        Setting::flag("metrics-port", "0"),
+        Setting::flag("threads", "1"),
+        Setting::flag("enable-debug-command", "yes"),
     ];
-    let config = sources::configure(&settings)?;
+    let config = sources::configure(&settings, Dialect::Larder)?.config;
     let hub = app::build(Arc::new(ConfigStore::new(config, None)));
     hub.cluster.set_status(NodeStatus {
         node_id: id(number),

@@ -1,23 +1,29 @@
 //! Fuzz target: configuration files. Any text either fails with a message, or results in a configuration that
 //! survives writing and reading.
 
-use larder::config::{Config, file, sources};
+use larder::config::error::SettingError;
+use larder::config::redis::Dialect;
+use larder::config::{Config, file, param, sources};
+
+fn read(text: &str) -> Result<Config, SettingError> {
+    let mut settings = file::parse("fuzzed", text)?;
+    // These would read files of the machine.
+    settings.retain(|setting| !setting.name.to_ascii_lowercase().ends_with("-file"));
+    Ok(sources::configure(&settings, Dialect::Larder)?.config)
+}
 
 pub fn run(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else {
         return;
     };
-    let mut config = Config::default();
-    let outcome = file::parse("fuzzed", text).and_then(|settings| sources::apply(&mut config, &settings));
-    match outcome {
+    match read(text) {
         Err(message) => assert!(!message.0.is_empty()),
-        Ok(()) => {
+        Ok(config) => {
             let written = file::render(&config, &[]);
-            let mut again = Config::default();
-            let read =
-                file::parse("written", &written).and_then(|settings| sources::apply(&mut again, &settings));
-            assert_eq!(read, Ok(()), "{written}");
-            assert_eq!(again, config, "{written}");
+            let again = read(&written).unwrap_or_else(|why| panic!("{why}\n{written}"));
+            for param in param::listed() {
+                assert_eq!(param.print(&again), param.print(&config), "{written}");
+            }
         }
     }
 }

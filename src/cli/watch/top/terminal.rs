@@ -2,17 +2,15 @@
 
 use std::env;
 use std::io;
-use std::sync::mpsc::{self, Receiver};
-use std::thread;
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use ratatui::style::{Color, Style};
-use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::base::clock::Clock;
+use crate::cli::signals;
 use crate::cli::watch::top::feed;
 use crate::cli::watch::top::screen::Screen;
 use crate::client::endpoint::ServerTarget;
@@ -25,7 +23,7 @@ const FRAME_MS: u64 = 1000;
 
 /// Shows the server until the user quits or a signal arrives.
 pub fn show(target: &ServerTarget, first: Overview) -> io::Result<()> {
-    let stop_signal = watch_signals()?;
+    let stop_signal = signals::watch()?;
     // `try_init` also installs a panic hook that restores the terminal.
     let shown = ratatui::try_init().and_then(|mut terminal| run(&mut terminal, target, first, &stop_signal));
     let restored = ratatui::try_restore();
@@ -75,25 +73,4 @@ fn run(
 /// In raw mode, Ctrl-C is a key and not a signal.
 fn is_quit(key: KeyEvent) -> bool {
     key.code == KeyCode::Char('q') || key.code == KeyCode::Char('c') && key.modifiers == KeyModifiers::CONTROL
-}
-
-/// Starts a thread that reports the first SIGTERM or SIGINT.
-fn watch_signals() -> io::Result<Receiver<()>> {
-    let runtime = Builder::new_current_thread().enable_io().build()?;
-    let inside = runtime.enter();
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    drop(inside);
-    let (sender, receiver) = mpsc::sync_channel(1);
-    thread::Builder::new().name("larder-signals".to_owned()).spawn(move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
-        });
-        // This fails only if the user has quit already.
-        let _ = sender.send(());
-    })?;
-    Ok(receiver)
 }

@@ -1,0 +1,110 @@
+//! From the file, the environment and the flags to the configuration of a server.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use crate::cli::redis_conf::{self, Imported};
+use crate::client::dns::resolve_blocking;
+use crate::config::environment::Environment;
+use crate::config::file;
+use crate::config::redis::Dialect;
+use crate::config::sources::{self, Setting, Startup};
+use crate::config::types::BindAddress;
+
+/// The sources of a configuration.
+pub struct Sources {
+    /// A TOML file or a `redis.conf`.
+    pub file: Option<PathBuf>,
+    /// From the environment and the flags.
+    pub settings: Vec<Setting>,
+    /// By the program's name. A `redis.conf` makes it Redis's in any case.
+    pub dialect: Dialect,
+}
+
+impl Sources {
+    /// The environment, with the file of the command line, or else that of the variable.
+    pub fn new(file: Option<&PathBuf>, environment: &Environment) -> Self {
+        Self {
+            file: file.cloned().or_else(|| environment.file.as_ref().map(PathBuf::from)),
+            settings: environment.settings.clone(),
+            dialect: Dialect::Larder,
+        }
+    }
+
+    /// Reads the files, and checks all settings. The error has one line for each mistake.
+    pub fn configure(&self) -> anyhow::Result<Startup> {
+        let (mut settings, dialect) = self.read()?;
+        for setting in &mut settings {
+            resolve_host_names(setting)?;
+        }
+        Ok(sources::configure(&settings, dialect)?)
+    }
+
+    fn read(&self) -> anyhow::Result<(Vec<Setting>, Dialect)> {
+        let mut settings = Vec::new();
+        let mut dialect = self.dialect;
+        if let Some(path) = &self.file {
+            let name = path.display().to_string();
+            let bytes = file::bytes(path)?;
+            if file::is_redis_conf(path, &String::from_utf8_lossy(&bytes)) {
+                dialect = Dialect::Redis;
+                settings = redis_conf::parse(&name, &bytes)?;
+            } else {
+                settings = file::parse(&name, &file::contents(path)?)?;
+            }
+        }
+        settings.extend_from_slice(&self.settings);
+        Ok((redis_conf::include(settings)?, dialect))
+    }
+}
+
+/// Replaces the host names in `bind` and its like by their addresses.
+fn resolve_host_names(setting: &mut Setting) -> anyhow::Result<()> {
+    if !["bind", "cluster-bind", "metrics-bind"].iter().any(|name| setting.is_named(name)) {
+        return Ok(());
+    }
+    let mut words = Vec::new();
+    for word in setting.text.split_whitespace() {
+        let host = word.trim_start_matches('-');
+        let is_name = host.starts_with(|first: char| first.is_ascii_alphabetic()) && !host.contains(':');
+        if !is_name {
+            words.push(word.to_owned());
+            continue;
+        }
+        let is_optional = host != word;
+        let found = resolve_blocking(host).or_else(|why| if is_optional { Ok(Vec::new()) } else { Err(why) });
+        let found =
+            found.with_context(|| format!("{}: cannot resolve {host}; use an address", setting.place()))?;
+        let has_ipv4 = found.iter().any(|ip| ip.is_ipv4());
+        for ip in found {
+            // Many machines have an IPv6 address for a name, and no IPv6.
+            words.push(BindAddress { ip, optional: is_optional || has_ipv4 && ip.is_ipv6() }.to_string());
+        }
+    }
+    setting.text = words.join(" ");
+    Ok(())
+}
+
+/// Checks one file without the environment, and converts it to TOML. The error has one line for each mistake.
+pub fn examine(path: &Path) -> anyhow::Result<Imported> {
+    let mut sources = Sources::new(Some(&path.to_owned()), &Environment::default());
+    let (settings, dialect) = sources.read()?;
+    let mut notes = Vec::new();
+    // The files of Linux distributions have this line, and their units for systemd override it.
+    let daemonize =
+        settings.iter().rfind(|setting| setting.is_named("daemonize") && dialect == Dialect::Redis);
+    if let Some(setting) = daemonize.filter(|setting| setting.text.eq_ignore_ascii_case("yes")) {
+        notes.push(format!(
+            "{}: Larder runs in the foreground; remove the line, or add `--daemonize no`",
+            setting.place()
+        ));
+        sources.settings.push(Setting::flag("daemonize", "no"));
+    }
+    let startup = sources.configure()?;
+    let toml = redis_conf::convert(&startup);
+    // A different default matters most, because no line of the file shows it.
+    let notes =
+        [startup.other_defaults, notes, startup.warnings, Vec::from_iter(startup.without_effect)].concat();
+    Ok(Imported { toml, notes })
+}

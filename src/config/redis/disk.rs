@@ -1,0 +1,113 @@
+//! The disk as Redis's settings describe it: its defaults for snapshots, `save ""`, and `appendonly yes`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use crate::config::Config;
+use crate::config::error::SettingError;
+use crate::config::params::PARAMS;
+use crate::config::redis::Dialect;
+
+/// Redis's default of `save`, as pairs of seconds and changes.
+const REDIS_SAVE_POINTS: [(u64, u64); 3] = [(3600, 1), (300, 100), (60, 10_000)];
+/// Time between two snapshots that take the place of the append-only file.
+const APPEND_ONLY_SECONDS: u64 = 60;
+/// Redis's default of `dir`.
+const WORKING_DIRECTORY: &str = ".";
+/// Most files of an append-only directory whose times are compared. Redis has three to five.
+const APPEND_ONLY_FILES_MAX: usize = 1024;
+
+/// The request for an append-only file, with Redis's `appenddirname` and `appendfilename`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppendOnly {
+    /// The place of `appendonly yes`, for messages.
+    pub place: String,
+    pub directory: String,
+    pub file: String,
+}
+
+/// Sets `dir`, `save` and `save-on-shutdown` as Redis would, where `explicit` does not name them. A cluster node gets no
+/// `dir` that it has not asked for, because a node with one keeps its slots when it stops.
+pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_append_only: bool) {
+    let is_set = |name: &str| explicit.contains(&name);
+    let is_single_redis = dialect == Dialect::Redis && !config.is_clustered();
+    if is_single_redis && !is_set("save") {
+        config.save.0 = REDIS_SAVE_POINTS.to_vec();
+    }
+    if is_append_only && !config.is_clustered() {
+        config.save.0.push((APPEND_ONLY_SECONDS, 1));
+    }
+    let wants_disk = is_append_only || !config.save.0.is_empty();
+    if !is_set("dir") && (is_single_redis || wants_disk) {
+        config.dir = WORKING_DIRECTORY.to_owned();
+    }
+    if is_set("save") && !wants_disk && !is_set("save-on-shutdown") {
+        config.save_on_shutdown = false;
+    }
+    if dialect == Dialect::Redis && is_set("dir") {
+        move_paths_into_dir(config);
+    }
+}
+
+/// Redis makes `dir` its working directory, so its relative paths begin there.
+fn move_paths_into_dir(config: &mut Config) {
+    for param in PARAMS.iter().filter(|param| param.name.ends_with("file") || param.name == "unixsocket") {
+        let path = param.print(config);
+        if !path.is_empty() {
+            let joined = Path::new(&config.dir).join(path);
+            param.assign(config, &joined.to_string_lossy()).expect("a path may be any text");
+        }
+    }
+}
+
+impl AppendOnly {
+    /// The warning that says what the server does instead.
+    pub fn warning(&self, config: &Config) -> String {
+        let instead = if config.is_clustered() {
+            "a node saves a snapshot when it stops, and replicas protect its keys against a crash".to_owned()
+        } else {
+            format!(
+                "the server saves a snapshot every {APPEND_ONLY_SECONDS} s and when it stops, so a crash loses the \
+                 changes since the last one"
+            )
+        };
+        format!("{}: there is no append-only file; {instead}", self.place)
+    }
+
+    /// Checks that Redis has left no append-only file with changes that the snapshot lacks. Returns a warning if it
+    /// has left an older one.
+    ///
+    /// # Errors
+    /// The server would start with outdated keys, or without any.
+    pub fn check_files(&self, config: &Config) -> Result<Option<String>, SettingError> {
+        let Some(snapshot) = config.snapshot_path() else { return Ok(None) };
+        let Some((written, path)) = self.last_write(Path::new(&config.dir)) else { return Ok(None) };
+        let path = path.display();
+        // Redis flushes the append-only file before it saves the snapshot of its shutdown.
+        if modified(&snapshot).is_some_and(|saved| saved >= written) {
+            return Ok(Some(format!(
+                "{path} is no longer kept up to date, so a Redis with appendonly yes would load old keys from it"
+            )));
+        }
+        Err(SettingError(format!(
+            "{}: {path} may have changes that {} lacks, and Larder reads only snapshots; start Redis once more and \
+             stop it with SHUTDOWN SAVE, or remove {path} to start without those changes",
+            self.place,
+            snapshot.display()
+        )))
+    }
+
+    /// The time of the last write to the directory of Redis 7 or the single file of Redis 6, and the path of that.
+    fn last_write(&self, dir: &Path) -> Option<(SystemTime, PathBuf)> {
+        let directory = dir.join(&self.directory);
+        let entries = fs::read_dir(&directory).into_iter().flatten().flatten().take(APPEND_ONLY_FILES_MAX);
+        let in_directory = entries.filter_map(|entry| modified(&entry.path())).max();
+        let file = dir.join(&self.file);
+        in_directory.map(|time| (time, directory)).max(modified(&file).map(|time| (time, file)))
+    }
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|metadata| metadata.modified()).ok()
+}
