@@ -8,6 +8,7 @@
 //! - `overview`: makes the overview for the page and the command line
 //! - `page_access`: decides who may see names on the page
 //! - `security`: loads users and certificates, and reloads them
+//! - `systemd`: tells systemd when the server is ready, and what it waits for
 
 pub mod cluster;
 mod cluster_rules;
@@ -17,6 +18,7 @@ pub mod metrics_endpoint;
 mod overview;
 mod page_access;
 mod security;
+mod systemd;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,6 +91,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     overview::start(&hub, server.local_addrs()).context("cannot start a thread")?;
     let http = metrics_endpoint::start(&hub, http_port)?;
     hub.record_start();
+    systemd::start(&hub).context("cannot start a thread")?;
     let node = if config.is_clustered() {
         let restored = restart::load(&hub, snapshot)?;
         // After a shutdown during the load, the node does not join, so its snapshot stays valid.
@@ -102,9 +105,11 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     };
     restart::end_load(&hub);
     let jobs = JobRunner::start(&hub, program.clone())?;
+    systemd::report_ready();
     let stopped = node.as_ref().and_then(cluster::NodeThread::wait_until_stopped);
-    let wait_for_clients = move || {
+    let wait_for_clients = || {
         let listeners = server.wait();
+        systemd::report_stopping(&hub);
         if let Some(node) = node {
             node.end();
         }

@@ -59,6 +59,8 @@ pub struct PersistenceStatus {
     pub save: SaveStatus,
     /// Whether a requested shutdown saves the keys, does not save them, or upgrades the program.
     pub ending: Ending,
+    /// Keys in the snapshot of the shutdown so far; `None` until it begins.
+    pub final_saved_keys: Option<u64>,
     pub is_upgrade_requested: bool,
     /// The plan for the last requested upgrade, or the reason why it was refused.
     pub upgrade: Option<Result<String, String>>,

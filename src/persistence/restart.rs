@@ -195,7 +195,11 @@ pub fn end(
     program: &Program,
     wait_for_clients: impl FnOnce() -> Vec<TcpListener>,
 ) -> anyhow::Result<()> {
-    let options = SaveOptions { pace: SavePace::Full, node: node.as_ref(), progress: &|_| Ok(()) };
+    let progress = |keys| {
+        hub.persistence.status().final_saved_keys = Some(keys);
+        Ok(())
+    };
+    let options = SaveOptions { pace: SavePace::Full, node: node.as_ref(), progress: &progress };
     let saves = || {
         let has_keys =
             !hub.persistence.has(Restriction::Loading) && hub.cluster.is_enabled() == node.is_some();
