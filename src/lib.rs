@@ -19,7 +19,7 @@
 //!    resp                  parser and writer of the Redis protocol
 //!    config                parameters, their sources, CONFIG GET and SET
 //!    metrics               counters, and the page for Prometheus
-//! 0  base                  clock, random numbers, locks, hash slots, limits
+//! 0  base                  clock, random numbers, locks, hash slots, limits, the operating system
 //! ```
 //!
 //! # Where to find it
@@ -34,6 +34,8 @@
 //!   `app/metrics_endpoint.rs`
 //! - a counter of the cluster or the gateway: a row in `hub/cluster/counters.rs`, with its metric
 //! - a fixed limit: a constant beside the code that enforces it; `base/limits.rs` if it depends on limits of other modules
+//! - a call that not every operating system has: a method in `base/os`
+//! - a change of a file or of a message between nodes: the rules in `base/format.rs`
 //!
 //! Requests of clients:
 //! - users and their permissions: `command/dispatch/checks.rs` calls `command/acl`; `hub/security` has the users

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 
 use crate::app::page_access::PageAccess;
 use crate::base::lock::Mutex;
+use crate::base::os::{OS, OperatingSystem};
 use crate::base::rng::Rng;
 use crate::base::rules::lookup::Rule;
 use crate::cluster::health::Verdict;
@@ -28,7 +29,6 @@ use crate::metrics::exporter::{
     SnapshotSample, WorkerSample,
 };
 use crate::metrics::prefixes::PrefixSample;
-use crate::metrics::process;
 use crate::metrics::workers::Totals;
 use crate::server::net::http::{HttpServer, HttpSources, MetricsRenderer, NotReady, OverviewSource};
 use crate::server::net::listener::BoundListener;
@@ -133,10 +133,10 @@ fn sample(hub: &Hub, ledger: &Mutex<EvictionsByPolicy>, names: &Arc<[String]>) -
         memory_databases_bytes: hub.keyspace.all_databases_bytes(),
         memory_limit_bytes: hub.keyspace.limit_bytes(),
         memory_reserved_bytes: hub.keyspace.reserved_bytes(),
-        memory_resident_bytes: process::resident_bytes(),
-        cpu: process::cpu_seconds(),
-        open_fds: process::open_fds(),
-        max_fds: process::max_fds(),
+        memory_resident_bytes: OS.resident_bytes(),
+        cpu: OS.cpu_seconds(),
+        open_fds: OS.open_fds(),
+        max_fds: OS.max_fds(),
         clients_max: config.maxclients,
         clients_blocked: hub.clients.blocked_count() as u64,
         clients_evicted: hub.clients.memory.evicted(),

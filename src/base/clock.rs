@@ -10,6 +10,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::base::os::{OS, OperatingSystem};
+
 /// A source of wall and monotonic time; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Clock {
@@ -22,7 +24,7 @@ pub struct Clock {
 
 /// Nanoseconds since the machine booted, suspension included. Ignores manual clocks.
 pub fn system_boot_ns() -> u64 {
-    clock_ns(ClockId::Boottime)
+    clock_ns(OS.boot_clock())
 }
 
 /// CPU time of the calling thread, in ns. It measures work, however busy the machine is.

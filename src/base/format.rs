@@ -1,8 +1,25 @@
 //! Format levels: the versions of all that nodes send to each other and keep in their directories.
 //!
 //! Each release has a level, and also reads the level before it. A cluster writes the highest level that all its
-//! members read, so a release runs beside the previous one. Code that changes a format raises [`RELEASE_LEVEL`], and
-//! writes the new form only if the slot table has that level.
+//! members read, so a release runs beside the previous one. Until the last node is upgraded, each can go back.
+//!
+//! # Changing a format
+//!
+//! A released level is frozen; level 1 is that of version 1.0. `tests/persistence/formats` keeps samples of each level, and
+//! fails if a sample reads differently, or if the program writes other bytes or a further variant.
+//!
+//! 1. Raise [`RELEASE_LEVEL`], at most once for each release.
+//! 2. Keep reading the old form. postcard writes neither names nor defaults, so any change of a type's fields is a new form.
+//!    Add a variant at the end of its enum, and leave the old variant as it is.
+//! 3. Write the new form only if the slot table has the new level. Until then, the previous release must read everything.
+//! 4. Some formats name no level: `cluster.users`, `cluster.promise`, `cluster.id`, `prefix.rules`, the snapshot of a single
+//!    server, and the settings of an upgrade in place. Put new data beside the old form: in another file, or in an
+//!    auxiliary field of the snapshot. The greeting and the handshake come before the levels are known, and never change.
+//! 5. Add the samples of the new level, as the failing test says. Never change those of a released level. Delete them when
+//!    the program no longer reads that level.
+//!
+//! The same holds for the checksums of keys, which nodes compare, and for an update of openraft or chitchat that changes
+//! their messages.
 
 use std::fmt;
 use std::str::FromStr;

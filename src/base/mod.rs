@@ -8,7 +8,7 @@
 //! limits   every fixed bound                 version      versions of Redis and Larder
 //! crc64    checksum of DUMP and RDB files    cpu_yield    cooperative yielding during long work
 //! format   levels of the cluster's formats   file         creates files with safe modes
-//! rules/   options for keys with a prefix
+//! rules/   options for keys with a prefix    os/          all that differs between Linux and macOS
 //! ```
 
 pub mod clock;
@@ -21,6 +21,7 @@ pub mod limits;
 pub mod lock;
 pub mod long_double;
 pub mod num;
+pub mod os;
 pub mod rng;
 pub mod rules;
 pub mod slot;

@@ -19,8 +19,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::base::lock::Mutex;
+use crate::base::os::{OS, OperatingSystem};
 use crate::metrics::allocator::{PageRelease, set_page_release};
-use crate::metrics::process;
 use crate::store::keyspace::Keyspace;
 
 /// Resident memory may exceed `maxmemory` by this part of it,
@@ -66,11 +66,7 @@ struct LastAdjustment {
 impl MemoryHeadroom {
     /// Starts without a reserve. The present resident memory becomes the baseline of the program itself.
     pub fn with_current_baseline() -> Self {
-        Self {
-            baseline_bytes: process::resident_bytes(),
-            client_bytes: AtomicU64::new(0),
-            last: Mutex::default(),
-        }
+        Self { baseline_bytes: OS.resident_bytes(), client_bytes: AtomicU64::new(0), last: Mutex::default() }
     }
 
     /// Memory of the data and, as in Redis, of the program. Resident memory beyond it is fragmentation. Without the
@@ -97,7 +93,7 @@ impl MemoryHeadroom {
         let before_bytes = if is_new { limit_bytes / RESERVED_INITIAL_DIVISOR } else { kept_bytes };
         // Clients may take their unused reserve at any moment, so the other part must not shrink for it.
         let grown_bytes =
-            process::resident_bytes().saturating_sub(self.baseline_bytes) + (client_bytes - needed_bytes);
+            OS.resident_bytes().saturating_sub(self.baseline_bytes) + (client_bytes - needed_bytes);
         let free_bytes = limit_bytes.saturating_sub(before_bytes).saturating_sub(keyspace.counted_bytes());
         // Large values cause evictions while more than that part is free.
         let evicted = removals.evicted.saturating_sub(std::mem::replace(&mut last.evicted, removals.evicted));

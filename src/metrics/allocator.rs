@@ -5,6 +5,8 @@
 use tikv_jemalloc_ctl::stats_print::{Options, stats_print};
 use tikv_jemalloc_ctl::{Access, AsName, arenas, epoch, stats};
 
+use crate::base::os::{OS, OperatingSystem};
+
 /// Memory in bytes at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AllocatorBytes {
@@ -57,7 +59,7 @@ pub enum PageRelease {
 /// Sets when freed pages return to the system, unless `MALLOC_CONF` is set.
 pub fn set_page_release(release: PageRelease) {
     let decay_ms = if release == PageRelease::Delayed { FREED_PAGES_MS } else { 0 };
-    if std::env::var_os("MALLOC_CONF").is_some() {
+    if std::env::var_os(OS.allocator_variable()).is_some() {
         return;
     }
     let arenas = 0..arenas::narenas::read().unwrap_or(0);

@@ -4,11 +4,11 @@
 //! [`text`](crate::metrics::text) appends what that crate cannot express: the workers' histograms, seconds
 //! with fractions, and series that can disappear. No recorder is installed globally, and no command calls this module.
 
+use crate::base::os::CpuSeconds;
 use crate::metrics::catalog::{self, Kind, METRICS, Metric};
 use crate::metrics::counters::CounterSample;
 use crate::metrics::histogram::Distribution;
 use crate::metrics::prefixes::{self, PrefixSample};
-use crate::metrics::process::CpuSeconds;
 use crate::metrics::text::{TextPage, sorted};
 use crate::metrics::workers::{Totals, WorkerStats};
 use metrics::{Key, Label, Level, Metadata, Recorder};

@@ -7,7 +7,7 @@
 //! - [`counters`]: groups of counters that know their metrics
 //! - [`exporter`], [`text`]: render the page from a sample
 //! - [`prefixes`]: the series of the prefix rules
-//! - [`process`], [`allocator`]: numbers from `/proc` and jemalloc
+//! - [`allocator`]: numbers from jemalloc
 //!
 //! Sums are computed on request. No recorder is installed globally.
 
@@ -18,6 +18,5 @@ pub mod errors;
 pub mod exporter;
 pub mod histogram;
 pub mod prefixes;
-pub mod process;
 pub mod text;
 pub mod workers;

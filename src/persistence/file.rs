@@ -6,9 +6,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use rustix::fs::{Advice, fadvise};
 
 use crate::base::file::{create, sync_directory_of, with_suffix};
+use crate::base::os::{OS, OperatingSystem};
 use crate::config::types::human_memory;
 use crate::hub::Hub;
 use crate::hub::persistence::SavePace;
@@ -63,8 +63,7 @@ impl Write for ReplacingFile {
         if self.pace == SavePace::Background && self.unsynced_bytes >= SYNC_BYTES {
             self.unsynced_bytes = 0;
             self.file.sync_data()?;
-            // This is only a hint.
-            let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
+            OS.drop_cached_pages(&self.file);
         }
         Ok(written)
     }

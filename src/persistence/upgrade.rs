@@ -4,6 +4,8 @@
 //! the settings that commands have changed, and a snapshot. They come through a socket that is its standard input, the
 //! last two as files in memory (memfd). Connections close, and new ones wait in the backlog for the time of the
 //! snapshot. If the new program cannot start, the running one restarts in the same way.
+//!
+//! It needs Linux.
 
 use std::env;
 use std::ffi::OsString;
@@ -18,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
-use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
@@ -26,8 +28,8 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
 
-use crate::base::file;
 use crate::base::format::FormatLevels;
+use crate::base::os::{OS, OperatingSystem};
 use crate::base::rules::definition::print_lines;
 use crate::base::version::LARDER_VERSION;
 use crate::command::acl::sources::LocalUsers;
@@ -37,7 +39,6 @@ use crate::config::types::human_memory;
 use crate::config::{container, param};
 use crate::hub::Hub;
 use crate::hub::persistence::{Ending, Restriction};
-use crate::metrics::process;
 use crate::persistence::save::{SaveOptions, write_snapshot};
 
 /// Descriptors that one message can pass on Linux.
@@ -47,8 +48,6 @@ const WITH_SNAPSHOT: u8 = b'S';
 const WITHOUT_SNAPSHOT: u8 = b'-';
 /// Longest message. The reason of a failed upgrade follows its first byte.
 const MESSAGE_BYTES_MAX: usize = 1024;
-/// The running program, even if its file was replaced or deleted.
-const RUNNING_PROGRAM: &str = "/proc/self/exe";
 
 /// The command line that has started this process.
 #[derive(Clone, Debug)]
@@ -59,7 +58,7 @@ pub struct Program {
 
 /// The settings that the configuration of the new program may lack.
 #[derive(Serialize, Deserialize)]
-struct Settings {
+pub struct Settings {
     parameters: Vec<ChangedParameter>,
     users: LocalUsers,
     primary: Option<ChangedPrimary>,
@@ -104,6 +103,7 @@ impl Program {
     /// # Errors
     /// The reason why the server goes on as it is.
     pub fn plan_upgrade(&self, hub: &Hub) -> anyhow::Result<(Ending, String)> {
+        OS.running_program()?;
         if hub.persistence.has(Restriction::Loading) || hub.shutdown_signal.requested().is_some() {
             bail!("the server is loading or shutting down");
         }
@@ -114,7 +114,7 @@ impl Program {
         }
         let needed = hub.keyspace.used_bytes();
         let has_dir = !hub.config.load().dir.is_empty();
-        let free = container::free_memory_bytes(process::resident_bytes()).unwrap_or(u64::MAX);
+        let free = container::free_memory_bytes().unwrap_or(u64::MAX);
         let memory = format!(
             "the snapshot needs up to {} of memory, and {} is free",
             human_memory(needed),
@@ -204,7 +204,7 @@ impl Program {
         let failure = format!("cannot start {}: {}", self.path.display(), execute(&self.path, ""));
         error!("{failure}; restarting the running program instead");
         on_failure();
-        execute(Path::new(RUNNING_PROGRAM), &failure)
+        OS.running_program().map_or_else(|error| error, |running| execute(running, &failure))
     }
 }
 
@@ -213,7 +213,7 @@ fn save_settings(hub: &Hub) -> io::Result<File> {
     let primary = (address != hub.config.load().replicaof.0).then_some(ChangedPrimary { address });
     let settings =
         Settings { parameters: hub.config.changed_parameters(), users: LocalUsers::of(hub), primary };
-    let mut file = File::from(memfd_create("larder-settings", MemfdFlags::CLOEXEC)?);
+    let mut file = OS.memory_file("larder-settings")?;
     file.write_all(&postcard::to_allocvec(&settings).map_err(io::Error::other)?)?;
     // The rules follow as text, so a release without rules reads and writes the same file.
     file.write_all(hub.rules.of_commands(|present| print_lines(&present.rules)).as_bytes())?;
@@ -276,20 +276,23 @@ pub fn inherit() -> anyhow::Result<Inherited> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut message = [0; MESSAGE_BYTES_MAX];
     let mut control = RecvAncillaryBuffer::new(&mut space);
-    let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
+    let flags = RecvFlags::DONTWAIT;
     let receive = |_| recvmsg(io::stdin(), &mut [IoSliceMut::new(&mut message)], &mut control, flags).ok();
     let length = env::var_os(UPGRADE_VARIABLE).and_then(receive).map_or(0, |received| received.bytes);
     let Some((&kind, failure)) = message[..length].split_first() else { return Ok(Inherited::default()) };
     let failure = (!failure.is_empty()).then(|| String::from_utf8_lossy(failure).into_owned());
     if failure.is_some() {
-        // The kernel has named the process "exe". The name matters only to tools such as `pkill`.
-        let _ = file::append(Path::new("/proc/self/comm")).and_then(|mut name| name.write_all(b"larder"));
+        OS.set_process_name("larder");
     }
     let mut descriptors: Vec<OwnedFd> = Vec::new();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(received) = message {
             descriptors.extend(received);
         }
+    }
+    for descriptor in &descriptors {
+        fcntl_setfd(descriptor, FdFlags::CLOEXEC)
+            .context("cannot keep the sockets of the earlier program")?;
     }
     let (Settings { parameters, users, primary }, rules) =
         load_settings(descriptors.pop()).context("cannot read the settings of the earlier program")?;
@@ -300,7 +303,7 @@ pub fn inherit() -> anyhow::Result<Inherited> {
 
 /// Writes a snapshot to a file without a name, in memory.
 pub fn save_in_memory(hub: &Hub, options: SaveOptions<'_>) -> io::Result<File> {
-    let file = File::from(memfd_create("larder-snapshot", MemfdFlags::CLOEXEC)?);
+    let file = OS.memory_file("larder-snapshot")?;
     let saved = write_snapshot(hub, &file, options)?;
     info!("passing {} keys ({}) on to the new program", saved.keys, human_memory(saved.bytes));
     Ok(file)

@@ -2,6 +2,7 @@
 
 use crate::support::server::{Server, reserve_port, wait_until};
 use crate::support::{http, tool};
+use larder::base::os::CpuSeconds;
 use larder::base::rules::counts::{COST_BUCKETS, RuleCounts};
 use larder::base::rules::definition::RuleScope;
 use larder::hub::cluster::counters::{ClusterCounters, GatewayCounters};
@@ -13,7 +14,6 @@ use larder::metrics::exporter::{
     TrackingSample, WorkerSample,
 };
 use larder::metrics::prefixes::PrefixSample;
-use larder::metrics::process::CpuSeconds;
 use larder::metrics::workers::{Totals, WorkerStats};
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -6,6 +6,7 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
+use crate::base::os::{OS, OperatingSystem};
 use crate::command::admin::introspect::help_row;
 use crate::command::core::context::Cx;
 use crate::command::core::options::Options;
@@ -15,7 +16,6 @@ use crate::command::core::spec::key_spec::{KeySpec, RO};
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::hub::clients::Client;
 use crate::metrics::allocator::{self, AllocatorBytes};
-use crate::metrics::process;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -129,7 +129,7 @@ impl MemoryTotals {
         let mut sums = Self {
             used: hub.keyspace.counted_bytes(),
             peak: hub.keyspace.peak_bytes(),
-            resident: process::resident_bytes(),
+            resident: OS.resident_bytes(),
             allocator: allocator::bytes(),
             buffers: clients.iter().map(|client| buffer_bytes(client)).sum(),
             backlog: 0,

@@ -43,10 +43,10 @@ use types::{Proposal, Raft, RaftRuntime};
 
 pub use crate::peer::raft::reconfigure::ReconfigureOutcome;
 pub use crate::peer::raft::state_file::{
-    STATE_FILE, StateFileError, check as check_state_file, check_body as check_state_body,
+    STATE_FILE, StateFileError, StoredState, check as check_state_file, check_body as check_state_body,
 };
 pub use error::ConsensusError;
-pub use network::{RaftTransport, TransportFuture, check as check_message};
+pub use network::{RaftMessage, RaftReply, RaftTransport, TransportFuture, check as check_message};
 pub use status::RaftStatus;
 pub use storage::{RaftStorage, WriteMode};
 

@@ -43,7 +43,7 @@ pub trait RaftTransport: Send + Sync + 'static {
 
 /// A request with its sender, receiver and generation.
 #[derive(Serialize, Deserialize)]
-pub(super) struct RaftMessage {
+pub struct RaftMessage {
     /// Log entries and terms are comparable only within a generation.
     pub generation: Generation,
     pub from: NodeId,
@@ -53,7 +53,7 @@ pub(super) struct RaftMessage {
 
 /// A request to another voter.
 #[derive(Serialize, Deserialize)]
-pub(super) enum RaftRequest {
+pub enum RaftRequest {
     Append(AppendEntriesRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     Vote(VoteRequest<TypeConfig>),
@@ -63,7 +63,7 @@ pub(super) enum RaftRequest {
 
 /// Response to a [`RaftRequest`].
 #[derive(Serialize, Deserialize)]
-pub(super) enum RaftReply {
+pub enum RaftReply {
     Append(AppendEntriesResponse<TypeConfig>),
     Vote(VoteResponse<TypeConfig>),
     Snapshot(SnapshotResponse<TypeConfig>),

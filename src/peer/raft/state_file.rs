@@ -78,7 +78,7 @@ pub enum InvalidState {
 
 /// The slot table at a log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct StoredSnapshot {
+pub struct StoredSnapshot {
     /// The log entry, and the voters at that time.
     pub meta: SnapshotMeta,
     pub table: SlotTable,
@@ -86,7 +86,7 @@ pub(super) struct StoredSnapshot {
 
 /// Persistent state of a node. The entries of `log` are contiguous and start after `purged`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct StoredState {
+pub struct StoredState {
     /// The format level of the file, which is in its head.
     #[serde(skip)]
     pub level: u16,

@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use crate::base::limits::{PEER_BACKLOG, PEER_CONNECT_MS, PEER_KEEPALIVE_MS, PEER_PROBE_TIMEOUT_MS};
+use crate::base::os::{OS, OperatingSystem};
 
 /// A boxed future that can move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -29,7 +30,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> PeerStream for T {}
 pub fn into_tcp(stream: Box<dyn PeerStream>) -> io::Result<std::net::TcpStream> {
     let stream = downcast(stream)?;
     // A node reads no further requests while a script runs. That must not end the connection.
-    SockRef::from(&*stream).set_tcp_user_timeout(None)?;
+    OS.set_delivery_timeout(&SockRef::from(&*stream), None)?;
     stream.into_std()
 }
 
@@ -130,7 +131,6 @@ fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     let period = Duration::from_millis(PEER_KEEPALIVE_MS);
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(period).with_interval(period))?;
-    // Optional: some sandboxes do not support it.
-    let _ = socket.set_tcp_thin_linear_timeouts(true);
-    socket.set_tcp_user_timeout(Some(Duration::from_millis(PEER_PROBE_TIMEOUT_MS)))
+    OS.retransmit_evenly(&socket);
+    OS.set_delivery_timeout(&socket, Some(Duration::from_millis(PEER_PROBE_TIMEOUT_MS)))
 }

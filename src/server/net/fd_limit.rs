@@ -60,8 +60,38 @@ fn raise_limit(clients: u64, reserved: u64) -> u64 {
     // `None` means no limit.
     let Some(current) = current else { return clients };
     let wanted = clients.saturating_add(reserved).min(maximum.unwrap_or(u64::MAX));
-    let raised =
-        wanted > current && setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok();
-    let granted = if raised { wanted } else { current };
+    let set = |limit| setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum }).is_ok();
+    let granted = highest_granted(current, wanted, set);
     granted.saturating_sub(reserved).min(clients)
+}
+
+/// Sets the highest limit up to `wanted` that `set` accepts, and returns it. It never lowers `current`.
+///
+/// macOS reports no hard limit, but refuses a soft one above a value of its own. Its default is only 256.
+fn highest_granted(current: u64, wanted: u64, set: impl Fn(u64) -> bool) -> u64 {
+    let mut granted = current;
+    let mut highest_possible = wanted;
+    let mut next = wanted;
+    while granted < highest_possible {
+        if set(next) {
+            granted = next;
+        } else {
+            highest_possible = next - 1;
+        }
+        next = granted + (highest_possible - granted).div_ceil(2);
+    }
+    granted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::highest_granted;
+
+    #[test]
+    fn a_refused_limit_is_lowered_until_the_system_accepts_it() {
+        assert_eq!(highest_granted(256, 12_000, |limit| limit <= 10_240), 10_240);
+        assert_eq!(highest_granted(256, 12_000, |limit| limit == 12_000), 12_000);
+        assert_eq!(highest_granted(256, u64::MAX, |_| false), 256);
+        assert_eq!(highest_granted(1024, 500, |_| panic!("the limit is high enough")), 1024);
+    }
 }

@@ -1,6 +1,6 @@
 //! Calls and words that code must not use, with the alternative.
 
-use super::scan::{has_word, numbered, paths, test_items, word_positions};
+use super::scan::{has_word, numbered, paths, test_items, texts, word_positions};
 use super::{Source, assert_none, sources};
 use std::collections::BTreeSet;
 
@@ -93,6 +93,33 @@ const BANS: &[Ban] = &[
         instead: "use locks::without_locks, which checks slot ownership again, or with_reservation",
     },
     Ban {
+        words: &["postcard"],
+        within: &["src/"],
+        except: &[
+            "src/app/cluster_users.rs",
+            "src/cluster/saved_node.rs",
+            "src/cluster/slot_table/in_sync.rs",
+            "src/cluster/slot_table/mod.rs",
+            "src/cluster/slot_table/tests.rs",
+            "src/command/core/link.rs",
+            "src/command/scripting/function/shared.rs",
+            "src/peer/control/bootstrap_files.rs",
+            "src/peer/control/controller.rs",
+            "src/peer/control/recovery.rs",
+            "src/peer/dispatch.rs",
+            "src/peer/node.rs",
+            "src/peer/raft/network.rs",
+            "src/peer/raft/state_file.rs",
+            "src/peer/raft/storage.rs",
+            "src/peer/reports.rs",
+            "src/peer/rpc/message.rs",
+            "src/peer/table_client.rs",
+            "src/peer/transport/frame.rs",
+            "src/persistence/upgrade.rs",
+        ],
+        instead: "an encoded type needs samples in tests/persistence/formats, and then an exception here",
+    },
+    Ban {
         words: &["spec.name", "full_name =="],
         within: &["src/"],
         except: &["src/command/core/registry.rs"],
@@ -113,6 +140,26 @@ const FILE_CREATION: &[&str] = &[
     "create_dir_all",
 ];
 
+/// The folder that may name an operating system.
+const OS_FOLDER: &str = "src/base/os/";
+/// Conditions on the operating system, and calls that not every system has.
+const OS_WORDS: &[&str] = &[
+    "target_os",
+    "target_vendor",
+    "target_env",
+    "os::linux",
+    "os::macos",
+    "libc",
+    "nix",
+    "sysinfo",
+    "Boottime",
+    "memfd_create",
+    "fadvise",
+    "set_tcp_user_timeout",
+];
+/// Paths that only Linux has.
+const OS_PATHS: &[&str] = &["/proc", "/sys", "/dev/shm"];
+
 /// Marks of unfinished work, banned in comments, too. They are split, or this file would contain them.
 const UNFINISHED: &[&str] = &[concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X:")];
 
@@ -126,6 +173,12 @@ fn banned_words_are_not_used() {
 fn one_module_creates_all_files() {
     let found = sources().iter().flat_map(file_faults).collect();
     assert_none("create files and directories with base::file:", found);
+}
+
+#[test]
+fn one_module_knows_the_operating_system() {
+    let found = sources().iter().flat_map(os_faults).collect();
+    assert_none("add a method to base::os, so that the program still works on macOS:", found);
 }
 
 #[test]
@@ -149,6 +202,13 @@ fn violations_are_found() {
     let files = |text: &str| file_faults(&Source::new("src/hub/a.rs", text)).len();
     assert_eq!(files("fn f() { File::create(path); }"), 1);
     assert_eq!(files("#[cfg(test)]\nmod tests { fn f() { fs::write(path, text); } }"), 0);
+    let systems = |path: &str, text: &str| os_faults(&Source::new(path, text)).len();
+    assert_eq!(
+        systems("src/hub/a.rs", "#[cfg(target_os = \"linux\")]\nfn f() { read(\"/proc/self/stat\"); }"),
+        2
+    );
+    assert_eq!(systems("src/hub/a.rs", "// As in /proc.\nfn f() { read(\"/system/a/proc\"); }"), 0);
+    assert_eq!(systems("src/base/os/linux.rs", "fn f() { read(\"/sys/fs\"); }"), 0);
     assert_eq!(unfinished_faults(&Source::new("src/a.rs", &format!("// {}: later", UNFINISHED[0]))).len(), 1);
 }
 
@@ -185,6 +245,25 @@ fn file_faults(source: &Source) -> Vec<String> {
                 found.push(format!("{path}:{} {word}", source.code[..at].matches('\n').count() + 1));
             }
         }
+    }
+    found
+}
+
+/// Uses of [`OS_WORDS`] in the code of the program, and of [`OS_PATHS`] in its strings.
+fn os_faults(source: &Source) -> Vec<String> {
+    let path = &source.path;
+    if !path.starts_with("src/") || path.starts_with(OS_FOLDER) {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    for (line, code) in numbered(&source.code) {
+        found.extend(
+            OS_WORDS.iter().filter(|word| has_word(code, word)).map(|word| format!("{path}:{line} {word}")),
+        );
+    }
+    for string in texts(&source.text).iter().filter(|text| !text.is_comment) {
+        let named = OS_PATHS.iter().filter(|name| has_word(&string.text, name));
+        found.extend(named.map(|name| format!("{path}:{} {name}", string.line)));
     }
     found
 }

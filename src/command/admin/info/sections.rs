@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::base::os::{OS, OperatingSystem};
 use crate::base::version::{LARDER_COMMIT, LARDER_VERSION, REDIS_VERSION};
 use crate::command::admin::info::{InfoContext, InfoText};
 use crate::command::cache::rule_effects;
@@ -13,9 +14,9 @@ use crate::config::types::human_memory as human;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, flag};
 use crate::hub::pubsub::SubscriptionKind;
+use crate::metrics::allocator;
 use crate::metrics::counters::CounterSample;
 use crate::metrics::errors::ErrorCounts;
-use crate::metrics::{allocator, process};
 
 pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
@@ -32,7 +33,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     text.field("redis_mode", if clustered { "cluster" } else { "standalone" });
     text.field("os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     text.field("arch_bits", usize::BITS);
-    text.field("multiplexing_api", "epoll");
+    text.field("multiplexing_api", OS.multiplexing_api());
     text.field("process_id", std::process::id());
     text.field("run_id", &hub.process.run_id);
     text.field("tcp_port", if by_gateway { config.gateway_port } else { config.port });
@@ -128,7 +129,7 @@ pub(super) fn memory(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let hub = context.cx.hub;
     let keyspace = &hub.keyspace;
     let used = keyspace.counted_bytes();
-    let resident = process::resident_bytes();
+    let resident = OS.resident_bytes();
     let mut overhead = 0u64;
     let mut entries = 0u64;
     let mut log = 0u64;
@@ -236,7 +237,7 @@ pub(super) fn stats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
 }
 
 pub(super) fn cpu(text: &mut InfoText, _: &mut InfoContext<'_, '_>) {
-    let cpu = process::cpu_seconds();
+    let cpu = OS.cpu_seconds();
     text.field("used_cpu_sys", format_args!("{:.6}", cpu.system));
     text.field("used_cpu_user", format_args!("{:.6}", cpu.user));
     text.field("used_cpu_sys_children", "0.000000");

@@ -22,7 +22,7 @@ use crate::script::functions::header;
 
 /// A library in the slot table.
 #[derive(Serialize, Deserialize)]
-struct StoredLibrary {
+pub struct StoredLibrary {
     source: Box<[u8]>,
     functions: Vec<Function>,
 }

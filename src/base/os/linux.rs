@@ -1,0 +1,206 @@
+//! Linux: numbers from `/proc` and from cgroups v1 and v2, and the system calls that only Linux has.
+
+use std::fs::{File, read_to_string};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{Advice, MemfdFlags, fadvise, memfd_create};
+use rustix::time::ClockId;
+use socket2::Socket;
+
+use crate::base::file;
+use crate::base::os::{CpuSeconds, OperatingSystem, count_fds};
+
+/// Values above this mean "no limit": cgroup v1 expresses that as a huge page-rounded number.
+const UNLIMITED_BYTES: u64 = 1 << 60;
+/// Unit of CPU time in `/proc`; 100 on every Linux that Rust supports.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// The system for production.
+#[derive(Clone, Copy, Debug)]
+pub struct Linux;
+
+impl OperatingSystem for Linux {
+    #[inline]
+    fn boot_clock(&self) -> ClockId {
+        ClockId::Boottime
+    }
+
+    fn multiplexing_api(&self) -> &'static str {
+        "epoll"
+    }
+
+    fn allocator_variable(&self) -> &'static str {
+        "MALLOC_CONF"
+    }
+
+    fn machine_name(&self) -> String {
+        read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+    }
+
+    fn physical_bytes(&self) -> Option<u64> {
+        field_bytes(&read_to_string("/proc/meminfo").ok()?, "MemTotal:")
+    }
+
+    fn available_bytes(&self) -> Option<u64> {
+        field_bytes(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:")
+    }
+
+    fn memory_limit_bytes(&self) -> Option<u64> {
+        cgroup_limit_bytes(Path::new("/proc/self/cgroup"), Path::new("/sys/fs/cgroup"))
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        read_to_string("/proc/self/status").ok().and_then(|text| field_bytes(&text, "VmRSS:")).unwrap_or(0)
+    }
+
+    fn cpu_seconds(&self) -> CpuSeconds {
+        read_to_string("/proc/self/stat").ok().and_then(|text| cpu_of(&text)).unwrap_or_default()
+    }
+
+    fn open_fds(&self) -> u64 {
+        count_fds("/proc/self/fd")
+    }
+
+    fn drop_cached_pages(&self, file: &File) {
+        let _ = fadvise(file, 0, None, Advice::DontNeed);
+    }
+
+    fn retransmit_evenly(&self, socket: &Socket) {
+        // Some sandboxes do not support it.
+        let _ = socket.set_tcp_thin_linear_timeouts(true);
+    }
+
+    fn set_delivery_timeout(&self, socket: &Socket, limit: Option<Duration>) -> io::Result<()> {
+        socket.set_tcp_user_timeout(limit)
+    }
+
+    fn running_program(&self) -> io::Result<&'static Path> {
+        Ok(Path::new("/proc/self/exe"))
+    }
+
+    fn memory_file(&self, name: &str) -> io::Result<File> {
+        Ok(memfd_create(name, MemfdFlags::CLOEXEC)?.into())
+    }
+
+    fn set_process_name(&self, name: &str) {
+        // After a failure the process keeps the name "exe", which matters only to such tools.
+        let _ =
+            file::append(Path::new("/proc/self/comm")).and_then(|mut comm| comm.write_all(name.as_bytes()));
+    }
+}
+
+/// The smallest memory limit from the process's cgroup up to the root.
+/// `membership` is the path of `/proc/self/cgroup`, `mount` that of the cgroup file systems.
+fn cgroup_limit_bytes(membership: &Path, mount: &Path) -> Option<u64> {
+    let text = read_to_string(membership).ok()?;
+    let mut tightest: Option<u64> = None;
+    for line in text.lines() {
+        let mut fields = line.splitn(3, ':');
+        let (Some(_), Some(controllers), Some(path)) = (fields.next(), fields.next(), fields.next()) else {
+            continue;
+        };
+        let (root, file) = if controllers.is_empty() {
+            (mount.to_path_buf(), "memory.max")
+        } else if controllers.split(',').any(|name| name == "memory") {
+            (mount.join("memory"), "memory.limit_in_bytes")
+        } else {
+            continue;
+        };
+        if let Some(limit) = limit_on_path(&root, path, file) {
+            tightest = Some(tightest.map_or(limit, |known| known.min(limit)));
+        }
+    }
+    tightest
+}
+
+/// The smallest limit in `file`, from the cgroup at `path` up to the root.
+/// Inside a container, `path` may name host directories that are not mounted; then only the root's file is read.
+fn limit_on_path(root: &Path, path: &str, file: &str) -> Option<u64> {
+    let mut directory = PathBuf::from(path.trim_start_matches('/'));
+    let mut tightest: Option<u64> = None;
+    loop {
+        let limit = read_to_string(root.join(&directory).join(file))
+            .ok()
+            .and_then(|text| text.trim().parse::<u64>().ok())
+            .filter(|&bytes| bytes < UNLIMITED_BYTES);
+        if let Some(limit) = limit {
+            tightest = Some(tightest.map_or(limit, |known| known.min(limit)));
+        }
+        if !directory.pop() {
+            return tightest;
+        }
+    }
+}
+
+/// The size in a line such as `MemTotal:  2048 kB`.
+fn field_bytes(text: &str, field: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
+    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    kib.checked_mul(1024)
+}
+
+fn cpu_of(stat: &str) -> Option<CpuSeconds> {
+    // The program's name is in parentheses and may contain anything; numeric fields follow it.
+    let fields = stat.rsplit_once(')')?.1;
+    let mut times = fields.split_whitespace().skip(11).map(|field| field.parse::<f64>().ok());
+    let user = times.next()??;
+    let system = times.next()??;
+    Some(CpuSeconds { user: user / TICKS_PER_SECOND, system: system / TICKS_PER_SECOND })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::{CpuSeconds, cgroup_limit_bytes, cpu_of, field_bytes};
+
+    fn limit(membership: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        for (path, text) in files {
+            let path = folder.path().join(path);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("folders");
+            fs::write(path, text).expect("a file");
+        }
+        let list = folder.path().join("self");
+        fs::write(&list, membership).expect("the membership file");
+        cgroup_limit_bytes(&list, folder.path())
+    }
+
+    #[test]
+    fn cgroup_v2_uses_the_smallest_limit() {
+        let files = [("a/memory.max", "536870912\n"), ("a/b/memory.max", "max\n")];
+        assert_eq!(limit("0::/a/b\n", &files), Some(536_870_912));
+    }
+
+    #[test]
+    fn a_container_sees_only_the_root() {
+        let files = [("memory.max", "1048576\n")];
+        assert_eq!(limit("0::/docker/abc\n", &files), Some(1_048_576));
+    }
+
+    #[test]
+    fn cgroup_v1_has_its_own_file_and_value_for_no_limit() {
+        let limited = [("memory/pod/memory.limit_in_bytes", "2097152\n")];
+        assert_eq!(limit("5:cpu,cpuacct:/pod\n4:memory:/pod\n", &limited), Some(2_097_152));
+        let unlimited = [("memory/memory.limit_in_bytes", "9223372036854771712\n")];
+        assert_eq!(limit("4:memory:/\n", &unlimited), None);
+    }
+
+    #[test]
+    fn invalid_files_mean_no_limit() {
+        assert_eq!(limit("", &[]), None);
+        assert_eq!(limit("garbage\n0::/\n", &[("memory.max", "zzz")]), None);
+    }
+
+    #[test]
+    fn proc_files_are_parsed() {
+        assert_eq!(field_bytes("VmPeak:\t  9 kB\nVmRSS:\t    2048 kB\n", "VmRSS:"), Some(2 << 20));
+        assert_eq!(field_bytes("MemTotal: many\n", "MemTotal:"), None);
+        assert_eq!(field_bytes("nothing", "VmRSS:"), None);
+        let stat = "7 (a) b)) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 1 0 100 1000 200";
+        assert_eq!(cpu_of(stat), Some(CpuSeconds { user: 2.5, system: 0.5 }));
+        assert_eq!(cpu_of("7 (a"), None);
+    }
+}

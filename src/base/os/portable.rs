@@ -1,0 +1,99 @@
+//! macOS, by calls of POSIX and by the crate sysinfo.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::{TimeVal, TimeValLike};
+use rustix::time::ClockId;
+use socket2::Socket;
+use sysinfo::{MemoryRefreshKind, Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
+
+use crate::base::os::{CpuSeconds, OperatingSystem, count_fds};
+
+/// A system without the extensions of Linux.
+#[derive(Clone, Copy, Debug)]
+pub struct Portable;
+
+impl OperatingSystem for Portable {
+    /// On macOS this clock counts sleep, unlike the one behind Rust's `Instant`.
+    #[inline]
+    fn boot_clock(&self) -> ClockId {
+        ClockId::Monotonic
+    }
+
+    fn multiplexing_api(&self) -> &'static str {
+        "kqueue"
+    }
+
+    /// On macOS all names of jemalloc have a prefix.
+    fn allocator_variable(&self) -> &'static str {
+        "_RJEM_MALLOC_CONF"
+    }
+
+    fn machine_name(&self) -> String {
+        System::host_name().unwrap_or_default()
+    }
+
+    fn physical_bytes(&self) -> Option<u64> {
+        Some(with_memory().total_memory()).filter(|bytes| *bytes > 0)
+    }
+
+    fn available_bytes(&self) -> Option<u64> {
+        Some(with_memory().available_memory()).filter(|bytes| *bytes > 0)
+    }
+
+    fn memory_limit_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        let own = Pid::from_u32(std::process::id());
+        let only_memory = ProcessRefreshKind::nothing().without_tasks().with_memory();
+        let mut system = System::new();
+        system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, only_memory);
+        system.process(own).map_or(0, Process::memory)
+    }
+
+    fn cpu_seconds(&self) -> CpuSeconds {
+        let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return CpuSeconds::default() };
+        let seconds = |time: TimeVal| time.num_microseconds() as f64 / 1e6;
+        CpuSeconds { user: seconds(usage.user_time()), system: seconds(usage.system_time()) }
+    }
+
+    fn open_fds(&self) -> u64 {
+        count_fds("/dev/fd")
+    }
+
+    fn drop_cached_pages(&self, _: &File) {}
+
+    fn retransmit_evenly(&self, _: &Socket) {}
+
+    fn set_delivery_timeout(&self, _: &Socket, _: Option<Duration>) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn running_program(&self) -> io::Result<&'static Path> {
+        Err(no_upgrade())
+    }
+
+    fn memory_file(&self, _: &str) -> io::Result<File> {
+        Err(no_upgrade())
+    }
+
+    fn set_process_name(&self, _: &str) {}
+}
+
+/// sysinfo's view of the machine, with the sizes of its memory.
+fn with_memory() -> System {
+    let mut system = System::new();
+    system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
+    system
+}
+
+fn no_upgrade() -> io::Error {
+    let text = "an upgrade in place needs Linux; restart the server instead, with --dir to keep its keys";
+    io::Error::new(io::ErrorKind::Unsupported, text)
+}
