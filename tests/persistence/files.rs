@@ -132,11 +132,20 @@ fn only_loaded_keys_are_served_during_a_load() {
     assert!(slot_of(b"b") < slot_of(b"c") && slot_of(b"c") < slot_of(b"a") && !fails("SET a 1"));
     hub.persistence.begin_load(1_000, 0);
     hub.persistence.set_loaded_slots(slot_of(b"c").number());
-    for line in ["PING", "INFO", "GET b", "SET b 1", "GET a", "MGET a b"] {
+    for line in ["INFO", "GET b", "SET b 1", "GET a", "MGET a b"] {
         assert!(!fails(line), "{line}");
     }
-    let refused =
-        ["GET c", "SET c 1", "DEL a", "MGET b c", "DBSIZE", "FLUSHALL", "SORT b BY *", "EVAL return 1 b"];
+    let refused = [
+        "PING",
+        "GET c",
+        "SET c 1",
+        "DEL a",
+        "MGET b c",
+        "DBSIZE",
+        "FLUSHALL",
+        "SORT b BY *",
+        "EVAL return 1 b",
+    ];
     for line in &refused {
         assert!(fails(line), "{line}");
     }
@@ -145,7 +154,7 @@ fn only_loaded_keys_are_served_during_a_load() {
             .is_err_and(|reason| reason.0.starts_with("loading the snapshot: 0 %"))
     );
     hub.persistence.set(Restriction::Loading, false);
-    assert!(!fails("GET c") && !fails("DBSIZE"));
+    assert!(!fails("PING") && !fails("GET c") && !fails("DBSIZE"));
 }
 
 /// The seeds of the fuzz target have the encodings of old and new versions.

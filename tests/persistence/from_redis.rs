@@ -343,11 +343,11 @@ fn a_redis_conf_is_checked_line_by_line() {
     let checked = tool::run(Command::new(LARDER).args(["--check-config", &path]), b"").all();
     let lines: Vec<&str> = checked.lines().skip(1).map(|line| line.trim_start_matches(&path)).collect();
     assert!(
-        lines[0].starts_with(":3: appendonly")
-            && lines[1].starts_with(":5: pidfile")
-            && lines[2].starts_with(": 2 parameters"),
+        lines[0].starts_with(":5: pidfile is ignored")
+            && lines[1].starts_with(":3: appendonly: there is no append-only file")
+            && lines[2].starts_with(": correct"),
         "{checked}"
     );
     let converted = tool::run(Command::new(LARDER).args(["--import-config", &path]), b"").all();
-    assert!(converted.contains("save = \"900 1 60 100\""), "{converted}");
+    assert!(converted.contains("save = \"900 1 60 100 60 1\""), "{converted}");
 }

@@ -1,6 +1,7 @@
 //! Users, TLS, secrets and the bounds on hostile clients, with real processes.
 
 mod bounds;
+mod certificate_kinds;
 mod doubling;
 mod files;
 mod links;

@@ -358,3 +358,28 @@ fn the_configuration_defines_users() {
     );
     assert!(refused_start(&["--config", &new, "--aclfile", &new]).contains("cannot be combined"));
 }
+
+#[test]
+fn the_files_that_redis_and_valkey_save_are_loaded() {
+    for start in [Server::start_redis, Server::start_valkey] {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = crate::write(dir.path(), "users.acl", "");
+        let Some(other) = start(&["--aclfile", &path]) else { return };
+        let mut client = other.connect();
+        let commands = client.line("COMMAND LIST").items().iter().map(|name| name.text()).collect::<Vec<_>>();
+        let categories =
+            client.line("ACL CAT").items().iter().map(|name| format!("@{}", name.text())).collect();
+        // Each name gets a user of its own, because a later rule may replace an earlier one in the saved text.
+        for (number, name) in [commands, categories].concat().iter().enumerate() {
+            client.check(&format!("ACL SETUSER user-{number} on +{name}"), "OK");
+        }
+        client.check_all("ACL SETUSER app on >secret ~* +@all -failover -flushall => OK\nACL SAVE => OK");
+
+        let server = Server::start(&["--aclfile", &path]);
+        let mut client = server.connect();
+        assert!(client.line("ACL SETUSER app -flushal").to_string().contains("Unknown command"));
+        assert!(client.line("ACL SETUSER app db=1").to_string().contains("no rules for databases"));
+        client.check_all("AUTH app secret => OK\nSET key value => OK");
+        assert!(client.line("FLUSHALL").to_string().starts_with("-NOPERM"));
+    }
+}

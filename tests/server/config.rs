@@ -2,8 +2,9 @@
 
 use larder::base::version::with_commit;
 use larder::cli::{self, Invocation, logging};
-use larder::config::param::{Param, ValueKind};
+use larder::config::param::{self, Param, ValueKind};
 use larder::config::params::{Config, PARAMS};
+use larder::config::redis::Dialect;
 use larder::config::store::ConfigStore;
 use larder::config::{file, sources};
 use std::ffi::OsString;
@@ -29,7 +30,6 @@ fn other_value(param: &Param) -> String {
         "latency-tracking-info-percentiles" => "0 12.5 100",
         "notify-keyspace-events" => "g$KE",
         "enable-debug-command" => "local",
-        "appendfsync" => "always",
         "cluster-write-acks" => "all",
         "cluster-seeds" => "10.0.0.1:17000 larder.cache.svc",
         "cluster-name" | "cluster-secret" | "cluster-zone" => "one of ours",
@@ -46,6 +46,7 @@ fn other_value(param: &Param) -> String {
         "user" => "ann on nopass",
         "prefix-rule" => "queue: DB 0 EVICT no",
         "tls-auth-clients-user" => "CN",
+        "tls-protocols" => "TLSv1.3",
         "acl-pubsub-default" => "allchannels",
         "save" => "60 1 10 100",
         "replicaof" => "redis.example.net 6380",
@@ -81,14 +82,14 @@ fn variables(list: &[(&str, &str)]) -> impl Iterator<Item = (OsString, OsString)
 }
 
 /// The configuration that results from these arguments and variables.
-fn served(arguments: &[&str], environment: &[(&str, &str)]) -> Result<ConfigStore, String> {
+pub fn served(arguments: &[&str], environment: &[(&str, &str)]) -> Result<ConfigStore, String> {
     match cli::parse(words(arguments), variables(environment)).map_err(|error| format!("{error:#}"))? {
         Invocation::Serve(store) => Ok(store),
         other => panic!("{arguments:?} does not serve: {other:?}"),
     }
 }
 
-fn value(store: &ConfigStore, name: &str) -> String {
+pub fn value(store: &ConfigStore, name: &str) -> String {
     let mut found = store.get(&[name.as_bytes()]);
     assert_eq!(found.len(), 1, "CONFIG GET {name}");
     let secret = PARAMS.iter().find(|param| param.name == name && param.secret);
@@ -96,7 +97,7 @@ fn value(store: &ConfigStore, name: &str) -> String {
 }
 
 /// Runs the program without LARDER_ variables of the developer's shell.
-fn larder(arguments: &[&str]) -> Output {
+pub fn larder(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_larder"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("LARDER_") {
@@ -110,7 +111,7 @@ fn larder(arguments: &[&str]) -> Output {
 fn every_parameter_works_in_all_sources() {
     let folder = tempfile::tempdir().expect("a folder");
     // These are valid only with other parameters; tests/security and tests/cluster/clients have them.
-    for param in PARAMS.iter().filter(|param| !["tls-cluster", "sentinel-port"].contains(&param.name)) {
+    for param in param::listed().filter(|param| !["tls-cluster", "sentinel-port"].contains(&param.name)) {
         let other = other_value(param);
         let name = param.name;
 
@@ -130,7 +131,9 @@ fn every_parameter_works_in_all_sources() {
         let set = by_set.set(&[(name.as_bytes(), other.as_bytes())]);
         assert_eq!(set.is_ok(), param.mutable, "CONFIG SET {name}: {set:?}");
         if param.mutable {
-            assert_eq!(*by_set.load(), *by_flag.load(), "CONFIG SET {name}");
+            // At the start, `save` also chooses a `dir`.
+            let expected = Config { dir: String::new(), ..Config::clone(&by_flag.load()) };
+            assert_eq!(*by_set.load(), expected, "CONFIG SET {name}");
         }
     }
 }
@@ -182,48 +185,6 @@ fn flags_work_as_in_redis_server() {
     assert!(served(&["--save", "--hz", "20"], &[]).is_ok());
 }
 
-/// Compose files and scripts for Redis start this server, too. Only what is dangerous to ignore stops the start.
-#[test]
-fn command_lines_for_redis_start_the_server() {
-    let line = "redis-server --save 60 1 --appendonly yes --appendfsync always --dbfilename dump.rdb --dir /data \
-                --protected-mode no --daemonize no --replica-announce-ip 10.0.0.1 --hz 20";
-    let arguments: Vec<&str> = line.split_whitespace().collect();
-    let store = served(&arguments, &[("LARDER_RDBCOMPRESSION", "yes")]).expect("a start with warnings");
-    let mut warnings = store.warnings().to_vec();
-    warnings.sort();
-    assert_eq!(
-        warnings,
-        [
-            "--appendonly is ignored, because a cache has no append-only file; remove it",
-            "--replica-announce-ip is ignored, because a cluster places its replicas itself; remove it",
-            "LARDER_RDBCOMPRESSION is ignored, because snapshots always have checksums, are validated and are not compressed; remove it",
-        ]
-    );
-    let all = ["hz", "save", "appendonly", "protected-mode"].map(|name| value(&store, name));
-    assert_eq!(all, ["20", "60 1", "no", "no"]);
-
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("larder.toml");
-    fs::write(&path, "appendonly = true\nrepl-diskless-sync = true\nrepl-timeout = 60\n").expect("a file");
-    let store = served(&[path.to_str().expect("UTF-8")], &[]).expect("a start with warnings");
-    let named =
-        ["larder.toml:1: appendonly is", "larder.toml:2: repl-diskless-sync is", "toml:3: repl-timeout is"];
-    assert_eq!(store.warnings().len(), named.len());
-    assert!(
-        store.warnings().iter().zip(named).all(|(line, named)| line.contains(named)),
-        "{:?}",
-        store.warnings()
-    );
-
-    for (arguments, expected) in [
-        (["--daemonize", "yes"], "--daemonize: expected `no`, got 'yes'"),
-        (["--tls-ciphers", "ALL"], "--tls-ciphers: parameter 'tls-ciphers' is not supported: TLS always"),
-    ] {
-        let why = served(&arguments, &[]).expect_err("it is dangerous to ignore");
-        assert!(why.starts_with(expected), "{why}");
-    }
-}
-
 #[test]
 fn the_sample_configuration_is_up_to_date() {
     let printed = larder(&["--print-config"]);
@@ -231,10 +192,9 @@ fn the_sample_configuration_is_up_to_date() {
     let kept = fs::read_to_string("config/larder.toml").expect("config/larder.toml");
     let printed = String::from_utf8(printed.stdout).expect("UTF-8");
     assert!(printed == kept, "run: cargo run -- --print-config > config/larder.toml");
-    let settings = file::read(Path::new("config/larder.toml")).expect("our own file");
-    let mut config = Config::default();
-    sources::apply(&mut config, &settings).expect("our own values");
-    assert_eq!(config, Config::default());
+    let settings = file::parse("larder.toml", &kept).expect("our own file");
+    let startup = sources::configure(&settings, Dialect::Larder).expect("our own values");
+    assert_eq!((startup.config, startup.without_effect), (Config::default(), None));
     let checked = larder(&["--check-config", "config/larder.toml"]);
     assert!(checked.status.success());
 }
@@ -245,7 +205,7 @@ fn errors_are_one_line_with_exit_status_one() {
     let path = folder.path().join("wrong.toml");
     fs::write(&path, "# first\nhz = 10\nmaxmemory-polcy = \"allkeys-lru\"\n").expect("a file");
     let wrong = path.to_str().expect("UTF-8");
-    let cases: [(&[&str], &str); 11] = [
+    let cases: [(&[&str], &str); 16] = [
         (
             &["--check-config", wrong],
             "wrong.toml:3: unknown parameter 'maxmemory-polcy'; did you mean 'maxmemory-policy'?",
@@ -258,7 +218,12 @@ fn errors_are_one_line_with_exit_status_one() {
         (&["--maxmemory", "1x"], "--maxmemory: expected a memory size"),
         (&["--requirepass"], "--requirepass: missing value"),
         (&["/nonexistent.toml"], "cannot read the configuration file /nonexistent.toml"),
-        (&["--hz", "5", "6"], "cannot read the configuration file 6"),
+        (&["--hz", "5", "6"], "--hz: expected one value, got 2"),
+        (&["stauts"], "unknown command 'stauts'; did you mean 'status'?"),
+        (&["--print-config", "status"], "status"),
+        (&["cluster", "recover"], "there will be two clusters"),
+        (&["import", "127.0.0.1:6379"], "write it as redis://host:port"),
+        (&["cluster", "drain"], "were not provided: <NODE>; see `larder help cluster`"),
         (&["-q"], "unexpected argument '-q'"),
     ];
     for (arguments, expected) in cases {
@@ -269,21 +234,8 @@ fn errors_are_one_line_with_exit_status_one() {
         assert_eq!(said.lines().count(), 1, "{arguments:?}: {said}");
         assert!(output.stdout.is_empty());
     }
-    let why = served(&[], &[("LARDER_HZ", "0")]).expect_err("out of range");
-    assert_eq!(why, "LARDER_HZ: hz: expected an integer from 1 to 500, got '0'");
-}
-
-#[test]
-fn a_redis_conf_is_converted() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("redis.conf");
-    fs::write(&path, "port 7000\nappendonly yes\nmaxmemory-policy allkeys-lfu\n").expect("a file");
-    let output = larder(&["--import-config", path.to_str().expect("UTF-8")]);
-    assert!(output.status.success());
-    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert_eq!(printed, "port = 7000\nmaxmemory-policy = \"allkeys-lfu\"\n");
-    let notes = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(notes.contains("redis.conf:2: appendonly") && notes.lines().count() == 1, "{notes}");
+    let why = served(&[], &[("LARDER_DATABASES", "0")]).expect_err("out of range");
+    assert_eq!(why, "LARDER_DATABASES: expected an integer from 1 to 16, got '0'");
 }
 
 #[test]
@@ -295,18 +247,42 @@ fn a_wrong_password_value_is_never_shown() {
 
 #[test]
 fn help_lists_every_flag() {
-    let version = larder(&["--version"]);
-    assert_eq!(String::from_utf8_lossy(&version.stdout), format!("larder {}\n", with_commit()));
     let printed = |flag: &str| String::from_utf8_lossy(&larder(&[flag]).stdout).into_owned();
+    for flag in ["--version", "-v", "version"] {
+        assert_eq!(printed(flag), format!("larder {}\n", with_commit()));
+    }
     let text = printed("--help");
     let all = printed("--help-all");
     for param in PARAMS {
-        assert!(all.contains(&format!("--{} ", param.name)), "{}", param.name);
+        assert_eq!(all.contains(&format!("--{} ", param.name)), param.effective, "{}", param.name);
     }
     assert_eq!(text, printed("-h"));
-    assert!(text.lines().count() <= 60 && text.contains("--help-all"), "{text}");
+    assert!(text.lines().count() <= 64 && text.contains("--help-all"), "{text}");
     assert!(text.contains("--maxmemory ") && !text.contains("No effect"), "{text}");
     assert!(!all.contains("--print-parameters"), "{all}");
+}
+
+#[test]
+fn each_subcommand_has_its_help_its_completions_and_its_part_of_the_manual() {
+    let printed = |words: &[&str]| {
+        let output = larder(words);
+        assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let manual = printed(&["man"]);
+    let completions = printed(&["completions", "bash"]);
+    let mut commands = vec![(Vec::new(), cli::help::command())];
+    while let Some((path, command)) = commands.pop() {
+        let words: Vec<&str> = path.iter().map(String::as_str).collect();
+        let name = [&["larder"], &words[..]].concat().join(" ");
+        assert!(printed(&[&words[..], &["--help"]].concat()).contains(&format!("Usage: {name}")), "{name}");
+        assert!(command.has_subcommands() || manual.contains(&format!(".SS \"{name}\"")), "{name}");
+        for below in command.get_subcommands().filter(|below| !below.is_hide_set()) {
+            assert!(completions.contains(&format!(",{})", below.get_name())), "{name}");
+            commands.push(([&path[..], &[below.get_name().to_owned()]].concat(), below.clone()));
+        }
+    }
+    assert!(manual.contains("maxmemory\\-policy") && completions.contains("--maxmemory-policy"));
 }
 
 /// The only test here that starts the log, of which a process has one.

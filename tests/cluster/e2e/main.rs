@@ -3,6 +3,7 @@
 mod acks;
 mod clock_skew;
 mod crashes_during_migration;
+mod demo;
 mod events;
 mod gateway;
 mod health;

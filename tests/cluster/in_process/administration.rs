@@ -139,7 +139,7 @@ fn the_state_of_a_node_follows_its_lease_at_once() {
 fn commands_on_a_standalone_server_name_the_next_step() {
     let server = Server::start(&[]);
     let said = refused(&larder_at(&server.port(), &["status"]));
-    assert!(said.contains("cluster support disabled; start the server with --cluster-enabled yes"), "{said}");
+    assert!(said.contains("cluster support disabled; `larder status` shows a single server"), "{said}");
 }
 
 #[test]
