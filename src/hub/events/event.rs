@@ -36,7 +36,7 @@ pub enum EventKind {
     Purged,
     /// A parameter, a rule or a user has changed.
     Changed,
-    /// The begin or the end of such a time.
+    /// The server has begun or ceased to evict keys soon after their write.
     EvictingYoungKeys,
     ClientCutOff,
 }
@@ -94,7 +94,7 @@ impl fmt::Display for Event {
 /// One bounded log from the events of several: each id once, the oldest first.
 pub fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
     let mut events: Vec<(usize, &Event)> = events.enumerate().collect();
-    // A node that has missed a slot table knows less, so the longest text of an id stays.
+    // Several nodes record the same event. One that has missed a slot table has fewer details, so the longest text stays.
     events.sort_by_key(|(_, event)| (Reverse(event.text.len()), event.at_ms));
     let mut ids = HashSet::new();
     events.retain(|&(_, event)| ids.insert(&event.id));

@@ -15,7 +15,7 @@ use crate::hub::events::event::{Event, EventKind};
 
 /// A rebalance in progress.
 struct Rebalance {
-    /// The latest epoch before it, which is the same for nodes that miss tables.
+    /// The latest epoch before the rebalance. It identifies the rebalance, also for a node that has missed some tables.
     id: u64,
     /// Unix time.
     began_ms: u64,
@@ -38,7 +38,7 @@ impl Default for SlotWatch {
 }
 
 impl SlotWatch {
-    /// Takes the count that a member has announced, unless its slots have changed since.
+    /// Records the number of keys that a member has announced, unless its slots have changed since then.
     pub fn note_keys(&mut self, table: &SlotTable, id: NodeId, count: KeyCount) {
         let ranges = || table.owned_ranges(id).filter(|range| !range.is_database());
         if ranges().map(|range| range.numbers().count() as u64).sum::<u64>() == count.slots {
@@ -48,7 +48,7 @@ impl SlotWatch {
         }
     }
 
-    /// Takes the first table of a sequence.
+    /// Starts from the first table that this process sees, which gives no events.
     pub fn start_at(&mut self, table: &SlotTable) {
         self.rebalance = None;
         self.has_missed_begin = !table.migrations().is_empty();
@@ -57,7 +57,7 @@ impl SlotWatch {
     /// The events between two tables. `now_ms` is the Unix time.
     pub fn changes(&mut self, before: &SlotTable, after: &SlotTable, now_ms: u64) -> Vec<Event> {
         let mut events = self.losses(before, after, now_ms);
-        // The targets of another table are outdated.
+        // Targets that were computed for another table are outdated.
         if after.is_placed() {
             events.extend(self.follow_rebalance(before, after, now_ms));
         }
@@ -121,7 +121,7 @@ impl SlotWatch {
         let mut parts = Vec::new();
         if !hash_slots.is_empty() || slots.is_empty() {
             let slots = counted(hash_slots.len() as u64, "slot");
-            // No keys may also mean that no count has arrived.
+            // An estimate of 0 is left out, because it may only mean that the owner has announced no count.
             parts.push(match keys.round() as u64 {
                 0 => slots,
                 keys => format!("{slots} with about {}", counted(two_digits(keys), "key")),

@@ -5,7 +5,7 @@
 
 use crate::base::text::{count, counted, duration};
 
-/// Keys with a shorter mean stay are young.
+/// Keys count as young if, on average, they are evicted sooner than this after their write.
 const YOUNG_MS: u64 = 60_000;
 /// The time for which young keys are evicted before an episode begins. A lower `maxmemory` alone begins none.
 const BEGIN_MS: u64 = 5_000;
@@ -39,7 +39,7 @@ impl Change {
     }
 }
 
-/// Samples with young keys.
+/// A run of consecutive samples in which young keys were evicted.
 #[derive(Clone, Copy, Debug)]
 struct Episode {
     first_ms: u64,

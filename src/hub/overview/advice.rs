@@ -105,7 +105,7 @@ fn describe(curve: &[CurvePoint; FACTORS.len()]) -> Vec<String> {
     let less = if difference(quarter) < DIFFERENCE_MIN {
         format!("A quarter of the memory, {}, would give the same hit ratio.", size(quarter.limit_bytes))
     } else {
-        // The first step that costs something is the one to know.
+        // The operator needs the smallest reduction of memory that lowers the hit ratio.
         let (near, far) =
             if difference(half) < DIFFERENCE_MIN { (half, quarter) } else { (three_quarters, half) };
         format!(

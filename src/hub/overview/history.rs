@@ -111,7 +111,7 @@ impl Recorder {
         let end = now_ms / step_ms;
         let known_end = self.series.end_step();
         if end.abs_diff(known_end) > steps_max || end + LAG_STEPS_MAX < known_end {
-            // The clock was set, so the recorded steps have no place any more.
+            // The system's clock was changed, so the recorded steps no longer fit its times.
             self.series = Series::zeros(self.resolution, end, 0);
             self.before = now.clone();
             return;

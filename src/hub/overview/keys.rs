@@ -64,7 +64,7 @@ impl KeyExaminer {
                 sums.add(entry);
             }
         }
-        // The measured keys count once, and not for all entries for which a sample stands.
+        // A sampled entry stands for many others. These keys were chosen on purpose, so each stands only for itself.
         hub.keyspace.sample_entries(&mut self.rng, |entry| {
             if entry.key.len() > KEY_MAX_BYTES || !measured.contains(&(entry.db, entry.key.into())) {
                 sums.add(entry);

@@ -20,7 +20,7 @@ use crate::hub::overview::report::Report;
 /// Processes that have ended or do not answer, whose last report is kept for its history and events.
 const FORMER_REPORTS_MAX: usize = 32;
 
-/// The things that the collecting node knows without the reports.
+/// The part of an overview that the collecting node knows without any report.
 pub struct OwnView<'a> {
     pub health: Health,
     pub connect: Connect,

@@ -7,7 +7,7 @@ use crate::cluster::slot_table::{Member, MembershipState, SlotRange, SlotTable};
 use crate::hub::overview::model::{Condition, DatabaseRow, NodeRow, SlotRun};
 use crate::hub::overview::report::Report;
 
-/// The knowledge from which the rows of the members are made.
+/// The inputs for the rows of the members.
 pub struct ClusterSources<'a> {
     pub table: &'a SlotTable,
     pub leader: Option<NodeId>,
@@ -72,7 +72,7 @@ pub fn member_row(member: &Member, sources: &ClusterSources<'_>) -> NodeRow {
     row
 }
 
-/// The thing for which a member with this many slots waits, as far as the slot table shows it.
+/// The reason why a member with this many slots waits, as far as the slot table shows it.
 fn awaited_by_table(member: &Member, slots: u32, sources: &ClusterSources<'_>) -> String {
     let Some(absence) = member.absence else {
         return match sources.table.slots_due_to(member.id).len() as u64 {

@@ -140,7 +140,7 @@ fn slow_commands(hub: &Hub, node: &str) -> Vec<SlowCommand> {
     commands
 }
 
-/// The condition of this node as it sees it, and the thing for which it waits.
+/// The condition of this node as it sees it, and the reason why it waits.
 fn condition(hub: &Hub) -> (Condition, String) {
     if let Some(progress) = hub.persistence.load_progress(hub.clock.wall_ms()) {
         return (Condition::Starting, format!("its keys ({progress})"));

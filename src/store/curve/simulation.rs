@@ -14,7 +14,7 @@ pub(super) const BYTES_PER_KEY: usize = TABLE_BYTES_PER_KEY + 5;
 const HASH_BOUND_MAX: u64 = u64::MAX / 32;
 /// A full table loses this part of its sample.
 const SHRINK_DIVISOR: u64 = 16;
-/// A sample is needlessly small if it takes less than this part of the table.
+/// A sample that fills less than this part of its table is less exact than it could be.
 const SPARSE_DIVISOR: usize = 8;
 /// An entry counts with at most this part of the memory. The real cache is far larger, and not emptied by one entry.
 const ENTRY_SHARE_DIVISOR: usize = 16;
@@ -85,7 +85,7 @@ impl Simulation {
         self.when_full.map(|(keys, _)| keys)
     }
 
-    /// The number of keys for which a sampled one stands.
+    /// The number of real keys that each sampled key represents.
     pub fn weight(&self) -> f64 {
         u64::MAX as f64 / self.hash_bound.max(1) as f64
     }
