@@ -13,7 +13,7 @@ use crate::support::tool::{self, Finished};
 const PREAMBLE: &str = r#"
 set -e
 new_key() { echo "-newkey ec -pkeyopt ec_paramgen_curve:$1 -nodes"; }
-openssl req -x509 $(new_key P-256) -subj /CN=localhost -keyout ca.key -out ca.cert
+openssl req -x509 $(new_key P-256) -subj /CN=authority -keyout ca.key -out ca.cert
 cat ca.cert ca.key > ca.pem
 echo basicConstraints=CA:FALSE > plain
 echo extendedKeyUsage=serverAuth > for-servers

@@ -140,7 +140,9 @@ fn certificates_are_replaced_while_a_connection_stays() {
             server.connect().line("INFO clients").text().contains("blocked_clients:1")
         });
         replace(1, "cert");
-        wait_until("the mismatch is reported", || server.output().contains("the key cannot be used with"));
+        wait_until("the mismatch is reported", || {
+            server.output().contains("this is not the key of the first certificate")
+        });
         assert!(refused_start(&old.server_flags("1")).contains("tls-key-file: "));
         replace(2, "key");
         replace(0, "ca");

@@ -150,6 +150,7 @@ fn a_subscription_prints_its_messages() {
 #[test]
 fn redirects_are_followed_only_with_the_flag() {
     let cluster = Cluster::start(2, &["--cluster-replicas", "0"]);
+    cluster.wait_ok();
     let address = cluster.address(0);
     let script: String = (0..20).map(|number| format!("SET key:{number} {number}\n")).collect();
     let run = |flags: &[&str]| {

@@ -102,7 +102,11 @@ impl AppendOnly {
     fn last_write(&self, dir: &Path) -> Option<(SystemTime, PathBuf)> {
         let directory = dir.join(&self.directory);
         let entries = fs::read_dir(&directory).into_iter().flatten().flatten().take(APPEND_ONLY_FILES_MAX);
-        let in_directory = entries.filter_map(|entry| modified(&entry.path())).max();
+        // The manifest has no keys, and Redis 8 writes it after the snapshot of its shutdown.
+        let paths = entries
+            .map(|entry| entry.path())
+            .filter(|path| path.extension().is_none_or(|end| end != "manifest"));
+        let in_directory = paths.filter_map(|path| modified(&path)).max();
         let file = dir.join(&self.file);
         in_directory.map(|time| (time, directory)).max(modified(&file).map(|time| (time, file)))
     }
