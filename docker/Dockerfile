@@ -1,12 +1,12 @@
-# The image: one static binary with its bill of materials, run as a user without a name.
+# The image: one static binary, which also answers to the names of Redis's and Valkey's programs, and BusyBox for a shell.
 #
 # Two ways to it, with one result. From the sources, with the Rust image to build in (the repository is the context):
 #     docker build -f docker/Dockerfile --build-arg BUILD_COMMIT=$(git describe --always --dirty --tags) -t larder .
 # From a binary that was built on this machine, with no image pulled (`docker/build` does both steps):
 #     docker build -f docker/Dockerfile --target local -t larder FOLDER      (FOLDER is `target/image`)
 #
-# There is no shell, no name service library and no certificate in it: the binary resolves names itself and answers the
-# health check itself. The stages that need no other image come first, as Docker without BuildKit builds in file order.
+# It behaves as Redis's image does, so that a compose file needs only another `image:`. `docker/build` collects its files.
+# The stages that need no other image come first, as Docker without BuildKit builds in file order.
 
 # What both ways share: how the container behaves.
 FROM scratch AS shape
@@ -14,13 +14,13 @@ ARG VERSION=unknown
 LABEL org.opencontainers.image.title="larder" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.description="A sharded cache server that speaks the Redis protocol" \
-      org.opencontainers.image.licenses="Apache-2.0"
-# Any number will do; this one is the usual one for nobody in particular.
-USER 65532:65532
+      org.opencontainers.image.licenses="Apache-2.0 AND GPL-2.0-only AND LGPL-2.1-or-later" \
+      larder.notice="Contains Debian's BusyBox (GPL-2.0-only). /sbom.cdx.json has its version and the address of its source."
 # Inside a container "all addresses" are those of its networks; what is reachable from elsewhere is what is published.
 # Protected mode would serve clients in this very container alone; give a password (LARDER_REQUIREPASS) where the
 # container's networks are not yours alone.
-ENV LARDER_BIND="* -::*" \
+ENV PATH=/usr/local/bin:/bin \
+    LARDER_BIND="* -::*" \
     LARDER_METRICS_BIND="* -::*" \
     LARDER_PROTECTED_MODE=no
 # Clients, metrics and probes, other nodes. Gateway and external ports are off unless they are set.
@@ -28,24 +28,31 @@ EXPOSE 6379 9121 16379
 # SIGTERM drains the node or, with `dir`, saves a snapshot: allow `cluster-drain-timeout` and `shutdown-timeout` together
 # (30 s and 10 s) before the container is killed. Docker's own default is 10 s.
 STOPSIGNAL SIGTERM
-# A new node becomes healthy when it has received its share of the keys. Failures before that do not count for 30 minutes,
-# or Swarm would replace the node.
-HEALTHCHECK --interval=5s --timeout=3s --start-period=30m --retries=3 CMD ["/larder", "healthcheck"]
-ENTRYPOINT ["/larder"]
+# `larder healthcheck` knows only the variables. /readyz also finds a server whose port is set by a flag or a redis.conf.
+# A service's own check inherits these times, so a failure shows after 90 s, as with Docker's defaults. A cluster node is
+# healthy when it has its share of the keys: give it a longer `start_period` where unhealthy containers are replaced.
+HEALTHCHECK --interval=5s --start-period=75s --retries=3 \
+    CMD larder healthcheck || wget -q -Y off -O /dev/null http://127.0.0.1:9121/readyz
+# The entry point starts as root, to take over a volume, and runs the server as user 999.
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["redis-server"]
 
-# /data is for `dir`, where a node may keep its id and its keys over restarts: mount a volume there and set LARDER_DIR=/data.
+# WORKDIR follows COPY in both stages, because it would create /data with another mode.
 FROM shape AS local
-COPY --chown=65532:65532 data /data
-COPY larder sbom.cdx.json /
+COPY rootfs /
+WORKDIR /data
+VOLUME /data
 
 # Newest Rust that Cargo.toml's rust-version allows is fine; this one is known to work.
 FROM rust:1.91-bookworm AS build
+RUN apt-get update && apt-get install -y --no-install-recommends jq
 WORKDIR /source
 # The context has no repository to ask; `larder --version` shows it.
 ARG BUILD_COMMIT
 COPY . .
-RUN docker/build --profile dist --binary --into /out && mkdir -p /out/data
+RUN docker/build --profile dist --binary --into /out
 
 FROM shape
-COPY --chown=65532:65532 --from=build /out/data /data
-COPY --from=build /out/larder /out/sbom.cdx.json /
+COPY --from=build /out/rootfs /
+WORKDIR /data
+VOLUME /data

@@ -75,6 +75,8 @@ pub fn with_engine(test: &str, body: impl FnOnce(&Engine)) {
     {
         return;
     }
+    // The namespace has no way to the package mirrors.
+    build_with(Command::new(path("docker/build")).arg("--install"));
     let program = env::current_exe().expect("the path of this test program");
     let mut again = Command::new("unshare");
     again
@@ -115,6 +117,15 @@ pub fn compose_program() -> Option<Vec<&'static str>> {
 /// Arguments that make `docker/build` create [`IMAGE`].
 pub fn build_options() -> [&'static str; 4] {
     ["--tag", IMAGE, "--of", env!("CARGO_BIN_EXE_larder")]
+}
+
+/// Runs one of the scripts that build, which must succeed. Its first run compiles and downloads tools.
+#[track_caller]
+pub fn build_with(script: &mut Command) -> Finished {
+    let finished = tool::run_for(script, b"", TEST_LIMIT);
+    let finished = finished.unwrap_or_else(|partial| panic!("{script:?} takes too long: {partial}"));
+    assert!(finished.status.success(), "{script:?}: {}", finished.all());
+    finished
 }
 
 /// The absolute path of a file in the repository.
@@ -162,10 +173,8 @@ impl Engine {
     #[track_caller]
     fn build(&self) {
         let mut command = Command::new(path("docker/build"));
-        command.args(build_options()).current_dir(path(""));
-        let finished = tool::run_for(&mut self.at(command), b"", TEST_LIMIT);
-        let finished = finished.unwrap_or_else(|partial| panic!("docker/build takes too long: {partial}"));
-        assert!(finished.status.success(), "docker/build: {}", finished.all());
+        command.args(build_options());
+        build_with(&mut self.at(command));
     }
 
     /// Whether it was started by the test, in a network namespace of its own.

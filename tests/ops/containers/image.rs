@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 
 /// Largest size of the image in bytes. The usual binary of the tests has debug assertions and little optimisation, so
 /// it is a third larger than a release build.
-const IMAGE_BYTES_MAX: u64 = if cfg!(debug_assertions) { 36_000_000 } else { 30_000_000 };
+const IMAGE_BYTES_MAX: u64 = BUSYBOX_BYTES + if cfg!(debug_assertions) { 36_000_000 } else { 30_000_000 };
+const BUSYBOX_BYTES: u64 = 2_000_000;
 
 /// A container on its own network. Both are removed with this value.
 struct IsolatedContainer<'e> {
@@ -57,8 +58,10 @@ fn the_image_is_small_and_behaves() {
             engine.docker(&["image", "inspect", "--format", "{{.Size}}", IMAGE]).parse().expect("a size");
         println!("measured: the image has {bytes} bytes");
         assert!(bytes < IMAGE_BYTES_MAX, "{bytes}");
-        let user = engine.docker(&["image", "inspect", "--format", "{{.Config.User}}", IMAGE]);
-        assert!(user.split(':').all(|id| id.parse::<u32>().is_ok_and(|id| id > 0)), "{user}");
+        let run = |words: &[&str]| engine.docker(&[&["run", "--rm", IMAGE], words].concat());
+        assert!(run(&["--version"]).contains(env!("CARGO_PKG_VERSION")));
+        // BusyBox has a program of this name, too.
+        assert!(run(&["top", "--help"]).contains("larder top"));
 
         let limited = ["--memory", "256m", "--cpus", "1", "--read-only", "--cap-drop", "ALL"];
         let container = IsolatedContainer::start(engine, "limited", &limited);
@@ -66,6 +69,7 @@ fn the_image_is_small_and_behaves() {
         assert!(
             sbom.contains("CycloneDX")
                 && sbom.contains("pkg:cargo/rustls@")
+                && sbom.contains("pkg:deb/debian/busybox-static@")
                 && !sbom.contains("pkg:cargo/proptest@")
         );
         let logs = container.logs();
@@ -77,6 +81,10 @@ fn the_image_is_small_and_behaves() {
 
         let container = IsolatedContainer::start(engine, "two", &["--cpus", "2"]);
         assert!(!container.logs().contains("threads=1 "), "{}", container.logs());
+        let first_process = engine.docker(&["exec", &container.name, "cat", "/proc/1/status"]);
+        for line in ["Uid:\t999\t999", "Gid:\t999\t999", "CapEff:\t0000000000000000"] {
+            assert!(first_process.contains(line), "{first_process}");
+        }
         assert_eq!(container.stop_with("INT"), "0", "{}", container.logs());
     });
 }

@@ -1,0 +1,33 @@
+#!/bin/sh
+# The entry point of the image. It has the name of Redis's, because compose files call it.
+#
+#     --port 6380, FILE.conf, FILE.toml    start the server, as after `redis-server`
+#     cluster status, top, ...             run that subcommand of `larder`
+#     anything else                        is a program to run
+set -e
+
+case ${1:-} in
+    '') set -- redis-server ;;
+    -* | *.conf | *.toml) set -- redis-server "$@" ;;
+    # Larder goes first, because BusyBox has a `top` and a `ping`, too. A wrong variable must not hide a subcommand.
+    *) if env -i /larder help "$1" >/dev/null 2>&1; then exec larder "$@"; fi ;;
+esac
+
+case ${1##*/} in
+    redis-server | valkey-server | larder) ;;
+    *) exec "$@" ;;
+esac
+
+# Valkey's image takes further flags from this variable. They may include the password.
+set -f
+# shellcheck disable=SC2086
+set -- "$@" ${VALKEY_EXTRA_FLAGS:-}
+
+# Root without the capabilities to change its user, as after `cap_drop: [ALL]`, stays root.
+if [ "$(id -u)" = 0 ] && su redis -c true 2>/dev/null; then
+    # A file that is mounted read-only keeps its owner. The server reports it if it cannot use the directory.
+    find . ! -user redis -exec chown -h redis {} + 2>/dev/null || true
+    # shellcheck disable=SC2016
+    exec su -p redis -c 'exec "$0" "$@"' -- "$@"
+fi
+exec "$@"
