@@ -18,11 +18,11 @@ LABEL org.opencontainers.image.title="larder" \
       larder.notice="Contains Debian's BusyBox (GPL-2.0-only). /sbom.cdx.json has its version and the address of its source."
 # Inside a container "all addresses" are those of its networks; what is reachable from elsewhere is what is published.
 # Protected mode would serve clients in this very container alone; give a password (LARDER_REQUIREPASS) where the
-# container's networks are not yours alone.
+# container's networks are not yours alone. These variables only change defaults, so a mounted file still decides.
 ENV PATH=/usr/local/bin:/bin \
-    LARDER_BIND="* -::*" \
-    LARDER_METRICS_BIND="* -::*" \
-    LARDER_PROTECTED_MODE=no
+    LARDER_DEFAULT_BIND="* -::*" \
+    LARDER_DEFAULT_METRICS_BIND="* -::*" \
+    LARDER_DEFAULT_PROTECTED_MODE=no
 # Clients, metrics and probes, other nodes. Gateway and external ports are off unless they are set.
 EXPOSE 6379 9121 16379
 # SIGTERM drains the node or, with `dir`, saves a snapshot: allow `cluster-drain-timeout` and `shutdown-timeout` together
