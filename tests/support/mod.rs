@@ -6,7 +6,7 @@
 //! instead of waiting for a condition. Processes end when their value is dropped.
 //!
 //! `LARDER_TEST_SERVER=redis-server` runs the same tests against another server, to check the tests
-//! themselves.
+//! themselves. A path that ends with `/larder` counts as another build of this server.
 
 // Each test program compiles this module and uses only a part of it.
 #![allow(dead_code)]

@@ -36,7 +36,11 @@ impl Server {
     #[track_caller]
     pub fn start(flags: &[&str]) -> Server {
         match env::var("LARDER_TEST_SERVER") {
-            Ok(program) => Server::start_program(&program, flags),
+            Ok(program) => {
+                let mut server = Server::start_program(&program, flags);
+                server.is_ours = program.ends_with("/larder");
+                server
+            }
             Err(_) => Server::start_program(OURS, flags),
         }
     }
