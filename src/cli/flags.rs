@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 
 use crate::cli::redis_conf;
 use crate::config::param;
@@ -44,7 +44,8 @@ pub fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
             divided.for_clap.push(word);
             continue;
         };
-        let name = flag.split(|next: char| next == '=' || next.is_ascii_whitespace()).next().unwrap_or(flag);
+        let is_in_name = |next: char| next.is_alphanumeric() || next == '-' || next == '_';
+        let name = flag.split(|next| !is_in_name(next)).next().unwrap_or(flag);
         let behind = &flag[name.len()..];
         if behind.starts_with(|next: char| next.is_ascii_whitespace()) {
             // Lists in YAML often have a flag and its value in one word.
@@ -57,8 +58,10 @@ pub fn divide(words: &[String]) -> anyhow::Result<ServerWords> {
             divided.for_clap.push(word);
         } else if let Some(value) = behind.strip_prefix('=') {
             divided.settings.push(Setting::flag(name, value));
-        } else {
+        } else if behind.is_empty() {
             divided.settings.push(Setting::flag(name, &take_values(name, &mut words)?));
+        } else {
+            bail!("--{name}: expected a space or '=' behind the name");
         }
     }
     Ok(divided)
@@ -73,6 +76,9 @@ fn take_values(name: &str, words: &mut VecDeque<String>) -> anyhow::Result<Strin
     let values: Vec<String> = words.drain(..count).collect();
     match param::find(name) {
         // As in Redis, `--save` alone turns snapshots off.
+        Some(param) if count == 0 && param.secret => {
+            bail!("--{name}: missing value; write --{name}=VALUE if it begins with two dashes")
+        }
         Some(param) if count == 0 && param.name != "save" => {
             bail!("--{name}: missing value; expected {}", param.expects())
         }
@@ -81,6 +87,6 @@ fn take_values(name: &str, words: &mut VecDeque<String>) -> anyhow::Result<Strin
                 "--{name}: expected one value, got {count}; quote a value with spaces, and name a file first"
             )
         }
-        _ => Ok(values.join(" ")),
+        _ => redis_conf::join_values(name, &values).with_context(|| format!("--{name}")),
     }
 }

@@ -60,6 +60,7 @@ use crate::config::file;
 use crate::config::params::Config;
 use crate::config::redis::{Dialect, is_server_program};
 use crate::config::store::ConfigStore;
+use crate::persistence::redis::append_only;
 
 /// The variables from which redis-cli and valkey-cli take their password.
 const PASSWORD_VARIABLES: [&str; 2] = ["REDISCLI_AUTH", "VALKEYCLI_AUTH"];
@@ -245,7 +246,7 @@ fn server(words: &[String], environment: &Environment, dialect: Dialect) -> anyh
         return Ok(Invocation::Print(format!("{}\n", startup.config.format_levels())));
     }
     if let Some(request) = &startup.append_only {
-        startup.warnings.extend(request.check_files(&startup.config)?);
+        startup.warnings.extend(append_only::check(request, &startup.config)?);
     }
     // The path stays valid if the working directory changes.
     let path = sources.file.map(|path| std::path::absolute(&path).unwrap_or(path));

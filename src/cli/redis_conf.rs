@@ -1,15 +1,15 @@
 //! Reads a `redis.conf` with the files that it includes, and converts it for `larder --import-config`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
+use glob::{MatchOptions, glob_with};
 
-use crate::base::glob;
 use crate::config::file;
 use crate::config::param;
 use crate::config::params::Config;
 use crate::config::sources::{Setting, Source, Startup};
+use crate::hub::security::user::password_hash;
 use crate::resp::args::Args;
 use crate::resp::inline::{self, UnbalancedQuotes};
 
@@ -38,6 +38,22 @@ pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
     Ok(Args::new(&bytes, &ranges).iter().map(<[u8]>::to_vec).collect())
 }
 
+/// Joins the words behind a parameter's name to one value.
+///
+/// A quoted rule of `user` must stay one rule. Otherwise the password in `">my nopass"` would open the user.
+pub fn join_values(name: &str, values: &[String]) -> anyhow::Result<String> {
+    let mut words = values.to_vec();
+    for word in words.iter_mut().skip(1).filter(|_| name.eq_ignore_ascii_case("user")) {
+        *word = match word.split_at_checked(1).filter(|_| word.contains(char::is_whitespace)) {
+            None | Some(("(", _)) => continue,
+            Some((">", password)) => format!("#{}", password_hash(password.as_bytes())),
+            Some(("<", password)) => format!("!{}", password_hash(password.as_bytes())),
+            Some(_) => bail!("a quoted rule has a space; write each rule as a word of its own"),
+        };
+    }
+    Ok(words.join(" "))
+}
+
 /// Parses the lines of the file `name`. The errors never repeat a line, because it may have a password.
 pub fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
     let mut settings = Vec::new();
@@ -62,12 +78,8 @@ pub fn parse(name: &str, text: &[u8]) -> anyhow::Result<Vec<Setting>> {
                 "{origin}: a redis.conf has lines such as `port 6379`; name the file larder.toml if it is TOML"
             );
         }
-        settings.push(Setting {
-            name: name.clone(),
-            text: values.join(" "),
-            origin,
-            source: Source::RedisConf,
-        });
+        let text = join_values(name, values).with_context(|| format!("{origin}: {name}"))?;
+        settings.push(Setting { name: name.clone(), text, origin, source: Source::RedisConf });
     }
     Ok(settings)
 }
@@ -80,8 +92,8 @@ pub fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>> {
     let mut files = 0;
     while let Some(at) = settings.iter().position(is_include) {
         // Redis makes `dir` its working directory as soon as it reads that line.
-        let dir = settings[..at].iter().rfind(|setting| setting.is_named("dir"));
-        let pattern = Path::new(dir.map_or("", |dir| &dir.text)).join(&settings[at].text);
+        let dirs = settings[..at].iter().filter(|setting| setting.is_named("dir"));
+        let pattern = dirs.map(|dir| &dir.text).chain([&settings[at].text]).collect::<PathBuf>();
         let place = settings[at].place();
         let mut included = Vec::new();
         for path in matching_files(&pattern).with_context(|| place.clone())? {
@@ -101,25 +113,20 @@ pub fn include(mut settings: Vec<Setting>) -> anyhow::Result<Vec<Setting>> {
     Ok(settings)
 }
 
-/// The files that a path names, in alphabetical order. Its last part may have wildcards, and then match none.
+/// The files that a path names, in alphabetical order. With wildcards it may match none.
 fn matching_files(pattern: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let name = pattern.file_name().unwrap_or_default().to_string_lossy();
-    if !name.contains(['*', '?', '[']) {
+    let text = pattern.to_string_lossy();
+    if !text.contains(['*', '?', '[']) {
         return Ok(vec![pattern.to_owned()]);
     }
-    let dir = pattern.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let unreadable = || format!("cannot read the directory {}", dir.display());
-    let mut paths = Vec::new();
-    for entry in fs::read_dir(dir).with_context(unreadable)? {
-        let own = entry.with_context(unreadable)?.file_name();
-        let bytes = own.as_encoded_bytes();
-        // As in a shell, a wildcard does not match hidden files.
-        if !bytes.starts_with(b".") && glob::matches(name.as_bytes(), bytes, false) {
-            paths.push(dir.join(own));
-        }
+    // The library would read these differently than Redis, and so miss a file that may have the password.
+    if text.contains("[:") || text.contains("[^") || text.contains('\\') {
+        bail!("a pattern may have only *, ?, [a-z] and [!a-z]");
     }
-    paths.sort();
-    Ok(paths)
+    // As in a shell, only a name that begins with a dot matches hidden files.
+    let wants_hidden = pattern.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    let options = MatchOptions { require_literal_leading_dot: !wants_hidden, ..MatchOptions::new() };
+    Ok(glob_with(&text, options)?.take(INCLUDES_MAX + 1).collect::<Result<_, _>>()?)
 }
 
 /// A TOML file that results in the same configuration: the parameters that were set, and Redis's defaults.

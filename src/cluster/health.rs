@@ -105,6 +105,10 @@ fn outage(seen: &Observations<'_>, working: usize) -> Option<Health> {
                 format!("{working} of {} voters are reachable, too few for a leader", seen.voters.len()),
                 format!("start {names}; if they are lost for good, run `larder cluster recover --force`"),
             ),
+            None if table.members.is_empty() => down(
+                format!("this node does not serve: {reason}"),
+                "start the other nodes; if they run, check cluster-seeds and read this node's log".to_owned(),
+            ),
             None => down(
                 format!("this node does not serve: {reason}"),
                 "ask another node, and read this node's log".to_owned(),

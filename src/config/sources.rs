@@ -185,9 +185,9 @@ impl<'a> Builder<'a> {
 
 /// The error for a value that its parameter does not take.
 fn invalid(param: &Param, setting: &Setting, why: &InvalidValue) -> SettingError {
-    // A URL in the wrong place may have a password, too.
-    let is_secret = param.secret || setting.text.contains('@');
-    let got = if is_secret { "something else" } else { &setting.text };
+    // A password may be in a URL, or behind a forgotten quote or dash.
+    let may_be_secret = param.secret || setting.text.contains(['@', ' ']);
+    let got = if may_be_secret { "something else".to_owned() } else { format!("'{}'", setting.text) };
     // Redis's texts for CONFIG SET only repeat the expected value.
     let is_usual = ["argument", "Invalid"].iter().any(|usual| why.0.starts_with(usual));
     let reason = match param.kind {
@@ -195,7 +195,7 @@ fn invalid(param: &Param, setting: &Setting, why: &InvalidValue) -> SettingError
         _ if is_usual => String::new(),
         _ => format!(" ({why})"),
     };
-    SettingError(format!("{}: expected {}, got '{got}'{reason}", setting.place(), param.expects()))
+    SettingError(format!("{}: expected {}, got {got}{reason}", setting.place(), param.expects()))
 }
 
 /// The request for an append-only file, if the last `appendonly` is one.

@@ -9,6 +9,7 @@ use crate::config::error::{InvalidValue, SettingError};
 use crate::config::file;
 use crate::config::param::{self, Param};
 use crate::config::params::{Config, PARAMS};
+use crate::config::redis::disk;
 use crate::config::secret::HIDDEN;
 use crate::config::sources::Startup;
 
@@ -72,6 +73,8 @@ pub struct ConfigStore {
     configured: Mutex<BTreeMap<&'static str, String>>,
     warnings: Vec<String>,
     notes: Vec<String>,
+    /// Whether the start has asked for an append-only file. In Redis, that stays whatever `save` becomes.
+    is_append_only: bool,
 }
 
 impl fmt::Debug for ConfigStore {
@@ -98,14 +101,23 @@ impl ConfigStore {
             explicit: Vec::new(),
             warnings: Vec::new(),
             notes: Vec::new(),
+            is_append_only: false,
         }
     }
 
     /// Publishes the configuration of a start. CONFIG REWRITE writes to `file`.
     pub fn of_startup(startup: Startup, file: Option<PathBuf>) -> Self {
-        let Startup { config, explicit, overridden, warnings, other_defaults, without_effect, .. } = startup;
+        let Startup { config, explicit, overridden, warnings, other_defaults, without_effect, append_only } =
+            startup;
         let notes = other_defaults.into_iter().chain(without_effect).collect();
-        Self { explicit, overridden, warnings, notes, ..Self::new(config, file) }
+        Self {
+            explicit,
+            overridden,
+            warnings,
+            notes,
+            is_append_only: append_only.is_some(),
+            ..Self::new(config, file)
+        }
     }
 
     /// The warnings to log at the start.
@@ -177,14 +189,32 @@ impl ConfigStore {
 
     /// CONFIG SET: changes all of the pairs or none.
     pub fn set(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
-        self.change(|new| assign_pairs(new, pairs))
+        self.change(|new| self.assign_pairs(new, pairs))
     }
 
     /// The configuration that [`set`](Self::set) would publish, unless a listener rejects it. Changes nothing.
     pub fn preview(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, ConfigError> {
         let mut new = Config::clone(&self.load());
-        assign_pairs(&mut new, pairs)?;
+        self.assign_pairs(&mut new, pairs)?;
         Ok(new)
+    }
+
+    fn assign_pairs(&self, config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
+        let had_save_points = !config.save.0.is_empty();
+        let changes = resolve_pairs(pairs)?;
+        let sets_shutdown = changes.iter().any(|change| change.param.name == "save-on-shutdown");
+        for change in changes {
+            change
+                .apply(config)
+                .map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name, why })?;
+        }
+        if self.is_append_only {
+            disk::replace_append_only(config);
+        } else if had_save_points == config.save.0.is_empty() && !sets_shutdown {
+            // In Redis, `save` also decides whether a shutdown saves.
+            config.save_on_shutdown = !had_save_points;
+        }
+        Ok(())
     }
 
     /// Publishes the present contents of the files with passwords, if they have changed.
@@ -280,20 +310,6 @@ impl ParamChange<'_> {
             std::str::from_utf8(self.value).map_err(|_| InvalidValue::new("argument must be UTF-8 text"))?;
         self.param.assign(config, text)
     }
-}
-
-fn assign_pairs(config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
-    let had_save_points = !config.save.0.is_empty();
-    let changes = resolve_pairs(pairs)?;
-    let sets_shutdown = changes.iter().any(|change| change.param.name == "save-on-shutdown");
-    for change in changes {
-        change.apply(config).map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name, why })?;
-    }
-    // In Redis, `save` also decides whether a shutdown saves.
-    if had_save_points == config.save.0.is_empty() && !sets_shutdown {
-        config.save_on_shutdown = !had_save_points;
-    }
-    Ok(())
 }
 
 /// Looks up the names in `pairs`. The first mistake decides the error, as in Redis.

@@ -217,7 +217,7 @@ fn advise_suggests_rules_that_the_server_accepts() {
     let mut commands: Vec<String> = advice(&server).rules.into_iter().map(|rule| rule.command).collect();
     commands.sort();
     assert_eq!(commands, ["PREFIX SET \"hot:\" GUARD yes", "PREFIX SET \"page:\" TTL 86400"]);
-    assert!(advise(&server, &[]).contains("\n  redis-cli PREFIX SET \"hot:\" GUARD yes\n"));
+    assert!(advise(&server, &[]).contains("\n  larder cli PREFIX SET \"hot:\" GUARD yes\n"));
     for command in commands {
         assert!(!client.line(&command).is_error(), "{command}");
     }

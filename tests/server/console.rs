@@ -42,7 +42,8 @@ const LINES: &str = r#"
     NOSUCH
     -e INCR text
     -e GET missing
-    --scan --pattern te*
+    --scan --pattern te* --count 5
+    --eval tests/server/clients/arguments.lua text , a b
     -a wrong PING
     --pass wrong --no-auth-warning PING"#;
 
@@ -79,7 +80,13 @@ fn output_and_exit_code_are_those_of_redis_cli() {
                 seen.push(format!("{mode:?}{line}: {}\n{}", finished.status, finished.stdout));
             }
             seen.push(
-                run(program, &server, mode, "MULTI\nSET a \"b c\"\n\nINCR a\nEXEC\nQUIT\nPING\n").all(),
+                run(
+                    program,
+                    &server,
+                    mode,
+                    "MULTI\nSET a \"b c\"\n\nINCR a\nEXEC\nUNSUBSCRIBE x y\nECHO z\nQUIT\nPING\n",
+                )
+                .all(),
             );
             seen
         });

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use larder::config::param;
 use tempfile::TempDir;
@@ -67,6 +68,7 @@ fn common_command_lines_start_the_server() {
         (&["--notify-keyspace-events", "KEAoc"], "notify-keyspace-events", "AKE"),
         (&["--daemonize", "yes", "--daemonize", "no", "-p", "7000"], "port", "7000"),
         (&["--bind", "0.0.0.0", "--bind", "127.0.0.1"], "bind", "127.0.0.1"),
+        (&["--databases", "1000"], "databases", "16"),
         (&["--tls-protocols", "TLSv1.1 TLSv1.3"], "tls-protocols", "TLSv1.3"),
     ] {
         let store = served(line, &[]).unwrap_or_else(|why| panic!("{line:?}: {why}"));
@@ -105,6 +107,10 @@ fn no_message_has_a_secret() {
         vec!["redis-server --requirepass hush"],
         vec!["--port 1 --requirepass hush --port x"],
         vec!["--tls-key-file-pass", "hush"],
+        vec!["--maxmemory", "1gb --requirepass hush"],
+        vec!["--save", "60", "1", "requirepass", "hush"],
+        vec!["--requirepass:hush"],
+        vec!["--port", "0", "--metrics-port", "0", "--user", "ann", "on", "hush"],
         vec!["--replicaof", "redis://:hush@primary"],
         vec!["import", ":hush@primary:6379"],
         vec!["cli", "-u", "http://:hush@primary"],
@@ -138,6 +144,18 @@ fn the_disk_gets_what_redis_would_write() {
     let store = served(&["redis-server"], &[]).expect("no flags");
     store.set(&[(b"save", b"")]).expect("no save points");
     assert_eq!(value(&store, "save-on-shutdown"), "no");
+    let store = served(&["--appendonly", "yes"], &[]).expect("a flag");
+    store.set(&[(b"save", b"")]).expect("no save points");
+    assert_eq!(["save", "save-on-shutdown"].map(|name| value(&store, name)), ["60 1", "yes"]);
+}
+
+#[test]
+fn a_quoted_rule_stays_one_rule() {
+    let server = Server::start(&["--user", "ann", "on", ">my nopass", "(+get ~a)"]);
+    let mut client = server.connect();
+    assert!(client.line("AUTH ann my").is_error());
+    client.check_all("AUTH ann \"my nopass\" => OK\nGET a => nil");
+    assert!(served(&["--user", "ann", "~a nopass"], &[]).is_err());
 }
 
 #[test]
@@ -173,6 +191,13 @@ fn an_append_only_file_that_is_ahead_of_the_snapshot_ends_the_start() {
     let server = start_as_redis(dir.path(), &["--appendonly", "yes"]);
     server.connect().check("GET key", "\"value\"");
     assert!(server.output().contains("is no longer kept up to date"), "{}", server.output());
+
+    // A copy gives new times to the files, in any order.
+    let later = SystemTime::now() + Duration::from_secs(60);
+    for name in ["appendonlydir/appendonly.aof.1.incr.aof", "dump.rdb"] {
+        fs::File::open(dir.path().join(name)).and_then(|file| file.set_modified(later)).expect(name);
+    }
+    assert!(served(&flags, &[]).is_err());
 }
 
 #[test]
@@ -181,10 +206,10 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     let folder = dir.path().display();
     fs::create_dir(dir.path().join("conf.d")).expect("a folder");
     write(dir.path(), "conf.d/1.conf", "requirepass first\nuser ann on >a\n");
-    write(dir.path(), "conf.d/2.conf", "requirepass \"the second\"\r\nuser bob on >b\n");
+    write(dir.path(), "conf.d/.2.conf", "requirepass \"the second\"\r\nuser bob on >b\n");
     let text = format!(
         "# Redis\nbind 0.0.0.0\nrdbcompression yes\nhz 10\ndir {folder}\nlogfile redis.log\npidfile /run/redis.pid\n\
-         include conf.d/*.conf\n"
+         include conf.d/[!2].conf\ninclude conf.d/.*.conf\ninclude missing/*.conf\n"
     );
     let path = write(dir.path(), "redis.conf", &text);
     let read = served(&[&path], &[]).expect("a redis.conf");

@@ -11,18 +11,20 @@ mod session;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, value_parser};
 
+use crate::base::file;
 use crate::cli::args::ServerFlags;
 use crate::cli::console::render::Style;
 use crate::cli::console::session::{Session, SessionOptions};
 use crate::client::endpoint::{Endpoint, ServerTarget};
 
-/// Longest value that `-x` reads: the default of `proto-max-bulk-len`.
+/// Longest value that `-x` or `--eval` reads: the default of `proto-max-bulk-len`.
 const INPUT_BYTES_MAX: u64 = 512 << 20;
 
 /// The name under which the client was called.
@@ -38,6 +40,10 @@ pub enum Manner {
 /// The arguments of `larder cli`. The comments on fields are the help texts.
 #[derive(Debug, Args)]
 #[command(args_override_self = true, mut_arg("user", |user| user.short(None)))]
+#[command(
+    after_help = "Some flags of redis-cli have another command here: `larder export` for --rdb, `larder cluster` for\n\
+    --cluster, and `larder top` for --stat, --bigkeys and --hotkeys. For the others, use redis-cli itself."
+)]
 pub struct ConsoleArgs {
     #[command(flatten)]
     server: ServerFlags,
@@ -84,6 +90,12 @@ pub struct ConsoleArgs {
     /// List only the keys that match
     #[arg(long, value_name = "PATTERN", default_value = "*", requires = "scan")]
     pattern: String,
+    /// Keys that each SCAN examines
+    #[arg(long, value_name = "COUNT", default_value_t = 1000, requires = "scan")]
+    count: u64,
+    /// Run this Lua script; the arguments are its keys, a comma, and its other arguments
+    #[arg(long, value_name = "FILE", conflicts_with = "scan")]
+    eval: Option<PathBuf>,
     /// This client does not warn of a password in a flag
     #[arg(long, hide = true)]
     no_auth_warning: bool,
@@ -135,8 +147,8 @@ impl Console {
         let Self { options, args } = self;
         let mut session = Session::open(options)?;
         let outcome = if args.scan {
-            session.scan(&args.pattern)
-        } else if args.command.is_empty() {
+            session.scan(&args.pattern, args.count)
+        } else if args.command.is_empty() && args.eval.is_none() {
             prompt::run(&mut session)
         } else {
             args.run_command(&mut session)
@@ -169,6 +181,14 @@ impl ConsoleArgs {
 
     fn run_command(self, session: &mut Session) -> anyhow::Result<()> {
         let mut words: Vec<Vec<u8>> = self.command.into_iter().map(OsString::into_vec).collect();
+        if let Some(path) = &self.eval {
+            let script = file::read(path, INPUT_BYTES_MAX as usize);
+            let script = script.with_context(|| format!("--eval: cannot read {}", path.display()))?;
+            let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());
+            let arguments = words.get(keys + 1..).unwrap_or_default();
+            words = [&[b"EVAL".to_vec(), script, keys.to_string().into_bytes()], &words[..keys], arguments]
+                .concat();
+        }
         if self.reads_last_argument {
             let mut value = Vec::new();
             let read = io::stdin().take(INPUT_BYTES_MAX + 1).read_to_end(&mut value);

@@ -15,10 +15,8 @@ use crate::resp::reply_framing::split_elements;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Most redirects of one command. Nodes that disagree would send it in a circle.
 const REDIRECTS_MAX: usize = 16;
-/// Commands after which the server keeps sending.
-const FEEDS: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
-/// Keys that `--scan` asks for at a time.
-const SCAN_COUNT: &str = "1000";
+/// The arguments of `HELLO 3 AUTH user password`. No other command that changes the session has more.
+const HELLO_WORDS: usize = 4;
 
 /// The reader of the standard output has ended.
 #[derive(Debug, thiserror::Error)]
@@ -105,18 +103,26 @@ impl Session {
             return Ok(());
         }
         self.remember(&name, &words[1..]);
-        while FEEDS.contains(&name.as_str()) && !self.is_in_transaction {
+        let further_replies = match name.as_str() {
+            _ if self.is_in_transaction => 0,
+            "subscribe" | "psubscribe" | "ssubscribe" | "monitor" => usize::MAX,
+            // Each channel has a reply of its own.
+            "unsubscribe" | "punsubscribe" | "sunsubscribe" => words.len().saturating_sub(2),
+            _ => 0,
+        };
+        for _ in 0..further_replies {
             let message = self.with_connection(|connection| Ok(connection.encoded_reply()?.to_vec()))?;
             print(&render::reply(&message, self.options.style, words))?;
         }
         Ok(())
     }
 
-    /// Prints the keys that match a pattern.
-    pub fn scan(&mut self, pattern: &str) -> anyhow::Result<()> {
+    /// Prints the keys that match a pattern. Each SCAN examines about `count` keys.
+    pub fn scan(&mut self, pattern: &str, count: u64) -> anyhow::Result<()> {
+        let count = count.to_string();
         let mut cursor = b"0".to_vec();
         loop {
-            let words = [b"SCAN", &cursor[..], b"MATCH", pattern.as_bytes(), b"COUNT", SCAN_COUNT.as_bytes()];
+            let words = [b"SCAN", &cursor[..], b"MATCH", pattern.as_bytes(), b"COUNT", count.as_bytes()];
             let reply = self.call(&words.map(<[u8]>::to_vec), "scan")?;
             if let Some(text) = render::error_text(&reply) {
                 bail!(text);
@@ -194,8 +200,11 @@ impl Session {
 
     /// Notes the effect of a successful command on the state of the connection.
     fn remember(&mut self, name: &str, arguments: &[Vec<u8>]) {
-        let texts: Vec<String> =
-            arguments.iter().take(2).map(|word| String::from_utf8_lossy(word).into_owned()).collect();
+        let texts: Vec<String> = arguments
+            .iter()
+            .take(HELLO_WORDS)
+            .map(|word| String::from_utf8_lossy(word).into_owned())
+            .collect();
         let options = &mut self.options;
         match (name, &texts[..]) {
             ("multi", _) => self.is_in_transaction = true,
@@ -208,7 +217,12 @@ impl Session {
             // The command is only queued.
             _ if self.is_in_transaction => {}
             ("select", [number]) => options.database = number.parse().unwrap_or(options.database),
-            ("hello", [version, ..]) => options.uses_resp3 = version == "3",
+            ("hello", [version, rest @ ..]) => {
+                options.uses_resp3 = version == "3";
+                if rest.len() == HELLO_WORDS - 1 && rest[0].eq_ignore_ascii_case("auth") {
+                    self.remember("auth", &arguments[2..HELLO_WORDS]);
+                }
+            }
             ("auth", [user @ .., password]) => {
                 options.target.user = user.concat();
                 options.target.password = password.clone();

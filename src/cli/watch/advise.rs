@@ -29,7 +29,7 @@ fn render(advice: &Advice) -> String {
         }
     }
     for rule in &advice.rules {
-        let _ = writeln!(text, "\n{}\n  redis-cli {}", rule.reason, rule.command);
+        let _ = writeln!(text, "\n{}\n  larder cli {}", rule.reason, rule.command);
     }
     if !advice.rules.is_empty() {
         let _ = writeln!(text, "\n{RULES_NOTE}");

@@ -13,11 +13,15 @@ const NAMES: &str = "\
     hotkeys|start hotkeys|stop module|load module|loadex module|unload script|show \
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk";
 
+/// The modules of Redis 8 and Valkey 9. Their commands begin with the name and a dot, as `json.get` does.
+const MODULES: [&str; 11] =
+    ["_ft", "bf", "cf", "cms", "ft", "json", "search", "tdigest", "timeseries", "topk", "ts"];
+
 /// Whether the name in a rule, in lower case and without its sign, is one that only Redis or Valkey has.
 pub(super) fn is_lacking(name: &str) -> bool {
     let command = name.split('|').next().unwrap_or(name);
-    // The commands of modules have a dot, as in `json.get`.
-    command.contains('.') || NAMES.split(' ').any(|lacking| lacking == name || lacking == command)
+    command.split_once('.').is_some_and(|(module, _)| MODULES.contains(&module))
+        || NAMES.split(' ').any(|lacking| lacking == name || lacking == command)
 }
 
 #[cfg(test)]

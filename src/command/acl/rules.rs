@@ -4,6 +4,7 @@ use crate::command::acl::lacking::is_lacking;
 use crate::command::core::registry::{self, Command};
 use crate::command::core::spec::category;
 use crate::config::choices::InitialChannels;
+use crate::config::secret::HIDDEN;
 use crate::hub::security::user::{Selector, User, password_hash, permission};
 
 /// Rules of one command or line. It also bounds the passwords, the selectors and each list of a selector.
@@ -47,10 +48,19 @@ pub fn apply<'a>(
     words: impl Iterator<Item = &'a [u8]>,
     initial: InitialChannels,
 ) -> Result<User, AclError> {
-    let mut user = before.cloned().unwrap_or_else(|| new_user(name.to_owned(), initial));
+    let user = before.cloned().unwrap_or_else(|| new_user(name.to_owned(), initial));
+    apply_all(user, words, initial, |rule| if matches!(rule, [b'>' | b'<', ..]) { &rule[..1] } else { rule })
+}
+
+/// `visible` gives the part of an invalid rule that the error may show.
+fn apply_all<'a>(
+    mut user: User,
+    words: impl Iterator<Item = &'a [u8]>,
+    initial: InitialChannels,
+    visible: fn(&[u8]) -> &[u8],
+) -> Result<User, AclError> {
     for rule in join_selectors(words)? {
-        let is_password = matches!(rule.first(), Some(b'>' | b'<'));
-        let shown = || String::from_utf8_lossy(if is_password { &rule[..1] } else { &rule }).into_owned();
+        let shown = || String::from_utf8_lossy(visible(&rule)).into_owned();
         apply_to_user(&mut user, &rule, initial)
             .map_err(|why| AclError(format!("Error in ACL SETUSER modifier '{}': {why}", shown())))?;
     }
@@ -62,7 +72,12 @@ pub fn apply<'a>(
 /// # Errors
 /// As for [`apply`].
 pub fn parse(name: &str, rules: &str, initial: InitialChannels) -> Result<User, AclError> {
-    apply(name, None, rules.split_whitespace().map(str::as_bytes), initial)
+    // The error goes to the log, and a word that is no rule is often a password without its `>`.
+    let words = rules.split_whitespace().map(str::as_bytes);
+    apply_all(new_user(name.to_owned(), initial), words, initial, |rule| match rule {
+        [b'+' | b'-' | b'~' | b'%' | b'&', ..] => rule,
+        _ => HIDDEN.as_bytes(),
+    })
 }
 
 fn new_user(name: String, initial: InitialChannels) -> User {

@@ -1,11 +1,8 @@
 //! The disk as Redis's settings describe it: its defaults for snapshots, `save ""`, and `appendonly yes`.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::path::Path;
 
 use crate::config::Config;
-use crate::config::error::SettingError;
 use crate::config::params::PARAMS;
 use crate::config::redis::Dialect;
 
@@ -15,8 +12,6 @@ const REDIS_SAVE_POINTS: [(u64, u64); 3] = [(3600, 1), (300, 100), (60, 10_000)]
 const APPEND_ONLY_SECONDS: u64 = 60;
 /// Redis's default of `dir`.
 const WORKING_DIRECTORY: &str = ".";
-/// Most files of an append-only directory whose times are compared. Redis has three to five.
-const APPEND_ONLY_FILES_MAX: usize = 1024;
 
 /// The request for an append-only file, with Redis's `appenddirname` and `appendfilename`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +30,8 @@ pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_app
     if is_single_redis && !is_set("save") {
         config.save.0 = REDIS_SAVE_POINTS.to_vec();
     }
-    if is_append_only && !config.is_clustered() {
-        config.save.0.push((APPEND_ONLY_SECONDS, 1));
+    if is_append_only {
+        replace_append_only(config);
     }
     let wants_disk = is_append_only || !config.save.0.is_empty();
     if !is_set("dir") && (is_single_redis || wants_disk) {
@@ -47,6 +42,14 @@ pub fn complete(config: &mut Config, dialect: Dialect, explicit: &[&str], is_app
     }
     if dialect == Dialect::Redis && is_set("dir") {
         move_paths_into_dir(config);
+    }
+}
+
+/// Adds the snapshots that take the place of the append-only file. A cluster node would never load them.
+pub fn replace_append_only(config: &mut Config) {
+    let point = (APPEND_ONLY_SECONDS, 1);
+    if !config.is_clustered() && !config.save.0.contains(&point) {
+        config.save.0.push(point);
     }
 }
 
@@ -74,44 +77,4 @@ impl AppendOnly {
         };
         format!("{}: there is no append-only file; {instead}", self.place)
     }
-
-    /// Checks that Redis has left no append-only file with changes that the snapshot lacks. Returns a warning if it
-    /// has left an older one.
-    ///
-    /// # Errors
-    /// The server would start with outdated keys, or without any.
-    pub fn check_files(&self, config: &Config) -> Result<Option<String>, SettingError> {
-        let Some(snapshot) = config.snapshot_path() else { return Ok(None) };
-        let Some((written, path)) = self.last_write(Path::new(&config.dir)) else { return Ok(None) };
-        let path = path.display();
-        // Redis flushes the append-only file before it saves the snapshot of its shutdown.
-        if modified(&snapshot).is_some_and(|saved| saved >= written) {
-            return Ok(Some(format!(
-                "{path} is no longer kept up to date, so a Redis with appendonly yes would load old keys from it"
-            )));
-        }
-        Err(SettingError(format!(
-            "{}: {path} may have changes that {} lacks, and Larder reads only snapshots; start Redis once more and \
-             stop it with SHUTDOWN SAVE, or remove {path} to start without those changes",
-            self.place,
-            snapshot.display()
-        )))
-    }
-
-    /// The time of the last write to the directory of Redis 7 or the single file of Redis 6, and the path of that.
-    fn last_write(&self, dir: &Path) -> Option<(SystemTime, PathBuf)> {
-        let directory = dir.join(&self.directory);
-        let entries = fs::read_dir(&directory).into_iter().flatten().flatten().take(APPEND_ONLY_FILES_MAX);
-        // The manifest has no keys, and Redis 8 writes it after the snapshot of its shutdown.
-        let paths = entries
-            .map(|entry| entry.path())
-            .filter(|path| path.extension().is_none_or(|end| end != "manifest"));
-        let in_directory = paths.filter_map(|path| modified(&path)).max();
-        let file = dir.join(&self.file);
-        in_directory.map(|time| (time, directory)).max(modified(&file).map(|time| (time, file)))
-    }
-}
-
-fn modified(path: &Path) -> Option<SystemTime> {
-    fs::metadata(path).and_then(|metadata| metadata.modified()).ok()
 }

@@ -2,6 +2,7 @@
 //!
 //! A name with a final `*` stands for all names with this beginning. A test compares the lists with both servers.
 
+use crate::base::limits::DATABASES_MAX;
 use crate::config::param;
 
 /// Parameters that tune what Larder does not have, or does in another way. No client and no operator notices their
@@ -116,6 +117,11 @@ const WARNED: &[Lacking] = &[
     lacking(&["pidfile"], &[""], "the server writes no such file; take its process id from its supervisor"),
     lacking(&["syslog-enabled"], &["no"], "the log goes to the standard output, or to `logfile`"),
     lacking(&["oom-score-adj"], &["no"], "set the score in the supervisor, as with systemd's OOMScoreAdjust"),
+    lacking(
+        &["stop-writes-on-bgsave-error"],
+        &["no"],
+        "writes go on after a failed snapshot; `larder status` shows one",
+    ),
     lacking(&["mptcp", "repl-mptcp"], &["no"], "the server uses plain TCP"),
     lacking(&["cluster-announce-human-nodename"], &[""], "`node-name` names a node"),
     lacking(
@@ -245,6 +251,9 @@ fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
         "commandlog-slow-execution-max-len" => same("slowlog-max-len", text),
         // A list in YAML passes the quotes on, and Redis removes them.
         "save" if matches!(text, "\"\"" | "''") => same("save", ""),
+        "databases" if text.parse().is_ok_and(|count: usize| count > DATABASES_MAX) => {
+            similar("databases", DATABASES_MAX.to_string(), "SELECT of a higher database fails")
+        }
         "log-format" if lower == "legacy" => same("logformat", "text"),
         "log-format" if lower == "logfmt" => similar("logformat", "text".into(), "the log is text or JSON"),
         "shutdown-on-sigterm" if has_word("nosave") => {

@@ -1,9 +1,11 @@
 //! Redis's replication protocol (PSYNC), in both directions. The nodes of a cluster do not use it: see `peer/replication`.
 //!
 //! ```text
-//! follow/  copies the keys of a Redis and follows its changes, for `larder import` and REPLICAOF
-//! serve    sends a snapshot and later changes to a Redis, or to `redis-cli --rdb`
+//! follow/      copies the keys of a Redis and follows its changes, for `larder import` and REPLICAOF
+//! serve        sends a snapshot and later changes to a Redis, or to `redis-cli --rdb`
+//! append_only  checks at the start that a Redis has left no changes in an append-only file
 //! ```
 
+pub mod append_only;
 pub mod follow;
 pub mod serve;

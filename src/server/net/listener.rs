@@ -211,6 +211,11 @@ pub(in crate::server) fn bind_one(
             debug!("not listening on {address}: {error}");
             Ok(None)
         }
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            bail!(
+                "cannot listen on {address}: {error}; stop the program that has this port, or choose another one"
+            )
+        }
         Err(error) => bail!("cannot listen on {address}: {error}"),
     }
 }

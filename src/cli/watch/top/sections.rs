@@ -129,11 +129,11 @@ pub fn welcome(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines 
     }
     let connect = &overview.connect;
     let mut command = match endpoint {
-        Endpoint::Tcp(host, port) => format!("redis-cli -h {host} -p {port}"),
+        Endpoint::Tcp(host, port) => format!("larder cli -h {host} -p {port}"),
         Endpoint::Tls(host, port, _) | Endpoint::NodeTls(host, port, _) => {
-            format!("redis-cli -h {host} -p {port} --tls --cacert FILE")
+            format!("larder cli -h {host} -p {port} --tls --cacert FILE")
         }
-        Endpoint::Unix(path) => format!("redis-cli -s {}", path.display()),
+        Endpoint::Unix(path) => format!("larder cli -s {}", path.display()),
     };
     if overview.is_cluster {
         command += " -c";

@@ -1,0 +1,2 @@
+-- For `larder cli --eval`: returns the keys and the other arguments.
+return {KEYS, ARGV}
