@@ -1,4 +1,4 @@
-//! The READMEs match the program: generated tables are current, links and names exist.
+//! The handbook and the READMEs match the program: generated tables are current, links and names exist.
 //!
 //! `LARDER_TEST_WRITE_README=1 cargo test --profile checks --test docs` updates the tables.
 
@@ -7,6 +7,7 @@ mod support;
 
 use larder::cli;
 use larder::command::families;
+use larder::config::redis::parameters::{self, Effect};
 use larder::config::{Config, param};
 use larder::metrics::catalog::METRICS;
 use std::env;
@@ -24,13 +25,26 @@ const UPDATE: &str = "LARDER_TEST_WRITE_README";
 /// Maximum size of the front page in bytes, about three minutes read aloud.
 const FRONT_PAGE_MAX_BYTES: usize = 7_000;
 
+/// The page that quotes the names of Valkey's tests and settings.
+const FOREIGN_PAGE: &str = "tests/tcl-suite.md";
 /// Names that look like parameters.
-const NO_PARAMETERS: [&str; 7] =
-    ["allkeys-lfu", "allkeys-lru", "argv-mem", "multi-mem", "redis-benchmark", "redis-cli", "redis-tools"];
+const NO_PARAMETERS: &[&str] = &[
+    "allkeys-lfu",
+    "allkeys-lru",
+    "argv-mem",
+    "multi-mem",
+    "redis-benchmark",
+    "redis-cli",
+    "redis-sentinel",
+    "redis-server",
+    "redis-tools",
+    "valkey-cli",
+    "valkey-server",
+];
 /// Names that look like metrics.
 const NO_METRICS: [&str; 1] = ["larder_version"];
 /// Names that look like variables for parameters.
-const NO_PARAMETER_VARIABLES: [&str; 1] = ["LARDER_CONFIG"];
+const NO_PARAMETER_VARIABLES: [&str; 3] = ["LARDER_", "LARDER_CONFIG", "LARDER_METRICS_SERVICE_HOST"];
 
 // ---- generated tables ------------------------------------------------------------------------------------------
 
@@ -74,14 +88,14 @@ fn parameters_are_as_in_the_table() {
 
 #[test]
 fn commands_are_as_in_the_table() {
-    hold("src/command/README.md", "commands", &families::table().markdown());
+    hold("config/reference/commands.md", "commands", &families::table().markdown());
 }
 
 /// One test for both tables, because two tests that update one page would undo each other's change.
 #[test]
 fn metrics_and_alerts_are_as_in_the_catalogue_and_the_rules() {
-    hold("docker/README.md", "metrics", &metrics_table());
-    hold("docker/README.md", "alerts", &alerts_table());
+    hold("config/reference/metrics.md", "metrics", &metrics_table());
+    hold("config/reference/metrics.md", "alerts", &alerts_table());
 }
 
 fn metrics_table() -> String {
@@ -174,7 +188,7 @@ fn links_have_targets() {
 /// The help of the subcommands whose flags the pages name on their own.
 fn subcommand_help() -> String {
     let mut help = String::new();
-    for subcommand in ["top", "events"] {
+    for subcommand in ["cli", "top", "events"] {
         let words = ["larder", subcommand, "--help"].into_iter().map(OsString::from);
         if let Ok(cli::Invocation::Print(text)) = cli::parse(words, iter::empty()) {
             help += &text;
@@ -188,7 +202,7 @@ fn unknown(span: &str) -> Option<&'static str> {
     let is_name =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
     let span = span.split('=').next().unwrap_or_default();
-    if let Some(variable) = span.strip_prefix("LARDER_") {
+    if let Some(variable) = span.strip_prefix("LARDER_DEFAULT_").or(span.strip_prefix("LARDER_")) {
         let is_known = param::find(&variable.to_lowercase().replace('_', "-")).is_some();
         return (!is_known && !NO_PARAMETER_VARIABLES.contains(&span)).then_some("no variable");
     }
@@ -203,14 +217,15 @@ fn unknown(span: &str) -> Option<&'static str> {
         let is_known = METRICS.iter().any(|metric| metric.name == span);
         return (!is_known && !NO_METRICS.contains(&span)).then_some("no metric");
     }
-    let is_known = !span.contains('-') || param::find(span).is_some();
+    let is_of_redis = parameters::effect(span, "") != Effect::Unchanged;
+    let is_known = !span.contains('-') || param::find(span).is_some() || is_of_redis;
     (!is_known && !NO_PARAMETERS.contains(&span)).then_some("no parameter")
 }
 
 #[test]
 fn names_in_the_text_are_those_of_the_program() {
     let mut wrong = Vec::new();
-    for page in all_pages().into_iter().filter(|page| page.ends_with("README.md")) {
+    for page in all_pages().into_iter().filter(|page| page != FOREIGN_PAGE) {
         let spans = code_spans(&read(&page));
         let unknown =
             spans.iter().filter_map(|span| unknown(span).map(|why| format!("{page}: {span}: {why}")));

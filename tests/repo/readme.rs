@@ -1,4 +1,4 @@
-//! The commands in the READMEs work.
+//! The commands in the `sh` blocks of the handbook and the READMEs work.
 
 mod guide;
 #[path = "../support/mod.rs"]
@@ -9,54 +9,77 @@ use std::env;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::time::Duration;
 use support::pages::{self, FRONT_PAGE, all_pages, is_build, read};
 use support::port::ReservedPort;
 use support::server::Server;
 use support::tool;
 
 /// Pages whose commands need one server.
-const ON_A_SERVER: [&str; 6] = [
+const ON_A_SERVER: [&str; 10] = [
+    FRONT_PAGE,
     "config/README.md",
-    "config/observing/README.md",
-    "config/security/README.md",
-    "src/command/README.md",
-    "src/command/cache/README.md",
+    "config/guides/size.md",
+    "config/guides/monitor.md",
+    "config/guides/troubleshoot.md",
+    "config/reference/cache-commands.md",
+    "config/reference/cli.md",
+    "config/reference/commands.md",
     "tests/bench/README.md",
+    guide::PAGE,
 ];
-/// Pages whose commands run in this order, because the later ones use the cluster of the first.
-const ON_A_CLUSTER: [&str; 3] = [FRONT_PAGE, "src/cluster/README.md", "src/server/gateway/README.md"];
-/// The page whose commands start their own servers, a Redis among them.
-const WITH_REDIS: [&str; 1] = ["src/persistence/README.md"];
-/// Pages whose commands do not run here. tests/ops/containers runs those of the first, and the second has only builds.
-const ELSEWHERE: [&str; 2] = ["docker/README.md", "tests/README.md"];
+/// Its first block forms the cluster from which other pages continue.
+const CLUSTER: &str = "config/guides/cluster.md";
+/// Pages that continue from that block, and leave its nodes running.
+const ON_A_CLUSTER: [&str; 3] =
+    ["config/guides/clients.md", "config/guides/upgrade.md", "config/guides/backup.md"];
+const FAILURES: &str = "config/guides/failures.md";
+const REDIS: &str = "config/guides/redis.md";
+const SECURITY: &str = "config/guides/security.md";
+/// Pages whose commands the test programs in tests/ops run.
+const ELSEWHERE: [&str; 5] = [
+    "config/guides/compose.md",
+    "config/guides/install.md",
+    "config/guides/kubernetes.md",
+    "config/guides/systemd.md",
+    "docker/README.md",
+];
+/// The block that tests/cluster/e2e/demo.rs runs. Two demos at a time could choose the same ports.
+const DEMO: &str = "larder cluster demo\n";
 
 /// Start of each script: uses the port of the test's server, fails on the first error, and leaves no process.
 const PREAMBLE: &str = r#"
-redis-cli() { command redis-cli -e -p "$LARDER_PORT" "$@"; }
 redis-benchmark() { command redis-benchmark -p "$LARDER_PORT" "$@"; }
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
 set -ex
 "#;
-/// The command of the front page that stops its nodes.
-const STOP: &str = "kill $(jobs -p)";
-/// End of the script for clusters: the drained node must leave, and the others must stop.
-const AFTER_THE_CLUSTER: &str = "
-until redis-cli -p 7001 CLUSTER INFO | grep -q cluster_known_nodes:4; do sleep 0.1; done
-kill $(jobs -p)
-wait
-";
+/// A `cluster-node-timeout` with which a busy machine causes no failover.
+const PATIENT_MS: u32 = 30_000;
+/// One for a page that waits for failovers.
+const IMPATIENT_MS: u32 = 4_000;
+/// Ends a script that hangs.
+const SCRIPT_LIMIT: Duration = Duration::from_secs(300);
 
 #[test]
 fn every_page_has_its_commands_run() {
-    let mut found: Vec<String> = all_pages();
-    found.retain(|page| page.ends_with("README.md"));
-    found.sort();
-    let mut run =
-        [&ON_A_SERVER[..], &ON_A_CLUSTER[..], &WITH_REDIS[..], &[guide::PAGE], &ELSEWHERE[..]].concat();
-    run.sort_unstable();
-    assert_eq!(found, run, "add a new page to one of the lists");
-    let only_builds = read(ELSEWHERE[1]);
-    assert!(pages::shell_blocks(&only_builds).into_iter().all(is_build));
+    let own = [CLUSTER, FAILURES, REDIS, SECURITY];
+    let listed = [&ON_A_SERVER[..], &ON_A_CLUSTER, &own, &ELSEWHERE].concat();
+    let mut others = all_pages();
+    others.retain(|page| !listed.contains(&page.as_str()) && !commands(&[page]).is_empty());
+    assert!(others.is_empty(), "add these pages to one of the lists: {others:?}");
+    assert!(ELSEWHERE.iter().all(|page| !read(page).is_empty()));
+}
+
+/// The blocks of the pages that a script here can run.
+fn commands(names: &[&str]) -> Vec<String> {
+    let texts: Vec<String> = names.iter().map(|page| read(page)).collect();
+    let blocks = texts.iter().flat_map(|text| pages::shell_blocks(text));
+    blocks.filter(|block| !is_build(block) && *block != DEMO).map(str::to_owned).collect()
+}
+
+/// The block that forms a cluster, and then those of the pages.
+fn on_a_cluster(names: &[&str]) -> Vec<String> {
+    [&commands(&[CLUSTER])[..1], &commands(names)].concat()
 }
 
 /// Reserves a client port and its cluster port, which is 10000 above it. Returns the client port.
@@ -94,27 +117,30 @@ fn with_reserve_ports(script: &str) -> String {
     replaced
 }
 
-/// Runs the commands of some pages, and then `last`, in one shell. Returns their output.
-fn run_pages(names: &[&str], last: &str) -> String {
-    let texts: Vec<String> = names.iter().map(|page| read(page)).collect();
-    let blocks = texts.iter().flat_map(|text| pages::shell_blocks(text)).filter(|block| !is_build(block));
-    let script = with_reserve_ports(&blocks.chain([last]).collect::<Vec<_>>().join("\n"));
+/// Runs the blocks in one shell, beside a single server. Returns their output.
+fn run(blocks: &[String], node_timeout_ms: u32) -> String {
+    let script = with_reserve_ports(&blocks.join("\n"));
 
-    // Like the repository after a build, and with a file to convert.
+    // Like the repository after a build.
     let folder = tempfile::tempdir().expect("a folder");
     let programs = folder.path().join("target/release");
     fs::create_dir_all(&programs).expect("a folder");
     symlink(env!("CARGO_BIN_EXE_larder"), programs.join("larder")).expect("a link");
-    fs::write(folder.path().join("redis.conf"), "maxmemory 100mb\n").expect("a file");
 
     let server = Server::start(&[]);
     let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
     let mut command = Command::new("timeout");
     // `timeout` also ends the nodes that the shell has started.
-    command.args(["--kill-after=5", "100", "bash", "-c", &format!("{PREAMBLE}{script}")]);
+    command.args(["--kill-after=5", &SCRIPT_LIMIT.as_secs().to_string()]);
+    command.args(["bash", "-c", &format!("{PREAMBLE}{script}")]);
     command.current_dir(folder.path()).env("PATH", path);
     command.env("LARDER_PORT", server.port()).env("LARDER_METRICS_PORT", "0");
-    let finished = tool::run(&mut command, b"");
+    command.env("LARDER_CLUSTER_NODE_TIMEOUT", node_timeout_ms.to_string());
+    // No page depends on these waits, and they would double the time.
+    command.env("LARDER_CLUSTER_JOIN_DELAY", "0").env("LARDER_CLUSTER_LINGER", "0");
+    command.env("LARDER_CLUSTER_FAILURE_GRACE", "1");
+    let finished = tool::run_for(&mut command, b"", SCRIPT_LIMIT * 2)
+        .unwrap_or_else(|output| panic!("the script has not ended:\n{output}"));
     assert!(finished.status.success(), "{}", finished.all());
     finished.stdout
 }
@@ -128,40 +154,55 @@ fn assert_printed(printed: &str, parts: &[&str]) {
 
 #[test]
 fn commands_on_a_server_work() {
-    if !tool::is_installed("redis-cli", &["--version"]) {
+    if !tool::is_installed("redis-benchmark", &["--version"]) {
         return;
     }
-    let printed = run_pages(&ON_A_SERVER, "cat larder.toml");
-    assert_printed(&printed, &["PONG\n", "maxmemory = \"100mb\"\n", "grace\n95\n", "GET: "]);
+    let printed = run(&commands(&ON_A_SERVER), PATIENT_MS);
+    assert_printed(&printed, &["loading /home\n", "loading /news\n", "mem_bytes_per_entry:", "PONG\n"]);
+    assert_printed(&printed, &["1\nhello\ngreeting\n", "grace\n95\n", "GET: ", "queue:\n"]);
 }
 
 #[test]
-fn commands_of_the_caching_guide_work() {
+fn commands_that_operate_a_cluster_work() {
     if !tool::is_installed("redis-cli", &["--version"]) {
         return;
     }
-    assert_printed(&run_pages(&[guide::PAGE], ""), &["queue:\n", "lock:\n"]);
-}
-
-#[test]
-fn commands_on_a_cluster_work() {
-    if !tool::is_installed("redis-cli", &["--version"]) {
-        return;
-    }
-    assert!(read(FRONT_PAGE).contains(&format!("`{STOP}`")) && AFTER_THE_CLUSTER.contains(STOP));
-    let printed = run_pages(&ON_A_CLUSTER, AFTER_THE_CLUSTER);
-    assert_printed(&printed, &["loading /home\n", "loading /news\n"]);
-    let parts = ["3 nodes serve all slots\n", "hello\n", "[OK] All 16384 slots covered.", "1\n2\n3\n"];
-    assert_printed(&printed, &parts);
-}
-
-#[test]
-fn commands_for_snapshots_and_for_the_way_from_redis_work() {
-    if !support::server::has_redis() {
-        return;
-    }
-    let printed = run_pages(&WITH_REDIS, "");
+    let printed = run(&commands(&[CLUSTER]), PATIENT_MS);
     let parts =
-        ["with 1 keys\nhello\n", "all 1 keys are equal", "ada\n", "imported 1 keys\n", "RDB looks OK"];
+        ["4 nodes serve all slots\n", "hello\n", "changed at 3 nodes", "[OK] All 16384 slots covered."];
     assert_printed(&printed, &parts);
+}
+
+#[test]
+fn commands_for_clients_upgrades_and_backups_work() {
+    let printed = run(&on_a_cluster(&ON_A_CLUSTER), PATIENT_MS);
+    assert_printed(&printed, &["1\n2\n3\n", "urgent\njob:1\n", "imported 4 keys\nhello\n", "ada\n"]);
+    // The single server, and three nodes.
+    assert_eq!(printed.matches("upgraded to larder").count(), 4, "{printed}");
+}
+
+#[test]
+fn commands_after_failures_work() {
+    let printed = run(&on_a_cluster(&[FAILURES]), IMPATIENT_MS);
+    assert_printed(&printed, &["went down", "recovering the cluster"]);
+}
+
+#[test]
+fn commands_for_the_way_from_redis_and_back_work() {
+    if !support::server::has_redis() || !tool::is_installed("valkey-server", &["--version"]) {
+        return;
+    }
+    let printed = run(&commands(&[REDIS]), PATIENT_MS);
+    assert_printed(&printed, &["example.conf: correct\n", " equal", "ada\n"]);
+    // Redis, Valkey, and Redis with an append-only file.
+    assert_eq!(printed.matches("goodbye\n").count(), 3, "{printed}");
+}
+
+#[test]
+fn commands_that_secure_a_server_work() {
+    if !tool::is_installed("openssl", &["version"]) {
+        return;
+    }
+    let printed = run(&commands(&[SECURITY]), PATIENT_MS);
+    assert_printed(&printed, &["User shop has no permissions to run the 'flushall' command"]);
 }

@@ -34,7 +34,7 @@ pub fn wait_until_blocked(cluster: &Cluster, number: usize) {
     });
 }
 
-/// Starts two nodes with the README's user `shop`. Returns a client of that user at the first node's gateway, and a key
+/// Starts two nodes with the security guide's user `shop`. Returns a client of that user at the first node's gateway, and a key
 /// of the second node.
 fn start_with_shop(flags: &[&str]) -> (Cluster, Client, String) {
     let cluster = Cluster::start(2, &[GATEWAY, flags].concat());

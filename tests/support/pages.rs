@@ -1,4 +1,4 @@
-//! The READMEs as tests read them: their text and the commands in it.
+//! The pages of the documentation as tests read them: their text and the commands in it.
 
 use super::docker::path;
 use std::fs;

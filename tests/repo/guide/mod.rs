@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-pub const PAGE: &str = "config/caching/README.md";
+pub const PAGE: &str = "config/guides/caching.md";
 const GATEWAY_PORT: u16 = 6380;
 /// The flags that the guide recommends.
 const FLAGS: &[&str] = &["--guard", "yes", "--ttl-jitter", "10"];
