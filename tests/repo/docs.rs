@@ -40,11 +40,15 @@ const NO_PARAMETERS: &[&str] = &[
     "redis-tools",
     "valkey-cli",
     "valkey-server",
+    "x-environment",
 ];
+/// Flags of other programs.
+const NO_FLAGS: [&str; 1] = ["--force-conflicts"];
 /// Names that look like metrics.
 const NO_METRICS: [&str; 1] = ["larder_version"];
 /// Names that look like variables for parameters.
-const NO_PARAMETER_VARIABLES: [&str; 3] = ["LARDER_", "LARDER_CONFIG", "LARDER_METRICS_SERVICE_HOST"];
+const NO_PARAMETER_VARIABLES: [&str; 5] =
+    ["LARDER_", "LARDER_CONFIG", "LARDER_CPUS", "LARDER_MEMORY", "LARDER_METRICS_SERVICE_HOST"];
 
 // ---- generated tables ------------------------------------------------------------------------------------------
 
@@ -211,7 +215,7 @@ fn unknown(span: &str) -> Option<&'static str> {
     }
     if span.starts_with('-') {
         let is_known = subcommand_help().split([' ', ',', '\n']).any(|word| word == span);
-        return (!is_known).then_some("no flag");
+        return (!is_known && !NO_FLAGS.contains(&span)).then_some("no flag");
     }
     if span.starts_with("larder_") {
         let is_known = METRICS.iter().any(|metric| metric.name == span);
