@@ -78,7 +78,7 @@
 //! - the bytes of an entry: `store/entry.rs`; the encoding of a data type: `store/value`
 //! - the copy of a slot, and the changes that replicas receive: `store/transfer`
 //!
-//! Snapshots; `persistence/README.md` explains their use:
+//! Snapshots; `persistence/README.md` explains the design:
 //! - a consistent copy of a slot without a fork: `store/capture`
 //! - a key in the RDB format: `store/capture/records.rs` and `store/value/rdb`; the file around the keys: `rdb`
 //! - the file that BGSAVE writes: `persistence/file.rs`
@@ -88,7 +88,7 @@
 //! - REPLICAOF and `larder import` follow a Redis: `persistence/redis/follow`
 //! - PSYNC served to a Redis: `persistence/redis/serve.rs`
 //!
-//! Clusters; `cluster/README.md` explains the design and its guarantees:
+//! Clusters; `cluster/README.md` explains the design:
 //! - the first start: `cluster/bootstrap` decides, `peer/control/bootstrap.rs` executes
 //! - a node is declared dead: `cluster/lease.rs` decides, `peer/control/controller.rs` removes the node
 //! - a node may serve a slot: `peer/slots/ownership.rs`, while it has a lease

@@ -1,5 +1,5 @@
 //! Layer 5: keys that outlive the process: snapshots, restarts, upgrades, and replication from and to a Redis.
-//! `README.md` describes them for operators.
+//! `README.md` explains the design, and names the guides for operators.
 //!
 //! A module uses only modules of the rows below it.
 //! ```text

@@ -165,7 +165,7 @@ impl CommandTable {
         subcommand.ok_or_else(|| Error::unknown_subcommand(command.spec.name, &args[1]))
     }
 
-    /// Formats the README's list of commands, by group.
+    /// Formats the reference's list of commands, by group.
     pub fn markdown(&self) -> String {
         let mut groups: Vec<CommandGroup> = self.entries.iter().map(|command| command.spec.group).collect();
         groups.sort_unstable();

@@ -1,4 +1,4 @@
-//! State that decides who may do what, and the records of it. `config/security/README.md` is the operator's guide.
+//! State that decides who may do what, and the records of it. `config/guides/security.md` is the operator's guide.
 //!
 //! ```text
 //! user       one user: passwords and permissions

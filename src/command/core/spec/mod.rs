@@ -1,7 +1,7 @@
 //! Command specs: a [`Spec`] is the complete description of a command, and the only place for its arity,
 //! flags, keys, ACL categories, arguments and reply.
 //!
-//! COMMAND, COMMAND DOCS, routing, locking, checks and the README read it. A command's behaviour outside its
+//! COMMAND, COMMAND DOCS, routing, locking, checks and the reference read it. A command's behaviour outside its
 //! handler must depend on its spec, never on its name.
 //!
 //! A spec is a constant. [`SpecBuilder::finish`] rejects it at compile time if a required part is missing.
@@ -115,7 +115,7 @@ impl CommandGroup {
         }
     }
 
-    /// Returns the heading for the README.
+    /// Returns the heading for the reference.
     pub const fn title(self) -> &'static str {
         match self {
             Self::Generic => "Keys",
