@@ -7,6 +7,7 @@ mod bootstrap;
 #[path = "../../cluster/clients/callers.rs"]
 mod callers;
 mod dns;
+mod drop_in;
 mod external_clients;
 mod faults;
 mod image;
