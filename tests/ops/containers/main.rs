@@ -19,6 +19,8 @@ mod load;
 mod node_identity;
 mod nodes;
 mod readme;
+#[path = "../release/mod.rs"]
+mod release;
 mod scaling;
 #[path = "../../support/mod.rs"]
 mod support;
