@@ -7,6 +7,7 @@ mod bootstrap;
 #[path = "../../cluster/clients/callers.rs"]
 mod callers;
 mod dns;
+mod drop_in;
 mod external_clients;
 mod faults;
 mod image;
@@ -18,6 +19,8 @@ mod load;
 mod node_identity;
 mod nodes;
 mod readme;
+#[path = "../release/mod.rs"]
+mod release;
 mod scaling;
 #[path = "../../support/mod.rs"]
 mod support;
