@@ -313,6 +313,9 @@ parameters! {
         /// The same for a node that restarts with a snapshot. Its copies of other slots are not replaced in that time
         /// either. With 0 a node drains at each shutdown.
         cluster_restart_grace: u64 = Param::integer("cluster-restart-grace", 0, 3600, "30").mutable();
+        /// Time, in seconds, after which a node that stops for a restart drains instead, unless all other nodes are
+        /// stopping, too. It is for supervisors that remove a node in the same way as they restart it. 0 for never.
+        cluster_drain_after: u64 = Param::integer("cluster-drain-after", 0, 3600, "0").mutable();
         /// Time, in seconds, for which a node that has given its slots away still redirects connected clients. It
         /// stays up to four times as long while they need redirects. 0 for none.
         cluster_linger: u64 = Param::integer("cluster-linger", 0, 3600, "5").mutable();

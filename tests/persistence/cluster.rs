@@ -220,6 +220,34 @@ fn all_nodes_stop_in_turn_and_are_one_cluster_with_all_keys_again() {
     }
 }
 
+/// The way of Kubernetes: every node gets SIGTERM and keeps its directory, also one that is removed.
+#[test]
+fn with_drain_after_some_nodes_drain_and_all_nodes_restart() {
+    let mut cluster =
+        Cluster::start(4, &[&["--dir", "{dir}", "--cluster-drain-after", "1"], SHORT_TIMEOUT].concat());
+    cluster.wait_ok();
+    cluster.fill((0..KEYS).map(|number| (name(number), "0".to_owned())));
+    let expected = cluster_contents(&cluster);
+    stop(&mut cluster, 3);
+    cluster.wait_ok();
+    assert_eq!(cluster.members(0).len(), 3, "{}", cluster.output());
+
+    for node in 0..3 {
+        cluster.connect(node).check("CONFIG SET cluster-drain-after 3600 cluster-drain-timeout 3600", "OK");
+    }
+    cluster.signal(0, "TERM");
+    cluster
+        .wait("the first node has handed its slots over", || cluster.info(0, "cluster_slots_owned") == "0");
+    cluster.stop_together(&[1, 2]);
+    assert_eq!(cluster.wait_exit(0), Some(0));
+    assert_eq!(cluster.output().matches("after cluster-drain-after").count(), 1, "{}", cluster.output());
+    for node in 0..3 {
+        cluster.run(node, 3);
+    }
+    cluster.wait_ok();
+    assert_equal(&cluster_contents(&cluster), &expected);
+}
+
 /// A crash can come before a process has removed the snapshot of its predecessor, or an operator may put it back.
 #[test]
 fn a_snapshot_that_a_later_process_has_outdated_is_not_served() {

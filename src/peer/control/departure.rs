@@ -3,7 +3,7 @@
 //! The state in the slot table starts the hand-overs, so it makes no difference which node got the request for a
 //! drain. A drain and a restart differ only in the slots without a replica. A draining node copies them and then
 //! leaves the cluster. A restarting node stops as a member, and they wait for its return (R13). So does a node that
-//! shuts down and cannot finish its drain.
+//! shuts down and cannot finish its drain. With `cluster-drain-after`, a restart becomes a drain if other nodes stay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::id::{NodeId, NodeProcess};
 use crate::cluster::slot_table::{ChangeError, Member, MembershipState, NewAbsence, TableChange};
 use crate::hub::cluster::AdminError;
+use crate::hub::persistence::Ending;
 use crate::peer::control::controller::configured_grace;
 use crate::peer::control::linger::Linger;
 use crate::peer::node::Node;
@@ -58,13 +59,12 @@ pub async fn shut_down(node: &Arc<Node>, state: MembershipState) {
     let hub = node.hub();
     let deadline_ms = node.now_ms() + hub.config.load().cluster_drain_timeout * 1_000;
     let mut departed = node.local().departed();
-    tokio::select! {
+    let state = tokio::select! {
         biased;
         () = hub.shutdown_signal.wait_aborted() => return,
         _ = departed.wait_for(|departed| *departed) => return,
-        () = until_handed_over(node, state, deadline_ms) => {}
-        () = keep_state(node, state) => {}
-    }
+        state = hand_over(node, state, deadline_ms) => state,
+    };
     // The absence must not be recorded while this process can serve again.
     if hub.shutdown_signal.forbid_abort() {
         stop_as_member(node, state).await;
@@ -73,6 +73,44 @@ pub async fn shut_down(node: &Arc<Node>, state: MembershipState) {
             sleep(Duration::from_millis(RETRY_MS)).await;
         }
     }
+}
+
+/// Announces the state, and gives the slots away. Returns the state in which the node stops.
+async fn hand_over(node: &Arc<Node>, mut state: MembershipState, deadline_ms: u64) -> MembershipState {
+    if state == MembershipState::Restarting {
+        tokio::select! {
+            biased;
+            drains = must_drain_instead(node, deadline_ms) => if drains {
+                tracing::info!("other nodes keep running after cluster-drain-after; draining");
+                state = MembershipState::Draining;
+            },
+            () = keep_state(node, state) => {}
+        }
+    }
+    tokio::select! {
+        biased;
+        () = until_handed_over(node, state, deadline_ms) => {}
+        () = keep_state(node, state) => {}
+    }
+    state
+}
+
+/// Waits for up to `cluster-drain-after` until all other nodes are stopping, too. Returns true if some stay.
+///
+/// If all nodes drained, the last ones would have to hold all keys. A restart copies no slot, so the wait evicts no key.
+async fn must_drain_instead(node: &Node, deadline_ms: u64) -> bool {
+    let wait_ms = node.hub().config.load().cluster_drain_after * 1_000;
+    if wait_ms == 0 || matches!(node.hub().persistence.status().ending, Ending::Upgrade { .. }) {
+        return false;
+    }
+    let until_ms = deadline_ms.saturating_sub(STOP_MS).min(node.now_ms() + wait_ms);
+    while node.ownership().table().has_successor_for(node.id()) {
+        if node.now_ms() >= until_ms {
+            return true;
+        }
+        sleep(Duration::from_millis(RETRY_MS)).await;
+    }
+    false
 }
 
 /// Keeps this state in the slot table, even if an operator cancels the drain at another node. Never returns.
