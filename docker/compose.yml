@@ -1,56 +1,73 @@
 # A cluster of caches that scales by one number, for Docker Compose 2 and docker-compose 1.29:
 #
 #     docker/build                                        the image, where none can be pulled (else: built from sources)
-#     docker compose -f docker/compose.yml up -d          three nodes
+#     docker compose -f docker/compose.yml up -d          three nodes, and a gateway to them at 127.0.0.1:6380
 #     docker compose -f docker/compose.yml up -d --scale larder=8
 #     docker/upgrade                                      after a new image or a changed variable: `up -d` would stop
 #                                                         all nodes together, and lose all keys
 #
 # All nodes are alike: they find each other by the service's name, share the slots out, and give them back when they are
-# stopped. Nothing here names a single node. Set what begins with LARDER_ below in the environment or in a file `.env`
-# beside this one; every other parameter of config/README.md works as a variable of the service, too.
+# stopped. Set the variables below in the environment or in a file `.env` beside this one. Every other parameter of
+# config/README.md works as a variable in `x-environment`, too. The guide is config/guides/compose.md.
 #
 # `docker compose --profile monitoring ... up` starts Prometheus (http://localhost:9090) and Grafana
 # (http://localhost:3000) beside it; what they show is in the folders prometheus and grafana.
 
+x-node: &node
+  image: ${LARDER_IMAGE:-larder}
+  # The image's entry point is for replacing Redis's image, and starts as root.
+  entrypoint: [/larder]
+  user: "999:999"
+  # LARDER_CLUSTER_DRAIN_TIMEOUT, LARDER_SHUTDOWN_TIMEOUT and a reserve. Then the container is killed.
+  stop_grace_period: 45s
+  # A node takes three quarters of its memory for data, and a thread for each processor.
+  mem_limit: ${LARDER_MEMORY:-512m}
+  cpus: ${LARDER_CPUS:-1}
+  # The image has its own health check: a node is healthy when it has its share of the keys, and serves.
+  restart: unless-stopped
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  networks: [larder]
+
+x-environment: &environment
+  # The service's name stands for the addresses of all its containers.
+  LARDER_CLUSTER_SEEDS: larder
+  # So many nodes found the cluster, once; further ones join it. At most as many as are started first, or none is
+  # founded; above half of them, so that a network that is cut in two founds one cluster and not two.
+  LARDER_CLUSTER_BOOTSTRAP_EXPECT: ${LARDER_CLUSTER_BOOTSTRAP_EXPECT:-3}
+  # Only nodes with this secret can join. It has no default, because everyone would know that.
+  LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
+  # Password for clients. An empty value serves every client that reaches the network.
+  LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
+  # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
+  LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-2000}
+  # For clients that know no clusters: any node serves every key there.
+  LARDER_GATEWAY_PORT: 6380
+  # Seconds in which a node that is stopped gives its keys to the others, see stop_grace_period.
+  LARDER_CLUSTER_DRAIN_TIMEOUT: 30
+  LARDER_SHUTDOWN_TIMEOUT: 10
+
 services:
   larder:
-    image: ${LARDER_IMAGE:-larder}
+    <<: *node
     build:
       context: ..
       dockerfile: docker/Dockerfile
     # The number of nodes unless `--scale larder=N` says otherwise.
     scale: 3
+    environment: *environment
+
+  # The one stable address for clients on the host. Only one container can publish a port, and the nodes above come and go.
+  # This node holds no keys, and forwards each request to the owner.
+  gateway:
+    <<: *node
+    depends_on: [larder]
     environment:
-      # The service's name stands for the addresses of all its containers.
-      LARDER_CLUSTER_SEEDS: larder
-      # So many nodes found the cluster, once; further ones join it. At most as many as are started first, or none is
-      # founded; above half of them, so that a network that is cut in two founds one cluster and not two.
-      LARDER_CLUSTER_BOOTSTRAP_EXPECT: ${LARDER_CLUSTER_BOOTSTRAP_EXPECT:-3}
-      # Only nodes with this secret can join. It has no default, because everyone would know that.
-      LARDER_CLUSTER_SECRET: ${LARDER_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
-      # Password for clients. An empty value serves every client that reaches the network.
-      LARDER_REQUIREPASS: ${LARDER_REQUIREPASS?set it to a password for clients}
-      # Milliseconds after which a silent node counts as failed. Raise it on a machine that pauses, such as a busy laptop.
-      LARDER_CLUSTER_NODE_TIMEOUT: ${LARDER_CLUSTER_NODE_TIMEOUT:-2000}
-      # For clients that know no clusters: any node serves every key there.
-      LARDER_GATEWAY_PORT: 6380
-      # Seconds in which a node that is stopped gives its keys to the others, see stop_grace_period.
-      LARDER_CLUSTER_DRAIN_TIMEOUT: 30
-      LARDER_SHUTDOWN_TIMEOUT: 10
-    # The gateways of up to 20 nodes, for this machine only. Docker gives each container a free port of the range.
-    ports: ["127.0.0.1:6380-6399:6380"]
-    # Both of the above, and a little; after it the container is killed, with whatever keys it still has.
-    stop_grace_period: 45s
-    # A node takes three quarters of its memory for data, and a thread for each processor.
-    mem_limit: ${LARDER_MEMORY:-512m}
-    cpus: ${LARDER_CPUS:-1}
-    # The image has its own health check: a node is healthy when it has its share of the keys, and serves.
-    restart: unless-stopped
-    read_only: true
-    cap_drop: [ALL]
-    security_opt: ["no-new-privileges:true"]
-    networks: [larder]
+      <<: *environment
+      LARDER_CLUSTER_WEIGHT: 0
+      LARDER_NODE_NAME: gateway
+    ports: ["${GATEWAY_ADDRESS:-127.0.0.1:6380}:6380"]
 
   prometheus:
     image: prom/prometheus:v2.53.4

@@ -9,10 +9,13 @@
 # Each node has a port for clients outside (cluster-external-port). Whoever comes in by it is told, in CLUSTER SLOTS,
 # SHARDS and NODES and in MOVED, the addresses at which the outside reaches the nodes; whoever comes in by the usual port
 # is told those of the containers. What is announced must be what is published, so every node has lines of its own here.
-# A cluster that scales by one number has no such lines: its clients outside use the gateway's port of any node instead.
+# A cluster that scales by one number has no such lines: its clients outside use the gateway instead.
 
 x-node: &node
   image: ${LARDER_IMAGE:-larder}
+  # The image's entry point is for replacing Redis's image, and starts as root.
+  entrypoint: [/larder]
+  user: "999:999"
   stop_grace_period: 45s
   mem_limit: ${LARDER_MEMORY:-512m}
   cpus: ${LARDER_CPUS:-1}

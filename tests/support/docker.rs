@@ -279,10 +279,10 @@ impl<'e> Project<'e> {
         finished
     }
 
-    /// Runs `up` with this number of nodes.
+    /// Runs `up` with this number of nodes, and without the service `gateway`.
     #[track_caller]
     pub fn scale(&self, nodes: usize) {
-        self.compose(&["up", "-d", "--no-build", "--scale", &format!("larder={nodes}")]);
+        self.compose(&["up", "-d", "--no-build", "--scale", &format!("larder={nodes}"), "larder"]);
     }
 
     /// The containers of all nodes, sorted by name.

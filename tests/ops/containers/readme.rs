@@ -1,4 +1,4 @@
-//! The commands of docker/README.md, unchanged and in order.
+//! The commands of config/guides/compose.md, unchanged and in order.
 
 use super::support::cluster::PATIENT_TIMEOUT_MS;
 use super::support::docker::{Engine, IMAGE, build_options, compose_program, path, with_engine};
@@ -31,7 +31,7 @@ fn its_commands_work() {
         return;
     }
     with_engine("readme::its_commands_work", |engine| {
-        let page = pages::read("docker/README.md");
+        let page = pages::read("config/guides/compose.md");
         let mut printed = String::new();
         let mut failed = None;
         // Continue after a failure, because the last blocks remove the containers.
@@ -44,9 +44,11 @@ fn its_commands_work() {
         }
         assert_eq!(failed, None, "{printed}");
         for part in
-            ["5 nodes serve all slots", "health   ok", "4 nodes serve", "3 nodes serve", "OK\n", "hello\n"]
+            ["6 nodes serve all slots", "health   ok", "replacing the gateway", "3 nodes serve", "OK\n"]
         {
             assert!(printed.contains(part), "no {part:?} in\n{printed}");
         }
+        // The one address has the key after the scaling and after the upgrade.
+        assert_eq!(printed.matches("hello\n").count(), 2, "{printed}");
     });
 }

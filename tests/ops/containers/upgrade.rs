@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Longest upgrade. Each new node waits for `cluster-join-delay`.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(300);
 /// Line of the compose file before which the test adds `maxmemory`, so that few keys fill a node.
-const SEEDS: &str = "      LARDER_CLUSTER_SEEDS: larder\n";
+const SEEDS: &str = "  LARDER_CLUSTER_SEEDS: larder\n";
 /// No node fails in these tests, so a pause of the machine must not count as a failure.
 const PATIENT: (&str, &str) = ("LARDER_CLUSTER_NODE_TIMEOUT", PATIENT_TIMEOUT_MS);
 
@@ -39,9 +39,7 @@ fn full_cluster<'a>(engine: &'a Engine, file: &Path, replicas: u8) -> Project<'a
     assert!(text.contains(SEEDS));
     let text = text.replace(
         SEEDS,
-        &format!(
-            "      LARDER_MAXMEMORY: ${{MAXMEMORY}}\n      LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"
-        ),
+        &format!("  LARDER_MAXMEMORY: ${{MAXMEMORY}}\n  LARDER_CLUSTER_REPLICAS: {replicas}\n{SEEDS}"),
     );
     fs::write(file, text).expect("written");
 
