@@ -22,6 +22,7 @@ const INSTALL: &[(&str, &str)] = &[
     ("redis-", "micromamba install -c conda-forge redis-server=8.8"),
     ("valkey-", "micromamba install -c conda-forge valkey-server"),
     ("cargo-deny", "cargo install --locked cargo-deny"),
+    ("helm", "micromamba install -c conda-forge kubernetes-helm"),
     ("import redis", "pip install redis"),
     ("import glide", "pip install valkey-glide"),
     ("import kubernetes_validate", "pip install kubernetes-validate"),

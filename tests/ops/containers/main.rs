@@ -1,4 +1,4 @@
-//! The shipped image, compose files and Kubernetes manifests, used as an operator would.
+//! The shipped image, compose files and Helm chart, used as an operator would.
 //!
 //! Lines that start with `measured: ` report results. Only one test at a time uses the Docker engine. Without
 //! an engine the tests are skipped (see `support/docker.rs`).
@@ -10,7 +10,7 @@ mod dns;
 mod external_clients;
 mod faults;
 mod image;
-#[path = "../kubernetes.rs"]
+#[path = "../kubernetes/chart.rs"]
 mod kubernetes;
 #[expect(dead_code, reason = "only the tests of clients have several phases")]
 #[path = "../../cluster/clients/load.rs"]
