@@ -26,6 +26,7 @@ const INSTALL: &[(&str, &str)] = &[
     ("mmdebstrap", "apt-get install mmdebstrap"),
     ("systemd-", "apt-get install systemd systemd-container"),
     ("cargo-deny", "cargo install --locked cargo-deny"),
+    ("helm", "micromamba install -c conda-forge kubernetes-helm"),
     ("import redis", "pip install redis"),
     ("import glide", "pip install valkey-glide"),
     ("import kubernetes_validate", "pip install kubernetes-validate"),
