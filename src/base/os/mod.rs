@@ -3,7 +3,7 @@
 //! Linux is the system for production. `portable` stands in on macOS, for development. Its code also runs on Linux,
 //! where the tests of this file compare the two.
 //!
-//! What macOS lacks:
+//! macOS lacks three things:
 //! - The upgrade in place. It is refused before anything changes.
 //! - A time limit for unacknowledged data. A link to a node that has vanished closes later; its lease ends on time.
 //! - jemalloc's background threads. Freed pages return to the system during later allocations, not while the server idles.

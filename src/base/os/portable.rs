@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
@@ -11,7 +12,11 @@ use rustix::time::ClockId;
 use socket2::Socket;
 use sysinfo::{MemoryRefreshKind, Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
+use crate::base::lock::{Mutex, MutexGuard};
 use crate::base::os::{CpuSeconds, OperatingSystem, count_fds};
+
+/// sysinfo's view of the machine. Each new one would take a reference to a port of the kernel, and never release it.
+static SYSTEM: LazyLock<Mutex<System>> = LazyLock::new(|| Mutex::new(System::new()));
 
 /// A system without the extensions of Linux.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +57,7 @@ impl OperatingSystem for Portable {
     fn resident_bytes(&self) -> u64 {
         let own = Pid::from_u32(std::process::id());
         let only_memory = ProcessRefreshKind::nothing().without_tasks().with_memory();
-        let mut system = System::new();
+        let mut system = SYSTEM.lock();
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, only_memory);
         system.process(own).map_or(0, Process::memory)
     }
@@ -86,9 +91,9 @@ impl OperatingSystem for Portable {
     fn set_process_name(&self, _: &str) {}
 }
 
-/// sysinfo's view of the machine, with the sizes of its memory.
-fn with_memory() -> System {
-    let mut system = System::new();
+/// [`SYSTEM`] with the present sizes of the memory.
+fn with_memory() -> MutexGuard<'static, System> {
+    let mut system = SYSTEM.lock();
     system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
     system
 }
