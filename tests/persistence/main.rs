@@ -11,6 +11,7 @@ mod databases;
 mod differential;
 mod files;
 mod format_levels;
+mod formats;
 mod from_redis;
 mod full_disks;
 #[expect(dead_code, reason = "the tests with partitions use the other checks")]
@@ -23,6 +24,7 @@ mod snapshots;
 mod subsets;
 #[path = "../support/mod.rs"]
 mod support;
+mod systemd;
 mod to_redis;
 mod upgrade;
 mod writers;

@@ -217,7 +217,8 @@ impl Cluster {
         self.foreign_seeds.extend(other.nodes.iter().map(|node| format!("{}:{PEER_PORT}", node.ip)));
     }
 
-    fn add_address(&mut self) -> usize {
+    /// Adds a node without a process, with its address and directory. Returns its number.
+    pub fn add_address(&mut self) -> usize {
         let number = self.nodes.len();
         let place = self.next_place;
         self.next_place += 1;

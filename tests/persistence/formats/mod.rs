@@ -1,0 +1,104 @@
+//! The frozen formats: samples that the program has written at each format level, in the folders `level-N`.
+//!
+//! The tests read the samples of all levels that this release reads, and compare their meaning. At the release's own level,
+//! the program must also still write the same messages. `src/base/format.rs` has the rules for a change.
+//!
+//! `LARDER_TEST_WRITE_FORMATS=1` adds the samples that the release's level lacks. It never changes existing ones.
+//!
+//! ```text
+//! messages   messages between nodes and the contents of small files: one on each line, with its meaning
+//! variants   makes a value for each variant of a type that serde encodes
+//! transfers  records, blocks and checksums of replication and migration
+//! files      the directories of a server and of a cluster, and the hand-over of an upgrade in place
+//! keys       keys of every type and encoding, and their description
+//! ```
+
+mod files;
+mod keys;
+mod messages;
+mod transfers;
+mod variants;
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use larder::base::format::{FormatLevels, RELEASE_LEVEL};
+
+const WRITE_VARIABLE: &str = "LARDER_TEST_WRITE_FORMATS";
+const ADVICE: &str = "A released format must not change. Raise RELEASE_LEVEL, keep the old samples and the code that reads \
+    them, and add new samples with LARDER_TEST_WRITE_FORMATS=1; src/base/format.rs has the rules. If only a name in the code \
+    has changed, correct it in the sample's meaning, and leave its bytes alone.";
+
+/// The path of a sample at a level.
+fn sample_path(level: u16, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/persistence/formats/level-{level}/{name}"))
+}
+
+/// The paths of a sample at all levels that this release reads. The last one is that of its own level, which `write`
+/// creates on request if it is missing.
+fn frozen(name: &str, write: impl FnOnce(&Path)) -> Vec<PathBuf> {
+    let own = sample_path(RELEASE_LEVEL, name);
+    if !own.exists() {
+        assert!(
+            env::var_os(WRITE_VARIABLE).is_some(),
+            "{} is missing; add it with {WRITE_VARIABLE}=1",
+            own.display()
+        );
+        fs::create_dir_all(own.parent().expect("a parent")).expect("a folder");
+        write(&own);
+    }
+    let levels = FormatLevels::default();
+    // An earlier level lacks the formats that came after it.
+    (levels.oldest..=levels.newest)
+        .map(|level| sample_path(level, name))
+        .filter(|path| path.exists())
+        .collect()
+}
+
+/// Compares messages with the file `messages/NAME.txt`. `written` are those of this program. `read` decodes one, and returns
+/// its meaning.
+fn check_messages(name: &str, written: &[Vec<u8>], read: impl Fn(&[u8]) -> Option<String>) {
+    let frozen = read_messages(name, written, &read);
+    for (number, bytes) in written.iter().enumerate() {
+        let line = number + 1;
+        assert!(
+            frozen.get(number) == Some(bytes),
+            "{name}.txt:{line}: the program now writes {}\n  which means {:?}\n{ADVICE}",
+            hex(bytes),
+            read(bytes)
+        );
+    }
+    assert!(frozen.len() == written.len(), "{name}.txt: the program has lost a variant\n{ADVICE}");
+}
+
+/// Checks the meaning of the frozen messages of all levels. Returns those of the release's level.
+fn read_messages(name: &str, written: &[Vec<u8>], read: impl Fn(&[u8]) -> Option<String>) -> Vec<Vec<u8>> {
+    assert!(!written.is_empty(), "{name} has no samples");
+    let line_of = |bytes: &Vec<u8>| format!("{} {}\n", hex(bytes), read(bytes).expect("a readable message"));
+    let write =
+        |path: &Path| fs::write(path, String::from_iter(written.iter().map(line_of))).expect("a file");
+    let mut messages = Vec::new();
+    for path in frozen(&format!("messages/{name}.txt"), write) {
+        messages.clear();
+        for line in fs::read_to_string(&path).expect("a file").lines() {
+            let (digits, meaning) = line.split_once(' ').expect("bytes and their meaning");
+            let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hexadecimal digits");
+            let bytes: Vec<u8> = (0..digits.len()).step_by(2).map(byte).collect();
+            let found = read(&bytes).unwrap_or_else(|| "nothing that can be decoded".to_owned());
+            messages.push(bytes);
+            let place = format!("{}:{}", path.display(), messages.len());
+            assert!(found == meaning, "{place} meant {meaning}\n  and now means {found}\n{ADVICE}");
+        }
+    }
+    messages
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Runs a future on a runtime whose time passes only while all tasks wait.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.expect("a runtime").block_on(future)
+}

@@ -1,0 +1,158 @@
+//! Replication and migration: records, the blocks around them, and the checksums by which nodes compare their copies.
+
+use std::collections::BTreeSet;
+
+use larder::base::slot::{Slot, slot_of};
+use larder::config::Config;
+use larder::peer::replication::blocks::{self, BlockPart};
+use larder::peer::replication::checksum::key_checksums;
+use larder::store::attributes::{AttributesBuf, CacheTag};
+use larder::store::entry::Queue;
+use larder::store::transfer::export::SlotExport;
+use larder::store::transfer::import::SlotImport;
+use larder::store::transfer::record::{BodyKind, EntryMeta, Record, RecordError};
+use larder::store::transfer::send_buffer::SendBuffer;
+
+use super::{ADVICE, block_on, check_messages, keys};
+use crate::support::embedded::EmbeddedServer;
+
+fn new_server() -> EmbeddedServer {
+    EmbeddedServer::with_manual_clock(Config { shards: 1, ..Config::default() })
+}
+
+fn encode(record: &Record<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    record.encode_into(&mut bytes);
+    bytes
+}
+
+fn meaning(bytes: &[u8]) -> Option<String> {
+    let (record, length) = Record::decode(bytes).ok()?;
+    (length == bytes.len()).then(|| format!("{record:?}"))
+}
+
+/// All records that an export has to send now.
+fn exported(server: &EmbeddedServer, export: &mut SlotExport) -> Vec<u8> {
+    let keyspace = &server.hub.keyspace;
+    let now_ms = server.hub.clock.wall_ms();
+    let mut buffer = SendBuffer::default();
+    while export.scan_step(keyspace, now_ms, &mut buffer) {}
+    while export.dirty_keys_step(keyspace, now_ms, &mut buffer) > 0 {}
+    let mut records = Vec::new();
+    buffer.fill(&mut records, usize::MAX);
+    records
+}
+
+fn begin_export(server: &EmbeddedServer, key: &str) -> SlotExport {
+    SlotExport::begin(&server.hub.keyspace, &[slot_of(key.as_bytes())]).expect("room for an export")
+}
+
+#[test]
+fn all_kinds_of_records_are_frozen() {
+    let slot = Slot::new(0x0102).expect("a slot");
+    let attributes = AttributesBuf::new(60, 70, CacheTag::new(b"red").into_iter());
+    let attributes = attributes.as_attributes();
+    let meta = EntryMeta {
+        body: BodyKind::String,
+        raw: true,
+        expires_at_ms: Some(4_000_000_000_000),
+        queue: Queue::Main,
+        frequency: 1,
+        access_clock: 0x0304,
+    };
+    let plain = EntryMeta { raw: false, expires_at_ms: None, queue: Queue::Small, ..meta };
+    let records = [
+        Record::Entry { meta: plain, attributes: Default::default(), key: b"k", value: b"vv" },
+        Record::Entry { meta, attributes, key: b"k", value: b"vv" },
+        Record::Absent { key: b"k" },
+        Record::Clear { slot },
+        Record::FirstPart { meta, attributes, slot, key_bytes: 1, value_bytes: 300_000, part: b"kv" },
+        Record::Part { part: b"v" },
+        Record::Patch { key: b"k", offset: 200, bytes: b"vv" },
+        Record::Expiry { key: b"k", expires_at_ms: meta.expires_at_ms },
+        Record::Expiry { key: b"k", expires_at_ms: None },
+    ];
+    let mut written = Vec::from_iter(records.iter().map(encode));
+
+    // The decoder tells which kinds of records exist, by their first byte, and which kinds of bodies, by the third.
+    let kinds = (0..=u8::MAX).filter(|kind| Record::decode(&[*kind]) == Err(RecordError::Truncated));
+    let sampled = BTreeSet::from_iter(written.iter().map(|record| record[0]));
+    assert_eq!(BTreeSet::from_iter(kinds), sampled, "a kind of record has no sample in this test\n{ADVICE}");
+    let mut entry = written[0].clone();
+    for body in 1..=u8::MAX {
+        entry[2] = body;
+        written.extend(Record::decode(&entry).map(|(record, _)| encode(&record)));
+    }
+    check_messages("record", &written, meaning);
+}
+
+#[test]
+fn copies_of_keys_and_their_checksums_are_frozen() {
+    let mut source = new_server();
+    keys::create(|line| source.line(line));
+    let mut written = Vec::new();
+    for key in keys::names() {
+        let mut export = begin_export(&source, key);
+        written.push(exported(&source, &mut export));
+        export.end(&source.hub.keyspace);
+    }
+    check_messages("copy", &written, |bytes| {
+        let (Record::Entry { key, .. }, _) = Record::decode(bytes).ok()? else { return None };
+        let mut target = new_server();
+        let hub = &target.hub;
+        let slot = slot_of(key);
+        SlotImport::begin(&hub.keyspace, &[slot]).apply(&hub.keyspace, bytes, hub.clock.wall_ms()).ok()?;
+        hub.keyspace.show_slot(slot);
+        let checksum = block_on(key_checksums(hub, slot, &[key.to_vec()], 1))[0];
+        let description = keys::describe(str::from_utf8(key).ok()?, |line| target.line(line));
+        Some(format!("{description}, checksum {checksum}"))
+    });
+}
+
+/// A collection that was copied in parts is not sent again after a change, but only its changed elements.
+#[test]
+fn changes_of_large_collections_are_frozen() {
+    let mut written = Vec::new();
+    for (add, remove) in [
+        ("RPUSH k @", "LPOP k"),
+        ("SADD k @", "SREM k first"),
+        ("HSET k @ 1", "HDEL k first"),
+        ("ZADD k 1 @", "ZREM k first"),
+        ("XADD k * @ 1", "XDEL k 1800000000000-0"),
+    ] {
+        let mut server = new_server();
+        // Lists and streams send whole nodes. A long element fills one, which keeps those at the ends small.
+        let long = (0..100).map(|number| format!("{number:09000}"));
+        for element in ["first", "second"].map(String::from).into_iter().chain(long).chain(["end".to_owned()])
+        {
+            server.line(&add.replace('@', &element));
+        }
+        let mut export = begin_export(&server, "k");
+        exported(&server, &mut export);
+        for change in [&add.replace('@', "last"), remove] {
+            assert!(!server.line(change).is_error(), "{change}");
+            written.push(exported(&server, &mut export));
+        }
+    }
+    check_messages("delta", &written, meaning);
+}
+
+#[test]
+fn blocks_are_frozen() {
+    let mut changes = Vec::new();
+    blocks::put_change(
+        Slot::new(0x0102).expect("a slot"),
+        &encode(&Record::Absent { key: b"k" }),
+        &mut changes,
+    );
+    let written = [false, true].map(|ends_unit| {
+        let mut payload = Vec::new();
+        BlockPart { shard: 3, ends_unit, number: 0x0405, changes: &changes }.encode_into(&mut payload);
+        payload
+    });
+    check_messages("block", &written, |payload| {
+        let BlockPart { shard, ends_unit, number, changes } = blocks::parts(payload).next()??;
+        let (slot, record) = blocks::changes(changes).next()??;
+        Some(format!("shard {shard}, block {number}, ends unit: {ends_unit}, {slot:?}, {}", meaning(record)?))
+    });
+}
