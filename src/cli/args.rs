@@ -92,7 +92,7 @@ pub enum ClusterWord {
     /// Start three nodes on this machine, and stop them at Ctrl-C
     Demo(DemoArgs),
     #[command(flatten)]
-    Task(ClusterTask),
+    Task(Box<ClusterTask>),
 }
 
 /// The flags of `ping` and `healthcheck`.

@@ -160,7 +160,7 @@ fn defaults(variables: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Re
     Ok(Defaults { environment: Environment::read(ours.into_iter()), password })
 }
 
-/// Lets clap read the words. If they ask for the help or the version, the inner error has that text.
+/// Parses the words with clap. If they ask for the help or the version, the inner error has that text.
 fn read(words: impl IntoIterator<Item = OsString>, hint: &str) -> anyhow::Result<Result<ArgMatches, String>> {
     let error = match help::command().try_get_matches_from(std::iter::once("larder".into()).chain(words)) {
         Ok(matches) => return Ok(Ok(matches)),
@@ -195,7 +195,7 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
         Task::Events { events, server } => Invocation::Events(target_of(&server)?, events),
         Task::Cluster(ClusterWord::Demo(args)) => Invocation::Demo(args),
         Task::Cluster(ClusterWord::Task(task)) => {
-            Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task })
+            Invocation::Cluster(ClusterCommand { target: target_of(task.server())?, task: *task })
         }
         Task::Import { import, server } => {
             let (target, config) = defaults.target(&server)?;

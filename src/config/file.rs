@@ -187,9 +187,9 @@ fn updated(
     config: &Config,
     params: impl Iterator<Item = &'static Param>,
 ) -> String {
-    let mut defaults = Config::default();
     // An empty `save` in the file turns this off.
-    defaults.save_on_shutdown = !(document.contains_key("save") && config.save.0.is_empty());
+    let save_on_shutdown = !(document.contains_key("save") && config.save.0.is_empty());
+    let defaults = Config { save_on_shutdown, ..Config::default() };
     for param in params {
         let value = param.toml(config);
         let present = document.iter().map(|(key, _)| String::from(key)).find(|key| param.is_named(key));
