@@ -98,7 +98,7 @@ impl Simulated {
 
 #[test]
 fn the_simulations_grow_with_use_up_to_their_bound() {
-    for (limit_bytes, bound_bytes) in [(32 << 20, (32 << 20) / 200), (17 << 30, 2_300_000)] {
+    for (limit_bytes, bound_bytes) in [(32 << 20, (32 << 20) / 200), (17 << 30, 850_000)] {
         let simulated = Simulated::new(limit_bytes);
         assert!(simulated.keyspace.curve.bytes() < 4096);
         let mut random = Random::seeded(1);
