@@ -17,6 +17,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("persistence/restart", 4),
     ("persistence/upgrade", 2),
     ("persistence/redis", 2),
+    ("persistence/redis/append_only", 1),
     ("persistence/redis/follow", 0),
     ("persistence/redis/serve", 0),
     ("persistence/file", 1),
