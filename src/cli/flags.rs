@@ -29,7 +29,7 @@ const SHORT_FLAGS: [&str; 4] = ["-p", "-v", "-V", "-h"];
 /// A command line, divided by its readers.
 #[derive(Debug, Default)]
 pub struct ServerWords {
-    /// The configuration file and the [`OWN_FLAGS`].
+    /// The configuration file, and the flags that are not parameters.
     pub for_clap: Vec<String>,
     pub settings: Vec<Setting>,
 }

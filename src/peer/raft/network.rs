@@ -61,7 +61,7 @@ pub enum RaftRequest {
     Transfer(TransferLeaderRequest<TypeConfig>),
 }
 
-/// Response to a [`RaftRequest`].
+/// Response to the request in a [`RaftMessage`].
 #[derive(Serialize, Deserialize)]
 pub enum RaftReply {
     Append(AppendEntriesResponse<TypeConfig>),
