@@ -195,7 +195,6 @@ impl Param {
     /// The valid values, to complete "expected …".
     pub fn expects(&self) -> String {
         match self.kind {
-            ValueKind::Only { value: "", .. } => String::from("nothing (\"\")"),
             ValueKind::Only { value, .. } => format!("`{value}`"),
             _ => (self.access.expects)(&self.kind),
         }

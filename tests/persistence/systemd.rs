@@ -15,7 +15,7 @@ const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
 struct Supervisor {
     socket: UnixDatagram,
-    /// A script that runs Larder with the socket.
+    /// The path of a script that starts Larder with `NOTIFY_SOCKET` set to `socket`.
     program: String,
     received: Vec<String>,
     _dir: TempDir,

@@ -67,6 +67,7 @@ pub(super) fn contents(reply: &[u8]) -> &[u8] {
     }
 }
 
+/// The text for a boolean of RESP3.
 fn boolean(reply: &[u8]) -> &'static [u8] {
     if contents(reply) == b"t" { b"(true)" } else { b"(false)" }
 }

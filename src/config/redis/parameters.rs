@@ -194,7 +194,7 @@ const LACKING_EVENT_CLASSES: &str = "ocaSTIV";
 /// The effect of a setting on the start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Redis knows nothing about the setting that Larder does not.
+    /// None of the lists here applies: the name is a parameter of Larder, or it is unknown.
     Unchanged,
     /// The setting changes nothing here.
     None,

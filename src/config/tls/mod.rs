@@ -154,7 +154,7 @@ pub fn check_dates(certificate: &CertificateDer<'_>, now_ms: u64) -> Result<(), 
 pub struct TlsFiles {
     own: Identity,
     external: Identity,
-    /// For connections to other servers.
+    /// The certificate that this program presents when it connects to another server.
     client: Identity,
     authorities: PemFile,
     client_auth: ClientAuth,
