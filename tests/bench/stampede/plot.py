@@ -1,9 +1,10 @@
 """Draws the results as SVG: a column for each variant, and a row for each measure."""
 import math
+from html import escape
 
 from svg import document, line, text
 
-WIDTH, HEIGHT = 920, 440
+WIDTH, HEIGHT = 920, 464
 LEFT, TOP = 56, 84
 PANEL_WIDTH, PANEL_HEIGHT = 200, 120
 COLUMN_STEP, ROW_STEP = 216, 168
@@ -41,7 +42,7 @@ def row(top, title, series, starts, limit=None):
             yield line(left, y_of(limit), right, y_of(limit), "limit")
 
 
-def draw(results, events, seconds, capacity):
+def draw(results, events, seconds, capacity, caption):
     """`results` has a Result for each variant, and `events` the second of each event."""
     starts = [second / seconds for second in events.values()]
     queries = {name: result.query_rates() for name, result in results.items()}
@@ -58,4 +59,5 @@ def draw(results, events, seconds, capacity):
             x = left + second / seconds * PANEL_WIDTH
             parts.append(text(x, bottom + 16, f"{second} s"))
             parts += [text(x, bottom + 31 + 14 * at, word) for at, word in enumerate(event.split())]
+    parts.append(text(LEFT, HEIGHT - 14, escape(caption)))
     return document(WIDTH, HEIGHT, parts)

@@ -1,0 +1,43 @@
+"""Writes a benchmark's results into the pages that show them, and names the build and the machine."""
+import os
+import pathlib
+import re
+import subprocess
+
+BENCHMARKS = pathlib.Path(__file__).resolve().parent / "README.md"
+FRONT_PAGE = BENCHMARKS.parents[2] / "README.md"
+
+
+def version_line(program):
+    return subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
+
+
+def build_name(program):
+    """The words for this build of Larder. Only a release build names its commit."""
+    version = version_line(program).strip().removeprefix("larder ")
+    return f"{'release' if '(' in version else 'development'} build of Larder {version}"
+
+
+def peer_name(program):
+    """The name of redis-server or valkey-server with its version, such as Redis 8.8."""
+    return " ".join(re.match(r"(\w+) server v=(\d+\.\d+)", version_line(program)).groups())
+
+
+def processor():
+    name = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
+    return name[1] if name else os.uname().machine
+
+
+def table(head, rows):
+    """A table in Markdown."""
+    first, *others = [f"| {' | '.join(cells)} |" for cells in [head, *rows]]
+    return "\n".join([first, "|" + "---|" * len(head), *others])
+
+
+def replace(page, part, *paragraphs):
+    """Replaces the text between the two markers of `part`."""
+    markers = rf"(<!-- {part}: begin .*?-->).*?(<!-- {part}: end -->)"
+    text, count = re.subn(markers, lambda old: "\n\n".join([old[1], *paragraphs, old[2]]), page.read_text(), flags=re.DOTALL)
+    if count != 1:
+        raise SystemExit(f"{page} must have the markers of {part} once.")
+    page.write_text(text)
