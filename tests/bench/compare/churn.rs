@@ -15,10 +15,10 @@ use std::{
 use crate::{
     Options,
     client::{Client, Tally},
+    random::Random,
     report::{Table, mebibytes, title, verdict},
     server::{Probe, Server},
     system::{Kind, System},
-    traces::Random,
     wire::Expiry,
 };
 

@@ -18,8 +18,8 @@ use mio::{Events, Interest, Poll, Token, net::TcpStream};
 use crate::{
     client::Tally,
     machine::Usage,
+    random::Random,
     server::Server,
-    traces::Random,
     wire::{Expiry, Protocol, key},
 };
 

@@ -3,8 +3,8 @@
 //! ```text
 //! cargo bench --bench compare                                   everything (about an hour)
 //! cargo bench --bench compare -- --quick                        everything, small (a few minutes)
-//! cargo bench --bench compare -- throughput --rounds 3          one section: throughput, memory, missratio,
-//!                                                               growth, expiry, churn, types, pubsub
+//! cargo bench --bench compare -- throughput --rounds 3          one section: throughput, memory, growth,
+//!                                                               expiry, churn, types, pubsub, scripts
 //! cargo bench --bench compare -- memory --systems larder,redis  only these systems
 //! ```
 //! It needs two cores, `taskset` and `setpriv` (util-linux), and about 3 GB of memory; peers that are installed
@@ -21,16 +21,15 @@ mod growth;
 mod load;
 mod machine;
 mod memory;
-mod missratio;
 mod paced;
 mod pubsub;
+#[path = "../random.rs"]
+mod random;
 mod report;
 mod scripts;
 mod server;
 mod system;
 mod throughput;
-#[path = "../traces.rs"]
-mod traces;
 mod types;
 mod wire;
 
@@ -45,7 +44,6 @@ use crate::system::{Kind, System};
 enum Section {
     Throughput,
     Memory,
-    Missratio,
     Growth,
     Expiry,
     Churn,
@@ -66,7 +64,7 @@ pub struct Options {
     /// Rounds of the throughput section
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: Option<u32>,
-    /// Only these workloads of the throughput section, or commands of the sections types and scripts
+    /// Only these workloads of the sections throughput and memory, or commands of the sections types and scripts
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<String>,
     /// Seconds of each throughput run
@@ -110,7 +108,6 @@ fn run(options: &Options) -> io::Result<()> {
         let outcome = match section {
             Section::Throughput => throughput::run(options),
             Section::Memory => memory::run(options),
-            Section::Missratio => missratio::run(options),
             Section::Growth => growth::run(options),
             Section::Expiry => expiry::run(options),
             Section::Churn => churn::run(options),

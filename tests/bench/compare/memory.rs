@@ -1,120 +1,143 @@
 //! `memory`: bytes per entry in addition to key and value, from the growth of resident memory.
 //!
-//! The numbers of keys are not powers of two, because a table that doubles is most efficient just before it
-//! grows. The churn rows overwrite every key ten times with changing sizes first, which shows the
-//! fragmentation of the allocator.
+//! Hash tables double, so the cost of an entry depends on the number of keys. A plain row therefore has the least and
+//! the most over numbers that span more than one doubling. The churn rows overwrite every key ten times with changing
+//! sizes first, which shows the fragmentation of the allocator.
 
-use std::{io, ops::RangeInclusive, thread, time::Duration};
+use std::{
+    io,
+    ops::RangeInclusive,
+    thread,
+    time::{Duration, Instant},
+};
 
 use crate::{
     Options,
     client::{Client, FILL_BATCH, Tally},
+    random::Random,
     report::{Table, progress, title, verdict},
     server::Server,
     system::{Kind, System},
-    traces::Random,
     wire::{Expiry, KEY_BYTES},
 };
 
-/// Value sizes and time to live of the plain rows, and the most bytes that an entry may cost beyond key and value.
-const SHAPES: [(usize, Expiry, f64); 7] = [
-    (8, Expiry::Never, 24.0),
-    (32, Expiry::Never, 24.0),
-    (100, Expiry::Never, 24.0),
-    (32, Expiry::Seconds(3600), 30.0),
-    (100, Expiry::Seconds(3600), 30.0),
-    (300, Expiry::Seconds(3600), 30.0),
-    (1000, Expiry::Seconds(3600), 32.0),
+/// The data of one row.
+struct Workload {
+    /// The name for `--workloads`.
+    name: &'static str,
+    /// A range of more than one size makes a churn row.
+    value_bytes: RangeInclusive<u64>,
+    expiry: Expiry,
+    /// The most bytes that an entry of Larder may cost beyond key and value.
+    goal: f64,
+}
+
+const HOUR: Expiry = Expiry::Seconds(3600);
+const WORKLOADS: [Workload; 9] = [
+    Workload { name: "8B", value_bytes: 8..=8, expiry: Expiry::Never, goal: 24.0 },
+    Workload { name: "32B", value_bytes: 32..=32, expiry: Expiry::Never, goal: 24.0 },
+    Workload { name: "100B", value_bytes: 100..=100, expiry: Expiry::Never, goal: 24.0 },
+    Workload { name: "32B-ttl", value_bytes: 32..=32, expiry: HOUR, goal: 30.0 },
+    Workload { name: "100B-ttl", value_bytes: 100..=100, expiry: HOUR, goal: 30.0 },
+    Workload { name: "300B-ttl", value_bytes: 300..=300, expiry: HOUR, goal: 30.0 },
+    Workload { name: "1000B-ttl", value_bytes: 1000..=1000, expiry: HOUR, goal: 32.0 },
+    Workload { name: "churn", value_bytes: 8..=100, expiry: Expiry::Never, goal: 24.0 },
+    Workload { name: "churn-ttl", value_bytes: 32..=300, expiry: HOUR, goal: 30.0 },
 ];
-/// Smallest and largest value of the churn rows, time to live, goal.
-const CHURN: [(u64, u64, Expiry, f64); 2] =
-    [(8, 100, Expiry::Never, 24.0), (32, 300, Expiry::Seconds(3600), 30.0)];
-const COUNTS: [u64; 3] = [1_000_000, 1_100_000, 1_600_000];
+/// A plain row measures at every [`COUNT_STEP`] keys within this range.
+const COUNTS: RangeInclusive<u64> = 600_000..=1_600_000;
+const COUNT_STEP: usize = 100_000;
+const QUICK_COUNT_STEP: usize = 500_000;
+const CHURN_KEYS: u64 = 1_000_000;
 /// SETs per key in a churn row.
 const CHURN_ROUNDS: u64 = 10;
 /// Time for a server to release unneeded memory.
 const SETTLE: Duration = Duration::from_millis(1500);
+/// Longest wait for the end of a rehash. An idle Redis spends 1 % of its time on it.
+const REHASH_LIMIT: Duration = Duration::from_secs(600);
 
 /// Fills each system with each kind of data and prints a table.
 pub fn run(options: &Options) -> io::Result<()> {
     title("Memory: bytes per entry beyond key and value, by resident memory");
-    let systems = System::available(&options.chosen(&[
-        Kind::Larder,
-        Kind::Redis,
-        Kind::Valkey,
-        Kind::Memcached,
-        Kind::Pogocache,
-    ]));
-    let mut header = vec!["value, TTL, entries"];
+    let kinds = [Kind::Larder, Kind::Redis, Kind::Valkey, Kind::Memcached, Kind::Pogocache];
+    let systems = System::available(&options.chosen(&kinds));
+    let mut header = vec!["bytes per key"];
     header.extend(systems.iter().map(|system| system.name));
     let mut table = Table::new(&header);
     let mut verdicts = Vec::new();
-    let counts = if options.quick { &COUNTS[1..2] } else { &COUNTS[..] };
-    for (value_bytes, expiry, goal) in SHAPES {
-        for entries in counts {
-            let label = format!("{value_bytes} B, {}, {:.1} M", ttl(expiry), *entries as f64 / 1e6);
-            let measure = |system: &System| plain(system, *entries, value_bytes, expiry);
-            row(&systems, label, goal, measure, &mut table, &mut verdicts)?;
+    for workload in &WORKLOADS {
+        if !options.workloads.is_empty() && !options.workloads.iter().any(|name| name == workload.name) {
+            continue;
         }
-    }
-    for (least, most, expiry, goal) in CHURN {
-        let entries = if options.quick { COUNTS[0] / 10 } else { COUNTS[0] };
-        let sets = entries * CHURN_ROUNDS;
-        let label = format!("{least}–{most} B, {}, {:.1} M churned", ttl(expiry), sets as f64 / 1e6);
-        let measure = |system: &System| churned(system, entries, sets, least..=most, expiry);
-        row(&systems, label, goal, measure, &mut table, &mut verdicts)?;
+        let mut cells = vec![workload.label()];
+        for system in &systems {
+            let overheads = workload.measure(system, options.quick)?;
+            let least = overheads.iter().copied().fold(f64::INFINITY, f64::min);
+            let most = overheads.iter().copied().fold(f64::NEG_INFINITY, f64::max);
+            let is_range = least.round() < most.round();
+            cells.push(if is_range { format!("{least:.0} to {most:.0}") } else { format!("{most:.0}") });
+            progress(&format!("{}: {} {overheads:.1?}", workload.name, system.name));
+            if system.kind == Kind::Larder {
+                verdicts.push((workload, most));
+            }
+        }
+        table.row(cells);
     }
     table.print();
-    for (what, measured, goal) in verdicts {
-        verdict(&what, measured, goal);
+    for (workload, most) in verdicts {
+        verdict(&format!("bytes per key, {}:", workload.label()), most, workload.goal);
     }
     Ok(())
 }
 
-fn ttl(expiry: Expiry) -> &'static str {
-    if expiry == Expiry::Never { "no TTL" } else { "TTL" }
-}
+impl Workload {
+    fn churns(&self) -> bool {
+        self.value_bytes.start() < self.value_bytes.end()
+    }
 
-fn row(
-    systems: &[System],
-    label: String,
-    goal: f64,
-    measure: impl Fn(&System) -> io::Result<f64>,
-    table: &mut Table,
-    verdicts: &mut Vec<(String, f64, f64)>,
-) -> io::Result<()> {
-    let mut cells = vec![label.clone()];
-    for system in systems {
-        let overhead = measure(system)?;
-        cells.push(format!("{overhead:.1}"));
-        progress(&format!("{label}: {} {overhead:.1}", system.name));
-        if system.kind == Kind::Larder {
-            verdicts.push((format!("bytes per entry, {label}:"), overhead, goal));
+    fn label(&self) -> String {
+        let least = self.value_bytes.start();
+        let most = self.value_bytes.end();
+        let ttl = if self.expiry == Expiry::Never { "" } else { ", with a TTL" };
+        if self.churns() {
+            format!("changing values of {least} to {most} B{ttl}")
+        } else {
+            format!("{most} B value{ttl}")
         }
     }
-    table.row(cells);
-    Ok(())
+
+    /// The bytes per entry at each number of keys.
+    fn measure(&self, system: &System, quick: bool) -> io::Result<Vec<f64>> {
+        if self.churns() {
+            let entries = if quick { CHURN_KEYS / 10 } else { CHURN_KEYS };
+            return Ok(vec![churned(system, self, entries)?]);
+        }
+        plain(system, self, if quick { QUICK_COUNT_STEP } else { COUNT_STEP })
+    }
 }
 
-fn plain(system: &System, entries: u64, value_bytes: usize, expiry: Expiry) -> io::Result<f64> {
-    let server = Server::start(system, None, value_bytes)?;
+fn plain(system: &System, workload: &Workload, step: usize) -> io::Result<Vec<f64>> {
+    let value = vec![b'v'; *workload.value_bytes.end() as usize];
+    let server = Server::start(system, None, value.len())?;
     let mut client = Client::connect(&server)?;
-    let before = awake(&server, &mut client)?;
-    client.fill(0..entries, &vec![b'v'; value_bytes], expiry)?;
-    let grown = settled(&server)?.saturating_sub(before);
-    Ok(grown as f64 / entries as f64 - KEY_BYTES as f64 - value_bytes as f64)
+    let before = awake(system, &server, &mut client)?;
+    let mut overheads = Vec::new();
+    let mut filled = 0;
+    for entries in COUNTS.step_by(step) {
+        client.fill(filled..entries, &value, workload.expiry)?;
+        filled = entries;
+        let grown = settled(system, &server, &mut client)?.saturating_sub(before);
+        overheads.push(grown as f64 / entries as f64 - (KEY_BYTES + value.len()) as f64);
+    }
+    Ok(overheads)
 }
 
-fn churned(
-    system: &System,
-    entries: u64,
-    sets: u64,
-    sizes: RangeInclusive<u64>,
-    expiry: Expiry,
-) -> io::Result<f64> {
+fn churned(system: &System, workload: &Workload, entries: u64) -> io::Result<f64> {
+    let sets = entries * CHURN_ROUNDS;
+    let sizes = &workload.value_bytes;
     let server = Server::start(system, None, 0)?;
     let mut client = Client::connect(&server)?;
-    let before = awake(&server, &mut client)?;
+    let before = awake(system, &server, &mut client)?;
     let value = vec![b'v'; *sizes.end() as usize];
     let mut held: Vec<u64> = vec![0; entries as usize];
     let mut random = Random::seeded(entries);
@@ -124,7 +147,7 @@ fn churned(
         let number = if index < entries { index } else { random.below(entries) };
         let size = sizes.start() + random.below(sizes.end() - sizes.start() + 1);
         held[number as usize] = size;
-        client.set(number, &value[..size as usize], expiry);
+        client.set(number, &value[..size as usize], workload.expiry);
         if (index + 1).is_multiple_of(FILL_BATCH) || index + 1 == sets {
             client.flush(|_, answer| tally.count(answer))?;
         }
@@ -132,21 +155,39 @@ fn churned(
     if tally.stored != sets {
         return Err(io::Error::other(format!("{} refused SETs: {tally:?}", system.name)));
     }
-    let grown = settled(&server)?.saturating_sub(before) as f64;
+    let grown = settled(system, &server, &mut client)?.saturating_sub(before) as f64;
     let payload = held.iter().sum::<u64>() + entries * KEY_BYTES as u64;
     Ok((grown - payload as f64) / entries as f64)
 }
 
 /// Resident memory after a batch of GETs, which includes code and connection buffers but no entries.
-fn awake(server: &Server, client: &mut Client) -> io::Result<u64> {
+fn awake(system: &System, server: &Server, client: &mut Client) -> io::Result<u64> {
     for number in 0..FILL_BATCH {
         client.get(number);
     }
     client.flush(|_, _| ())?;
-    settled(server)
+    settled(system, server, client)
 }
 
-fn settled(server: &Server) -> io::Result<u64> {
+/// Resident memory without the part that the server is about to release.
+fn settled(system: &System, server: &Server, client: &mut Client) -> io::Result<u64> {
+    if matches!(system.kind, Kind::Redis | Kind::Valkey) {
+        wait_for_rehash(client)?;
+        // Their allocator would keep free pages for ten seconds.
+        client.ask(&["MEMORY", "PURGE"])?;
+    }
     thread::sleep(SETTLE);
     server.probe().resident_bytes()
+}
+
+/// Redis and Valkey keep a table's old array until all its keys have moved to the larger one.
+fn wait_for_rehash(client: &mut Client) -> io::Result<()> {
+    let until = Instant::now() + REHASH_LIMIT;
+    while !client.ask(&["INFO", "memory"])?.text().contains("mem_overhead_db_hashtable_rehashing:0\r") {
+        if Instant::now() > until {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the rehash did not end"));
+        }
+        thread::sleep(SETTLE);
+    }
+    Ok(())
 }

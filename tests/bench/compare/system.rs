@@ -26,8 +26,6 @@ pub enum Kind {
     Bare,
     /// redis-server, with `allkeys-lru` if memory is limited.
     Redis,
-    /// redis-server, with `allkeys-lfu` if memory is limited.
-    RedisLfu,
     /// valkey-server, with `allkeys-lru` if memory is limited.
     Valkey,
     Memcached,
@@ -37,15 +35,8 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order in which they take turns.
-    pub const ALL: [Self; 7] = [
-        Self::Larder,
-        Self::Bare,
-        Self::Redis,
-        Self::RedisLfu,
-        Self::Valkey,
-        Self::Memcached,
-        Self::Pogocache,
-    ];
+    pub const ALL: [Self; 6] =
+        [Self::Larder, Self::Bare, Self::Redis, Self::Valkey, Self::Memcached, Self::Pogocache];
 
     /// The name in tables and on the command line.
     pub fn name(self) -> &'static str {
@@ -53,7 +44,6 @@ impl Kind {
             Self::Larder => "larder",
             Self::Bare => "bare",
             Self::Redis => "redis",
-            Self::RedisLfu => "redis-lfu",
             Self::Valkey => "valkey",
             Self::Memcached => "memcached",
             Self::Pogocache => "pogocache",
@@ -66,7 +56,7 @@ impl Kind {
                 .or(option_env!("CARGO_BIN_EXE_larder").map(Into::into))
                 .map(PathBuf::from),
             Self::Bare => env::current_exe().ok(),
-            Self::Redis | Self::RedisLfu => on_path("redis-server"),
+            Self::Redis => on_path("redis-server"),
             Self::Valkey => on_path("valkey-server"),
             Self::Memcached => on_path("memcached"),
             Self::Pogocache => env::var_os("LARDER_BENCH_POGOCACHE").map(PathBuf::from),
@@ -108,11 +98,10 @@ impl System {
                 add(format!("--maxmemory {limit} --maxmemory-policy allkeys-lru"));
             }
             Kind::Bare => add(format!("{} {port} {value_bytes}", crate::bare::SUBCOMMAND)),
-            Kind::Redis | Kind::RedisLfu | Kind::Valkey => {
+            Kind::Redis | Kind::Valkey => {
                 add(format!("--port {port} --bind 127.0.0.1 --save '' --appendonly no --io-threads 1"));
-                let policy = if self.kind == Kind::RedisLfu { "allkeys-lfu" } else { "allkeys-lru" };
                 if limit > 0 {
-                    add(format!("--maxmemory {limit} --maxmemory-policy {policy}"));
+                    add(format!("--maxmemory {limit} --maxmemory-policy allkeys-lru"));
                 }
             }
             Kind::Memcached => {

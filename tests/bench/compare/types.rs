@@ -15,10 +15,10 @@ use std::{
 
 use crate::{
     Options,
+    random::Random,
     report::{Table, median, progress, title, verdict},
     server::Server,
     system::{Kind, System},
-    traces::Random,
     wire::{broken, line, number},
 };
 
