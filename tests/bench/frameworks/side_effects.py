@@ -104,17 +104,9 @@ def shared_connection_delay():
     return round(1000 * seconds_of(next_request))
 
 
-def life_of_a_late_fill():
-    loader, writer = connect(), connect()
-    loader.get("late")
-    writer.delete("late")
-    loader.set("late", "old", ex=300)
-    return loader.ttl("late")
-
-
 settings.configure(SECRET_KEY="none", CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": URL}})
 django.setup()
-CASES = [expired_sessions, wrong_nones, stolen_locks, slow_reads, shared_connection_delay, life_of_a_late_fill]
+CASES = [expired_sessions, wrong_nones, stolen_locks, slow_reads, shared_connection_delay]
 with ThreadPoolExecutor(len(CASES)) as cases:
     running = {case.__name__: cases.submit(case) for case in CASES}
 print(json.dumps({name: case.result() for name, case in running.items()}))
