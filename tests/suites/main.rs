@@ -1,17 +1,19 @@
 //! Parts of the test suites of two applications, on one server and in a cluster. `tests/suites/run` runs them whole.
-//! Also a job queue while nodes crash, and cache frameworks with GUARD, which `tests/bench/frameworks/run` measures.
+//! Also a job queue while nodes crash, and two tests of GUARD: cache frameworks gain by it, and whole applications
+//! take no harm.
 //!
-//! `.ci/run` installs the suites and the frameworks.
+//! `.ci/run` installs the suites, the frameworks and the applications.
 
 #[path = "../support/mod.rs"]
 mod support;
 
 use std::process::Command;
 use std::time::Duration;
+use support::server::has_redis;
 use support::tool;
 
-/// Longest run of one part. It takes some seconds, but minutes on a machine with many other processes.
-const LIMIT: Duration = Duration::from_secs(300);
+/// Longest run of one part. Most take some seconds, but minutes on a machine with many other processes.
+const LIMIT: Duration = Duration::from_secs(600);
 /// Time for the runner to stop its server after [`LIMIT`].
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
@@ -65,5 +67,42 @@ fn unchanged_frameworks_load_a_cold_key_once() {
     if tool::is_installed(runner, &["--is-installed"]) {
         let server = env!("CARGO_BIN_EXE_larder");
         succeed(runner, &["--server", server, "--check", "Django", "cache-manager", "go-redis/cache"]);
+    }
+}
+
+/// Runs the applications on the server `kind`. The runner judges the results.
+fn run_applications(kind: &str, options: &[&str]) {
+    let runner = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/suites/applications/run");
+    if tool::is_installed(runner, &["--is-installed"]) && has_namespaces() {
+        succeed(runner, &[options, &["--on", kind, "--larder", env!("CARGO_BIN_EXE_larder")]].concat());
+    }
+}
+
+#[test]
+fn applications_have_the_expected_outcomes_on_redis() {
+    if has_redis() {
+        run_applications("redis", &["--rounds", "1", "--pause", "0"]);
+    }
+}
+
+#[test]
+fn guard_does_not_harm_applications_on_one_server() {
+    run_applications("node", &["--rounds", "2", "--pause", "2"]);
+}
+
+#[test]
+fn guard_does_not_harm_applications_through_the_gateway() {
+    // MediaWiki needs more processor time than the other three together.
+    run_applications(
+        "gateway",
+        &["Flask-JWT-Extended", "phpredis", "Celery", "--rounds", "4", "--pause", "2"],
+    );
+}
+
+#[test]
+#[ignore = "nightly: it pauses for a minute on each server"]
+fn guard_does_not_harm_applications_after_a_pause() {
+    for kind in ["node", "gateway"] {
+        run_applications(kind, &[]);
     }
 }

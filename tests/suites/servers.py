@@ -22,6 +22,8 @@ SECONDS_BETWEEN_REPLACEMENTS = 5
 DEBUG = ["--enable-debug-command", "local"]
 # Redis does not evict by default, and some applications check that.
 LARDER_FLAGS = [*DEBUG, "--metrics-port", 0, "--maxmemory", "1gb", "--maxmemory-policy", "noeviction"]
+# A node that is slow on a busy machine must not fail over.
+PATIENT = ["--cluster-node-timeout", 30_000, "--cluster-linger", 0]
 
 
 def add_arguments(parser):
@@ -39,6 +41,10 @@ def enter_namespace():
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     # The servers end with this process, also if it is terminated.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+
+
+def print_row(*cells):
+    print("|", " | ".join(map(str, cells)), "|")
 
 
 def address(node):
@@ -72,6 +78,10 @@ def single_server(program, *flags):
             yield
         finally:
             server.kill()
+
+
+def redis_server(folder):
+    return single_server(os.environ.get("LARDER_TEST_REDIS", "redis-server"), *DEBUG, "--save", "", "--dir", folder)
 
 
 class Cluster:

@@ -35,6 +35,7 @@ const INSTALL: &[(&str, &str)] = &[
     ("chromium", "apt-get install chromium"),
     ("RedisCluster", "apt-get install php-cli php-redis"),
     ("frameworks/run", "tests/bench/frameworks/run --install"),
+    ("applications/run", "tests/suites/applications/run --install"),
     ("job-queue", "tests/suites/job-queue --install"),
     ("--is-installed", "tests/suites/run SUITE --install"),
     ("docker-compose", "apt-get install docker-compose"),

@@ -1,0 +1,26 @@
+<?php
+// A site with a login form, whose sessions phpredis stores.
+
+ini_set('session.save_handler', 'redis');
+ini_set('session.save_path', 'tcp://127.0.0.1:6379');
+ini_set('session.gc_maxlifetime', '1440');
+session_start();
+
+switch ($_SERVER['REQUEST_URI']) {
+    case '/logout':
+        session_destroy();
+        header('Location: /form');
+        break;
+    case '/form':
+        echo $_SESSION['token'] = bin2hex(random_bytes(16));
+        break;
+    case '/login':
+        if ($_POST['token'] === ($_SESSION['token'] ?? null)) {
+            session_regenerate_id(true);
+            $_SESSION['user'] = 'visitor';
+        }
+        header('Location: /');
+        break;
+    default:
+        echo $_SESSION['user'] ?? 'anonymous';
+}
