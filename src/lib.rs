@@ -54,8 +54,8 @@
 //! - HOTKEYS and PREFIX STATS: `command/cache/sample.rs` samples requests into `hub/stats/usage.rs`
 //! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/followed.rs` selects the slots
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`
-//! - GETLEASE and GUARD: `command/cache`; the leases: `store/observe/fill_leases.rs`; the wait for a key of another
-//!   node: `server/gateway/pipeline/fills.rs`
+//! - GETLEASE and GUARD: `command/cache`; the leases: `store/observe/fill_leases.rs`; whether readers wait:
+//!   `hub/key_shapes`; the wait for a key of another node: `server/gateway/pipeline/fills.rs`
 //! - a slot with blocked, subscribed or caching clients moves away: `peer/slots/client_notices.rs`
 //! - scripts that run for long: `command/scripting/run_control.rs`, then `server/script_thread.rs` or
 //!   `server/replacement.rs`
@@ -157,6 +157,7 @@
 //! - **replication thread**: one of the threads of a node that send, apply, copy and compare keys.
 //! - **rule**: options for the keys with a prefix, from the configuration or from PREFIX SET.
 //! - **seed**: an address of `cluster-seeds`, at which a node looks for others.
+//! - **shape**: the name of a key with `*` for its numbers and hashes. GUARD learns for each shape whether waiting pays.
 //! - **shard**: a part of one node's store with its own lock; not a shard of Redis Cluster.
 //! - **slot**: a hash slot or a database slot.
 //! - **slot table**: the members, the owner of each slot, and the migrations in progress; replicated by Raft.
@@ -169,6 +170,7 @@
 //! - **upstream**: a link of the gateway to another node, over which it forwards requests.
 //! - **version**: the number of changes to the slot table.
 //! - **voter**: a member that takes part in Raft.
+//! - **wait in vain**: a wait for a fill that ends without one.
 //! - **wave**: the parts of a transaction over several slots that the gateway sends at the same time.
 //! - **worker**: a thread that serves its share of the client connections.
 #![deny(unsafe_code, unsafe_op_in_unsafe_fn)]

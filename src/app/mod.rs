@@ -226,6 +226,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         pubsub,
         tracking,
         scripting: Default::default(),
+        key_shapes: Default::default(),
         purges: Default::default(),
         overviews: Default::default(),
         cluster: ClusterHandle::new(if config.is_clustered() {

@@ -10,7 +10,7 @@ use crate::base::format::FormatLevels;
 use crate::base::limits::{
     BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX,
 };
-use crate::base::rules::definition::{JITTER_PERCENT_MAX, RuleDefinitions};
+use crate::base::rules::definition::RuleDefinitions;
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
     LogFormat, LogLevel, TlsVersions, WriteAcks,
@@ -157,12 +157,10 @@ parameters! {
     }
     "Prefix rules" {
         /// Stampede protection for all keys: after a miss, one client loads the value while the others wait for it.
+        /// It only delays reads, and changes no reply.
         guard: bool = Param::plain("guard", "no");
-        /// Shortens the TTL of each plain SET by a random part of up to this many percent, so that keys which are
-        /// written together do not expire together.
-        ttl_jitter: u64 = Param::integer("ttl-jitter", 0, JITTER_PERCENT_MAX as i64, "0");
         /// Rules for the keys with a prefix: the arguments of PREFIX SET on each line, or in each element of a list.
-        /// `guard` and `ttl-jitter` are the rule for the empty prefix. PREFIX SET overrides a rule until PREFIX DEL.
+        /// `guard` is the rule for the empty prefix. PREFIX SET overrides a rule until PREFIX DEL.
         prefix_rule: RuleDefinitions = Param::plain("prefix-rule", "").many();
     }
     "Data types" {

@@ -1,4 +1,4 @@
-//! The prefix rules of the configuration: `prefix-rule`, and its short forms `guard` and `ttl-jitter`.
+//! The prefix rules of the configuration: `prefix-rule`, and its short form `guard`.
 
 use crate::base::rules::definition::{self, RuleDefinitions, RuleOptions, RuleScope};
 use crate::config::Config;
@@ -29,25 +29,17 @@ impl Config {
     /// All rules of the configuration.
     pub fn rules(&self) -> RuleDefinitions {
         let mut rules = self.prefix_rule.clone();
-        rules.extend(self.short_rule().map(|options| (RuleScope::default(), options)));
+        if self.guard {
+            rules.insert(RuleScope::default(), RuleOptions { guard: true, ..RuleOptions::default() });
+        }
         rules
-    }
-
-    /// The options for all keys that `guard` and `ttl-jitter` give, if any.
-    fn short_rule(&self) -> Option<RuleOptions> {
-        let options = RuleOptions {
-            guard: self.guard,
-            jitter_percent: self.ttl_jitter as u8,
-            ..RuleOptions::default()
-        };
-        (options != RuleOptions::default()).then_some(options)
     }
 
     /// Checks the rules against the other parameters.
     pub(super) fn check_rules(&self) -> Result<(), SettingError> {
-        if self.short_rule().is_some() && self.prefix_rule.contains_key(&RuleScope::default()) {
+        if self.guard && self.prefix_rule.contains_key(&RuleScope::default()) {
             return Err(SettingError::new(
-                "prefix-rule: guard and ttl-jitter also define the rule for \"\"; move them into that rule",
+                "prefix-rule: guard also defines the rule for \"\"; remove it, and add GUARD yes to that rule",
             ));
         }
         match self.prefix_rule.keys().find(|scope| scope.db.is_some_and(|db| db as u64 >= self.databases)) {

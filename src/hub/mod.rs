@@ -10,6 +10,7 @@
 //! stats/           statistics of INFO, SLOWLOG and LATENCY
 //! events/          the log of events for operators
 //! overview/        the state of the server or cluster, for the page and the command line
+//! key_shapes/      the shapes of keys for which it pays to wait under GUARD
 //! rules            the prefix rules in effect
 //! health           the verdict on this server or its cluster
 //! process          identity of this process, and its memory headroom
@@ -27,6 +28,7 @@ pub mod cluster;
 pub mod events;
 mod health;
 pub mod import_monitor;
+pub mod key_shapes;
 pub mod memory_headroom;
 pub mod overview;
 pub mod persistence;
@@ -57,6 +59,7 @@ pub struct Hub {
     pub keyspace: Arc<Keyspace>,
     pub keyspace_events: Arc<pubsub::keyspace_events::EventDispatcher>,
     pub rules: rules::Rules,
+    pub key_shapes: key_shapes::KeyShapes,
     pub clients: clients::Clients,
     pub pubsub: Arc<pubsub::PubSub>,
     pub tracking: tracking::Tracking,

@@ -24,7 +24,6 @@ use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
 use crate::store::keyspace::BACKGROUND_LOCK_WAIT;
 use crate::store::local_slot::LocalSlot;
-use crate::store::observe::fill_leases::ConnectionId;
 
 /// Purges of one kind that may be in the queue. So walks over all keys cannot keep out purges by tag.
 pub const PURGES_MAX: usize = 128;
@@ -39,7 +38,6 @@ pub struct Purge {
     slots: SlotSet,
     /// Woken at the end.
     client: Arc<Client>,
-    connection: ConnectionId,
     /// For each shard of the database; `None` at its end. The thread that works on a shard holds its cursor.
     cursors: Box<[Mutex<Option<PurgeCursor>>]>,
     /// Number of attempted steps, which selects the next shard.
@@ -62,21 +60,13 @@ pub enum PurgeProgress {
 
 impl Purge {
     /// Creates a purge of a client's database in these slots.
-    pub fn new(
-        hub: &Hub,
-        client: &Arc<Client>,
-        connection: ConnectionId,
-        db: usize,
-        slots: SlotSet,
-        target: PurgeTarget,
-    ) -> Self {
+    pub fn new(hub: &Hub, client: &Arc<Client>, db: usize, slots: SlotSet, target: PurgeTarget) -> Self {
         let shards = hub.keyspace.map_of(db).database_shards().len();
         Self {
             target,
             db,
             slots,
             client: Arc::clone(client),
-            connection,
             cursors: (0..shards).map(|_| Mutex::new(Some(PurgeCursor::default()))).collect(),
             turn: AtomicUsize::new(0),
             shards_left: AtomicUsize::new(shards),
@@ -140,7 +130,6 @@ impl Purge {
         let mut events = Vec::new();
         let mut removed = 0;
         let visitor = PurgeVisitor {
-            by: self.connection,
             enter_slot: |slot| self.enter_slot(hub, number, slot),
             on_removed: |key: &[u8]| {
                 removed += 1;
@@ -156,7 +145,7 @@ impl Purge {
         };
         let mut db = shard.existing_db_mut(self.db);
         if let Some(db) = db.as_mut().filter(|_| from == PurgeCursor::default()) {
-            db.revoke_purged_fills(&self.target, self.connection);
+            db.revoke_purged_fills(&self.target);
         }
         *cursor = db.and_then(|db| db.purge_step(&self.target, from, now_ms, visitor));
         if events.is_empty() {

@@ -68,6 +68,8 @@ catalog! {
         "Writes that have ended a fill lease, by prefix rule.";
     PREFIX_WAITS = Counter "larder_prefix_waits_total" ["prefix", "db"]
         "Reads that have waited for a fill, by prefix rule.";
+    PREFIX_VAIN_WAITS = Counter "larder_prefix_vain_waits_total" ["prefix", "db"]
+        "Reads that have waited for a fill in vain, by prefix rule.";
     PREFIX_EARLY_REFRESHES = Counter "larder_prefix_early_refreshes_total" ["prefix", "db"]
         "Reads that were chosen to reload a key before its TTL has ended, by prefix rule.";
     PREFIX_REFUSED_FILLS = Counter "larder_prefix_refused_fills_total" ["prefix", "db"]

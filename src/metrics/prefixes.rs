@@ -17,11 +17,12 @@ pub struct PrefixSample {
 
 type ValueOf = fn(&PrefixSample) -> u64;
 
-const NUMBERS: [(&Metric, ValueOf); 9] = [
+const NUMBERS: [(&Metric, ValueOf); 10] = [
     (&catalog::PREFIX_HITS, |rule| rule.counts.hits),
     (&catalog::PREFIX_MISSES, |rule| rule.counts.misses),
     (&catalog::PREFIX_FILLS, |rule| rule.counts.fills),
     (&catalog::PREFIX_WAITS, |rule| rule.counts.waits),
+    (&catalog::PREFIX_VAIN_WAITS, |rule| rule.counts.vain_waits),
     (&catalog::PREFIX_EARLY_REFRESHES, |rule| rule.counts.early_refreshes),
     (&catalog::PREFIX_REFUSED_FILLS, |rule| rule.counts.refused_fills),
     (&catalog::PREFIX_UNREAD_EVICTIONS, |rule| rule.counts.unread_evictions),

@@ -125,6 +125,10 @@ counters! {
     keyspace_misses;
     /// Reads that got a value from the load of another client, or a stale one, in place of a miss.
     saved_loads;
+    /// Waits for a fill that have ended.
+    fill_waits;
+    /// Waits that have ended without a fill.
+    vain_fill_waits;
     /// Commands executed.
     commands_processed;
     /// Keys changed by commands.

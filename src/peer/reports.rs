@@ -30,14 +30,14 @@ pub(super) async fn fetch_when_wanted(node: Arc<Node>) {
 /// The report of a node; `None` if it does not answer, or if its release has another form of the report.
 async fn fetch(node: &Node, from: NodeId) -> Option<Arc<Report>> {
     let reply = node.rpc().call(from, &RpcRequest::GetReport, &[], REPORT_TIMEOUT).await.ok()?;
-    let report: Report = postcard::from_bytes(&reply.payload).ok()?;
+    let report = Report::decode(&reply.payload)?;
     Some(Arc::new(Report { id: from, ..report }))
 }
 
 /// Answers [`RpcRequest::GetReport`].
 pub(super) async fn answer(hub: &Hub) -> (RpcResponse, Vec<u8>) {
     match timeout(REPORT_TIMEOUT, hub.own_report()).await {
-        Ok(report) => (RpcResponse::Done, postcard::to_allocvec(&*report).unwrap_or_default()),
+        Ok(report) => (RpcResponse::Done, report.encode()),
         Err(_) => (RpcResponse::Refused("the report is not ready".to_owned()), Vec::new()),
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::attributes::AttributesBuf;
 use super::collections::{PACKED_INLINE_MAX, SCRATCH_MAX_BYTES};
-use super::db::{Db, ExpiryUpdate, Found, NewString, access_clock, key_in};
+use super::db::{Db, ExpiryUpdate, Found, NewString, StringValue, access_clock, key_in};
 use super::entry::{self, EntryContent, EntryKind, INLINE_KEY_MAX, Metadata};
 use super::expiry::stale;
 use super::key::Key;
@@ -172,6 +172,27 @@ impl Db {
         let kept = AttributesBuf::from(old.attributes).without_cost();
         let metadata = Metadata { expires_at_ms: old.expires_at_ms, raw, attributes: kept.as_attributes() };
         self.put(key, found, value, metadata, now_ms)
+    }
+
+    /// Gives a string without an expiration that of a rule, and marks it as such.
+    pub fn set_rule_expiry(
+        &mut self,
+        key: &Key<'_>,
+        found: Found,
+        expires_at_ms: u64,
+        now_ms: u64,
+    ) -> Result<(), ArenaFull> {
+        let old = self.metadata(found);
+        let marked = AttributesBuf::from(old.attributes).with_rule_ttl();
+        let metadata =
+            Metadata { expires_at_ms: Some(expires_at_ms), raw: old.raw, attributes: marked.as_attributes() };
+        let value = match self.string_value(found) {
+            Some(StringValue::Shared(bytes)) => bytes.clone(),
+            Some(StringValue::Inline(bytes)) => Bytes::copy_from_slice(bytes),
+            None => return Ok(()),
+        };
+        // A new expiration alone would not bring the mark to the replicas.
+        self.put(key, Some(found), NewValue::Decoded(Value::Str(value)), metadata, now_ms)
     }
 
     /// Sets or removes the expiration of an entry. The stale window goes with the expiration.

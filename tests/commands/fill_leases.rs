@@ -120,7 +120,7 @@ fn a_fill_with_tags_is_refused_after_more_purges_than_the_server_remembers() {
 
 #[test]
 fn a_rule_counts_fills_waits_and_refusals() {
-    let server = Server::start_with_stopped_clock(&["--guard", "yes"]);
+    let server = Server::start_with_stopped_clock(&["--prefix-rule", "k REFRESH yes"]);
     let mut client = server.connect();
     let token = lease(&mut client, "k LEASE 600000");
     let mut waiters = waiting(&server, &mut client, &["GETLEASE k WAIT 600000", "GET k"]);
@@ -242,11 +242,39 @@ fn a_flood_of_misses_costs_bounded_memory_for_a_while() {
     let key = |number: usize| format!("{number:010000}");
     let tokens: Vec<String> = (0..KEYS).map(|number| lease(&mut client, &key(number))).collect();
     let added = used_bytes(&mut client) - before;
-    assert!((6 << 20..10 << 20).contains(&added), "{added} bytes");
+    assert!((3 << 20..6 << 20).contains(&added), "{added} bytes");
     client.check(&format!("UNLEASE {} {}", key(0), tokens[0]), "0");
     client.check(&format!("UNLEASE {} {}", key(KEYS - 1), tokens[KEYS - 1]), "1");
     client.advance_clock(5_000);
     wait_until("the leases are forgotten", || used_bytes(&mut client) < before + (1 << 20));
+}
+
+#[test]
+fn a_flood_ends_no_lease_of_another_user_or_connection() {
+    let server = Server::start_with_stopped_clock(&["--maxmemory", "64mb", "--guard", "yes"]);
+    let mut client = server.connect();
+    client.check("ACL SETUSER guest on nopass +@all ~public:*", "OK");
+    for (user, read) in [("guest", "GET"), ("guest", "GETLEASE"), ("default", "GET"), ("default", "GETLEASE")]
+    {
+        client.check("FLUSHALL", "OK");
+        let mut tokens: Vec<String> =
+            (0..20).map(|number| lease(&mut client, &format!("price:{number}"))).collect();
+        client.check("GET page", "nil");
+        let mut flooder = server.connect();
+        flooder.check(&format!("AUTH {user} any"), "OK");
+        for number in 0..400 {
+            assert!(!flooder.line(&format!("{read} public:{number:016000}")).is_error());
+        }
+        let mut readers = waiting(&server, &mut client, &["GET page"]);
+        client.check("SET page v", "OK");
+        readers[0].expect(r#""v""#);
+        if user == "guest" {
+            tokens.extend((20..40).map(|number| lease(&mut client, &format!("price:{number}"))));
+        }
+        for (number, token) in tokens.iter().enumerate() {
+            client.check(&format!("SET price:{number} v LEASE {token}"), "OK");
+        }
+    }
 }
 
 #[test]

@@ -1,14 +1,19 @@
-//! GUARD: readers wait for a fill, filled values are refreshed early, and locks and sessions behave as without it.
+//! GUARD makes readers wait for a fill, and changes no reply. Under REFRESH, filled values are also refreshed early.
 //!
 //! The clock stands still, so a reader that waits does so until the test ends its wait.
 
 use crate::blocking::{wait_for_blocked, waiting};
 use crate::support::client::Client;
+use crate::support::guard_histories::{self, Target};
+use crate::support::nightly;
 use crate::support::server::Server;
 
-/// A server with GUARD for all keys, and two clients.
-fn start() -> (Server, Client, Client) {
-    let server = Server::start_with_stopped_clock(&["--guard", "yes"]);
+const GUARD: [&str; 2] = ["--guard", "yes"];
+const REFRESH: [&str; 2] = ["--prefix-rule", r#""" DB 0 REFRESH yes"#];
+
+/// A server with a rule for all keys, and two clients.
+fn start(rule: [&str; 2]) -> (Server, Client, Client) {
+    let server = Server::start_with_stopped_clock(&rule);
     let clients = (server.connect(), server.connect().hello3());
     (server, clients.0, clients.1)
 }
@@ -23,7 +28,7 @@ fn load(client: &mut Client, cost_ms: u64, write: &str) {
 
 #[test]
 fn later_readers_wait_for_the_fill() {
-    let (server, mut loader, mut other) = start();
+    let (server, mut loader, mut other) = start(GUARD);
     other.check("SET present p", "OK");
     for (miss, fill) in
         [("GET k", "SETEX k 60 v"), ("MGET k", "SET k v NX PX 60000"), ("GETEX k", "MSET k v")]
@@ -42,7 +47,7 @@ fn later_readers_wait_for_the_fill() {
 
 #[test]
 fn a_wait_ends_with_the_next_request_or_half_a_second_after_the_miss() {
-    let (server, mut loader, mut other) = start();
+    let (server, mut loader, mut other) = start(GUARD);
     loader.check("GET k", "nil");
     loader.advance_clock(480);
     let mut readers = waiting(&server, &mut other, &["GET k", "GET k", "MGET k"]);
@@ -59,7 +64,7 @@ fn a_wait_ends_with_the_next_request_or_half_a_second_after_the_miss() {
 
 #[test]
 fn scripts_transactions_and_keys_without_guard_do_not_wait() {
-    let (_server, mut loader, mut other) = start();
+    let (_server, mut loader, mut other) = start(GUARD);
     loader.check_all("PREFIX SET session: JITTER 0 => OK\nMGET k session:1 => [nil, nil]");
     other.check_all(
         r#"
@@ -74,7 +79,7 @@ fn scripts_transactions_and_keys_without_guard_do_not_wait() {
 
 #[test]
 fn a_key_that_is_never_filled_delays_no_reader_again() {
-    let (server, mut first, mut other) = start();
+    let (server, mut first, mut other) = start(GUARD);
     for _ in 0..3 {
         first.check("GET k", "nil");
         first.advance_clock(1_000);
@@ -89,7 +94,7 @@ fn a_key_that_is_never_filled_delays_no_reader_again() {
 
 #[test]
 fn one_reader_refreshes_a_filled_value_early() {
-    let (_server, mut loader, mut other) = start();
+    let (_server, mut loader, mut other) = start(REFRESH);
     load(&mut loader, 100, "SET k old EX 10");
     // This client has missed at the same time.
     other.check("SET k old EX 10", "OK");
@@ -104,7 +109,7 @@ fn one_reader_refreshes_a_filled_value_early() {
 
 #[test]
 fn the_early_window_is_at_most_a_quarter_of_the_ttl_and_the_expiry_opens_a_new_lease() {
-    let (server, mut loader, mut other) = start();
+    let (server, mut loader, mut other) = start(REFRESH);
     load(&mut loader, 900, "PSETEX k 2000 old");
     other.advance_clock(1_499);
     other.check("GET k", r#""old""#);
@@ -119,7 +124,7 @@ fn the_early_window_is_at_most_a_quarter_of_the_ttl_and_the_expiry_opens_a_new_l
 
 #[test]
 fn only_a_plain_fill_is_refreshed_early() {
-    let (_server, mut loader, mut other) = start();
+    let (_server, mut loader, mut other) = start(REFRESH);
     for writes in [
         &["SET k v NX EX 10"][..],
         &["SET k v NX EX 10", "SET k v EX 10"],
@@ -144,7 +149,7 @@ fn only_a_plain_fill_is_refreshed_early() {
 
 #[test]
 fn readers_that_have_stopped_waiting_fill_too() {
-    let (_server, mut first, mut second) = start();
+    let (_server, mut first, mut second) = start(REFRESH);
     first.check("GET k", "nil");
     second.advance_clock(500);
     second.check("GET k", "nil");
@@ -158,7 +163,7 @@ fn readers_that_have_stopped_waiting_fill_too() {
 
 #[test]
 fn leases_grow_with_the_cost_of_the_loads() {
-    let (_server, mut loader, mut other) = start();
+    let (_server, mut loader, mut other) = start(REFRESH);
     load(&mut loader, 3_000, "SET k v EX 60");
     loader.advance_clock(60_000);
     load(&mut loader, 3_000, "SET k v EX 60");
@@ -167,45 +172,52 @@ fn leases_grow_with_the_cost_of_the_loads() {
 }
 
 #[test]
-fn a_deletion_during_a_lease_bounds_the_outdated_fill() {
-    let (server, mut loader, mut deleter) = start();
-    for deletion in ["DEL k", "UNLINK k", "GETDEL k", "EXPIRE k -1", "PURGE PREFIX k", "FLUSHDB"] {
-        loader.check("GET k", "nil");
-        deleter.line(deletion);
-        // The next reader opens another lease, and the first load is still running.
-        server.connect().check("GET k", "nil");
-        loader.check_all("SET k old EX 300 => OK\nPTTL k => 1000\nSETEX k 300 old => OK\nPTTL k => 1000");
-        deleter.check_all("SET k new EX 300 => OK\nTTL k => 300");
-        loader.check_all("SET k lock XX EX 300 => OK\nTTL k => 300\nSET k forever => OK\nTTL k => -1");
-        loader.advance_clock(1_000);
-        loader.check_all("SET k later EX 300 => OK\nTTL k => 300\nDEL k => 1");
-    }
-    loader.check("GET lock", "nil");
-    deleter.check("DEL lock", "0");
-    loader.check_all("SET lock mine NX EX 30 => OK\nTTL lock => 30");
+fn no_key_is_missing_early_without_refresh() {
+    let (_server, mut loader, mut other) = start(GUARD);
+    load(&mut loader, 800, "SET k v EX 8");
+    other.advance_clock(7_999);
+    other.check_all(
+        "GET k => \"v\"\nMGET k => [\"v\"]\nEXISTS k => 1\nSET k taken NX => nil\nSET plain v EX 8 => OK",
+    );
+    assert_eq!(other.line("DUMP k"), other.line("DUMP plain"));
 }
 
 #[test]
-fn each_removal_during_an_early_refresh_bounds_the_outdated_fill() {
-    let (server, mut loader, mut deleter) = start();
-    for removal in ["DEL k", "PURGE TAG t", "RENAME k other", "GETEX k PXAT 1", "MOVE k 1"] {
-        loader.check("FLUSHALL", "OK");
-        loader.advance_clock(20_000);
-        load(&mut loader, 100, "SET k v EX 10 TAGS 1 t");
-        loader.advance_clock(9_900);
-        loader.check("GET k", "nil");
-        deleter.line(removal);
-        server.connect().check("GET k", "nil");
-        loader.check("SET k old EX 300 TAGS 1 t", "OK");
-        assert_eq!(loader.line("PTTL k").integer(), 1000, "after {removal}");
+fn a_write_after_a_deletion_keeps_its_ttl() {
+    for rule in [GUARD, REFRESH] {
+        let (_server, mut first, mut second) = start(rule);
+        for deletion in ["DEL k", "GETDEL k", "EXPIRE k -1", "PURGE PREFIX k", "PURGE TAG t", "FLUSHDB"] {
+            first.check("GET k", "nil");
+            first.line(deletion);
+            second.check_all("SET k v EX 1440 TAGS 1 t => OK\nTTL k => 1440\nDEL k => 1");
+        }
     }
 }
 
+/// Runs random histories under a rule. Returns the number of reads that have waited.
+fn run_histories(rule: [&str; 2]) -> Result<usize, String> {
+    let server = Server::start_with_stopped_clock(&rule);
+    let advance_clock = |ms| server.connect().advance_clock(ms);
+    let target = Target { connect: &|| server.connect(), advance_clock: Some(&advance_clock) };
+    (0..40).map(|number| guard_histories::run(&target, nightly::seed() + number)).sum()
+}
+
 #[test]
-fn a_purge_of_its_tag_during_a_lease_bounds_the_outdated_fill() {
-    let (_server, mut loader, mut deleter) = start();
-    loader.check("MGET k other", "[nil, nil]");
-    deleter.check("PURGE TAG t", "0");
-    loader.check_all("SET k old EX 300 TAGS 1 t => OK\nPTTL k => 1000");
-    loader.check_all("SET other v EX 300 TAGS 1 u => OK\nTTL other => 300");
+fn random_histories_get_the_replies_of_redis() {
+    let waits = run_histories(GUARD).unwrap_or_else(|history| panic!("{history}"));
+    assert!(waits > 100, "only {waits} reads have waited");
+}
+
+#[test]
+fn the_histories_notice_an_early_refresh() {
+    assert!(run_histories(REFRESH).is_err());
+}
+
+#[test]
+fn redis_agrees_with_the_model_of_the_histories() {
+    let Some(redis) = Server::start_redis(&[]) else { return };
+    let target = Target { connect: &|| redis.connect(), advance_clock: None };
+    for seed in 0..10 {
+        assert_eq!(guard_histories::run(&target, seed), Ok(0));
+    }
 }

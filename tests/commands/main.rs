@@ -12,6 +12,7 @@ mod flush;
 mod functions;
 mod geo;
 mod guard;
+mod guard_shapes;
 mod hashes;
 mod hot_reads;
 mod hyperloglog;

@@ -18,7 +18,7 @@ fn rules_are_set_replaced_listed_and_removed() {
         PREFIX DEL a: DB 2                           => 0
         PREFIX DEL a:                                => 1
         PREFIX DEL a:                                => 0
-        PREFIX LIST => [["prefix", "a:", "db", 3, "guard", "no", "jitter", 0, "ttl", 5, "maxttl", 9, "evict", "no", "source", "command"]]
+        PREFIX LIST => [["prefix", "a:", "db", 3, "guard", "no", "refresh", "no", "jitter", 0, "ttl", 5, "maxttl", 9, "evict", "no", "source", "command"]]
         PREFIX DEL a: DB 3                           => 1
         PREFIX LIST                                  => []
         "#,
@@ -37,7 +37,7 @@ fn an_invalid_rule_is_refused() {
             PREFIX SET a TTL 2 MAXTTL 1    => -ERR TTL must not exceed MAXTTL
             PREFIX SET a GUARD             => -ERR GUARD must be 'yes' or 'no'
             PREFIX SET a DB 4              => -ERR DB index is out of range
-            PREFIX SET a TTL 1 TTL 1       => -ERR syntax error: unknown or repeated option 'TTL'; use DB, GUARD, JITTER, TTL, MAXTTL or EVICT
+            PREFIX SET a TTL 1 TTL 1       => -ERR syntax error: unknown or repeated option 'TTL'; use DB, GUARD, REFRESH, JITTER, TTL, MAXTTL or EVICT
             PREFIX DEL a TTL 1             => -ERR syntax error
             PREFIX LIST                    => []
             "#,
@@ -45,6 +45,36 @@ fn an_invalid_rule_is_refused() {
         let long = format!("PREFIX SET {}", "p".repeat(129));
         client.check(&long, "-ERR a prefix must not exceed 128 bytes");
     });
+}
+
+#[test]
+fn only_named_keys_may_end_early() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    for option in ["JITTER 10", "REFRESH yes"] {
+        let error = client.line(&format!(r#"PREFIX SET "" GUARD yes {option}"#)).to_string();
+        assert!(error.starts_with(&format!("-ERR {option} ends keys early")), "{error}");
+        assert!(error.ends_with(&format!(r#"as in `page: {option}` or `"" DB 1 {option}`"#)), "{error}");
+    }
+    client.check_all(
+        r#"
+        PREFIX SET a: REFRESH yes GUARD no          => -ERR REFRESH yes includes GUARD yes; remove GUARD no
+        PREFIX LIST                                 => []
+        PREFIX SET "" DB 1 JITTER 10 REFRESH yes    => OK
+        PREFIX LIST => [["prefix", "", "db", 1, "guard", "yes", "refresh", "yes", "jitter", 10, "ttl", 0, "maxttl", 0, "evict", "yes", "source", "command"]]
+        PREFIX SET "" JITTER 0 REFRESH no           => OK
+        "#,
+    );
+}
+
+#[test]
+fn a_configuration_that_would_end_all_keys_early_names_the_rule_to_write() {
+    for flags in [["--ttl-jitter", "10"], ["--prefix-rule", r#""" GUARD yes JITTER 10"#]] {
+        let mut larder = std::process::Command::new(env!("CARGO_BIN_EXE_larder"));
+        let output = larder.arg("--print-config").args(flags).output().expect("larder runs");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("page: JITTER 10"), "{error}");
+    }
 }
 
 #[test]
@@ -67,7 +97,7 @@ fn the_number_of_rules_is_bounded() {
 fn sources(client: &mut Client) -> Vec<String> {
     let describe = |rule: &Frame| {
         let pairs = rule.pairs();
-        format!("{} {}", pairs[0].1, pairs[7].1.text())
+        format!("{} {}", pairs[0].1, pairs[8].1.text())
     };
     client.line("PREFIX LIST").items().iter().map(describe).collect()
 }
@@ -144,6 +174,29 @@ fn every_way_to_write_a_string_gets_the_ttl_and_its_limit() {
         assert_eq!(client.line("TTL r:k").integer(), ttl, "{requests}");
     }
     client.check("TTL source", "-1");
+}
+
+#[test]
+fn a_ttl_that_the_application_asks_for_is_as_without_the_rule() {
+    let server = Server::start_with_stopped_clock(&["--prefix-rule", "r: TTL 1000"]);
+    let mut client = server.connect();
+    let long = format!("SET KEY {}", "v".repeat(100_000));
+    let writes = ["INCR KEY", "SET KEY 1", "SET KEY 1 EX 900", "SET KEY 1 NX TAGS 1 t", "MSET KEY 1", &long];
+    let edits =
+        ["PING", "APPEND KEY 1", "SET KEY 2 KEEPTTL", "EXPIRE KEY 1000", "GETEX KEY EX 70", "SET KEY 3"];
+    let limits = ["60 NX", "5000 NX", "60 XX", "5000 XX", "60 GT", "5000 GT", "60 LT", "5000 LT"];
+    for write in writes {
+        for edit in edits {
+            for limit in limits {
+                let expire = format!("EXPIRE KEY {limit}");
+                let [ruled, plain] = ["r:k", "k"].map(|key| {
+                    let requests = ["DEL KEY", write, edit, &expire, "EXPIRE KEY 30 NX", "TTL KEY"];
+                    requests.map(|request| client.line(&request.replace("KEY", key)).to_string())
+                });
+                assert_eq!(ruled[3..], plain[3..], "{write:.30}; {edit}; {expire}");
+            }
+        }
+    }
 }
 
 #[test]

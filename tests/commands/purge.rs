@@ -8,7 +8,6 @@ use larder::cluster::slot_set::SlotSet;
 use larder::config::Config;
 use larder::hub::purge::{PURGES_MAX, PurgeProgress};
 use larder::store::index::purge::{PurgeCursor, PurgeTarget, PurgeVisitor};
-use larder::store::observe::fill_leases::ConnectionId;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -118,7 +117,6 @@ fn work_of_a_tag_purge(other_keys: usize) -> (usize, usize) {
                 true
             };
             let visitor = PurgeVisitor {
-                by: ConnectionId { local: 0, client: 0 },
                 enter_slot,
                 on_removed: |_: &[u8]| {},
             };

@@ -25,7 +25,7 @@ fn dir_keeps_the_rules_over_a_crash() {
 
 #[test]
 fn an_upgrade_keeps_the_rules_without_a_disk() {
-    let server = Server::start(&["--ttl-jitter", "10"]);
+    let server = Server::start(&["--guard", "yes"]);
     server.connect().check("PREFIX SET queue: EVICT no", "OK");
     let rules = server.connect().line("PREFIX LIST").to_string();
     assert!(larder(server.address(), &["upgrade"]).status.success());

@@ -19,6 +19,7 @@ pub mod deployed;
 pub mod docker;
 pub mod embedded;
 pub mod frame;
+pub mod guard_histories;
 pub mod http;
 pub mod line;
 pub mod namespaces;

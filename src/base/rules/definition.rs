@@ -1,4 +1,4 @@
-//! The keys and the options of a rule, and its text: `prefix [DB n] [GUARD yes|no] [JITTER percent] …`.
+//! The keys and the options of a rule, and its text: `prefix [DB n] [GUARD yes|no] [REFRESH yes|no] [JITTER percent] …`.
 //!
 //! PREFIX SET has these words as arguments. The configuration, the slot table and `dir` have them as lines. In a line,
 //! `""` is the empty prefix, and `\xHH` stands for any byte, such as a space.
@@ -30,8 +30,10 @@ pub struct RuleScope {
 /// The effects of a rule. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleOptions {
-    /// `GUARD yes`: stampede protection for GET and SET.
+    /// `GUARD yes`: readers of a missing key wait for the client that loads it.
     pub guard: bool,
+    /// `REFRESH yes`: one reader gets null shortly before a filled key expires. It includes `guard`.
+    pub refresh: bool,
     /// `JITTER`: the largest part by which a TTL is shortened.
     pub jitter_percent: u8,
     /// `TTL`: the TTL of a string that is written without one; 0 for none.
@@ -60,12 +62,22 @@ impl RuleOptions {
 /// The reason why words are no rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
-    #[error("syntax error: unknown or repeated option '{0}'; use DB, GUARD, JITTER, TTL, MAXTTL or EVICT")]
+    #[error(
+        "syntax error: unknown or repeated option '{0}'; use DB, GUARD, REFRESH, JITTER, TTL, MAXTTL or EVICT"
+    )]
     Option(String),
     #[error("{0} must be 'yes' or 'no'")]
     NotYesOrNo(&'static str),
     #[error("{0} must be an integer between 0 and {1}")]
     OutOfRange(&'static str, u64),
+    /// The option with its value.
+    #[error(
+        "{0} ends keys early, which breaks sessions, locks and revoked tokens, so it cannot hold for all keys; \
+         name the prefix or the database of the cached copies, as in `page: {0}` or `\"\" DB 1 {0}`"
+    )]
+    EndsAllKeysEarly(String),
+    #[error("REFRESH yes includes GUARD yes; remove GUARD no")]
+    RefreshWithoutGuard,
     #[error("TTL must not exceed MAXTTL")]
     TtlAboveMax,
     #[error("a prefix must not exceed {PREFIX_BYTES_MAX} bytes")]
@@ -89,7 +101,7 @@ pub fn parse<'a>(
     }
     let mut scope = RuleScope { prefix: prefix.into(), db: None };
     let mut options = RuleOptions::default();
-    let mut unused = vec!["DB", "GUARD", "JITTER", "TTL", "MAXTTL", "EVICT"];
+    let mut unused = vec!["DB", "GUARD", "REFRESH", "JITTER", "TTL", "MAXTTL", "EVICT"];
     while let Some(word) = words.next() {
         let Some(at) = unused.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes())) else {
             return Err(RuleError::Option(
@@ -101,10 +113,24 @@ pub fn parse<'a>(
         match name {
             "DB" => scope.db = Some(number(name, value, DATABASES_MAX as u64 - 1)? as usize),
             "GUARD" => options.guard = is_yes(name, value)?,
+            "REFRESH" => options.refresh = is_yes(name, value)?,
             "JITTER" => options.jitter_percent = number(name, value, JITTER_PERCENT_MAX.into())? as u8,
             "TTL" => options.ttl_seconds = number(name, value, u32::MAX.into())? as u32,
             "MAXTTL" => options.max_ttl_seconds = number(name, value, u32::MAX.into())? as u32,
             _ => options.is_pinned = !is_yes(name, value)?,
+        }
+    }
+    if options.refresh && !options.guard && !unused.contains(&"GUARD") {
+        return Err(RuleError::RefreshWithoutGuard);
+    }
+    options.guard |= options.refresh;
+    // The server cannot tell a copy from a key that is the state itself, so the operator must say where the copies are.
+    if scope == RuleScope::default() {
+        if options.refresh {
+            return Err(RuleError::EndsAllKeysEarly("REFRESH yes".into()));
+        }
+        if options.jitter_percent != 0 {
+            return Err(RuleError::EndsAllKeysEarly(format!("JITTER {}", options.jitter_percent)));
         }
     }
     if options.max_ttl_seconds != 0 && options.ttl_seconds > options.max_ttl_seconds {
@@ -193,6 +219,9 @@ impl fmt::Display for RuleOptions {
         if self.guard {
             out.write_str(" GUARD yes")?;
         }
+        if self.refresh {
+            out.write_str(" REFRESH yes")?;
+        }
         let jitter = u32::from(self.jitter_percent);
         for (name, number) in
             [("JITTER", jitter), ("TTL", self.ttl_seconds), ("MAXTTL", self.max_ttl_seconds)]
@@ -216,6 +245,7 @@ mod tests {
     fn printed_rules_parse_to_the_same_rules() {
         let all = RuleOptions {
             guard: true,
+            refresh: true,
             jitter_percent: 50,
             ttl_seconds: 1,
             max_ttl_seconds: 2,

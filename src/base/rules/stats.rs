@@ -35,8 +35,10 @@ pub struct RuleStats {
     reads: Box<[Reads]>,
     /// Writes that have ended a fill lease.
     pub fills: SharedCount,
-    /// Reads that have waited for a fill.
-    pub waits: SharedCount,
+    /// Waits for a fill that have ended, those that have ended without one, and the length of these.
+    waits: SharedCount,
+    vain_waits: SharedCount,
+    vain_wait_ms: AtomicU64,
     /// Reads that were chosen to reload a key before its TTL has ended.
     pub early_refreshes: SharedCount,
     /// Writes with a fill lease that was no longer valid.
@@ -74,6 +76,15 @@ impl RuleStats {
         self.reads.iter().map(|reads| reads.misses.load(Ordering::Relaxed)).sum()
     }
 
+    /// Counts a wait for a fill that has ended. `vain_ms` is its length if it has ended without one.
+    pub fn record_wait(&self, vain_ms: Option<u64>) {
+        self.waits.increment();
+        if let Some(vain_ms) = vain_ms {
+            self.vain_waits.increment();
+            self.vain_wait_ms.fetch_add(vain_ms, Ordering::Relaxed);
+        }
+    }
+
     /// Records the time between a miss and its fill.
     pub fn record_cost(&self, cost_ms: u64) {
         let bucket = (u64::BITS - cost_ms.leading_zeros()) as usize;
@@ -93,6 +104,8 @@ impl RuleStats {
             misses: self.misses(),
             fills: self.fills.get(),
             waits: self.waits.get(),
+            vain_waits: self.vain_waits.get(),
+            vain_wait_ms: self.vain_wait_ms.load(Ordering::Relaxed),
             early_refreshes: self.early_refreshes.get(),
             refused_fills: self.refused_fills.get(),
             unread_evictions: self.unread_evictions.get(),

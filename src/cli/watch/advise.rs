@@ -28,6 +28,9 @@ fn render(advice: &Advice) -> String {
             text += &chart_line(point, present);
         }
     }
+    if !advice.waits.is_empty() {
+        let _ = writeln!(text, "\n{}", advice.waits.join("\n"));
+    }
     for rule in &advice.rules {
         let _ = writeln!(text, "\n{}\n  larder cli {}", rule.reason, rule.command);
     }

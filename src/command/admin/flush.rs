@@ -141,11 +141,10 @@ fn is_flushed_here(cx: &Cx<'_>, cover: Option<&Cover>, slot: Slot) -> bool {
 
 /// Stops the fills that began before a flush.
 fn revoke_fill_leases(cx: &mut Cx<'_>, number: usize) {
-    let by = cx.session.connection_id();
     for shard in cx.hub.keyspace.map_of(number).database_shards() {
         cx.data.with_shard(shard, |shard| {
             if let Some(db) = shard.existing_db_mut(number) {
-                db.revoke_fill_leases(by, |_| true);
+                db.revoke_fill_leases(|_| true);
             }
         });
     }

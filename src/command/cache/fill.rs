@@ -1,43 +1,60 @@
-//! The writes that meet a fill lease: SET with LEASE, writes under GUARD, and deletions.
+//! The start and the end of a fill lease: SET with LEASE, writes under GUARD, and deletions.
 //!
-//! A fill stores the cost of its load with the value. That marks the value for an early refresh, so a write that may be
-//! a lock stores none.
+//! GUARD only learns from a write. With a token or under REFRESH, a fill also stores the cost of its load with the value.
+//! That marks the value for an early refresh, so a write that may be a lock stores none.
 
-use crate::command::cache::guard::guarding_rule;
-use crate::command::cache::lease::lease_of_token;
-use crate::command::cache::refresh::WINDOW_COSTS;
+use crate::base::rules::lookup::Rule;
 use crate::command::core::context::Cx;
+use crate::hub::key_shapes::{KeyAt, WAIT_MAX_MS};
 use crate::resp::args::Args;
 use crate::store::db::Db;
 use crate::store::key::Key;
-use crate::store::observe::fill_leases::FillLease;
+use crate::store::observe::fill_leases::{Evidence, FillLease, Grant, LeaseTerms, Period};
 
+/// Shortest lease without a token.
+const LEASE_MIN_MS: u64 = 1_000;
 /// Longest load that GUARD recognises. A key that is written later after its first miss was polled, not loaded.
-pub(super) const COST_MAX_MS: u64 = 10_000;
+const COST_MAX_MS: u64 = 10_000;
+/// The early refresh begins this many times the cost before the end of the TTL.
+pub(super) const WINDOW_COSTS: u64 = 2;
 /// The TTL is at least this many times as long as the window of the early refresh.
 const TTL_WINDOWS_MIN: u64 = 4;
-/// Longest TTL of a value that may have been loaded before a deletion of its key.
-const OUTDATED_TTL_MS: u64 = 1_000;
+/// Hexadecimal digits of a token.
+pub(super) const TOKEN_DIGITS: usize = 16;
 
-/// The effect of the key's lease on a write. The default is none.
-#[derive(Clone, Copy, Debug, Default)]
+/// The length of a lease without a token, for loads that are known to take `cost_ms`.
+pub(super) fn lease_ms(cost_ms: u64) -> u64 {
+    (2 * cost_ms).clamp(LEASE_MIN_MS, COST_MAX_MS)
+}
+
+/// Gives this client the lease of a key, for whose fill readers under GUARD wait `wait_ms`. `None` if the key is too long.
+pub(super) fn open_lease<'c>(
+    cx: &'c mut Cx<'_>,
+    key: &Key<'_>,
+    grant: Grant,
+    length_ms: u64,
+    wait_ms: u64,
+) -> Option<&'c mut FillLease> {
+    let period = Period { start_ms: cx.now_ms, length_ms };
+    let terms =
+        LeaseTerms { grant, holder: cx.session.connection_id(), user: cx.session.user_id(), period, wait_ms };
+    let bytes_max = cx.hub.keyspace.fill_leases_bytes_max();
+    cx.data.db(key).open_fill_lease(key.bytes, terms, bytes_max)
+}
+
+/// Returns the lease of a key if it is open and has this token.
+pub(super) fn lease_of_token(db: &Db, key: &Key<'_>, token: &[u8], now_ms: u64) -> Option<FillLease> {
+    let digits = str::from_utf8(token).ok().filter(|digits| digits.len() == TOKEN_DIGITS)?;
+    let grant = Grant::Token(u64::from_str_radix(digits, 16).ok()?);
+    db.fill_lease(key.bytes).filter(|lease| lease.terms.grant == grant && lease.is_open(now_ms)).copied()
+}
+
+/// A write whose value is refreshed early.
+#[derive(Clone, Copy, Debug)]
 pub struct Fill {
     /// Time for which the value was being loaded.
     cost_ms: u64,
-    /// The write is the first one after the miss, so it shows the cost of a load.
-    is_first: bool,
-    kind: FillKind,
-    may_be_outdated: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum FillKind {
-    /// The write comes after the lease, or may be a lock.
-    #[default]
-    Unmarked,
-    /// A plain write within a lease of GUARD.
-    Plain,
-    WithToken,
+    has_token: bool,
 }
 
 impl Fill {
@@ -45,20 +62,13 @@ impl Fill {
     #[inline(never)]
     pub fn with_token(cx: &mut Cx<'_>, key: &Key<'_>, token: &[u8], tags: Option<Args<'_>>) -> Option<Self> {
         let db = cx.data.db(key);
-        let lease = lease_of_token(db, key, token, cx.now_ms);
-        match lease {
-            Some(lease) if !has_purged_tag(db, &lease, tags) => {
-                let cost_ms = cx.now_ms.saturating_sub(lease.period.start_ms);
-                return Some(Self {
-                    cost_ms,
-                    is_first: true,
-                    kind: FillKind::WithToken,
-                    may_be_outdated: false,
-                });
+        if let Some(lease) = lease_of_token(db, key, token, cx.now_ms) {
+            if !tags.into_iter().flat_map(Args::iter).any(|tag| db.is_purged_since(&lease, tag)) {
+                let cost_ms = cx.now_ms.saturating_sub(lease.terms.period.start_ms);
+                return Some(Self { cost_ms, has_token: true });
             }
             // The next caller can load the key at once.
-            Some(_) => db.close_fill_lease(key.bytes),
-            None => {}
+            db.close_fill_lease(key.bytes);
         }
         if let Some(rule) = cx.data.rule(key.bytes) {
             rule.stats.refused_fills.increment();
@@ -66,79 +76,108 @@ impl Fill {
         None
     }
 
-    /// Judges a write without a token; `None` unless the key is under GUARD and has had a lease. A write `is_plain`
-    /// without a condition and without GET. Call it before the key is looked up for the write.
+    /// Lets GUARD learn from a write without a token, also if its condition will fail. Returns a fill only under REFRESH.
+    /// A write `is_plain` without a condition and without GET. Call it before the key is looked up for the write.
     #[inline]
-    pub fn under_guard(
-        cx: &mut Cx<'_>,
-        key: &Key<'_>,
-        is_plain: bool,
-        tags: Option<Args<'_>>,
-    ) -> Option<Self> {
+    pub fn without_token(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
         cx.data.rules?;
-        Self::of_last_lease(cx, key, is_plain, tags)
+        Self::of_last_lease(cx, key, is_plain)
     }
 
     #[inline(never)]
-    fn of_last_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool, tags: Option<Args<'_>>) -> Option<Self> {
-        let lease = cx.data.db(key).fill_lease(key.bytes)?;
-        guarding_rule(cx, key)?;
+    fn of_last_lease(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {
+        let lease = *cx.data.db(key).fill_lease(key.bytes)?;
+        let rule = cx.data.rule(key.bytes).filter(|rule| rule.options.guard)?;
         let now_ms = cx.now_ms;
-        let mut costs_ms =
-            [lease.loading_since_ms, lease.period.start_ms].into_iter().map(|ms| now_ms.saturating_sub(ms));
-        let cost_ms = costs_ms.find(|&cost_ms| cost_ms <= COST_MAX_MS);
+        let costs_ms =
+            [lease.loading_since_ms, lease.terms.period.start_ms].map(|ms| now_ms.saturating_sub(ms));
+        let cost_ms = costs_ms.into_iter().find(|&cost_ms| cost_ms <= COST_MAX_MS)?;
         let is_in_time = lease.accepts_plain_fill(now_ms);
-        let is_purged = is_in_time && has_purged_tag(cx.data.db(key), &lease, tags);
-        let is_deleted = lease.may_be_outdated(cx.session.connection_id(), now_ms);
-        Some(Self {
-            cost_ms: cost_ms.unwrap_or(0),
-            // A write after the lease teaches the rule that its leases are too short.
-            is_first: cost_ms.is_some() && (is_in_time && lease.is_open(now_ms) || lease.has_run_out(now_ms)),
-            kind: if is_plain && is_in_time { FillKind::Plain } else { FillKind::Unmarked },
-            // A shorter TTL would free a lock that is still held.
-            may_be_outdated: is_plain && (is_deleted || is_purged),
-        })
-    }
-
-    /// The expiration to store instead of the requested one, both in Unix ms.
-    pub fn expires_at_ms(self, requested_ms: Option<u64>, now_ms: u64) -> Option<u64> {
-        let latest_ms = if self.may_be_outdated { now_ms + OUTDATED_TTL_MS } else { u64::MAX };
-        requested_ms.map(|requested_ms| requested_ms.min(latest_ms))
+        // A write after the lease teaches the rule that its leases are too short.
+        if lease.is_unfilled_miss() || is_in_time && lease.is_open(now_ms) {
+            count_fill(rule, cost_ms);
+        }
+        learn_from_write(cx, key, &lease, cost_ms);
+        let is_marked = rule.options.refresh && is_plain && is_in_time && !cx.data.keeps_locks;
+        is_marked.then_some(Self { cost_ms, has_token: false })
     }
 
     /// The cost to store with a value that has this expiration; 0 for no early refresh. The entry does not know the
     /// length of its TTL later, so the limit of the window applies here.
     pub fn stored_cost_ms(self, expires_at_ms: Option<u64>, now_ms: u64) -> u16 {
-        let Some(expires_at_ms) = expires_at_ms.filter(|_| self.kind != FillKind::Unmarked) else { return 0 };
+        let Some(expires_at_ms) = expires_at_ms else { return 0 };
         let most_ms = expires_at_ms.saturating_sub(now_ms) / (TTL_WINDOWS_MIN * WINDOW_COSTS);
         u16::try_from(self.cost_ms.max(1).min(most_ms)).unwrap_or(u16::MAX)
     }
 
     /// Records the fill, after the value was stored.
     pub fn finish(self, cx: &mut Cx<'_>, key: &Key<'_>) {
-        match self.kind {
-            FillKind::Unmarked => {}
-            FillKind::Plain => cx.data.db(key).record_plain_fill(key.bytes),
-            FillKind::WithToken => cx.data.db(key).close_fill_lease(key.bytes),
-        }
-        if self.is_first
-            && let Some(rule) = cx.data.rule(key.bytes)
-        {
-            rule.stats.fills.increment();
-            rule.stats.record_cost(self.cost_ms);
+        if self.has_token {
+            cx.data.db(key).close_fill_lease(key.bytes);
+            if let Some(rule) = cx.data.rule(key.bytes) {
+                count_fill(rule, self.cost_ms);
+            }
+        } else if let Some(lease) = cx.data.db(key).fill_lease_mut(key.bytes) {
+            lease.record_plain_fill();
         }
     }
 }
 
-/// Returns whether one of the tags of a write may have been purged since a lease was opened.
-fn has_purged_tag(db: &Db, lease: &FillLease, tags: Option<Args<'_>>) -> bool {
-    tags.into_iter().flat_map(Args::iter).any(|tag| db.is_purged_since(lease, tag))
+fn count_fill(rule: &Rule, cost_ms: u64) {
+    rule.stats.fills.increment();
+    rule.stats.record_cost(cost_ms);
 }
 
-impl Cx<'_> {
+/// Tells the shape of a key about a write that comes `cost_ms` after the miss.
+///
+/// Two readers and one write do not show that waiting would have paid: in Celery, the second reader is the one that
+/// writes. Only a second write, from another connection, is a load that waiting would have saved.
+fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, cost_ms: u64) {
+    let writer = cx.session.connection_id();
+    if lease.is_unfilled_miss() {
+        cx.hub.key_shapes.record_fill(cx.key_at(key), cost_ms);
+    }
+    let evidence = match lease.evidence {
+        Evidence::SecondMiss if lease.is_unfilled_miss() && cost_ms < WAIT_MAX_MS => {
+            Evidence::FilledBy(writer)
+        }
+        Evidence::FilledBy(first) if first != writer && lease.last_load.lasts(cx.now_ms) => {
+            cx.hub.key_shapes.record_needless_load(cx.key_at(key));
+            Evidence::Used
+        }
+        _ => return,
+    };
+    if let Some(lease) = cx.data.db(key).fill_lease_mut(key.bytes) {
+        lease.evidence = evidence;
+    }
+}
+
+impl<'a> Cx<'a> {
     /// Stops the fills of a key that the command deletes, whether the key exists or not. A handler calls it before it
     /// removes the key.
     pub fn record_deletion(&mut self, key: &Key<'_>) {
-        self.data.db(key).record_deletion(key, self.session.connection_id(), self.now_ms);
+        self.data.db(key).record_deletion(key, self.now_ms);
+    }
+
+    /// Returns the rule of a key, if it has GUARD and that applies to the running read.
+    pub(super) fn guarding_rule(&self, key: &Key<'_>) -> Option<&'a Rule> {
+        // Expired entries are kept on a replica and during a pause of writes, where no fill can come.
+        if self.data.keeps_locks || self.data.keeps_expired {
+            return None;
+        }
+        self.data.rule(key.bytes).filter(|rule| rule.options.guard)
+    }
+
+    pub(super) fn key_at<'k>(&self, key: &Key<'k>) -> KeyAt<'k> {
+        KeyAt { db: self.data.db, key: key.bytes, now_ms: self.now_ms }
+    }
+
+    /// Counts a wait for a fill that has ended. `vain_ms` is its length if it has ended without one.
+    pub(super) fn count_wait(&self, rule: Option<&Rule>, vain_ms: Option<u64>) {
+        self.worker.stats.fill_waits.add(1);
+        self.worker.stats.vain_fill_waits.add(vain_ms.is_some().into());
+        if let Some(rule) = rule {
+            rule.stats.record_wait(vain_ms);
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! unknown without any agreement. [`fill`](super::fill) checks it for SET.
 
 use crate::base::num::parse_u64;
+use crate::command::cache::fill::{TOKEN_DIGITS, lease_of_token, open_lease};
 use crate::command::cache::refresh::is_refresh_time;
 use crate::command::core::context::Cx;
 use crate::command::core::pending_wait::FillWait;
@@ -15,20 +16,18 @@ use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::string::{get_string, write_value};
 use crate::command::dispatch::wait::{self, FillOutcome};
 use crate::hub::clients::blocked::WaitKind;
+use crate::hub::key_shapes::WAIT_MAX_MS;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
-use crate::store::db::Db;
 use crate::store::key::Key;
-use crate::store::observe::fill_leases::{FillLease, Grant, Period};
+use crate::store::observe::fill_leases::{FillLease, Grant};
 use crate::store::observe::fill_registry::LEASED_KEY_BYTES_MAX;
 
 /// Length of a lease without the option LEASE.
 const LEASE_MS: u64 = 5_000;
 /// Largest value of LEASE and WAIT.
 const TIME_MAX_MS: u64 = 600_000;
-/// Hexadecimal digits of a token.
-const TOKEN_DIGITS: usize = 16;
 
 /// Rows of the command table. Both commands count as writes: only a primary has leases, and a user who cannot fill a key
 /// must not keep others from it. Replicas get nothing of them, so their replies do not wait.
@@ -103,13 +102,6 @@ fn wait_position(args: Args<'_>) -> Option<usize> {
     (3..args.len()).step_by(2).rfind(|&at| args[at - 1].eq_ignore_ascii_case(b"wait"))
 }
 
-/// Returns the lease of a key if it is open and has this token.
-pub(super) fn lease_of_token(db: &Db, key: &Key<'_>, token: &[u8], now_ms: u64) -> Option<FillLease> {
-    let digits = str::from_utf8(token).ok().filter(|digits| digits.len() == TOKEN_DIGITS)?;
-    let grant = Grant::Token(u64::from_str_radix(digits, 16).ok()?);
-    db.fill_lease(key.bytes).filter(|lease| lease.grant == grant && lease.is_open(now_ms))
-}
-
 fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = LeaseOptions::parse(args.from_index(2))?;
     if args[1].len() > LEASED_KEY_BYTES_MAX {
@@ -117,9 +109,9 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     }
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
-    let open = cx.data.db(&key).fill_lease(key.bytes).filter(|lease| lease.is_open(now_ms));
+    let open = cx.data.db(&key).fill_lease(key.bytes).filter(|lease| lease.is_open(now_ms)).copied();
     // A reader under GUARD has not promised a fill, so its lease does not keep this caller from loading a missing value.
-    let promised = open.filter(|lease| matches!(lease.grant, Grant::Token(_)));
+    let promised = open.filter(|lease| matches!(lease.terms.grant, Grant::Token(_)));
     if let Some(lease) = promised
         && waits_for_holder(cx, &key, &lease, options.wait_ms)?
     {
@@ -140,6 +132,10 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         (None, None) => "miss",
     });
     write_value(cx.reply, db, found);
+    if wait::has_waited(cx) {
+        // A waiter that gets the lease has not waited in vain: it is the only one to load.
+        cx.count_wait(rule, (found.is_none() && !gets_lease).then_some(options.wait_ms));
+    }
     if !gets_lease {
         if found.is_some() && (fresh.is_none() || wait::has_waited(cx)) {
             cx.worker.stats.saved_loads.add(1);
@@ -148,9 +144,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let token = cx.worker.rng.next_u64();
-    let period = Period { start_ms: now_ms, length_ms: options.lease_ms };
-    let bytes_max = cx.hub.keyspace.fill_leases_bytes_max();
-    db.open_fill_lease(key.bytes, Grant::Token(token), cx.session.connection_id(), period, bytes_max);
+    open_lease(cx, &key, Grant::Token(token), options.lease_ms, WAIT_MAX_MS);
     cx.reply.bulk_display(format_args!("{token:0TOKEN_DIGITS$x}"));
     if let (Some(rule), Some(_)) = (rule, fresh) {
         rule.stats.early_refreshes.increment();
@@ -165,7 +159,7 @@ fn waits_for_holder(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, wait_ms: 
         return Ok(false);
     }
     // If the holder has died, a waiter takes over at the end of the lease.
-    let fill = FillWait { recheck_ms: lease.period.end_ms(), ends_at_input: false };
+    let fill = FillWait { recheck_ms: lease.terms.period.end_ms(), ends_at_input: false };
     let outcome = wait::wait_for_fill(cx, &[key.bytes], wait_ms, fill)?;
     if outcome == FillOutcome::Provisional {
         cx.reply.array(3);

@@ -2,8 +2,8 @@
 //!
 //! - `lease`: GETLEASE and UNLEASE, which choose the client that loads a key.
 //! - `guard`: the reads under GUARD, which do that for unchanged clients.
-//! - `fill`: the writes and deletions that meet a fill lease.
-//! - `refresh`: the time for the early refresh of a value.
+//! - `fill`: opens a fill lease, and ends it at writes and deletions.
+//! - `refresh`: the early refresh of a value, for GETLEASE and under REFRESH.
 //! - `prefix`: PREFIX, which sets and lists the rules for the keys with a prefix.
 //! - `prefix_stats`: PREFIX STATS and RESETSTAT.
 //! - `hotkeys`: HOTKEYS.

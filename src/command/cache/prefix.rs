@@ -37,6 +37,7 @@ const SUBCOMMANDS: &[Spec] = &[
             Arg::string("prefix"),
             DB,
             Arg::one_of("guard", YES_OR_NO).token("GUARD").optional(),
+            Arg::one_of("refresh", YES_OR_NO).token("REFRESH").optional(),
             Arg::integer("percent").token("JITTER").optional(),
             Arg::integer("seconds").token("TTL").optional(),
             Arg::integer("max-seconds").token("MAXTTL").optional(),
@@ -133,9 +134,10 @@ fn list(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 }
 
 fn write_rule(reply: &mut Reply, rule: &Rule) {
-    let RuleOptions { guard, jitter_percent, ttl_seconds, max_ttl_seconds, is_pinned } = rule.options;
+    let RuleOptions { guard, refresh, jitter_percent, ttl_seconds, max_ttl_seconds, is_pinned } =
+        rule.options;
     let yes_or_no = |is_yes: bool| if is_yes { "yes" } else { "no" };
-    reply.map(8);
+    reply.map(9);
     reply.bulk_str("prefix");
     reply.bulk(&rule.scope.prefix);
     reply.bulk_str("db");
@@ -145,6 +147,8 @@ fn write_rule(reply: &mut Reply, rule: &Rule) {
     }
     reply.bulk_str("guard");
     reply.bulk_str(yes_or_no(guard));
+    reply.bulk_str("refresh");
+    reply.bulk_str(yes_or_no(refresh));
     for (name, number) in
         [("jitter", jitter_percent.into()), ("ttl", ttl_seconds), ("maxttl", max_ttl_seconds)]
     {

@@ -1,7 +1,7 @@
 //! PREFIX STATS and PREFIX RESETSTAT: the use of this node's keys, by rule and by sampled prefix.
 //!
 //! A rule has counters. The reads of other prefixes come from the sample of the requests. Keys and bytes of both come from
-//! a sample of the entries, which is taken for each reply.
+//! a sample of the entries, which is taken for each reply. GUARD counts its waits for both.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,16 @@ use crate::base::rules::definition::RuleScope;
 use crate::base::rules::lookup::RuleSet;
 use crate::command::acl::check::key_reader;
 use crate::command::core::context::Cx;
+use crate::hub::key_shapes::PrefixWaits;
+use crate::hub::stats::top::Name;
 use crate::hub::stats::usage::prefix_of;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
 
-/// Rows for prefixes without a rule.
+/// Rows for the most used prefixes without a rule, and for those with the longest waits in vain.
 const SAMPLED_ROWS_MAX: usize = 32;
+const WAITING_ROWS_MAX: usize = 32;
 /// Largest keys in a row.
 const LARGEST_KEYS_MAX: usize = 3;
 
@@ -24,13 +27,14 @@ const LARGEST_KEYS_MAX: usize = 3;
 #[derive(Debug, Default)]
 struct Row {
     scope: RuleScope,
-    /// Otherwise `counts` has only estimates of hits and misses.
+    /// Otherwise `counts` has only the waits, and estimates of hits and misses.
     is_rule: bool,
     counts: RuleCounts,
     keys: u64,
     bytes: u64,
     /// Sizes and names, the largest first.
     largest: Vec<(u64, Box<[u8]>)>,
+    stopped_shapes: Vec<Name>,
 }
 
 impl Row {
@@ -58,6 +62,19 @@ impl Report<'_> {
         self.rows.push(Row { scope, is_rule, counts, ..Row::default() });
     }
 
+    /// Adds the work of GUARD to the row of its prefix, which may be new.
+    fn add_waits(&mut self, waits: PrefixWaits) {
+        let scope = RuleScope { prefix: waits.prefix[..].into(), db: Some(waits.db) };
+        if !self.sampled_rows.contains_key(&scope) {
+            self.add(scope.clone(), false, RuleCounts::default());
+        }
+        let row = &mut self.rows[self.sampled_rows[&scope]];
+        row.counts.waits = waits.counts.waits;
+        row.counts.vain_waits = waits.counts.vain_waits;
+        row.counts.vain_wait_ms = waits.counts.vain_wait_ms;
+        row.stopped_shapes = waits.stopped_shapes;
+    }
+
     /// Visits the row of a key's rule, and that of its prefix.
     fn for_rows_of(&mut self, db: usize, key: &[u8], mut visit: impl FnMut(&mut Row)) {
         let of_rule = self.rules.find(db, key).and_then(|rule| self.rule_rows.get(&rule.scope));
@@ -80,16 +97,25 @@ pub(super) fn stats(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     for rule in rules.all().iter().filter(|rule| rule.scope.prefix.starts_with(wanted)) {
         report.add(rule.scope.clone(), true, rule.stats.counts_since_reset());
     }
+    let mut waiting = cx.hub.key_shapes.prefixes(cx.now_ms);
+    // A prefix is a part of the names of keys.
+    let is_shown = |prefix: &[u8]| prefix.starts_with(wanted) && may_read(prefix);
+    waiting.retain(|waits| is_shown(&waits.prefix));
+    waiting.truncate(WAITING_ROWS_MAX);
     let mut sampled = cx.hub.stats.usage.prefixes();
     sampled.retain(|used| {
         let has_rule = rules.find(used.db, &used.name).is_some_and(|rule| *rule.scope.prefix == *used.name);
-        // A prefix is a part of the names of keys.
-        !has_rule && used.name.starts_with(wanted) && may_read(&used.name)
+        let has_waits = waiting.iter().any(|waits| waits.db == used.db && waits.prefix == used.name);
+        (!has_rule || has_waits) && is_shown(&used.name)
     });
     for used in sampled.into_iter().take(SAMPLED_ROWS_MAX) {
         let counts =
             RuleCounts { hits: used.details.hits, misses: used.details.misses, ..RuleCounts::default() };
         report.add(RuleScope { prefix: used.name[..].into(), db: Some(used.db) }, false, counts);
+    }
+    for mut waits in waiting {
+        waits.stopped_shapes.retain(|shape| may_read(shape));
+        report.add_waits(waits);
     }
     let has_all_keys = add_sizes(cx, &mut report, may_read);
     cx.reply.array(report.rows.len());
@@ -135,7 +161,9 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
         ("bytes", Some(row.bytes)),
         ("unread_evictions", of_rule(counts.unread_evictions)),
         ("fills", of_rule(counts.fills)),
-        ("waits", of_rule(counts.waits)),
+        ("waits", Some(counts.waits)),
+        ("vain_waits", Some(counts.vain_waits)),
+        ("vain_wait_ms", Some(counts.vain_wait_ms)),
         ("early_refreshes", of_rule(counts.early_refreshes)),
         ("refused_fills", of_rule(counts.refused_fills)),
         ("load_p50_ms", cost_percentile_ms(&counts.costs, 50)),
@@ -148,7 +176,7 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
             None => reply.null(),
         }
     };
-    reply.map(numbers.len() + 5);
+    reply.map(numbers.len() + 6);
     reply.bulk_str("prefix");
     reply.bulk(&row.scope.prefix);
     write_number(reply, "db", row.scope.db.map(|db| db as u64));
@@ -156,6 +184,11 @@ fn write_row(reply: &mut Reply, row: &Row, has_all_keys: bool) {
     reply.bulk_str(if row.is_rule { "rule" } else { "sample" });
     for (name, number) in numbers {
         write_number(reply, name, number);
+    }
+    reply.bulk_str("stopped_shapes");
+    reply.array(row.stopped_shapes.len());
+    for shape in &row.stopped_shapes {
+        reply.bulk(shape);
     }
     reply.bulk_str("largest_keys");
     reply.map(row.largest.len());
@@ -177,6 +210,7 @@ pub(super) fn reset(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
         rule.stats.reset();
     }
     cx.hub.stats.usage.reset_prefixes();
+    cx.hub.key_shapes.reset_counts();
     cx.reply.ok();
     Ok(())
 }

@@ -133,8 +133,7 @@ fn start(
         (None, Some(database_slot)) => [database_slot].into_iter().collect(),
         (None, None) => cx.hub.cluster.router.served(),
     };
-    let purge =
-        Purge::new(cx.hub, &cx.session.client, cx.session.connection_id(), cx.session.db, slots, target);
+    let purge = Purge::new(cx.hub, &cx.session.client, cx.session.db, slots, target);
     Ok(Box::new(RunningPurge { purge: Arc::new(purge), table_version, began_ms: cx.now_ms }))
 }
 

@@ -20,7 +20,7 @@ use crate::hub::clients::flag;
 use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
-use crate::store::db::{ExpiryUpdate, Found};
+use crate::store::db::{Db, ExpiryUpdate, Found};
 use crate::store::eviction::pinned::PINNED_PERCENT_MAX;
 use crate::store::key::Key;
 use crate::store::value::ValueType;
@@ -62,7 +62,10 @@ fn is_import(session: &Session) -> bool {
 
 /// Corrects the expiration of a string by its rule.
 fn limit_ttl(cx: &mut Cx<'_>, name: &[u8], is_new_value: bool) -> Result<(), Error> {
-    let Some(options) = ttl_options(cx, name) else { return Ok(()) };
+    let options = cx.data.rule(name).map(|rule| rule.options).unwrap_or_default();
+    if options.ttl_seconds == 0 && options.max_ttl_seconds == 0 {
+        return Ok(());
+    }
     let key = cx.data.key(name);
     let now_ms = cx.now_ms;
     let db = cx.data.db(&key);
@@ -72,25 +75,19 @@ fn limit_ttl(cx: &mut Cx<'_>, name: &[u8], is_new_value: bool) -> Result<(), Err
     };
     let present_ms = db.expires_at_ms(found).map(|expires_at_ms| expires_at_ms - now_ms);
     let ttl_ms = options.limit_ttl_ms(present_ms.or(options.default_ttl_ms().filter(|_| is_new_value)));
-    if ttl_ms != present_ms {
-        db.set_expiry(&key, found, ttl_ms.map(|ttl_ms| now_ms + ttl_ms)).map_err(|_| Error::OutOfMemory)?;
-        if present_ms.is_none() {
-            cx.data.notify(EventClass::Generic, "expire", name);
-        }
+    let Some(ttl_ms) = ttl_ms.filter(|&ttl_ms| Some(ttl_ms) != present_ms) else { return Ok(()) };
+    if present_ms.is_some() {
+        return db.set_expiry(&key, found, Some(now_ms + ttl_ms)).map_err(|_| Error::OutOfMemory);
     }
+    db.set_rule_expiry(&key, found, now_ms + ttl_ms, now_ms).map_err(|_| Error::OutOfMemory)?;
+    cx.data.notify(EventClass::Generic, "expire", name);
     Ok(())
 }
 
-/// The options of a key's rule, if they include `TTL` or `MAXTTL`.
-fn ttl_options(cx: &Cx<'_>, key: &[u8]) -> Option<RuleOptions> {
-    let options = cx.data.rule(key)?.options;
-    (options.ttl_seconds != 0 || options.max_ttl_seconds != 0).then_some(options)
-}
-
-/// Whether a string under this key may have its TTL from a rule. An application that counts with INCR and `EXPIRE … NX`
-/// expects no TTL then, so such an option must still shorten it.
-pub fn may_have_ttl_of_rule(cx: &Cx<'_>, key: &[u8]) -> bool {
-    ttl_options(cx, key).is_some() && !is_import(cx.session)
+/// The expiration that a client has given to an entry, in Unix ms. Conditions such as that of `EXPIRE … NX` concern this
+/// one, so a rule's TTL never takes the place of one that the application asks for.
+pub fn requested_expires_at_ms(db: &Db, found: Found) -> Option<u64> {
+    db.expires_at_ms(found).filter(|_| !db.attributes(found).has_rule_ttl())
 }
 
 /// The expiration of a plain write, with the jitter of the key's rule. A write is plain if it has neither a

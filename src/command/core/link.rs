@@ -43,7 +43,7 @@ pub enum LinkMessage<'a> {
     Share,
     /// The gateway has read the refusals so far, so requests of their slots may run again.
     AcknowledgeRefusals,
-    /// Names the client of the next scripts and commands for the whole node.
+    /// Names the client of the next scripts and commands for the whole node, and the user of the next fill leases.
     Caller {
         user: &'a str,
         /// As in CLIENT LIST.
@@ -153,6 +153,8 @@ pub struct LinkSession {
     pub is_shared: bool,
     /// The user whose permissions restrict the next scripts and HOTKEYS; `None` for all permissions.
     pub script_user: Option<Box<str>>,
+    /// Identifies the user of the last [`LinkMessage::Caller`], whose share of the fill leases the next requests use.
+    pub user_id: u64,
     /// See [`LinkMessage::Cover`].
     pub slots_to_cover: Option<Box<SlotSet>>,
     /// See [`LinkMessage::Client`].

@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::hub::clients::{Client, flag};
 use crate::hub::cluster::AdminOutcome;
 use crate::hub::purge::Purge;
-use crate::hub::security::user::User;
+use crate::hub::security::user::{User, user_id};
 use crate::rdb::version::RdbVersion;
 use crate::resp::args::OwnedArgs;
 use crate::resp::error::Error;
@@ -297,6 +297,14 @@ impl Session {
         ConnectionId {
             local,
             client: self.link().and_then(|link| link.client).map_or(local, |client| client.id),
+        }
+    }
+
+    /// The [id](user_id) of the user who has sent the current request. On a link, it is the one that the gateway has named.
+    pub fn user_id(&self) -> u64 {
+        match self.link() {
+            Some(link) => link.user_id,
+            None => self.login.user.as_ref().map_or(0, |user| user_id(&user.name)),
         }
     }
 

@@ -14,7 +14,6 @@ use crate::hub::pubsub::keyspace_events::EventClass;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
-use crate::store::value::ValueType;
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[
@@ -241,7 +240,7 @@ fn pexpireat(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 /// Sets the expiration time to the number `args[2]` in `unit`.
 fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: ExpiryUnit) -> Result<(), Error> {
-    let mut condition = ExpireCondition::parse(args.from_index(3))?;
+    let condition = ExpireCondition::parse(args.from_index(3))?;
     let value = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
     let expires_at_ms =
         unit.timestamp_ms(value, cx.now_ms).ok_or_else(|| Error::invalid_expire_time(command))?;
@@ -254,14 +253,8 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
         return Ok(());
     };
     let now_ms = cx.data.now_ms();
-    if condition.nx
-        && rule_effects::may_have_ttl_of_rule(cx, key.bytes)
-        && cx.data.db(&key).value_type(found) == ValueType::String
-    {
-        condition = ExpireCondition { lt: true, ..ExpireCondition::default() };
-    }
     let db = cx.data.db(&key);
-    if !condition.holds(db.expires_at_ms(found), expires_at_ms) {
+    if !condition.holds(rule_effects::requested_expires_at_ms(db, found), expires_at_ms) {
         cx.reply.integer(0);
         return Ok(());
     }

@@ -4,7 +4,7 @@
 //! background.
 
 use crate::base::num::parse_i64;
-use crate::command::cache::{guard, rule_effects};
+use crate::command::cache::{refresh, rule_effects};
 use crate::command::core::context::Cx;
 use crate::command::core::options::Options;
 use crate::command::core::session::Session;
@@ -166,7 +166,7 @@ fn exists(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut present = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        present += i64::from(cx.data.get_untouched(&key).is_some() && !guard::hides(cx, &key));
+        present += i64::from(cx.data.get_untouched(&key).is_some() && !refresh::hides(cx, &key));
     }
     cx.reply.integer(present);
     Ok(())

@@ -102,6 +102,10 @@ pub fn run(
     }
     if stays_blocked || cx.pending_wait.is_some() {
         feed_monitors(&mut cx, command, args);
+        // A read that waits for a fill counts its hits and misses now, and none when it runs again.
+        if cx.pending_wait.as_ref().is_some_and(|wait| wait.fill.is_some()) {
+            record_key_stats(&cx.worker.stats, cx.data.hits, cx.data.misses, 0);
+        }
         cx.worker.pending_wait = cx.pending_wait.take();
         cx.session.client.last_command.store(command.id as u32, Ordering::Relaxed);
         if cx.hub.tracking.any() {
@@ -227,7 +231,7 @@ fn feed_monitors(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
 fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
     if !command.spec.has(SKIP_MONITOR)
         && !command.spec.has(ADMIN)
-        && cx.session.run_mode != RunMode::Rerun
+        && !wait::has_waited(cx)
         && !cx.session.is_internal()
         && (cx.session.link().is_none() || !cx.session.client.has(flag::GATEWAY))
     {

@@ -113,21 +113,19 @@ pub fn wait_for_fill(
     }
     if let Some(link) = cx.session.link() {
         // Only a gateway that names its client expects a provisional reply.
-        if link.client.is_none() {
+        if link.client.is_some() {
+            cx.reply.raw(PROVISIONAL);
+            return Ok(FillOutcome::Provisional);
+        }
+        // The next request of a gateway's client does not arrive here, so it could not end the wait.
+        if link.is_shared || fill.ends_at_input {
             return Ok(FillOutcome::Unawaited);
         }
-        cx.reply.raw(PROVISIONAL);
-        count_wait(cx, keys);
-        return Ok(FillOutcome::Provisional);
     }
     let first_deadline_ms = cx.session.queue_ticket.and_then(|(_, deadline_ms)| deadline_ms);
     let deadline_ms = first_deadline_ms.unwrap_or(cx.now_ms + timeout_ms);
     if deadline_ms <= cx.now_ms {
         return Ok(FillOutcome::Unawaited);
-    }
-    // Otherwise the request is retried, and waits then.
-    if cx.session.pending_remote_view() == 0 {
-        count_wait(cx, keys);
     }
     let on_timeout = TimeoutReply::Null;
     block_client(cx, WaitRequest { keys, timeout_ms: Some(timeout_ms), on_timeout, args: None })?;
@@ -135,13 +133,6 @@ pub fn wait_for_fill(
         wait.fill = Some(FillWait { recheck_ms: fill.recheck_ms.min(deadline_ms), ..fill });
     }
     Ok(FillOutcome::Blocked)
-}
-
-/// Counts the wait of a request once, for the rule of its first key.
-fn count_wait(cx: &Cx<'_>, keys: &[&[u8]]) {
-    if let Some(rule) = keys.first().filter(|_| !has_waited(cx)).and_then(|key| cx.data.rule(key)) {
-        rule.stats.waits.increment();
-    }
 }
 
 /// Returns whether the running request has already waited, here or at a gateway.

@@ -48,7 +48,7 @@ pub fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[Prefi
     let rules = suggest_rules(prefixes);
     let prediction = match combine(&curves) {
         Ok(prediction) => prediction,
-        Err(obstacle) => return Advice { curve: Vec::new(), sentences: vec![explain(obstacle)], rules },
+        Err(obstacle) => return Advice { sentences: vec![explain(obstacle)], rules, ..Advice::default() },
     };
     let limit_bytes: f64 = curves.iter().map(|curve| curve.limit_bytes as f64).sum();
     let curve: [CurvePoint; FACTORS.len()] = std::array::from_fn(|at| CurvePoint {
@@ -60,7 +60,7 @@ pub fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[Prefi
     if prediction.is_rough {
         sentences.push("The sample is small or young, so these numbers may be off by a few points.".into());
     }
-    Advice { curve: curve.into(), sentences, rules }
+    Advice { curve: curve.into(), sentences, rules, ..Advice::default() }
 }
 
 /// The mean of the nodes, by their reads. Nodes with few reads hardly count, so the others need not wait for them.
@@ -148,7 +148,7 @@ fn suggest_rules(rows: &[PrefixRow]) -> Vec<SuggestedRule> {
 
 /// The start of a sampled prefix up to its first identifier. `None` if a rule for it would hold for all keys, or if
 /// it is not safe to paste: clients choose the names.
-fn rule_prefix(sampled: &str) -> Option<&str> {
+pub(super) fn rule_prefix(sampled: &str) -> Option<&str> {
     let prefix = sampled.split('*').next()?;
     let is_plain = prefix.chars().all(|char| char.is_alphanumeric() || PLAIN_CHARACTERS.contains(char));
     (is_plain && prefix.ends_with(':')).then_some(prefix)

@@ -16,6 +16,7 @@ use crate::hub::overview::keys::{ROWS_MAX, main_prefixes};
 use crate::hub::overview::model::{Condition, Connect, Load, NodeRow, Overview, PrefixRow, Series};
 use crate::hub::overview::nodes::{ClusterSources, Layout, member_row, reported_row};
 use crate::hub::overview::report::Report;
+use crate::hub::overview::waits;
 
 /// Processes that have ended or do not answer, whose last report is kept for its history and events.
 const FORMER_REPORTS_MAX: usize = 32;
@@ -93,7 +94,9 @@ impl Reports {
             checks: checks::run(&checked, view.table, view.now_ms),
             advice: advise(current.iter().map(|report| &report.usage.curve), &prefixes),
             prefixes,
+            waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
+        waits::add_advice(&mut overview.advice, &overview.waits);
         overview.stop_obstacle = stop_obstacle(&overview, view.table);
         overview
     }
@@ -197,11 +200,13 @@ impl Overview {
             has_names: false,
             hot_keys: Vec::new(),
             prefixes: Vec::new(),
+            waits: Vec::new(),
             largest_keys: Vec::new(),
             slow_commands: Vec::new(),
             clients: Vec::new(),
             ..self.clone()
         };
+        public.advice.waits.clear();
         public.advice.rules.clear();
         for event in &mut public.events {
             event.details.clear();

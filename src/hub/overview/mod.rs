@@ -9,6 +9,7 @@
 //! - [`merge`]: the overview from all reports, with the rows of the [`nodes`]
 //! - [`checks`]: checks of the setup
 //! - [`advice`]: the worth of more or less memory, and suggested rules
+//! - `waits`: the waits in vain under GUARD, and the advice on them
 
 pub mod advice;
 pub mod checks;
@@ -20,3 +21,4 @@ pub mod nodes;
 pub mod on_demand;
 pub mod report;
 pub mod service;
+mod waits;

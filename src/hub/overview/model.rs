@@ -27,8 +27,8 @@ pub struct Overview {
     /// The reason why no node should be stopped now; `None` if the next node of a rollout may stop.
     pub stop_obstacle: Option<String>,
     pub connect: Connect,
-    /// False if the viewer may not see names. Then `hot_keys`, `prefixes`, `largest_keys`, `slow_commands`, `clients`
-    /// and the suggested rules are empty, and events lack their details.
+    /// False if the viewer may not see names. Then `hot_keys`, `prefixes`, `waits`, `largest_keys`, `slow_commands`,
+    /// `clients` and the advice on prefixes are empty, and events lack their details.
     pub has_names: bool,
     /// The sum of all nodes. `keys` counts no replicas, and `p99_us` is that of the slowest node.
     pub total: Load,
@@ -50,6 +50,9 @@ pub struct Overview {
     pub hot_keys: Vec<HotKey>,
     /// The largest first.
     pub prefixes: Vec<PrefixRow>,
+    /// The longest waits in vain first.
+    #[serde(default)]
+    pub waits: Vec<WaitRow>,
     /// The largest first, from a sample.
     pub largest_keys: Vec<LargeKey>,
     /// The newest first.
@@ -222,6 +225,20 @@ pub struct PrefixRow {
     pub is_guarded: bool,
 }
 
+/// The waits under GUARD for the keys with a prefix, since the start of the nodes or PREFIX RESETSTAT.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitRow {
+    /// As in [`PrefixRow`].
+    pub prefix: String,
+    pub db: usize,
+    pub waits: u64,
+    /// The waits that have ended without a fill, and the sum of their lengths.
+    pub vain_waits: u64,
+    pub vain_wait_ms: u64,
+    /// Some shapes of keys, such as `revoked:*`, for which a node has stopped waiting.
+    pub stopped_shapes: Vec<String>,
+}
+
 /// A key with its size, as for MEMORY USAGE.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LargeKey {
@@ -273,6 +290,9 @@ pub struct Advice {
     pub curve: Vec<CurvePoint>,
     /// The curve in complete sentences, or the reason why there is none yet.
     pub sentences: Vec<String>,
+    /// Sentences on the prefixes for which GUARD has waited in vain, or has stopped waiting.
+    #[serde(default)]
+    pub waits: Vec<String>,
     pub rules: Vec<SuggestedRule>,
 }
 

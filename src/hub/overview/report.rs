@@ -16,7 +16,8 @@ use crate::hub::events::Event;
 use crate::hub::overview::checks::Setup;
 use crate::hub::overview::history::History;
 use crate::hub::overview::keys::{KeyUsage, ROWS_MAX};
-use crate::hub::overview::model::{BusyClient, Condition, Load, Series, SlowCommand};
+use crate::hub::overview::model::{BusyClient, Condition, Load, Series, SlowCommand, WaitRow};
+use crate::hub::overview::waits;
 
 /// The rates of clients are those since the previous report, unless that is older than this. Then they are those since
 /// the clients have connected.
@@ -48,6 +49,23 @@ pub struct Report {
     pub slow_commands: Vec<SlowCommand>,
     pub clients: Vec<BusyClient>,
     pub setup: Setup,
+    /// The frozen form of a report lacks it, so it travels behind that. A node that does not know it ignores the rest.
+    #[serde(skip)]
+    pub waits: Vec<WaitRow>,
+}
+
+impl Report {
+    /// The report as it travels between nodes.
+    pub fn encode(&self) -> Vec<u8> {
+        // Encoding plain fields into memory cannot fail.
+        postcard::to_allocvec(&(self, &self.waits)).unwrap_or_default()
+    }
+
+    /// Reads the result of [`Self::encode`]; `None` if it is malformed.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Self { waits: postcard::from_bytes(rest).unwrap_or_default(), ..report })
+    }
 }
 
 /// Makes the reports of this node. It takes no lock of a shard.
@@ -87,6 +105,7 @@ impl Reporter {
             slow_commands: slow_commands(hub, &name),
             clients: self.busiest_clients(hub, &name),
             setup: Setup::of(hub),
+            waits: waits::own_rows(hub),
             name,
         }
     }

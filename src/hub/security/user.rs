@@ -95,6 +95,11 @@ pub struct User {
     pub selectors: Vec<Selector>,
 }
 
+/// A number for the name of a user; 0 for the default user.
+pub fn user_id(name: &str) -> u64 {
+    if name == DEFAULT_USER { 0 } else { xxhash_rust::xxh3::xxh3_64(name.as_bytes()) }
+}
+
 /// SHA-256 in lower-case hex digits, as in Redis.
 pub fn password_hash(password: &[u8]) -> String {
     digest(&SHA256, password).as_ref().iter().fold(String::new(), |mut text, byte| {

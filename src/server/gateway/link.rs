@@ -27,6 +27,7 @@ pub async fn connect(hub: &Hub, address: SocketAddr) -> io::Result<Box<LinkSocke
 #[derive(Debug)]
 pub struct Caller {
     user: String,
+    pub user_id: u64,
     is_restricted: bool,
     /// The encoded [`LinkMessage::Caller`].
     pub message: Vec<u8>,
@@ -43,7 +44,7 @@ impl Caller {
             let mut message = Vec::new();
             LinkMessage::Caller { user, address: &session.client.peer, is_restricted }
                 .encode_into(&mut message);
-            Rc::new(Self { user: user.to_owned(), is_restricted, message })
+            Rc::new(Self { user: user.to_owned(), user_id: session.user_id(), is_restricted, message })
         }))
     }
 }

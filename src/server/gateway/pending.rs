@@ -31,6 +31,13 @@ pub enum PartState {
     Done(Vec<u8>),
 }
 
+/// The client of a part that may meet a fill lease.
+#[derive(Clone, Debug)]
+pub struct LeaseClient {
+    pub link: LinkClient,
+    pub caller: Rc<Caller>,
+}
+
 /// One or more requests to one node.
 #[derive(Debug)]
 pub struct RequestPart {
@@ -46,7 +53,7 @@ pub struct RequestPart {
     /// Its client, if the other node needs that: for scripts, and for commands that the audit log may cover.
     pub caller: Option<Rc<Caller>>,
     /// Its client, if the part may meet a fill lease.
-    pub client: Option<LinkClient>,
+    pub client: Option<LeaseClient>,
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Unix time of the last retry; 0 before the first failure.
@@ -90,8 +97,9 @@ impl RequestPart {
         if let Some(caller) = &self.caller {
             upstream.set_caller(caller);
         }
-        if let Some(client) = self.client {
-            upstream.set_client(client);
+        if let Some(client) = &self.client {
+            upstream.set_user(&client.caller);
+            upstream.set_client(client.link);
         }
         let feed = self.is_cached.then(|| hub.tracking.feeds.id_for_read(upstream.address())).flatten();
         let call = match feed {
@@ -138,8 +146,8 @@ pub struct PendingRequest {
     pub coverage: Option<Box<Coverage>>,
     /// Whether it may change data.
     pub writes: bool,
-    /// Longest time for which the client has asked to wait for a fill.
-    pub fill_wait_ms: Option<u64>,
+    /// Whether the client has asked to wait for a fill.
+    pub asks_to_wait: bool,
     /// Set by CLIENT REPLY.
     pub suppress_reply: bool,
     pub kind: RequestKind,
@@ -155,7 +163,7 @@ impl PendingRequest {
             merge,
             coverage: None,
             writes,
-            fill_wait_ms: None,
+            asks_to_wait: false,
             suppress_reply: false,
             kind,
             deferred_output: Reply::default(),

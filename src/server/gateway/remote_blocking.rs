@@ -18,10 +18,11 @@ use crate::command::acl::check::AclRequest;
 use crate::command::cluster::gateway::{CLIENT_ID_REQUEST, RemoteBlockingCommand, unblock_request};
 use crate::hub::Hub;
 use crate::hub::clients::Client;
-use crate::hub::clients::blocked::{UnblockReason, WaitState, Waiter};
+use crate::hub::clients::blocked::{UnblockReason, WaitKind, WaitState, Waiter};
 use crate::resp::error::Error;
 use crate::server::gateway::call::{ReplyNotifier, UpstreamCall};
 use crate::server::gateway::context::GatewayContext;
+use crate::server::gateway::link::Caller;
 use crate::server::gateway::pending::{PartState, PendingRequest};
 use crate::server::gateway::pool::UpstreamPool;
 use crate::server::gateway::upstream::{Purpose, Upstream, UpstreamKey};
@@ -51,6 +52,11 @@ impl DedicatedUpstream {
     /// Whether it has this key, and is still open.
     pub fn matches(&self, key: UpstreamKey) -> bool {
         self.upstream.key() == key && !self.upstream.is_closed()
+    }
+
+    /// Names the user of the next command, which may take a fill lease.
+    pub fn set_user(&self, caller: &Rc<Caller>) {
+        self.upstream.set_user(caller);
     }
 
     /// Ends the wait, so that the upstream's idle timeout applies again.
@@ -190,10 +196,13 @@ impl RemoteBlock {
         self.denial.as_ref().map(|error| PartState::Done(format!("-{error}\r\n").into_bytes()))
     }
 
-    /// Replaces the reply of a finished request by NOPERM, if a lost permission has ended the wait.
+    /// Replaces the reply of a finished request by NOPERM, if the user has lost the permission during the wait. An element
+    /// that was popped at that moment is delivered, because it would be lost otherwise.
     pub fn report_denial(&self, request: &mut PendingRequest) {
+        let only_reads =
+            self.command.command().spec.blocking.is_some_and(|rule| rule.waits_for == WaitKind::Fill);
         if let (Some(denied), [part]) = (self.denied_state(), &mut request.parts[..])
-            && part.reply().is_some_and(|reply| reply.starts_with(b"-UNBLOCKED "))
+            && (only_reads || part.reply().is_some_and(|reply| reply.starts_with(b"-UNBLOCKED ")))
         {
             part.state = denied;
         }

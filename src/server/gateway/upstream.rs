@@ -254,6 +254,14 @@ impl Upstream {
         }
     }
 
+    /// As [`Self::set_caller`], for requests that need only the right user. Most clients have the same one.
+    pub fn set_user(&self, caller: &Rc<Caller>) {
+        let known_id = self.state.borrow().caller.as_ref().map_or(0, |known| known.user_id);
+        if known_id != caller.user_id {
+            self.set_caller(caller);
+        }
+    }
+
     /// Names the connection of the requests that follow, for fill leases.
     pub fn set_client(&self, client: LinkClient) {
         if self.state.borrow_mut().client.replace(client) != Some(client) {

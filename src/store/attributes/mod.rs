@@ -8,6 +8,8 @@
 //! flags (1 byte: bit 0 cost · bit 1 stale window) · cost in ms (2 bytes) · stale window in seconds (4 bytes)
 //! · for each tag: length (1 byte) · name
 //! ```
+//! A window of 0 seconds marks a TTL that a rule has given to a key without one. The next new expiration removes it.
+//!
 //! Numbers are little-endian. A new value has only the attributes that its write names. An edit of the value, such
 //! as APPEND or INCR, keeps them and sets the cost to 0: the value is no longer the result of a load.
 //!
@@ -101,6 +103,11 @@ impl<'a> Attributes<'a> {
         self.parts().stale_seconds
     }
 
+    /// Whether the key's TTL is that of a rule, so that its application expects none.
+    pub fn has_rule_ttl(self) -> bool {
+        self.0.first().is_some_and(|flags| flags & HAS_WINDOW != 0) && self.stale_seconds() == 0
+    }
+
     /// The tags in the order in which they were given.
     pub fn tags(self) -> impl Iterator<Item = CacheTag<'a>> + Clone {
         let mut rest = self.parts().tags;
@@ -118,9 +125,9 @@ impl<'a> Attributes<'a> {
         self.tags().count() * TAG_LINK_BYTES
     }
 
-    /// A copy for a key with this expiration. A key without one has no stale window.
+    /// A copy for a key that gets this expiration from a client. A key without one has no stale window.
     pub fn for_expiration(self, expires_at_ms: Option<u64>) -> AttributesBuf {
-        if expires_at_ms.is_none() && self.stale_seconds() > 0 {
+        if self.has_rule_ttl() || expires_at_ms.is_none() && self.stale_seconds() > 0 {
             AttributesBuf::new(0, self.cost_ms(), self.tags())
         } else {
             self.into()
@@ -160,6 +167,22 @@ impl AttributesBuf {
     #[inline]
     pub fn as_attributes(&self) -> Attributes<'_> {
         Attributes(&self.0)
+    }
+
+    /// The attributes of a key whose TTL is that of a rule. A stale window stays in place of the mark.
+    pub fn with_rule_ttl(mut self) -> Self {
+        if self.0.is_empty() {
+            self.0.push(0);
+        }
+        let flags = self.0[0];
+        if flags & HAS_WINDOW == 0 {
+            self.0[0] |= HAS_WINDOW;
+            self.0.insert_from_slice(
+                if flags & HAS_COST == 0 { 1 } else { 1 + COST_BYTES },
+                &[0; WINDOW_BYTES],
+            );
+        }
+        self
     }
 
     /// The attributes after an edit of the value.

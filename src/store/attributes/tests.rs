@@ -13,7 +13,6 @@ use crate::store::key::{Key, ShardMap};
 use crate::store::keyspace::Keyspace;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::CELL_BYTES_MAX;
-use crate::store::observe::fill_leases::ConnectionId;
 use crate::store::put::NewValue;
 use crate::store::transfer::digest::EntryDigest;
 use crate::store::transfer::export::SlotExport;
@@ -57,11 +56,8 @@ fn purge(db: &mut Db, name: &str, max: usize, is_selected: impl Fn(LocalSlot) ->
     let mut next = Some(LocalSlot::FIRST);
     while let Some(from) = next {
         let before = db.index.entries();
-        let visitor = PurgeVisitor {
-            by: ConnectionId { local: 0, client: 0 },
-            enter_slot: &is_selected,
-            on_removed: |key: &[u8]| removed.push(key.to_vec()),
-        };
+        let visitor =
+            PurgeVisitor { enter_slot: &is_selected, on_removed: |key: &[u8]| removed.push(key.to_vec()) };
         next = db.purge_tag(tag(name), from, max, START_MS, visitor);
         assert!(before - db.index.entries() <= max);
     }

@@ -97,7 +97,6 @@ impl Db {
                 if self.is_fresh(found, now_ms) {
                     (visitor.on_removed)(self.key(found));
                 }
-                self.revoke_fill_lease_of(found, visitor.by);
                 self.remove(hashed, found);
                 has_removed = true;
             }

@@ -9,7 +9,6 @@ use crate::store::db::Db;
 use crate::store::index::KeyHash;
 use crate::store::local_slot::LocalSlot;
 use crate::store::memory::arena::Handle;
-use crate::store::observe::fill_leases::ConnectionId;
 
 /// A step ends with the bucket in which it has examined this many entries. If it removes them all, that takes about
 /// 20 µs.
@@ -43,8 +42,6 @@ pub struct PurgeCursor {
 
 /// The caller's part in a step.
 pub struct PurgeVisitor<S, R> {
-    /// The client that purges.
-    pub by: ConnectionId,
     /// Returns whether the entries of a slot may be removed. Otherwise the purge skips them.
     pub enter_slot: S,
     /// Gets each removed key that had not expired.
@@ -54,11 +51,11 @@ pub struct PurgeVisitor<S, R> {
 impl Db {
     /// Stops the fills that began before a purge. Call it before the first step: a fill is then either refused, or
     /// early enough to be removed.
-    pub fn revoke_purged_fills(&mut self, target: &PurgeTarget, by: ConnectionId) {
+    pub fn revoke_purged_fills(&mut self, target: &PurgeTarget) {
         match target {
-            PurgeTarget::Prefix(prefix) => self.revoke_fill_leases(by, |key| key.starts_with(prefix)),
+            PurgeTarget::Prefix(prefix) => self.revoke_fill_leases(|key| key.starts_with(prefix)),
             PurgeTarget::Pattern(pattern) => {
-                self.revoke_fill_leases(by, |key| glob::matches(pattern, key, false))
+                self.revoke_fill_leases(|key| glob::matches(pattern, key, false))
             }
             PurgeTarget::Tags(tags) => {
                 for tag in tags {

@@ -4,10 +4,10 @@
 //! each write or deletion of the key ends the lease. Expiry and eviction do not, because they say nothing about the
 //! source. The table exists only while it has leases, counts as used memory, and is not replicated.
 //!
-//! A lease stays in the table for a while after its end, because GUARD treats a key by the fate of its last lease.
+//! A lease stays in the table for a while after its end, because GUARD learns from the requests that follow.
 //!
-//! Bounds: those of [`fill_registry`](super::fill_registry), and `PURGED_TAGS_MAX`. To forget a lease is always safe: its
-//! fill is refused.
+//! Bounds: [`FillLeases::open`] for the leases, and `PURGED_TAGS_MAX`. To forget a lease is safe: a fill with its token
+//! is refused, and no reader waits for it.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,12 +15,16 @@ use std::sync::Arc;
 use ahash::RandomState;
 
 /// Memory of a lease beyond the bytes of its key, with the slack of the maps.
-const LEASE_BYTES: usize = 256;
+const LEASE_BYTES: usize = 320;
+/// A share may have this part of the table's memory even if the others leave none.
+const SHARE_PARTS_MAX: usize = 16;
+/// The oldest leases of a full share among which a connection looks for one of its own to give up.
+const SEARCHED_LEASES_MAX: usize = 64;
 /// Purged tags that a table remembers. Fills with tags are refused if their lease is older than all of them.
 const PURGED_TAGS_MAX: usize = 4096;
 /// Time for which a lease without a fill is remembered after its end.
 const UNFILLED_MEMORY_MS: u64 = 10_000;
-/// Leases that one slice of maintenance removes.
+/// Leases of a share that one slice of maintenance removes.
 const FORGOTTEN_PER_SLICE: usize = 64;
 
 /// The connection of a client, also if it ends at the gateway of another node.
@@ -60,8 +64,20 @@ pub enum Grant {
     Token(u64),
     /// Under GUARD, a read has missed.
     Miss,
-    /// Under GUARD, a read got nil shortly before the key expires.
+    /// Under REFRESH, a read got nil shortly before the key expires.
     EarlyRefresh,
+}
+
+/// The parts of a lease that stay as they were at its start.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaseTerms {
+    pub grant: Grant,
+    pub holder: ConnectionId,
+    /// Identifies the holder's user.
+    pub user: u64,
+    pub period: Period,
+    /// Time from the start for which readers under GUARD wait for the fill.
+    pub wait_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,29 +90,31 @@ enum LeaseState {
     Ended,
 }
 
-/// A deletion of the key while a client was loading it.
-#[derive(Clone, Copy, Debug)]
-struct Deletion {
-    by: ConnectionId,
-    /// The time in which that client's fill is expected.
-    during: Period,
+/// The signs so far of whether it pays to wait for the fill of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    None,
+    /// Another connection than the holder has missed the key, and has not waited.
+    SecondMiss,
+    /// After that, this connection has filled the key soon enough for a waiting reader.
+    FilledBy(ConnectionId),
+    /// GUARD has learned from this lease. Each lease counts once.
+    Used,
 }
 
 /// The last lease of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct FillLease {
-    pub grant: Grant,
-    pub holder: ConnectionId,
-    pub period: Period,
-    /// As `period`, for the last client that has missed the key. After a wait for a slow load, several clients load it.
-    last_load: Period,
+    pub terms: LeaseTerms,
+    /// As the period of the terms, for the last client that has missed the key. Those that do not wait load it, too.
+    pub last_load: Period,
     /// Unix ms since which the key has been loaded. A slow load outlasts several leases.
     pub loading_since_ms: u64,
-    /// An earlier lease has run out without a fill, and the key has not been written since.
-    pub follows_unfilled: bool,
+    pub evidence: Evidence,
+    /// Number of readers under GUARD that have begun to wait, and the sum of their times of arrival after the start.
+    pub waiters: u64,
+    pub arrivals_ms: u64,
     state: LeaseState,
-    /// Later leases inherit it, because the outdated fill may still come.
-    deletion: Option<Deletion>,
     /// Position among the leases and purged tags of the table.
     serial: u64,
 }
@@ -104,31 +122,46 @@ pub struct FillLease {
 impl FillLease {
     /// Whether the holder may still fill the key, and no other client should load it.
     pub fn is_open(&self, now_ms: u64) -> bool {
-        self.state == LeaseState::Unfilled && self.period.lasts(now_ms)
+        self.state == LeaseState::Unfilled && self.terms.period.lasts(now_ms)
     }
 
-    /// Whether a miss has opened the lease, and its time is over without a fill.
-    pub fn has_run_out(&self, now_ms: u64) -> bool {
-        self.grant == Grant::Miss && self.state == LeaseState::Unfilled && !self.period.lasts(now_ms)
+    /// Whether a miss has opened the lease, and the key has not changed since. The time of the lease may be over.
+    pub fn is_unfilled_miss(&self) -> bool {
+        self.terms.grant == Grant::Miss && self.state == LeaseState::Unfilled
     }
 
-    /// Whether a write without a token is a fill under GUARD.
+    /// Whether a write without a token is a fill.
     pub fn accepts_plain_fill(&self, now_ms: u64) -> bool {
-        !matches!(self.grant, Grant::Token(_))
-            && self.state != LeaseState::Ended
-            && self.last_load.lasts(now_ms)
+        !self.share().has_tokens && self.state != LeaseState::Ended && self.last_load.lasts(now_ms)
     }
 
-    /// Whether this connection may write a value that it has loaded before another one deleted the key.
-    pub fn may_be_outdated(&self, writer: ConnectionId, now_ms: u64) -> bool {
-        self.deletion.is_some_and(|deletion| deletion.by != writer && deletion.during.lasts(now_ms))
+    /// Records that the write which has just ended the lease was a plain fill. Further ones may follow.
+    pub fn record_plain_fill(&mut self) {
+        self.state = LeaseState::Filled;
     }
 
-    fn is_remembered(&self, now_ms: u64) -> bool {
-        let memory_ms = if self.has_run_out(now_ms) { UNFILLED_MEMORY_MS } else { 0 };
-        let remembered = Period { length_ms: self.last_load.length_ms + memory_ms, ..self.last_load };
-        remembered.lasts(now_ms) || self.deletion.is_some_and(|deletion| deletion.during.lasts(now_ms))
+    /// Whether the lease still matters. The table may keep one for longer.
+    pub fn is_remembered(&self, now_ms: u64) -> bool {
+        let memory_ms = if self.is_unfilled_miss() { UNFILLED_MEMORY_MS } else { 0 };
+        Period { length_ms: self.last_load.length_ms + memory_ms, ..self.last_load }.lasts(now_ms)
     }
+
+    fn share(&self) -> ShareId {
+        ShareId { user: self.terms.user, has_tokens: matches!(self.terms.grant, Grant::Token(_)) }
+    }
+}
+
+/// The leases that may displace each other: those of one user, either with a token or without.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ShareId {
+    user: u64,
+    has_tokens: bool,
+}
+
+#[derive(Debug, Default)]
+struct Share {
+    by_serial: BTreeMap<u64, Arc<[u8]>>,
+    bytes: usize,
 }
 
 /// A tag that was purged while the table had leases.
@@ -143,8 +176,9 @@ struct PurgedTag {
 #[derive(Debug, Default)]
 pub(super) struct FillLeases {
     by_key: HashMap<Arc<[u8]>, FillLease, RandomState>,
-    by_serial: BTreeMap<u64, Arc<[u8]>>,
-    /// Memory of the leases.
+    /// No share is empty.
+    shares: BTreeMap<ShareId, Share>,
+    /// Memory of all shares.
     bytes: usize,
     last_serial: u64,
     /// Oldest first. The tags of a value are unknown until its fill, so a purge cannot find the leases that it revokes.
@@ -162,8 +196,12 @@ impl FillLeases {
         self.by_key.is_empty()
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<FillLease> {
-        self.by_key.get(key).copied()
+    pub(super) fn get(&self, key: &[u8]) -> Option<&FillLease> {
+        self.by_key.get(key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut FillLease> {
+        self.by_key.get_mut(key)
     }
 
     pub(super) fn keys_where(&self, matches: impl Fn(&[u8]) -> bool) -> Vec<Arc<[u8]>> {
@@ -171,68 +209,61 @@ impl FillLeases {
     }
 
     /// Opens a lease, which replaces the last one of the key.
-    pub(super) fn open(&mut self, key: &[u8], grant: Grant, holder: ConnectionId, period: Period) {
-        let now_ms = period.start_ms;
-        let last = self.remove(key).filter(|last| last.is_remembered(now_ms));
-        let run_out = last.filter(|last| last.has_run_out(now_ms));
+    ///
+    /// A share may have as much memory as is still free of `bytes_max`, so a flood leaves half of it to others. Beyond
+    /// that, a new lease displaces old ones of its own share, and never those of another.
+    pub(super) fn open(&mut self, key: &[u8], terms: LeaseTerms, bytes_max: usize) -> &mut FillLease {
+        self.remove(key);
         let lease = FillLease {
-            grant,
-            holder,
-            period,
-            last_load: period,
-            loading_since_ms: run_out
-                .filter(|_| grant == Grant::Miss)
-                .map_or(now_ms, |last| last.loading_since_ms),
-            follows_unfilled: run_out.is_some() || last.is_some_and(|last| last.follows_unfilled),
+            terms,
+            last_load: terms.period,
+            loading_since_ms: terms.period.start_ms,
+            evidence: Evidence::None,
+            waiters: 0,
+            arrivals_ms: 0,
             state: LeaseState::Unfilled,
-            deletion: last.and_then(|last| last.deletion).filter(|deletion| deletion.during.lasts(now_ms)),
             serial: self.next_serial(),
         };
-        self.bytes += LEASE_BYTES + key.len();
+        while let Some(displaced) = self.displaced_by(&lease, bytes_max) {
+            self.remove(&displaced);
+        }
         let key = Arc::<[u8]>::from(key);
-        self.by_serial.insert(lease.serial, Arc::clone(&key));
-        self.by_key.insert(key, lease);
+        let share = self.shares.entry(lease.share()).or_default();
+        share.by_serial.insert(lease.serial, Arc::clone(&key));
+        share.bytes += LEASE_BYTES + key.len();
+        self.bytes += LEASE_BYTES + key.len();
+        self.by_key.entry(key).or_insert(lease)
     }
 
-    /// Drops the oldest leases until the others take at most `bytes_max`. The newest one stays.
-    pub(super) fn shrink_to(&mut self, bytes_max: usize) {
-        while self.bytes > bytes_max && self.by_key.len() > 1 && self.remove_oldest(|_| true) {}
+    /// The key of a lease that must go before a new one is added, if there is one.
+    fn displaced_by(&self, new: &FillLease, bytes_max: usize) -> Option<Arc<[u8]>> {
+        let allowed_bytes = bytes_max.saturating_sub(self.bytes).max(bytes_max / SHARE_PARTS_MAX);
+        let share = self.shares.get(&new.share()).filter(|share| share.bytes >= allowed_bytes)?;
+        // Many applications have only one user, so a connection that floods the table pays for that itself.
+        let mut oldest = share.by_serial.values().take(SEARCHED_LEASES_MAX);
+        let own = oldest.find(|key| self.get(key).is_some_and(|old| old.terms.holder == new.terms.holder));
+        own.or(share.by_serial.values().next()).cloned()
     }
 
     /// Removes some of the leases that no longer matter. Returns whether there may be more.
     pub(super) fn forget_slice(&mut self, now_ms: u64) -> bool {
-        (0..FORGOTTEN_PER_SLICE).all(|_| self.remove_oldest(|lease| !lease.is_remembered(now_ms)))
-    }
-
-    pub(super) fn record_further_load(&mut self, key: &[u8], now_ms: u64) {
-        if let Some(lease) = self.by_key.get_mut(key) {
-            lease.last_load.start_ms = now_ms;
+        let is_old = |key: &&Arc<[u8]>| self.get(key).is_some_and(|lease| !lease.is_remembered(now_ms));
+        let mut forgotten = Vec::new();
+        for share in self.shares.values() {
+            forgotten.extend(share.by_serial.values().take(FORGOTTEN_PER_SLICE).take_while(is_old).cloned());
         }
-    }
-
-    pub(super) fn record_plain_fill(&mut self, key: &[u8]) {
-        if let Some(lease) = self.by_key.get_mut(key) {
-            lease.state = LeaseState::Filled;
-        }
-    }
-
-    /// Ends a lease, and forgets it unless it remembers a deletion.
-    pub(super) fn close(&mut self, key: &[u8]) {
-        self.record_change(key);
-        if self.get(key).is_some_and(|lease| lease.deletion.is_none()) {
+        for key in &forgotten {
             self.remove(key);
         }
+        forgotten.len() >= FORGOTTEN_PER_SLICE
     }
 
-    /// Ends the lease of a key that a client deletes. Returns whether the key has one.
-    pub(super) fn record_deletion(&mut self, key: &[u8], by: ConnectionId) -> bool {
-        let Some(lease) = self.by_key.get_mut(key) else { return false };
-        let earlier = lease.deletion.map(|deletion| deletion.during);
-        let own = (lease.state == LeaseState::Unfilled).then_some(lease.last_load);
-        let during = earlier.into_iter().chain(own).max_by_key(|period| period.end_ms());
-        lease.deletion = during.map(|during| Deletion { by, during });
-        lease.state = LeaseState::Ended;
-        true
+    /// Ends a lease, and forgets it unless readers have waited for it.
+    pub(super) fn close(&mut self, key: &[u8]) {
+        self.end(key);
+        if self.get(key).is_some_and(|lease| lease.waiters == 0) {
+            self.remove(key);
+        }
     }
 
     pub(super) fn record_purged_tag(&mut self, hash: u64) {
@@ -251,13 +282,12 @@ impl FillLeases {
         self.dropped_tag_serial > lease.serial || later.any(|purged| purged.hash == hash)
     }
 
-    /// Ends the lease of a key that has changed.
+    /// Ends the lease of a key that is written or deleted. Returns whether the key has one.
     #[inline(never)]
-    pub(super) fn record_change(&mut self, key: &[u8]) {
-        if let Some(lease) = self.by_key.get_mut(key) {
-            lease.state = LeaseState::Ended;
-            lease.follows_unfilled = false;
-        }
+    pub(super) fn end(&mut self, key: &[u8]) -> bool {
+        let Some(lease) = self.by_key.get_mut(key) else { return false };
+        lease.state = LeaseState::Ended;
+        true
     }
 
     /// Ends all leases, because the database was replaced.
@@ -272,16 +302,14 @@ impl FillLeases {
         self.last_serial
     }
 
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<FillLease> {
-        let lease = self.by_key.remove(key)?;
-        self.by_serial.remove(&lease.serial);
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        let Some(lease) = self.by_key.remove(key) else { return };
+        let Some(share) = self.shares.get_mut(&lease.share()) else { return };
+        share.by_serial.remove(&lease.serial);
+        share.bytes -= LEASE_BYTES + key.len();
         self.bytes -= LEASE_BYTES + key.len();
-        Some(lease)
-    }
-
-    /// Removes the oldest lease if `is_removable` returns true for it. Returns whether it did.
-    fn remove_oldest(&mut self, is_removable: impl FnOnce(&FillLease) -> bool) -> bool {
-        let Some(key) = self.by_serial.values().next().map(Arc::clone) else { return false };
-        self.by_key.get(&key).is_some_and(is_removable) && self.remove(&key).is_some()
+        if share.by_serial.is_empty() {
+            self.shares.remove(&lease.share());
+        }
     }
 }

@@ -1,13 +1,13 @@
 //! Opens, ends and forgets the [fill leases](super::fill_leases) of a database, and wakes the clients that wait for them.
 
 use crate::base::slot::Slot;
-use crate::store::db::{Db, Found};
+use crate::store::db::Db;
 use crate::store::key::Key;
 use crate::store::keyspace::Keyspace;
-use crate::store::observe::fill_leases::{ConnectionId, FillLease, FillLeases, Grant, Period};
+use crate::store::observe::fill_leases::{FillLease, FillLeases, LeaseTerms};
 use crate::store::transfer::dirty_keys::MIGRATION_DB;
 
-/// Memory for the leases of a database, shared equally by the shards. A full table drops its oldest lease.
+/// Memory for the leases of a database, shared equally by the shards.
 const LEASES_BYTES_MAX: usize = 8 << 20;
 /// Leases are not evicted, so a database has at most this part of `maxmemory` for them: all 16 have a quarter.
 const MAXMEMORY_PARTS: u64 = 64;
@@ -26,8 +26,13 @@ impl Db {
     }
 
     /// The last lease of a key, which may have ended.
-    pub fn fill_lease(&self, key: &[u8]) -> Option<FillLease> {
+    pub fn fill_lease(&self, key: &[u8]) -> Option<&FillLease> {
         self.fill_leases()?.get(key)
+    }
+
+    /// As [`Self::fill_lease`], for changes. Its terms must stay.
+    pub fn fill_lease_mut(&mut self, key: &[u8]) -> Option<&mut FillLease> {
+        self.fill_leases_mut()?.get_mut(key)
     }
 
     /// Opens a lease, which replaces the last one of the key. A key above [`LEASED_KEY_BYTES_MAX`] gets none.
@@ -35,31 +40,14 @@ impl Db {
     pub fn open_fill_lease(
         &mut self,
         key: &[u8],
-        grant: Grant,
-        holder: ConnectionId,
-        period: Period,
+        terms: LeaseTerms,
         bytes_max: usize,
-    ) {
-        if key.len() <= LEASED_KEY_BYTES_MAX {
-            let bytes_max = bytes_max / self.shard_map.database_shards().len();
-            let table = self.observers_mut().fill_leases.get_or_insert_default();
-            table.open(key, grant, holder, period);
-            table.shrink_to(bytes_max);
+    ) -> Option<&mut FillLease> {
+        if key.len() > LEASED_KEY_BYTES_MAX {
+            return None;
         }
-    }
-
-    /// Records that a client without the open lease of a key has missed it, and loads it too.
-    pub fn record_further_load(&mut self, key: &[u8], now_ms: u64) {
-        if let Some(table) = self.fill_leases_mut() {
-            table.record_further_load(key, now_ms);
-        }
-    }
-
-    /// Records that the write which has just ended the lease of a key was a plain fill. Further ones may follow.
-    pub fn record_plain_fill(&mut self, key: &[u8]) {
-        if let Some(table) = self.fill_leases_mut() {
-            table.record_plain_fill(key);
-        }
+        let bytes_max = bytes_max / self.shard_map.database_shards().len();
+        Some(self.observers_mut().fill_leases.get_or_insert_default().open(key, terms, bytes_max))
     }
 
     /// Ends a lease whose holder has returned its token.
@@ -72,8 +60,8 @@ impl Db {
 
     /// Records that a client deletes a key, which revokes its lease. The key usually is missing during a fill, so there
     /// is no change that observers could see.
-    pub fn record_deletion(&mut self, key: &Key<'_>, by: ConnectionId, now_ms: u64) {
-        if self.fill_leases_mut().is_some_and(|table| table.record_deletion(key.bytes, by)) {
+    pub fn record_deletion(&mut self, key: &Key<'_>, now_ms: u64) {
+        if self.fill_leases_mut().is_some_and(|table| table.end(key.bytes)) {
             self.observers_mut().wake_blocked(key.bytes);
         }
         // A key expires a little later on a replica. A failover must not bring it back in that time.
@@ -84,24 +72,14 @@ impl Db {
     }
 
     /// Revokes the leases of the keys that `matches` accepts, as their deletion would.
-    pub fn revoke_fill_leases(&mut self, by: ConnectionId, matches: impl Fn(&[u8]) -> bool) {
+    pub fn revoke_fill_leases(&mut self, matches: impl Fn(&[u8]) -> bool) {
         let Some(table) = self.fill_leases_mut() else { return };
         let keys = table.keys_where(matches);
         for key in &keys {
-            table.record_deletion(key, by);
+            table.end(key);
         }
         for key in &keys {
             self.observers_mut().wake_blocked(key);
-        }
-    }
-
-    /// Revokes the lease of an entry that a client is about to remove without having named its key.
-    pub(in crate::store) fn revoke_fill_lease_of(&mut self, found: Found, by: ConnectionId) {
-        if self.fill_lease(self.key(found)).is_some() {
-            let key = self.key(found).to_vec();
-            if let Some(table) = self.fill_leases_mut() {
-                table.record_deletion(&key, by);
-            }
         }
     }
 

@@ -157,7 +157,7 @@ impl Observers {
         if let Some(leases) = &mut self.fill_leases
             && self.removal_cause.is_none()
         {
-            leases.record_change(key);
+            leases.end(key);
         }
         // A stale entry has had its event at the end of its TTL.
         let cause = self.removal_cause.take().filter(|_| edit != Edit::Unwatched);

@@ -6,7 +6,7 @@ use larder::base::slot::slot_of;
 use larder::cluster::id::{ClusterId, NodeProcess};
 use larder::cluster::slot_table::TableChange;
 use larder::peer::slots::ownership::SlotOwnership;
-use larder::store::observe::fill_leases::{ConnectionId, Grant, Period};
+use larder::store::observe::fill_leases::{ConnectionId, Grant, LeaseTerms, Period};
 
 use crate::migration_target::hub;
 use crate::nodes::{bootstrapped_table, commit, member, migrate};
@@ -25,9 +25,8 @@ fn a_slot_that_moves_away_and_back_has_no_leases() {
     for key in keys {
         let holder = ConnectionId { local: 1, client: 1 };
         let period = Period { start_ms: hub.clock.wall_ms(), length_ms: 600_000 };
-        hub.keyspace.with_slot(slot_of(key), |db, _| {
-            db.open_fill_lease(key, Grant::Token(1), holder, period, usize::MAX)
-        });
+        let terms = LeaseTerms { grant: Grant::Token(1), holder, user: 0, period, wait_ms: 0 };
+        hub.keyspace.with_slot(slot_of(key), |db, _| db.open_fill_lease(key, terms, usize::MAX).is_some());
     }
 
     // The node never sees the table in which it lacks the slot.

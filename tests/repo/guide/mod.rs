@@ -16,7 +16,7 @@ use std::process::Command;
 pub const PAGE: &str = "config/guides/caching.md";
 const GATEWAY_PORT: u16 = 6380;
 /// The flags that the guide recommends.
-const FLAGS: &[&str] = &["--guard", "yes", "--ttl-jitter", "10"];
+const FLAGS: &[&str] = &["--guard", "yes", "--prefix-rule", "page: REFRESH yes JITTER 10"];
 
 fn examples(language: &str) -> String {
     blocks(&read(PAGE), language).join("\n")

@@ -103,14 +103,14 @@ pub fn highlights(overview: &Overview, width: usize) -> Lines {
     // Without a curve, the sentence only says why there is none.
     let advice = overview.advice.sentences.first().filter(|_| !overview.advice.curve.is_empty());
     let mut lines = labelled("hot keys", &lines::listed(&hot_keys.collect::<Vec<_>>(), room), PLAIN, width);
-    lines.extend(saved_loads(overview, width));
+    lines.extend(gain_and_cost_of_guard(overview, width));
     lines.extend(labelled("advice", advice.map_or("", String::as_str), PLAIN, width));
     lines
 }
 
-/// The loads that GUARD has saved, if any.
-pub fn saved_loads(overview: &Overview, width: usize) -> Lines {
-    match overview.saved_loads {
+/// The loads that GUARD has saved, and its longest waits in vain, if any.
+pub fn gain_and_cost_of_guard(overview: &Overview, width: usize) -> Lines {
+    let mut lines = match overview.saved_loads {
         0 => Lines::new(),
         loads => labelled(
             "saved",
@@ -118,7 +118,9 @@ pub fn saved_loads(overview: &Overview, width: usize) -> Lines {
             PLAIN,
             width,
         ),
-    }
+    };
+    lines.extend(labelled("waits", overview.advice.waits.first().map_or("", String::as_str), PLAIN, width));
+    lines
 }
 
 /// The way to connect to an empty server, and the first things to try. It is empty once there are keys.

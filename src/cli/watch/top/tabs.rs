@@ -58,7 +58,10 @@ fn first(view: View<'_>) -> Lines {
         return main_column(view, sections::highlights(overview, width));
     }
     let main_width = width - SIDE_WIDTH - COLUMN_GAP;
-    let main = main_column(View { width: main_width, ..view }, sections::saved_loads(overview, main_width));
+    let main = main_column(
+        View { width: main_width, ..view },
+        sections::gain_and_cost_of_guard(overview, main_width),
+    );
     let memory = sections::memory_advice(overview, SIDE_WIDTH);
     let tables: [Section; 3] = [sections::hot_keys, sections::prefixes, sections::slow_commands];
     let share = (height.saturating_sub(memory.len()) / tables.len()).saturating_sub(1).max(SIDE_LINES_MIN);
@@ -114,7 +117,7 @@ fn keys(view: View<'_>) -> Lines {
     stacked([
         pair(view, sections::hot_keys, sections::largest_keys),
         sections::prefixes(overview, width),
-        sections::saved_loads(overview, width),
+        sections::gain_and_cost_of_guard(overview, width),
     ])
 }
 
@@ -138,8 +141,8 @@ fn pair(view: View<'_>, left: Section, right: Section) -> Lines {
 
 /// The sections of `--once` after the summary.
 pub fn report(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines {
-    let head =
-        [sections::total, sections::saved_loads, sections::migrations].map(|part| part(overview, width));
+    let head = [sections::total, sections::gain_and_cost_of_guard, sections::migrations]
+        .map(|part| part(overview, width));
     let rest: [Section; 10] = [
         sections::node_load,
         sections::hot_keys,

@@ -5,6 +5,7 @@ use crate::command::core::cover::parse_ranges;
 use crate::command::core::link::LinkMessage;
 use crate::command::core::session::{Origin, Session};
 use crate::hub::Hub;
+use crate::hub::security::user::user_id;
 use crate::resp::args::Args;
 use crate::resp::reply::Reply;
 
@@ -17,6 +18,7 @@ pub fn handle_message(hub: &Hub, session: &mut Session, reply: &mut Reply, args:
         LinkMessage::Share => link.is_shared = true,
         LinkMessage::AcknowledgeRefusals => link.clear_refusals(),
         LinkMessage::Caller { user, address, is_restricted } => {
+            link.user_id = user_id(user);
             let script_user = is_restricted.then_some(user);
             if link.script_user.as_deref() != script_user {
                 link.script_user = script_user.map(Box::from);

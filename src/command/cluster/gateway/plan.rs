@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 
 use super::{Coverage, KeyTransfer, MergeRule, SplitTransaction, may_have_effects};
-use crate::base::num::parse_u64;
 use crate::base::slot::{Slot, slot_of};
 use crate::cluster::id::NodeId;
 use crate::cluster::routing::RoutingView;
@@ -61,8 +60,8 @@ pub enum GatewayPlan {
         writes: bool,
         /// No time limit applies.
         is_script: bool,
-        /// Longest time for which the client wants to wait for a fill.
-        fill_wait_ms: Option<u64>,
+        /// The client wants to wait for a fill.
+        asks_to_wait: bool,
     },
     /// Send several requests and merge the replies.
     Split { parts: Vec<PlannedPart>, merge_rule: MergeRule, writes: bool },
@@ -166,12 +165,12 @@ pub fn plan(
             GatewayPlan::Cover { coverage, merge_rule: MergeRule::Sum, writes, is_long: true }
         }
         (Some(slot), _) if command.spec.multi == MultiRule::Watch => GatewayPlan::Watch { slot },
-        (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command, args),
+        (Some(slot), _) if wait::may_block(command, args) => plan_blocking(slot, command),
         (Some(slot), rule) => GatewayPlan::Forward {
             slot,
             writes,
             is_script: command.spec.script.is_some() || rule == GatewayRule::WholeCluster,
-            fill_wait_ms: None,
+            asks_to_wait: false,
         },
         (None, GatewayRule::EachSlot(merge)) => match split(command, merge, args) {
             Ok(SplitRequest { parts, merge_rule }) => GatewayPlan::Split { parts, merge_rule, writes },
@@ -186,14 +185,13 @@ pub fn plan(
     }
 }
 
-/// Plans a request that may block. One that waits for a fill mostly is a hit, so it takes the shared upstream.
-fn plan_blocking(slot: Slot, command: &'static Command, args: Args<'_>) -> GatewayPlan {
-    let Some(rule) = command.spec.blocking.filter(|rule| rule.waits_for == WaitKind::Fill) else {
-        return GatewayPlan::Block { slot, command };
-    };
-    // The other node reports an invalid time.
-    let fill_wait_ms = rule.timeout.position(args).and_then(|at| parse_u64(args.get(at)?));
-    GatewayPlan::Forward { slot, writes: may_have_effects(command), is_script: false, fill_wait_ms }
+/// Plans a request that may block. One that waits for a fill mostly is a hit, so it tries the shared upstream first.
+fn plan_blocking(slot: Slot, command: &'static Command) -> GatewayPlan {
+    if command.spec.blocking.is_some_and(|rule| rule.waits_for == WaitKind::Fill) {
+        GatewayPlan::Forward { slot, writes: may_have_effects(command), is_script: false, asks_to_wait: true }
+    } else {
+        GatewayPlan::Block { slot, command }
+    }
 }
 
 /// A request as one request for each slot.

@@ -265,18 +265,15 @@ fn add<N: Number>(
     Ok(())
 }
 
-/// The expiration for ENX. As with `EXPIRE … NX`, a TTL that may come from a rule is shortened.
+/// The expiration for ENX.
 fn unless_present(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     found: Option<Found>,
     expiry: ExpiryUpdate,
 ) -> ExpiryUpdate {
-    let Some(present_ms) = found.and_then(|found| cx.data.db(key).expires_at_ms(found)) else {
-        return expiry;
-    };
-    let shortens = matches!(expiry, ExpiryUpdate::At(expires_at_ms) if expires_at_ms < present_ms);
-    if shortens && rule_effects::may_have_ttl_of_rule(cx, key.bytes) { expiry } else { ExpiryUpdate::Keep }
+    let present_ms = found.and_then(|found| rule_effects::requested_expires_at_ms(cx.data.db(key), found));
+    if present_ms.is_some() { ExpiryUpdate::Keep } else { expiry }
 }
 
 /// Stores the new value. As in Redis, an expiration in the past deletes the key instead.

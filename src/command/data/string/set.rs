@@ -5,7 +5,7 @@
 
 use crate::command::cache::fill::Fill;
 use crate::command::cache::guard::{self, GuardedRead};
-use crate::command::cache::rule_effects;
+use crate::command::cache::{refresh, rule_effects};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{DENYOOM, FAST, WRITE};
@@ -177,9 +177,8 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = SetOptions::parse(args.from_index(3))?;
     let expiry = options.expiry(cx.now_ms, "set")?;
     let key = cx.data.key(&args[1]);
-    let expiry = with_jitter(cx, &key, expiry, &options);
     let fill = match options.token {
-        None => Fill::under_guard(cx, &key, options.is_plain(), options.tags),
+        None => Fill::without_token(cx, &key, options.is_plain()),
         // The reply would not say whether the fill was refused.
         Some(_) if options.get => return Err(Error::Syntax),
         Some(token) => Fill::with_token(cx, &key, token, options.tags),
@@ -191,7 +190,7 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let found = if options.get { get_string(cx, &key)? } else { cx.data.find_for_update(&key) };
     let writes = options.condition == SetCondition::Always
         || options.condition.holds(cx.data.db(&key), found)?
-        || options.condition == SetCondition::IfAbsent && !options.get && guard::hides(cx, &key);
+        || options.condition == SetCondition::IfAbsent && !options.get && refresh::hides(cx, &key);
     // The old value is written to the reply before it is replaced. If that fails, the reply is truncated.
     let mark = cx.reply.mark();
     if options.get {
@@ -208,15 +207,38 @@ fn set_with_options(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
-    let stored = if options.has_attributes() || fill.is_some() {
-        store_with_attributes(cx, &key, found, &args[2], expiry, &options, fill.unwrap_or_default())
-    } else {
-        store(cx, &key, found, &args[2], "set", expiry)
-    };
-    stored.inspect_err(|_| cx.reply.truncate_to(mark))
+    store_by_rule(cx, &key, found, &args[2], expiry, &options, fill)
+        .inspect_err(|_| cx.reply.truncate_to(mark))
 }
 
-/// As [`store`], with the attributes that the options request, and the effects of the key's lease.
+/// The attributes of a write that its options do not name.
+#[derive(Clone, Copy)]
+struct ImpliedAttributes {
+    fill: Option<Fill>,
+    /// The write asks for no TTL, and gets that of its rule.
+    has_rule_ttl: bool,
+}
+
+/// As [`store`], with the attributes that the options request, and the effects of the key's rule and lease.
+#[inline(always)]
+fn store_by_rule(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    found: Option<Found>,
+    value: &[u8],
+    requested: ExpiryUpdate,
+    options: &SetOptions<'_>,
+    fill: Option<Fill>,
+) -> Result<(), Error> {
+    let expiry = with_jitter(cx, key, requested, options);
+    let has_rule_ttl = requested == ExpiryUpdate::Clear && expiry != ExpiryUpdate::Clear;
+    if options.has_attributes() || fill.is_some() || has_rule_ttl {
+        let implied = ImpliedAttributes { fill, has_rule_ttl };
+        return store_with_attributes(cx, key, found, value, expiry, options, implied);
+    }
+    store(cx, key, found, value, "set", expiry)
+}
+
 #[inline(never)]
 fn store_with_attributes(
     cx: &mut Cx<'_>,
@@ -225,23 +247,30 @@ fn store_with_attributes(
     value: &[u8],
     expiry: ExpiryUpdate,
     options: &SetOptions<'_>,
-    fill: Fill,
+    implied: ImpliedAttributes,
 ) -> Result<(), Error> {
     let value = kept_value(cx, value).map_or(NewValue::String(value.into()), NewValue::Decoded);
     let db = cx.data.db(key);
-    let expires_at_ms = fill.expires_at_ms(expiry.resolve(|| db.expires_at_ms(found?)), cx.now_ms);
-    let attributes = options.attributes(db, found, fill.stored_cost_ms(expires_at_ms, cx.now_ms))?;
+    let expires_at_ms = expiry.resolve(|| db.expires_at_ms(found?));
+    let cost_ms = implied.fill.map_or(0, |fill| fill.stored_cost_ms(expires_at_ms, cx.now_ms));
+    let mut attributes = options.attributes(db, found, cost_ms)?;
+    if implied.has_rule_ttl {
+        attributes = attributes.with_rule_ttl();
+    }
     let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
     db.put(key, found, value, metadata, cx.now_ms).map_err(|_| Error::OutOfMemory)?;
     record_write(cx, key, "set", expiry);
-    fill.finish(cx, key);
+    if let Some(fill) = implied.fill {
+        fill.finish(cx, key);
+    }
     Ok(())
 }
 
 fn setnx(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
+    Fill::without_token(cx, &key, false);
     let found = cx.data.find_for_update(&key);
-    let is_absent = found.is_none() || guard::hides(cx, &key);
+    let is_absent = found.is_none() || refresh::hides(cx, &key);
     if is_absent {
         store(cx, &key, found, &args[2], "set", ExpiryUpdate::Clear)?;
     }
@@ -283,13 +312,9 @@ pub(super) fn set_key(
     expiry: ExpiryUpdate,
     options: &SetOptions<'_>,
 ) -> Result<(), Error> {
-    let expiry = with_jitter(cx, key, expiry, options);
-    let fill = Fill::under_guard(cx, key, options.is_plain(), options.tags);
+    let fill = Fill::without_token(cx, key, options.is_plain());
     let found = cx.data.find_for_update(key);
-    if options.has_attributes() || fill.is_some() {
-        return store_with_attributes(cx, key, found, value, expiry, options, fill.unwrap_or_default());
-    }
-    store(cx, key, found, value, "set", expiry)
+    store_by_rule(cx, key, found, value, expiry, options, fill)
 }
 
 /// The expiration with the jitter of the key's rule. An absolute time is meant exactly, so it gets none.
@@ -329,7 +354,7 @@ fn getex(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let expiration = parse_getex(args.from_index(2))?;
     let key = cx.data.key(&args[1]);
     let now_ms = cx.data.now_ms();
-    // The command usually extends the TTL, so GUARD does not refresh its value early.
+    // The command usually extends the TTL, so REFRESH does not apply to it.
     let GuardedRead::Entry(found) = guard::read(cx, &key)? else { return Ok(()) };
     let Some(found) = found else {
         cx.reply.null();

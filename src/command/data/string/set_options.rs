@@ -218,7 +218,8 @@ impl<'a> SetOptions<'a> {
             return Err(Error::Fixed("ERR STALE needs a TTL: add EX, PX, EXAT or PXAT"));
         }
         let tags = self.tags.into_iter().flat_map(Args::iter).filter_map(CacheTag::new);
-        Ok(AttributesBuf::new(stale_seconds, cost_ms, tags))
+        let attributes = AttributesBuf::new(stale_seconds, cost_ms, tags);
+        Ok(if kept.attributes.has_rule_ttl() { attributes.with_rule_ttl() } else { attributes })
     }
 
     fn require(&mut self, condition: SetCondition<'a>) -> Result<(), Error> {

@@ -156,6 +156,7 @@ impl Pipeline {
         let known = self.dedicated.take().filter(|dedicated| dedicated.matches(key));
         let dedicated = known
             .unwrap_or_else(|| Box::new(DedicatedUpstream::open(context.upstreams, &self.notifier, key)));
+        dedicated.set_user(&Caller::of(context.session, &mut self.caller));
         part.state =
             PartState::Sent(remote_block.send(&dedicated, &self.notifier, slot, context.worker.state.now_ms));
         self.dedicated = Some(dedicated);

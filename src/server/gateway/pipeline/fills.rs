@@ -1,13 +1,11 @@
 //! Reads that wait for the fill of a key on another node: under GUARD, and GETLEASE with WAIT.
 //!
 //! The other node must not block its link, which many clients share. It answers at once, and marks the reply as
-//! [provisional](PROVISIONAL). The gateway keeps that reply and repeats the read, until it gets another reply or the
-//! wait ends. Only the client's last request is repeated, so it overtakes none.
+//! [provisional](PROVISIONAL). GETLEASE then goes on like any blocking command, on a dedicated upstream.
 //!
-//! The wait also ends at CLIENT UNBLOCK, and when the client leaves. A repetition could otherwise take a lease that
-//! no client fills.
-//!
-//! A dedicated upstream would wake the client sooner, but a stampede would open a link for each of its clients.
+//! A wait under GUARD is too short for a link of its own, and MGET may wait for several nodes. So the gateway repeats the
+//! read, for at most [`WAIT_MAX_MS`]. The wait also ends at the client's next request, at CLIENT UNBLOCK, and when the
+//! client leaves. The reply is that of a last repetition, and no later request starts before it.
 
 use std::pin::Pin;
 use std::task::Context;
@@ -16,26 +14,35 @@ use std::time::Duration;
 use tokio::time::{Sleep, sleep};
 
 use super::Pipeline;
-use crate::command::cache::guard::GUARD_WAIT_MS;
+use crate::base::limits::REQUEST_MAX_BYTES;
+use crate::command::acl;
+use crate::command::acl::check::AclRequest;
+use crate::command::cluster::gateway::RemoteBlockingCommand;
 use crate::command::core::link::PROVISIONAL;
+use crate::command::core::registry::{self, Command};
 use crate::hub::clients::blocked::UnblockReason;
+use crate::hub::key_shapes::WAIT_MAX_MS;
+use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Proto;
+use crate::resp::request::{RequestLimits, Scan, Scanner};
 use crate::server::gateway::context::GatewayContext;
-use crate::server::gateway::pending::{PartState, RequestPart};
-use crate::server::gateway::remote_blocking::RemoteWaiter;
+use crate::server::gateway::pending::{PartState, RequestKind, RequestPart};
+use crate::server::gateway::remote_blocking::{RemoteBlock, RemoteWaiter};
 
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
 const PAUSE_MIN_MS: u64 = 2;
 const PAUSE_MAX_MS: u64 = 16;
 
-/// The wait of the first pending request.
+/// The wait of the first pending request under GUARD.
 pub(super) struct FillPoll {
     /// Unix time.
     deadline_ms: u64,
     pause_ms: u64,
     timer: Pin<Box<Sleep>>,
     waiter: RemoteWaiter,
+    /// The wait is over, and the last repetition was sent.
+    has_ended: bool,
 }
 
 impl Pipeline {
@@ -53,48 +60,81 @@ impl Pipeline {
     ) -> bool {
         let is_last = self.pending.len() == 1 && !self.has_later_request;
         let Some(front) = self.pending.front_mut() else { return false };
-        if self.is_leaving || !front.parts.iter().any(is_provisional) {
+        let may_wait = front.parts.iter().any(is_provisional) && !self.is_leaving;
+        if front.asks_to_wait {
+            return may_wait && self.block_for_fill(context, proto);
+        }
+        let may_wait = may_wait && is_last;
+        if !may_wait && self.fill_poll.is_none() {
             return false;
         }
-        let wait_ms = match front.fill_wait_ms {
-            // A barrier delays the later requests.
-            Some(wait_ms) => wait_ms,
-            None if is_last => GUARD_WAIT_MS,
-            None => return false,
-        };
-        let now_ms = context.worker.state.clock.wall_ms();
+        context.worker.refresh_now();
+        let now_ms = context.worker.state.now_ms;
+        self.barrier = true;
         let poll = self.fill_poll.get_or_insert_with(|| FillPoll {
-            deadline_ms: now_ms + wait_ms,
+            deadline_ms: now_ms + WAIT_MAX_MS,
             pause_ms: PAUSE_MIN_MS,
             timer: Box::pin(sleep(Duration::from_millis(PAUSE_MIN_MS))),
             waiter: RemoteWaiter::register(&context.worker.hub, &context.session.client),
+            has_ended: false,
         });
         let unblock = poll.waiter.take_unblock();
-        if unblock == Some(UnblockReason::Error) {
+        let unblock_error = (unblock == Some(UnblockReason::Error)).then_some(Error::Unblocked);
+        if let Some(error) =
+            unblock_error.or_else(|| front.parts.iter().find_map(|part| denial(context, part)))
+        {
             for part in &mut front.parts {
-                part.state = PartState::Done(format!("-{}\r\n", Error::Unblocked).into_bytes());
+                part.state = PartState::Done(format!("-{error}\r\n").into_bytes());
             }
-        }
-        if unblock.is_some() || now_ms >= poll.deadline_ms {
             return false;
         }
-        if poll.timer.as_mut().poll(cx).is_ready() {
+        // The reply of a single part that is no longer provisional has only just arrived.
+        if poll.has_ended || matches!(&front.parts[..], [part] if !is_provisional(part)) {
+            return false;
+        }
+        if !may_wait || unblock.is_some() || now_ms >= poll.deadline_ms {
+            // The keys of all parts may have changed during the wait.
+            poll.has_ended = true;
+            self.repeat_read(context, proto, |_| true);
+        } else if poll.timer.as_mut().poll(cx).is_ready() {
             poll.pause_ms = (2 * poll.pause_ms).min(PAUSE_MAX_MS);
             poll.timer = Box::pin(sleep(Duration::from_millis(poll.pause_ms)));
-            self.repeat_read(context, proto);
+            self.repeat_read(context, proto, is_provisional);
         }
         true
     }
 
-    /// Sends the parts of the first pending request again that have a provisional reply.
-    fn repeat_read(&mut self, context: &mut GatewayContext<'_>, proto: Proto) {
-        let Some(mut request) = self.pending.pop_front() else { return };
+    /// Turns the first pending request into a blocking command. Returns false if it is none.
+    fn block_for_fill(&mut self, context: &mut GatewayContext<'_>, proto: Proto) -> bool {
+        let Some(front) = self.pending.front_mut() else { return false };
+        let Some(part) = front.parts.first_mut() else { return false };
         context.worker.refresh_now();
+        let now_ms = context.worker.state.now_ms;
+        let command = with_request(part, |command, args| RemoteBlockingCommand::new(command, args, now_ms));
+        let Some(command) = command else { return false };
+        // The other node blocks only a request that names no client.
+        part.client = None;
+        front.kind = RequestKind::Blocking;
+        front.asks_to_wait = false;
+        self.remote_block =
+            Some(Box::new(RemoteBlock::begin(&context.worker.hub, &context.session.client, command)));
+        self.repeat_read(context, proto, is_provisional);
+        true
+    }
+
+    /// Sends those parts of the first pending request again that `is_repeated` selects.
+    fn repeat_read(
+        &mut self,
+        context: &mut GatewayContext<'_>,
+        proto: Proto,
+        is_repeated: fn(&RequestPart) -> bool,
+    ) {
+        let Some(mut request) = self.pending.pop_front() else { return };
         let view = context.worker.hub.cluster.router.view();
-        for part in request.parts.iter_mut().filter(|part| is_provisional(part)) {
+        for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
             part.state = PartState::Unsent;
             if let Some(client) = &mut part.client {
-                client.is_repeating = true;
+                client.link.is_repeating = true;
             }
             if !self.send_part(context, &view, proto, &mut request.kind, part) {
                 self.retry_unsent();
@@ -109,4 +149,24 @@ impl Pipeline {
 
 fn is_provisional(part: &RequestPart) -> bool {
     part.reply().is_some_and(|reply| reply.starts_with(PROVISIONAL))
+}
+
+/// The error for a part whose user has lost the permission during the wait. The other node cannot check that, because a
+/// link has no user.
+fn denial(context: &mut GatewayContext<'_>, part: &RequestPart) -> Option<Error> {
+    let worker = &context.worker;
+    with_request(part, |command, args| {
+        acl::check::check(&worker.hub, &worker.state, context.session, AclRequest::top_level(command, args))
+            .err()
+    })?
+}
+
+/// Passes the request of a part to `read`.
+fn with_request<T>(part: &RequestPart, read: impl FnOnce(&'static Command, Args<'_>) -> T) -> Option<T> {
+    let mut scanner = Scanner::new();
+    let Scan::Request { .. } = scanner.scan(&part.bytes, &RequestLimits::new(REQUEST_MAX_BYTES, true)) else {
+        return None;
+    };
+    let args = scanner.args(&part.bytes);
+    Some(read(registry::table().resolve(args).ok()?, args))
 }

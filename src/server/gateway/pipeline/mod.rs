@@ -18,7 +18,7 @@
 //! - A read whose upstream was lost is not retried if a later write may have been executed.
 //!
 //! A blocking command on another node runs alone, on a dedicated upstream (see `RemoteBlock`). Later requests
-//! of the client wait. A read that waits for a fill is repeated instead (see `fills`).
+//! of the client wait. A read that waits under GUARD is repeated instead (see `fills`).
 //!
 //! Scripts use upstreams that few clients share (see `UpstreamPool`), and so do requests that wait for the end
 //! of a script. A request waits while another one of its slot is pending on the other kind of upstream.
@@ -69,7 +69,7 @@ use crate::server::gateway::call::ReplyNotifier;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::link::Caller;
 use crate::server::gateway::local::run_locally;
-use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
+use crate::server::gateway::pending::{LeaseClient, PartState, PendingRequest, RequestKind, RequestPart};
 use crate::server::gateway::pipeline::fills::FillPoll;
 use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
@@ -308,7 +308,7 @@ impl Pipeline {
     ) -> bool {
         let is_exclusive = plan.is_exclusive();
         match plan {
-            GatewayPlan::Forward { slot, writes, is_script, fill_wait_ms } => {
+            GatewayPlan::Forward { slot, writes, is_script, asks_to_wait } => {
                 let mut part =
                     RequestPart::new(PartTarget::Slot(slot), raw.map_or_else(|| encode(args), Box::from), 1);
                 // The owner of a database records who has flushed it.
@@ -316,8 +316,8 @@ impl Pipeline {
                     part.caller = Some(Caller::of(context.session, &mut self.caller));
                 }
                 let request = PendingRequest::single(request_kind(is_script), part, writes);
-                self.send_request(context, reply, PendingRequest { fill_wait_ms, ..request });
-                self.barrier |= fill_wait_ms.is_some();
+                self.send_request(context, reply, PendingRequest { asks_to_wait, ..request });
+                self.barrier |= asks_to_wait;
                 true
             }
             GatewayPlan::Split { merge_rule: MergeRule::FewestReplicas, .. }
@@ -438,10 +438,13 @@ impl Pipeline {
         let view = self.current_view(context.worker);
         let mut sent = true;
         let rules = context.worker.rules.current(&context.worker.hub.rules);
-        let meets_leases = request.fill_wait_ms.is_some() || rules.is_some_and(RuleReader::has_guard);
-        let client = meets_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
+        let meets_leases = request.asks_to_wait || rules.is_some_and(RuleReader::has_guard);
+        let client = meets_leases.then(|| LeaseClient {
+            link: LinkClient { id: context.session.client.id, is_repeating: false },
+            caller: Caller::of(context.session, &mut self.caller),
+        });
         for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
-            part.client = client;
+            part.client.clone_from(&client);
             part.is_cached = self.caches_keys;
             // A transaction may flush the database that it runs in.
             let may_be_logged = part.slot().is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);

@@ -1,7 +1,7 @@
-// The panels with names of keys and clients: prefixes, hot keys, largest keys, slow commands and busiest clients.
+// The panels with names of keys and clients: prefixes, waits, hot and largest keys, slow commands and busiest clients.
 
-import { element, renderPanel } from "./dom.js";
-import { hitRatio, latency, percent, short, size, timeOrDate } from "./format.js";
+import { byId, element, renderPanel } from "./dom.js";
+import { duration, hitRatio, latency, percent, short, size, timeOrDate } from "./format.js";
 import { bar, heading, quiet, table } from "./parts.js";
 
 const ROWS_MAX = 8;
@@ -29,10 +29,11 @@ function showList(id, { title, note, empty, columns, rows }) {
   );
 }
 
-export function showNames({ prefixes, hot_keys, largest_keys, slow_commands, clients, is_cluster, at_ms }) {
+export function showNames({ prefixes, waits, hot_keys, largest_keys, slow_commands, clients, is_cluster, at_ms }) {
   const key = { title: "Key", class: "name", cell: (row) => name(row.key, databaseTag(row)) };
   const node = is_cluster ? [{ title: "Node", class: "where", cell: (row) => row.node }] : [];
   showPrefixes(prefixes);
+  showWaits(waits);
   showList("hot-keys", {
     title: "Hot keys",
     empty: "No key is requested often.",
@@ -96,6 +97,24 @@ function showPrefixes(prefixes) {
         class: "number optional",
         cell: (row) => percent(row.keys > 0 ? row.keys_without_ttl / row.keys : null),
       },
+    ],
+    rows,
+  });
+}
+
+function showWaits(rows) {
+  byId("waits").hidden = rows.length === 0;
+  const stopped = (row) => row.stopped_shapes.map((shape) => name(shape || "(no prefix)"));
+  showList("waits", {
+    title: "Waits under GUARD",
+    note: "a wait is in vain if it ends without a fill",
+    empty: "No reader has waited.",
+    columns: [
+      { title: "Prefix", class: "name", cell: (row) => name(row.prefix || "(no prefix)", databaseTag(row)) },
+      { title: "Waits", class: "number optional", cell: (row) => short(row.waits) },
+      { title: "In vain", class: "number", cell: (row) => short(row.vain_waits) },
+      { title: "Time lost", class: "number", cell: (row) => duration(row.vain_wait_ms) },
+      { title: "Stopped waiting for", class: "name", cell: stopped },
     ],
     rows,
   });

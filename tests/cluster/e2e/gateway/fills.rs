@@ -2,13 +2,25 @@
 
 use super::{Cluster, connect, key_of, start};
 use crate::support::client::Client;
+use crate::support::guard_histories::{self, Target};
+use crate::support::nightly;
 use crate::support::server::wait_until;
 
-/// Sends a read, and waits until the gateway has repeated it at the key's owner.
+/// Waits until a node has this many blocked clients.
+#[track_caller]
+fn wait_for_blocked(node: &mut Client, count: usize) {
+    let wanted = format!("blocked_clients:{count}\r\n");
+    wait_until(&format!("{count} clients wait"), || node.line("INFO clients").text().contains(&wanted));
+}
+
+/// Sends a read, and waits until the gateway has repeated it at the key's owner, or that has blocked it.
 #[track_caller]
 fn begin_wait(reader: &mut Client, owner: &mut Client, line: &str) {
     owner.check("CONFIG RESETSTAT", "OK");
     reader.send_line(line);
+    if line.starts_with("GETLEASE") {
+        return wait_for_blocked(owner, 1);
+    }
     let row = format!("cmdstat_{}:calls=", line.split(' ').next().expect("a command").to_lowercase());
     wait_until("the gateway repeats the read", || {
         let info = owner.line("INFO commandstats").text();
@@ -55,8 +67,12 @@ fn a_wait_ends_at_client_unblock_and_when_the_client_leaves() {
         }
         begin_wait(&mut reader, &mut owner, &read);
         reader.shutdown_write();
-        reader.expect(miss);
+        // As with BLPOP, a client that has asked to wait gets no reply then.
+        if miss == "nil" {
+            reader.expect(miss);
+        }
         assert!(reader.is_closed_by_server());
+        wait_for_blocked(&mut owner, 0);
     }
 }
 
@@ -112,20 +128,26 @@ fn readers_wait_for_a_fill_without_holding_up_the_link() {
     reader.expect("0");
     begin_wait(&mut reader, &mut owner, &format!("GET {key}"));
     begin_wait(&mut resp3_reader, &mut owner, &format!("MGET {local} {key}"));
-    loader.check_all(&format!("GET {key} => nil\nSET {key} v EX 60 => OK"));
+    loader.check_all(&format!("SET {local} later => OK\nGET {key} => nil\nSET {key} v EX 60 => OK"));
     reader.expect(r#""v""#);
-    resp3_reader.expect(r#"[nil, "v"]"#);
+    resp3_reader.expect(r#"["later", "v"]"#);
 
-    // The deleting client differs from the others on its link.
+    // The last repetition comes before the request that has ended the wait.
     loader.check_all(&format!("DEL {key} => 1\nGET {key} => nil"));
-    reader.check_all(&format!("DEL {key} => 0\nSET {key} new EX 60 => OK\nTTL {key} => 60"));
-    loader.check_all(&format!("SET {key} old EX 60 => OK\nTTL {key} => 1"));
+    begin_wait(&mut reader, &mut owner, &format!("GET {key}"));
+    reader.send_line(&format!("SET {key} own PX 1000"));
+    reader.expect("nil");
+    reader.expect("OK");
 
     advance_clocks(&cluster, 1_000);
     loader.check(&format!("GET {key}"), "nil");
     begin_wait(&mut reader, &mut owner, &format!("GET {key}"));
     advance_clocks(&cluster, 500);
     reader.expect("nil");
+    assert!(owner.line("INFO stats").text().contains("vain_fill_waits:1\r\n"));
+    wait_until("the gateway's node shows the owner's wait in vain", || {
+        cluster.connect(0).line("OVERVIEW").text().contains(r#""vain_waits":1"#)
+    });
 
     // A later request does not end the wait for which a client has asked.
     let token = take_lease(&mut loader, &key);
@@ -137,4 +159,73 @@ fn readers_wait_for_a_fill_without_holding_up_the_link() {
     loader.check(&format!("SET {key} v LEASE {token}"), "OK");
     reader.expect(r#"["hit", "v", nil]"#);
     reader.expect("1");
+}
+
+#[test]
+fn a_wait_ends_with_its_permission_and_causes_no_traffic() {
+    let cluster = start(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);
+    advance_clocks(&cluster, 0);
+    let key = key_of(&cluster, 1);
+    let mut owner = cluster.connect(1);
+    let mut loader = connect(&cluster, 0);
+    for read in [format!("GETLEASE {key} WAIT 600000"), format!("GET {key}"), format!("MGET other {key}")] {
+        loader.check("ACL SETUSER shop on nopass +@all ~*", "OK");
+        let token = take_lease(&mut loader, &key);
+        let mut reader = connect(&cluster, 0);
+        reader.check("AUTH shop any", "OK");
+        begin_wait(&mut reader, &mut owner, &read);
+        loader.check_all(&format!("ACL SETUSER shop resetkeys => OK\nSET {key} secret LEASE {token} => OK"));
+        let reply = reader.reply().to_string();
+        assert!(reply.starts_with("-NOPERM"), "{read}: {reply}");
+        loader.check(&format!("DEL {key}"), "1");
+    }
+
+    let token = take_lease(&mut loader, &key);
+    let mut readers: Vec<Client> = (0..200).map(|_| connect(&cluster, 0)).collect();
+    owner.check("CONFIG RESETSTAT", "OK");
+    for reader in &mut readers {
+        reader.send_line(&format!("GETLEASE {key} WAIT 600000"));
+    }
+    wait_for_blocked(&mut owner, readers.len());
+    loader.check(&format!("SET {key} v LEASE {token}"), "OK");
+    for reader in &mut readers {
+        reader.expect(r#"["hit", "v", nil]"#);
+    }
+    let calls = owner.line("INFO commandstats").text();
+    assert!(
+        calls.contains("cmdstat_getlease:calls=400,"),
+        "one try on the shared link, and one wait: {calls}"
+    );
+}
+
+#[test]
+fn a_flood_ends_no_lease_of_another_user_of_the_same_link() {
+    let cluster =
+        start(&["--guard", "yes", "--threads", "1", "--maxmemory", "64mb", "--cluster-replicas", "0"]);
+    let mut loader = connect(&cluster, 0);
+    loader.check("ACL SETUSER guest on nopass +@all ~*", "OK");
+    let keys = [0, 1].map(|node| key_of(&cluster, node));
+    let tokens = keys.each_ref().map(|key| take_lease(&mut loader, key));
+    for key in &keys {
+        for number in 0..50 {
+            // A connection would only displace its own leases.
+            let mut flooder = connect(&cluster, 0);
+            flooder.check("AUTH guest any", "OK");
+            take_lease(&mut flooder, &format!("{{{key}}}{number:016000}"));
+        }
+    }
+    for (key, token) in keys.iter().zip(tokens) {
+        loader.check(&format!("SET {key} v LEASE {token}"), "OK");
+    }
+}
+
+#[test]
+fn random_histories_get_the_replies_of_redis() {
+    let cluster = start(&["--guard", "yes", "--cluster-replicas", "0", "--enable-debug-command", "yes"]);
+    advance_clocks(&cluster, 0);
+    let advance_clock = |ms| advance_clocks(&cluster, ms);
+    let target = Target { connect: &|| connect(&cluster, 0), advance_clock: Some(&advance_clock) };
+    let run = |number| guard_histories::run(&target, nightly::seed() + number);
+    let waits: usize = (0..20).map(run).sum::<Result<_, _>>().unwrap_or_else(|history| panic!("{history}"));
+    assert!(waits > 50, "only {waits} reads have waited");
 }

@@ -1,0 +1,100 @@
+//! The cost of GUARD: the waits in vain for each prefix, and the shapes of keys for which it has stopped waiting.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::base::text::{count, counted, duration, printable};
+use crate::hub::Hub;
+use crate::hub::key_shapes::STOPPED_SHAPES_MAX;
+use crate::hub::overview::advice::rule_prefix;
+use crate::hub::overview::keys::ROWS_MAX;
+use crate::hub::overview::model::{Advice, SuggestedRule, WaitRow};
+
+/// Prefixes that the advice describes.
+const DESCRIBED_ROWS_MAX: usize = 5;
+/// An exemption from GUARD is suggested after this many waits, if all were in vain. Mostly GUARD stops by itself sooner.
+const VAIN_WAITS_MIN: u64 = 20;
+
+/// The rows of this node.
+pub fn own_rows(hub: &Hub) -> Vec<WaitRow> {
+    let rules = hub.rules.load();
+    let mut rows = Vec::new();
+    for waits in hub.key_shapes.prefixes(hub.clock.wall_ms()) {
+        if rows.len() < ROWS_MAX && rules.find(waits.db, &waits.prefix).is_some_and(|rule| rule.options.guard)
+        {
+            rows.push(WaitRow {
+                prefix: printable(&waits.prefix),
+                db: waits.db,
+                waits: waits.counts.waits,
+                vain_waits: waits.counts.vain_waits,
+                vain_wait_ms: waits.counts.vain_wait_ms,
+                stopped_shapes: waits.stopped_shapes.iter().map(|shape| printable(shape)).collect(),
+            });
+        }
+    }
+    rows
+}
+
+/// The sums of the rows of all nodes, those with the longest waits in vain first.
+pub fn merge<'a>(rows: impl Iterator<Item = &'a WaitRow>) -> Vec<WaitRow> {
+    let mut sums: BTreeMap<(usize, &str), WaitRow> = BTreeMap::new();
+    for row in rows {
+        let empty = || WaitRow { prefix: row.prefix.clone(), db: row.db, ..WaitRow::default() };
+        let sum = sums.entry((row.db, &row.prefix)).or_insert_with(empty);
+        sum.waits = sum.waits.saturating_add(row.waits);
+        sum.vain_waits = sum.vain_waits.saturating_add(row.vain_waits);
+        sum.vain_wait_ms = sum.vain_wait_ms.saturating_add(row.vain_wait_ms);
+        for shape in &row.stopped_shapes {
+            if sum.stopped_shapes.len() < STOPPED_SHAPES_MAX && !sum.stopped_shapes.contains(shape) {
+                sum.stopped_shapes.push(shape.clone());
+            }
+        }
+    }
+    let mut sums: Vec<WaitRow> = sums.into_values().collect();
+    sums.sort_by_key(|row| Reverse((row.vain_wait_ms, row.stopped_shapes.len())));
+    sums.truncate(ROWS_MAX);
+    sums
+}
+
+/// Adds the prefixes with waits in vain or stopped shapes to the advice.
+pub fn add_advice(advice: &mut Advice, rows: &[WaitRow]) {
+    let costly = rows.iter().filter(|row| row.vain_waits > 0 || !row.stopped_shapes.is_empty());
+    for row in costly.take(DESCRIBED_ROWS_MAX) {
+        advice.waits.push(describe(row));
+        let is_useless = row.vain_waits >= VAIN_WAITS_MIN && row.vain_waits == row.waits;
+        // A rule for the start of a prefix would also exempt other keys.
+        if is_useless && rule_prefix(&row.prefix) == Some(&row.prefix) {
+            advice.rules.push(SuggestedRule {
+                reason: format!(
+                    "No wait for \"{}\" has ended in a fill. If these keys are not cached from a source, exempt them.",
+                    row.prefix
+                ),
+                command: format!("PREFIX SET \"{}\" DB {} GUARD no", row.prefix, row.db),
+            });
+        }
+    }
+}
+
+fn describe(row: &WaitRow) -> String {
+    let mut keys = if row.prefix.is_empty() {
+        "Keys without a prefix".into()
+    } else {
+        format!("Keys with \"{}\"", row.prefix)
+    };
+    if row.db != 0 {
+        keys += &format!(" in database {}", row.db);
+    }
+    let mut text = match row.vain_waits {
+        0 => format!("{keys} had no wait in vain."),
+        vain_waits => format!(
+            "{keys} had {} in vain, of {} in all. That took {}.",
+            counted(vain_waits, "wait"),
+            count(row.waits),
+            duration(row.vain_wait_ms)
+        ),
+    };
+    if !row.stopped_shapes.is_empty() {
+        text += &format!(" GUARD has stopped waiting for \"{}\".", row.stopped_shapes.join("\", \""));
+    }
+    text
+}
