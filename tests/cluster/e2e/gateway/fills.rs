@@ -31,8 +31,9 @@ fn begin_wait(reader: &mut Client, owner: &mut Client, line: &str) {
 
 /// Advances the clocks of all nodes, which stand still from then on.
 fn advance_clocks(cluster: &Cluster, ms: u64) {
-    for number in 0..3 {
-        cluster.connect(number).advance_clock(ms);
+    // The gateway's clock comes last, so that its deadlines never pass before those of a key's owner.
+    for number in (0..3).rev() {
+        cluster.connect(number).check(&format!("DEBUG ADVANCE-CLOCK {ms}"), "OK");
     }
 }
 
