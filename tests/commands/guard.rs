@@ -78,6 +78,23 @@ fn scripts_transactions_and_keys_without_guard_do_not_wait() {
 }
 
 #[test]
+fn a_read_that_has_waited_is_tracked_as_the_client_has_asked() {
+    let (_server, mut loader, mut reader) = start(GUARD);
+    reader.check("CLIENT TRACKING on OPTIN", "OK");
+    loader.check("GET k", "nil");
+    reader.check("CLIENT CACHING yes", "OK");
+    reader.send_line("GET k");
+    wait_for_blocked(&mut loader, 1);
+    loader.check("SET k old", "OK");
+    // The miss was tracked, too.
+    while reader.receive().to_string() != r#""old""# {}
+    reader.check("GET untracked", "nil");
+    loader.check_all("SET untracked v => OK\nSET k new => OK");
+    let invalidation = reader.receive().to_string();
+    assert!(invalidation.contains(r#"["k"]"#), "{invalidation}");
+}
+
+#[test]
 fn a_key_that_is_never_filled_delays_no_reader_again() {
     let (server, mut first, mut other) = start(GUARD);
     for _ in 0..3 {

@@ -116,10 +116,7 @@ fn work_of_a_tag_purge(other_keys: usize) -> (usize, usize) {
                 examined.set(examined.get() + 1);
                 true
             };
-            let visitor = PurgeVisitor {
-                enter_slot,
-                on_removed: |_: &[u8]| {},
-            };
+            let visitor = PurgeVisitor { enter_slot, on_removed: |_: &[u8]| {} };
             next = server.hub.keyspace.lock(shard).db(0).purge_step(&target, from, 0, visitor);
             steps += 1;
         }

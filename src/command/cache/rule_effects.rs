@@ -6,7 +6,6 @@
 //! The writes of an import stay as their source has made them.
 
 use crate::base::num::parse_i64;
-use crate::base::rules::definition::RuleOptions;
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
 use crate::command::core::registry::Command;

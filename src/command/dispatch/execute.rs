@@ -100,12 +100,12 @@ fn write_outbox(session: &Session, reply: &mut Reply, outcome: CommandOutcome) {
     }
 }
 
-/// Ends the effect of CLIENT CACHING after one command other than CLIENT, or after one transaction.
+/// Ends the effect of CLIENT CACHING after one command other than CLIENT, or after one transaction. A blocked command
+/// reads again later, so its connection does this at the end of the wait.
 #[cold]
 fn end_caching_override(session: &mut Session, args: Args<'_>, outcome: CommandOutcome) {
-    let has_run = matches!(outcome, CommandOutcome::Done | CommandOutcome::Blocked);
     let keeps_caching = || registry::table().find(&args[0]).is_some_and(|command| command.spec.keeps_caching);
-    if has_run && session.transaction.is_none() && !keeps_caching() {
+    if outcome == CommandOutcome::Done && session.transaction.is_none() && !keeps_caching() {
         session.caching.has_override = false;
     }
 }

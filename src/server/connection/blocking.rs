@@ -148,6 +148,7 @@ impl Connection {
         };
         let ParkedCommand { session, reply, .. } = *parked;
         self.movable.session = session;
+        self.movable.session.caching.has_override = false;
         self.guard.client.commands.add(1);
         match self.movable.session.reply_mode {
             ReplyMode::On => self.output(scratch).append(reply),

@@ -1,6 +1,6 @@
 //! Requests with an upstream of their own: WATCH, the transaction that follows it, and blocking commands.
 
-use super::{Pipeline, WatchUpstream, encode};
+use super::{Pipeline, WatchUpstream, encode, request_kind};
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{PartTarget, RemoteBlockingCommand, record_reads};
 use crate::command::core::session::ReplyMode;
@@ -15,7 +15,8 @@ use crate::server::gateway::script_sync::sync_needed;
 use crate::server::gateway::upstream::{Purpose, UpstreamKey};
 
 impl Pipeline {
-    /// Continues a blocking command or an offloaded script on another node, after its slot has migrated there.
+    /// Continues a blocking command, a read under GUARD or an offloaded script on another node, after its slot has
+    /// migrated there.
     pub fn block_remotely(
         &mut self,
         context: &mut GatewayContext<'_>,
@@ -24,19 +25,21 @@ impl Pipeline {
         command: RemoteBlockingCommand,
     ) {
         self.view = None;
-        if command.command().spec.script.is_some() {
-            // Like any forwarded script, it needs its body and its user at the other node.
+        let spec = command.command().spec;
+        if spec.blocking.is_none() {
+            // Like any forwarded request, it may need its script, its user and the tracking of its keys at the other node.
             self.caches_keys = record_reads(&context.worker.hub, context.session, command.args());
             let part = RequestPart::new(PartTarget::Slot(slot), encode(command.args()), 1);
             self.send_request(
                 context,
                 reply,
-                PendingRequest::single(RequestKind::Script, part, command.writes()),
+                PendingRequest::single(request_kind(spec.script.is_some()), part, command.writes()),
             );
             self.barrier = true;
         } else {
             self.begin_block(context, reply, slot, command);
         }
+        context.session.caching.has_override = false;
         if context.session.reply_mode == ReplyMode::Skip {
             context.session.reply_mode = ReplyMode::On;
         }
