@@ -23,10 +23,8 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
     session.db = part.target.database();
     session.no_touch = context.session.no_touch;
     if let Some(link) = session.link_mut() {
-        if let Some(client) = &part.client {
-            link.client = Some(client.link);
-            link.user_id = client.caller.user_id;
-        }
+        link.client = part.client;
+        link.user_id = context.session.user_id();
         // The reply of a command for the whole node may depend on its user.
         let user = context.session.login.user.as_ref().filter(|_| part.caller.is_some());
         link.script_user = user.map(|user| user.name.as_str().into());

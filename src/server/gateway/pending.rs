@@ -31,13 +31,6 @@ pub enum PartState {
     Done(Vec<u8>),
 }
 
-/// The client of a part that may meet a fill lease.
-#[derive(Clone, Debug)]
-pub struct LeaseClient {
-    pub link: LinkClient,
-    pub caller: Rc<Caller>,
-}
-
 /// One or more requests to one node.
 #[derive(Debug)]
 pub struct RequestPart {
@@ -53,7 +46,9 @@ pub struct RequestPart {
     /// Its client, if the other node needs that: for scripts, and for commands that the audit log may cover.
     pub caller: Option<Rc<Caller>>,
     /// Its client, if the part may meet a fill lease.
-    pub client: Option<LeaseClient>,
+    pub client: Option<LinkClient>,
+    /// Its client, if the part may take a fill lease. The other node needs only the user.
+    pub user: Option<Rc<Caller>>,
     /// Number of redirects that it has followed.
     pub redirects: u32,
     /// Unix time of the last retry; 0 before the first failure.
@@ -79,6 +74,7 @@ impl RequestPart {
             is_cached: false,
             caller: None,
             client: None,
+            user: None,
             redirects: 0,
             retry_deadline_ms: 0,
         }
@@ -97,9 +93,11 @@ impl RequestPart {
         if let Some(caller) = &self.caller {
             upstream.set_caller(caller);
         }
-        if let Some(client) = &self.client {
-            upstream.set_user(&client.caller);
-            upstream.set_client(client.link);
+        if let Some(user) = &self.user {
+            upstream.set_user(user);
+        }
+        if let Some(client) = self.client {
+            upstream.set_client(client);
         }
         let feed = self.is_cached.then(|| hub.tracking.feeds.id_for_read(upstream.address())).flatten();
         let call = match feed {

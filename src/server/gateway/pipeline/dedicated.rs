@@ -135,6 +135,7 @@ impl Pipeline {
                 part.caller = Some(Caller::of(context.session, &mut self.caller));
                 sync_needed(&context.worker.hub, &upstream, &self.notifier, &part.bytes);
             }
+            part.user = Some(Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
             part.send(&context.worker.hub, &upstream, &self.notifier);
         }

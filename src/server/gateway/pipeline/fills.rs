@@ -33,6 +33,8 @@ use crate::server::gateway::remote_blocking::{RemoteBlock, RemoteWaiter};
 /// Pause before the first repetition. Each further one is twice as long, up to the maximum.
 const PAUSE_MIN_MS: u64 = 2;
 const PAUSE_MAX_MS: u64 = 16;
+/// Bound of the traffic of one wait. A long key, or a large value beside the missing one, makes the pauses longer.
+const REPEATED_BYTES_PER_MS: usize = 256;
 
 /// The wait of the first pending request under GUARD.
 pub(super) struct FillPoll {
@@ -71,10 +73,17 @@ impl Pipeline {
         context.worker.refresh_now();
         let now_ms = context.worker.state.now_ms;
         self.barrier = true;
+        let repeated = front.parts.iter().filter(|part| is_provisional(part));
+        let repeated_bytes: usize =
+            repeated.map(|part| part.bytes.len() + part.reply().map_or(0, <[u8]>::len)).sum();
+        let pause = |pause_ms: u64, left_ms: u64| {
+            let pause_ms = pause_ms.max((repeated_bytes / REPEATED_BYTES_PER_MS) as u64).min(left_ms);
+            Box::pin(sleep(Duration::from_millis(pause_ms)))
+        };
         let poll = self.fill_poll.get_or_insert_with(|| FillPoll {
             deadline_ms: now_ms + WAIT_MAX_MS,
             pause_ms: PAUSE_MIN_MS,
-            timer: Box::pin(sleep(Duration::from_millis(PAUSE_MIN_MS))),
+            timer: pause(PAUSE_MIN_MS, WAIT_MAX_MS),
             waiter: RemoteWaiter::register(&context.worker.hub, &context.session.client),
             has_ended: false,
         });
@@ -98,7 +107,7 @@ impl Pipeline {
             self.repeat_read(context, proto, |_| true);
         } else if poll.timer.as_mut().poll(cx).is_ready() {
             poll.pause_ms = (2 * poll.pause_ms).min(PAUSE_MAX_MS);
-            poll.timer = Box::pin(sleep(Duration::from_millis(poll.pause_ms)));
+            poll.timer = pause(poll.pause_ms, poll.deadline_ms - now_ms);
             self.repeat_read(context, proto, is_provisional);
         }
         true
@@ -134,7 +143,7 @@ impl Pipeline {
         for part in request.parts.iter_mut().filter(|part| is_repeated(part)) {
             part.state = PartState::Unsent;
             if let Some(client) = &mut part.client {
-                client.link.is_repeating = true;
+                client.is_repeating = true;
             }
             if !self.send_part(context, &view, proto, &mut request.kind, part) {
                 self.retry_unsent();

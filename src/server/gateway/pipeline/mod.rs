@@ -69,7 +69,7 @@ use crate::server::gateway::call::ReplyNotifier;
 use crate::server::gateway::context::GatewayContext;
 use crate::server::gateway::link::Caller;
 use crate::server::gateway::local::run_locally;
-use crate::server::gateway::pending::{LeaseClient, PartState, PendingRequest, RequestKind, RequestPart};
+use crate::server::gateway::pending::{PartState, PendingRequest, RequestKind, RequestPart};
 use crate::server::gateway::pipeline::fills::FillPoll;
 use crate::server::gateway::pool::{UpstreamPool, Watcher};
 use crate::server::gateway::remote_blocking::{DedicatedUpstream, RemoteBlock};
@@ -439,12 +439,12 @@ impl Pipeline {
         let mut sent = true;
         let rules = context.worker.rules.current(&context.worker.hub.rules);
         let meets_leases = request.asks_to_wait || rules.is_some_and(RuleReader::has_guard);
-        let client = meets_leases.then(|| LeaseClient {
-            link: LinkClient { id: context.session.client.id, is_repeating: false },
-            caller: Caller::of(context.session, &mut self.caller),
-        });
+        let client = meets_leases.then(|| LinkClient { id: context.session.client.id, is_repeating: false });
+        // GETLEASE counts as a write, and may be part of a transaction.
+        let may_take_lease = meets_leases || request.writes;
         for part in request.parts.iter_mut().filter(|part| part.reply().is_none()) {
-            part.client.clone_from(&client);
+            part.client = client;
+            part.user = may_take_lease.then(|| Caller::of(context.session, &mut self.caller));
             part.is_cached = self.caches_keys;
             // A transaction may flush the database that it runs in.
             let may_be_logged = part.slot().is_none_or(|slot| !slot.is_hash_slot() && part.requests > 1);

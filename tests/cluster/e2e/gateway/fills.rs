@@ -201,8 +201,7 @@ fn a_wait_ends_with_its_permission_and_causes_no_traffic() {
 
 #[test]
 fn a_flood_ends_no_lease_of_another_user_of_the_same_link() {
-    let cluster =
-        start(&["--guard", "yes", "--threads", "1", "--maxmemory", "64mb", "--cluster-replicas", "0"]);
+    let cluster = start(&["--threads", "1", "--maxmemory", "64mb", "--cluster-replicas", "0"]);
     let mut loader = connect(&cluster, 0);
     loader.check("ACL SETUSER guest on nopass +@all ~*", "OK");
     let keys = [0, 1].map(|node| key_of(&cluster, node));
@@ -212,7 +211,8 @@ fn a_flood_ends_no_lease_of_another_user_of_the_same_link() {
             // A connection would only displace its own leases.
             let mut flooder = connect(&cluster, 0);
             flooder.check("AUTH guest any", "OK");
-            take_lease(&mut flooder, &format!("{{{key}}}{number:016000}"));
+            let wait = if number % 2 == 0 { "WAIT 100" } else { "" };
+            assert!(!flooder.line(&format!("GETLEASE {{{key}}}{number:016000} {wait}")).is_error());
         }
     }
     for (key, token) in keys.iter().zip(tokens) {
