@@ -184,7 +184,7 @@ fn a_ttl_that_the_application_asks_for_is_as_without_the_rule() {
     let writes = ["INCR KEY", "SET KEY 1", "SET KEY 1 EX 900", "SET KEY 1 NX TAGS 1 t", "MSET KEY 1", &long];
     let edits =
         ["PING", "APPEND KEY 1", "SET KEY 2 KEEPTTL", "EXPIRE KEY 1000", "GETEX KEY EX 70", "SET KEY 3"];
-    let limits = ["60 NX", "5000 NX", "60 XX", "5000 XX", "60 GT", "5000 GT", "60 LT", "5000 LT"];
+    let limits = ["60 NX", "5000 NX", "60 XX", "60 GT", "60 LT", "5000 LT"];
     for write in writes {
         for edit in edits {
             for limit in limits {
@@ -196,6 +196,9 @@ fn a_ttl_that_the_application_asks_for_is_as_without_the_rule() {
                 assert_eq!(ruled[3..], plain[3..], "{write:.30}; {edit}; {expire}");
             }
         }
+    }
+    for condition in ["XX", "GT"] {
+        client.check_all(&format!("SET r:k v => OK\nEXPIRE r:k 5000 {condition} => 1\nTTL r:k => 5000"));
     }
 }
 

@@ -152,7 +152,9 @@ fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         cx.delete_key(&key);
     } else {
         let expires_at_ms = (ttl_ms > 0).then_some(expires_at_ms);
-        let attributes = attributes.for_expiration(expires_at_ms);
+        // A gateway moves a key to another slot like this. Its TTL is then still the one that the key had.
+        let is_moved = options.absolute && expires_at_ms.is_some() && cx.session.link().is_some();
+        let attributes = if is_moved { attributes.into() } else { attributes.for_expiration(expires_at_ms) };
         let metadata = Metadata { expires_at_ms, raw: false, attributes: attributes.as_attributes() };
         let now_ms = cx.now_ms;
         let db = cx.data.db(&key);

@@ -254,7 +254,11 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
     };
     let now_ms = cx.data.now_ms();
     let db = cx.data.db(&key);
-    if !condition.holds(rule_effects::requested_expires_at_ms(db, found), expires_at_ms) {
+    let requested_ms = rule_effects::requested_expires_at_ms(db, found);
+    // With GT or XX, Redis would leave such a key without a TTL. The rule must not end it before the requested time.
+    let outlasts_rule = requested_ms.is_none()
+        && db.expires_at_ms(found).is_some_and(|rule_ms| (rule_ms as i64) < expires_at_ms);
+    if !outlasts_rule && !condition.holds(requested_ms, expires_at_ms) {
         cx.reply.integer(0);
         return Ok(());
     }

@@ -230,3 +230,15 @@ fn random_histories_get_the_replies_of_redis() {
     let waits: usize = (0..20).map(run).sum::<Result<_, _>>().unwrap_or_else(|history| panic!("{history}"));
     assert!(waits > 50, "only {waits} reads have waited");
 }
+
+#[test]
+fn the_ttl_of_a_rule_yields_after_a_key_has_moved_between_nodes() {
+    let cluster = start(&["--prefix-rule", r#""" TTL 1000"#]);
+    let source = key_of(&cluster, 1);
+    let target = key_of(&cluster, 2);
+    let mut client = connect(&cluster, 0);
+    for (write, reply) in [(format!("INCR {source}"), "1"), (format!("SETEX {source} 900 v"), "0")] {
+        client.line(&write);
+        client.check_all(&format!("RENAME {source} {target} => OK\nEXPIRE {target} 60 NX => {reply}"));
+    }
+}
