@@ -103,12 +103,19 @@ fn waiting_stops_for_a_shape_whose_waits_are_in_vain_and_stays_so() {
 }
 
 #[test]
-fn keys_with_names_count_for_their_prefix() {
+fn keys_that_differ_in_a_name_learn_together() {
     let mut readers = Readers::start();
     assert!(readers.load("locked:#", 100));
-    assert_eq!(readers.absent_keys_until_stop("locked:@"), 9);
+    for pattern in ["locked:@", "user:@:banned", "@:revoked:%", "lockout:@.doe-example.com:count"] {
+        assert_eq!(readers.absent_keys_until_stop(pattern), 8, "{pattern}");
+    }
+    for pattern in ["attempts_@", ":1:axes-@", "app_cache:axes-@"] {
+        assert_eq!(readers.absent_keys_until_stop(pattern), 4, "{pattern}");
+    }
     assert!(readers.load("locked:#", 100), "a shape's own experience counts more");
-    assert!(readers.load("title:@", 100));
+    for pattern in ["title:@", "user:@:profile", "homepage", ":1:homepage", "app_cache:homepage"] {
+        assert!(readers.load(pattern, 100), "{pattern}");
+    }
     assert_eq!(readers.loads_until_waiting("locked:@"), 2);
 }
 
@@ -175,6 +182,20 @@ fn no_reader_waits_much_longer_than_the_usual_load() {
     assert!(readers.miss("row:0"));
     readers.first.advance_clock(65);
     readers.second.expect("nil");
+}
+
+#[test]
+fn cheap_keys_do_not_shorten_the_wait_for_a_popular_one() {
+    let mut readers = Readers::start();
+    assert!(readers.load("page:#", 200));
+    for _ in 0..100 {
+        let key = readers.new_key("page:#");
+        readers.first.check_all(&format!("GET {key} => nil\nSET {key} v => OK"));
+    }
+    readers.first.check("GET page:0", "nil");
+    readers.first.advance_clock(190);
+    readers.second.send_line("GET page:0");
+    wait_until("the second reader waits", || info(&mut readers.first, "blocked_clients") == 1);
 }
 
 #[test]

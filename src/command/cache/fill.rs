@@ -135,7 +135,8 @@ fn count_fill(rule: &Rule, cost_ms: u64) {
 fn learn_from_write(cx: &mut Cx<'_>, key: &Key<'_>, lease: &FillLease, cost_ms: u64) {
     let writer = cx.session.connection_id();
     if lease.is_unfilled_miss() {
-        cx.hub.key_shapes.record_fill(cx.key_at(key), cost_ms);
+        let is_contended = lease.waiters > 0 || lease.evidence != Evidence::None;
+        cx.hub.key_shapes.record_fill(cx.key_at(key), cost_ms, is_contended);
     }
     let evidence = match lease.evidence {
         Evidence::SecondMiss if lease.is_unfilled_miss() && cost_ms < WAIT_MAX_MS => {

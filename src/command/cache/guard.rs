@@ -79,7 +79,8 @@ fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error>
 
 /// Runs MGET on a server with rules.
 ///
-/// A client that waits takes no leases, because others would wait for loads that have not begun.
+/// A client that waits takes no leases, because others would wait for loads that have not begun. That holds only within a
+/// slot of a cluster, because the gateway sends one request for each.
 ///
 /// # Errors
 /// As [`wait::wait_for_fill`].
@@ -171,8 +172,10 @@ fn record_wait(cx: &mut Cx<'_>, key: &Key<'_>, rule: &Rule, is_filled: bool) {
     }
     let reader = cx.session.connection_id();
     let lease = cx.data.db(key).fill_lease_mut(key.bytes);
-    // MGET also has keys for which it has not waited.
-    let Some(lease) = lease.filter(|lease| lease.waiters > 0 && lease.terms.holder != reader) else { return };
+    // MGET also has keys for which it has not waited, and a gateway reads all of them once more at the end.
+    let lease = lease.filter(|lease| lease.ended_waiters < lease.waiters && lease.terms.holder != reader);
+    let Some(lease) = lease else { return };
+    lease.ended_waiters += 1;
     let is_evidence = lease.terms.grant == Grant::Miss
         && (is_filled || lease.is_unfilled_miss())
         && std::mem::replace(&mut lease.evidence, Evidence::Used) != Evidence::Used;

@@ -17,8 +17,45 @@ const RANDOM_CHANGES_MIN: usize = 4;
 const WORD_BYTES_MIN: usize = 3;
 const WORD_AMONG_CAPITALS_BYTES_MIN: usize = 5;
 
+/// Parts of a shape that may be a name.
+const NAMED_PARTS_MAX: usize = 6;
+/// A key that is only a UUID has no word to tell it from one that is only a hash, so it keeps its dashes.
+const UUID_SHAPE: &[u8] = b"*-*-*-*-*";
+const UUID_GROUP_BYTES: [usize; 5] = [8, 4, 4, 4, 12];
+
+/// The shapes that differ only in one name, which [`shape_of`] cannot tell from a word: `user:*:banned` for
+/// `user:alice:banned`.
+pub struct Family {
+    pub text: Name,
+    /// The name is only the end of a part, as in `locked_alice`.
+    pub is_narrow: bool,
+}
+
+/// The families to which a shape may belong. Each keeps a word of it, because it would otherwise have unrelated keys.
+pub fn families_of(shape: &[u8]) -> Vec<Family> {
+    let has_word = |text: &[u8]| text.iter().any(u8::is_ascii_alphabetic);
+    let mut families = Vec::new();
+    let mut start = 0;
+    for part in shape.split(|&byte| byte == b':').take(NAMED_PARTS_MAX) {
+        let end = start + part.len();
+        let last_piece = part.iter().rposition(|byte| b"_-/".contains(byte)).map(|at| start + at + 1);
+        for name_start in last_piece.into_iter().chain([start]) {
+            let text = Name::from([&shape[..name_start], b"*", &shape[end..]].concat());
+            if has_word(&shape[name_start..end]) && has_word(&text) {
+                families.push(Family { text, is_narrow: name_start > start });
+            }
+        }
+        start = end + 1;
+    }
+    families
+}
+
 /// The shape of a key; see the module.
 pub fn shape_of(key: &[u8]) -> Name {
+    let groups = key.split(|&byte| byte == b'-');
+    if groups.clone().map(<[u8]>::len).eq(UUID_GROUP_BYTES) && groups.clone().all(is_hex) {
+        return UUID_SHAPE.into();
+    }
     let mut shape = Name::new();
     for part in key[..key.len().min(KEY_BYTES_MAX)].split(|&byte| byte == b':') {
         if is_random(part) {
@@ -112,7 +149,8 @@ mod tests {
             ("feed:12345678901234567890123", "feed:*"),
             ("user17_page-3", "user*_page-*"),
             ("limit:10.0.0.1", "limit:*.*.*.*"),
-            ("0b1e7a52-abcd-4f6e-9c1d-3a5b7c9d1e2f", "*"),
+            ("0b1e7a52-abcd-4f6e-9c1d-3a5b7c9d1e2f", "*-*-*-*-*"),
+            ("0b1e7a52abcd4f6e9c1d3a5b7c9d1e2f", "*"),
             ("celery-task-meta-0b1e7a52-abcd-4f6e-9c1d-3a5b7c9d1e2f", "celery-task-meta-*"),
             ("PHPREDIS_SESSION:vkqjhgtrnmplsoiueqrtvbnmkl", "PHPREDIS_SESSION:*"),
             (

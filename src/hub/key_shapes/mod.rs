@@ -4,7 +4,7 @@
 //! about the next one. [`fold`] finds the shape of a key, and `record` decides from the experience with it.
 //!
 //! Names and titles cannot be folded, so each such key is a shape of its own. Therefore the first experience with a shape
-//! also counts for its [prefix](prefix_of), whose record decides for the shapes without any.
+//! also counts for its [families](fold::Family), which decide for the shapes without any.
 //!
 //! Bound: `BUCKETS` times `WAYS` entries, about 1 MB. A new entry replaces the least used one of its bucket and starts
 //! from nothing, so a flood of new shapes mostly replaces itself. The table is empty without GUARD.
@@ -13,13 +13,14 @@ pub mod fold;
 mod record;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ahash::RandomState;
 
 use crate::base::lock::Mutex;
-use crate::hub::key_shapes::fold::shape_of;
+use crate::hub::key_shapes::fold::{families_of, shape_of};
 pub use crate::hub::key_shapes::record::WAIT_MAX_MS;
-use crate::hub::key_shapes::record::{Record, VAIN_KEY_CREDIT, VAIN_SHAPE_CREDIT};
+use crate::hub::key_shapes::record::{NARROW_VAIN_SHAPE_CREDIT, Record, VAIN_KEY_CREDIT, VAIN_SHAPE_CREDIT};
 use crate::hub::stats::top::Name;
 use crate::hub::stats::usage::prefix_of;
 
@@ -47,7 +48,7 @@ pub struct PrefixWaits {
     pub db: usize,
     pub prefix: Name,
     pub counts: WaitCounts,
-    /// The most used shapes whose readers do not wait. The prefix itself stands for all its new shapes.
+    /// The most used shapes and families whose readers do not wait.
     pub stopped_shapes: Vec<Name>,
 }
 
@@ -68,21 +69,28 @@ pub struct KeyAt<'a> {
     pub now_ms: u64,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Kind {
+    Shape,
+    Family,
+    /// Such an entry only counts the waits.
+    Prefix,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct EntryName {
     db: usize,
-    /// Otherwise it is a shape.
-    is_prefix: bool,
+    kind: Kind,
     text: Name,
 }
 
-impl EntryName {
-    fn shape(at: KeyAt<'_>) -> Self {
-        Self { db: at.db, is_prefix: false, text: shape_of(at.key) }
+impl KeyAt<'_> {
+    fn name(self, kind: Kind, text: Name) -> EntryName {
+        EntryName { db: self.db, kind, text }
     }
 
-    fn prefix(&self) -> Self {
-        Self { db: self.db, is_prefix: true, text: prefix_of(&self.text) }
+    fn shape(self) -> EntryName {
+        self.name(Kind::Shape, shape_of(self.key))
     }
 }
 
@@ -93,7 +101,6 @@ struct Entry {
     uses: u64,
     used_ms: u64,
     record: Record,
-    /// Only a prefix counts.
     counts: WaitCounts,
 }
 
@@ -109,57 +116,56 @@ impl Entry {
 pub struct KeyShapes {
     buckets: Box<[Mutex<Vec<Entry>>]>,
     hasher: RandomState,
+    /// Until a family has stopped, no miss needs to look at its families.
+    has_stopped_family: AtomicBool,
 }
 
 impl Default for KeyShapes {
     fn default() -> Self {
-        Self { buckets: (0..BUCKETS).map(|_| Mutex::default()).collect(), hasher: RandomState::new() }
+        Self {
+            buckets: (0..BUCKETS).map(|_| Mutex::default()).collect(),
+            hasher: RandomState::new(),
+            has_stopped_family: AtomicBool::new(false),
+        }
     }
 }
 
 impl KeyShapes {
     /// Counts the first miss of a key. Returns the time in ms for which later readers should wait, which may be 0.
     pub fn record_miss(&self, at: KeyAt<'_>) -> u64 {
-        let shape = EntryName::shape(at);
+        let shape = at.shape();
         let record = self.update(&shape, 1, at.now_ms, |entry| {
             entry.record.add_miss(at.now_ms);
             entry.record
         });
-        let has_stopped = record.has_stopped(at.now_ms)
-            || !record.is_tried()
-                && self.find(&shape.prefix()).is_some_and(|prefix| prefix.has_stopped(at.now_ms));
+        let has_stopped =
+            record.has_stopped(at.now_ms) || !record.is_tried() && self.is_in_stopped_family(at, &shape);
         if has_stopped { 0 } else { record.wait_ms() }
     }
 
-    /// Counts the first fill of a key, `cost_ms` after its first miss.
-    pub fn record_fill(&self, at: KeyAt<'_>, cost_ms: u64) {
-        self.update(&EntryName::shape(at), 0, at.now_ms, |entry| entry.record.add_fill(cost_ms));
+    /// Counts the first fill of a key, `cost_ms` after its first miss. It `is_contended` if it had a second reader.
+    pub fn record_fill(&self, at: KeyAt<'_>, cost_ms: u64, is_contended: bool) {
+        self.update(&at.shape(), 0, at.now_ms, |entry| entry.record.add_fill(cost_ms, is_contended));
     }
 
     /// Counts a key that several clients have loaded, where one would have done if the others had waited.
     pub fn record_needless_load(&self, at: KeyAt<'_>) {
-        let shape = EntryName::shape(at);
-        if self.learn(&shape, at.now_ms, Record::add_needless_load) {
-            self.learn(&shape.prefix(), at.now_ms, Record::add_needless_load);
-        }
+        self.learn(at, &at.shape(), |record, _| record.add_needless_load());
     }
 
     /// Counts a wait for the prefix of its key, and learns from it.
     pub fn record_wait(&self, at: KeyAt<'_>, wait: EndedWait) {
-        let add_wait = |record: &mut Record, credit| match wait.vain_ms {
-            Some(_) => record.add_vain_wait(credit),
-            None => record.add_paid_wait(),
-        };
-        let shape = EntryName::shape(at);
-        let is_first =
-            wait.is_evidence && self.learn(&shape, at.now_ms, |record| add_wait(record, VAIN_KEY_CREDIT));
-        self.update(&shape.prefix(), USES_PER_WAIT, at.now_ms, |prefix| {
+        let shape = at.shape();
+        if wait.is_evidence {
+            self.learn(at, &shape, |record, credit| match wait.vain_ms {
+                Some(_) => record.add_vain_wait(credit),
+                None => record.add_paid_wait(),
+            });
+        }
+        self.update(&at.name(Kind::Prefix, prefix_of(&shape.text)), USES_PER_WAIT, at.now_ms, |prefix| {
             prefix.counts.waits += 1;
             prefix.counts.vain_waits += u64::from(wait.vain_ms.is_some());
             prefix.counts.vain_wait_ms += wait.vain_ms.unwrap_or(0);
-            if is_first {
-                add_wait(&mut prefix.record, VAIN_SHAPE_CREDIT);
-            }
         });
     }
 
@@ -176,10 +182,11 @@ impl KeyShapes {
             let prefix = prefix_of(&name.text);
             let empty = PrefixWaits { db: name.db, prefix: prefix.clone(), ..PrefixWaits::default() };
             let row = rows.entry((name.db, prefix)).or_insert(empty);
-            if name.is_prefix {
+            if name.kind == Kind::Prefix {
                 row.counts = counts;
             }
-            if record.has_stopped(now_ms) && row.stopped_shapes.len() < STOPPED_SHAPES_MAX {
+            let has_room = row.stopped_shapes.len() < STOPPED_SHAPES_MAX;
+            if record.has_stopped(now_ms) && has_room && !row.stopped_shapes.contains(&name.text) {
                 row.stopped_shapes.push(name.text);
             }
         }
@@ -197,19 +204,38 @@ impl KeyShapes {
         }
     }
 
-    /// Adds an experience to a record. Returns whether it is the first one.
-    fn learn(&self, name: &EntryName, now_ms: u64, add: impl FnOnce(&mut Record)) -> bool {
-        self.update(name, USES_PER_WAIT, now_ms, |entry| {
-            let is_first = !entry.record.is_tried();
-            add(&mut entry.record);
-            is_first
-        })
+    /// Adds an experience to the record of a shape, and its first one also to those of its families. `add` gets the credit
+    /// that a wait in vain would cost the record.
+    fn learn(&self, at: KeyAt<'_>, shape: &EntryName, add: impl Fn(&mut Record, u8)) {
+        let was_tried = self.update(shape, USES_PER_WAIT, at.now_ms, |entry| {
+            let was_tried = entry.record.is_tried();
+            add(&mut entry.record, VAIN_KEY_CREDIT);
+            was_tried
+        });
+        if was_tried {
+            return;
+        }
+        for family in families_of(&shape.text) {
+            let credit = if family.is_narrow { NARROW_VAIN_SHAPE_CREDIT } else { VAIN_SHAPE_CREDIT };
+            self.update(&at.name(Kind::Family, family.text), USES_PER_WAIT, at.now_ms, |entry| {
+                add(&mut entry.record, credit);
+                self.has_stopped_family.fetch_or(entry.record.has_stopped(at.now_ms), Ordering::Relaxed);
+            });
+        }
     }
 
-    fn find(&self, name: &EntryName) -> Option<Record> {
-        let hash = self.hasher.hash_one(name);
-        let bucket = self.buckets[hash as usize % BUCKETS].lock();
-        bucket.iter().find(|entry| entry.hash == hash).map(|entry| entry.record)
+    fn is_in_stopped_family(&self, at: KeyAt<'_>, shape: &EntryName) -> bool {
+        if !self.has_stopped_family.load(Ordering::Relaxed) {
+            return false;
+        }
+        families_of(&shape.text).into_iter().any(|family| {
+            let hash = self.hasher.hash_one(at.name(Kind::Family, family.text));
+            let mut bucket = self.buckets[hash as usize % BUCKETS].lock();
+            let Some(entry) = bucket.iter_mut().find(|entry| entry.hash == hash) else { return false };
+            // A family that decides is in use, and must not age.
+            entry.used_ms = at.now_ms;
+            entry.record.has_stopped(at.now_ms)
+        })
     }
 
     /// Adds `uses` to the entry with this name, which may be new, and edits it.

@@ -1,4 +1,4 @@
-//! The experience with one shape or prefix, and the decision that follows from it: whether its readers wait, and how long.
+//! The experience with one shape or family, and the decision that follows from it: whether its readers wait, and how long.
 
 /// Longest time after a miss until which other readers wait. Rails times out after a second.
 pub const WAIT_MAX_MS: u64 = 500;
@@ -14,8 +14,10 @@ const CREDIT_MAX: u8 = 24;
 /// The credit that a key with waits in vain costs its shape. So a new shape stops after two such keys, and waiting
 /// goes on only while four of five keys are filled in time.
 pub(super) const VAIN_KEY_CREDIT: u8 = 4;
-/// The credit that a new shape with waits in vain costs its prefix.
+/// The credit that a new shape with waits in vain costs each of its families. A narrow one stops first, which spares
+/// the other keys of the wide one.
 pub(super) const VAIN_SHAPE_CREDIT: u8 = 1;
+pub(super) const NARROW_VAIN_SHAPE_CREDIT: u8 = 2;
 /// Waiting begins again after 2^n keys with needless loads, if it has stopped n times.
 const STOPS_MAX: u8 = 8;
 
@@ -38,7 +40,10 @@ pub(super) struct Record {
     fills: u64,
     /// Unix time since which the misses are almost never filled.
     unfilled_since_ms: Option<u64>,
+    /// The usual cost of all loads, and of those with a second reader. A shape may have many cheap keys, and a few
+    /// popular ones that are expensive.
     cost_ms: u64,
+    contended_cost_ms: u64,
 }
 
 impl Default for Record {
@@ -52,6 +57,7 @@ impl Default for Record {
             fills: 0,
             unfilled_since_ms: None,
             cost_ms: (WAIT_MAX_MS - WAIT_MARGIN_MS) / WAITED_COSTS,
+            contended_cost_ms: 0,
         }
     }
 }
@@ -70,7 +76,7 @@ impl Record {
 
     /// The time after a miss until which other readers wait, unless that has stopped.
     pub(super) fn wait_ms(&self) -> u64 {
-        (WAITED_COSTS * self.cost_ms + WAIT_MARGIN_MS).min(WAIT_MAX_MS)
+        (WAITED_COSTS * self.cost_ms.max(self.contended_cost_ms) + WAIT_MARGIN_MS).min(WAIT_MAX_MS)
     }
 
     pub(super) fn add_miss(&mut self, now_ms: u64) {
@@ -80,12 +86,17 @@ impl Record {
         }
     }
 
-    pub(super) fn add_fill(&mut self, cost_ms: u64) {
+    pub(super) fn add_fill(&mut self, cost_ms: u64, is_contended: bool) {
         self.fills += 1;
         if !self.is_almost_never_filled() {
             self.unfilled_since_ms = None;
         }
-        self.cost_ms = cost_ms.min(WAIT_MAX_MS).max(self.cost_ms - self.cost_ms.div_ceil(COST_DECAY_PARTS));
+        let updated =
+            |usual_ms: u64| cost_ms.min(WAIT_MAX_MS).max(usual_ms - usual_ms.div_ceil(COST_DECAY_PARTS));
+        self.cost_ms = updated(self.cost_ms);
+        if is_contended {
+            self.contended_cost_ms = updated(self.contended_cost_ms);
+        }
     }
 
     fn is_almost_never_filled(&self) -> bool {

@@ -114,6 +114,8 @@ pub struct FillLease {
     /// Number of readers under GUARD that have begun to wait, and the sum of their times of arrival after the start.
     pub waiters: u64,
     pub arrivals_ms: u64,
+    /// Those of them whose wait has ended.
+    pub ended_waiters: u64,
     state: LeaseState,
     /// Position among the leases and purged tags of the table.
     serial: u64,
@@ -221,6 +223,7 @@ impl FillLeases {
             evidence: Evidence::None,
             waiters: 0,
             arrivals_ms: 0,
+            ended_waiters: 0,
             state: LeaseState::Unfilled,
             serial: self.next_serial(),
         };

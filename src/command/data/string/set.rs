@@ -336,6 +336,7 @@ fn with_jitter(
 
 fn getset(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
+    Fill::without_token(cx, &key, false);
     let found = get_string(cx, &key)?;
     let mark = cx.reply.mark();
     write_value(cx.reply, cx.data.db(&key), found);
