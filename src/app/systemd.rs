@@ -18,6 +18,7 @@ use tokio::runtime::Builder;
 use tokio::time::sleep;
 
 use crate::app::metrics_endpoint::readiness;
+use crate::base::text::counted;
 use crate::hub::Hub;
 use crate::hub::persistence::Ending;
 use crate::hub::shutdown_signal::ShutdownMode;
@@ -98,7 +99,7 @@ fn status(hub: &Hub) -> String {
     let goal = if is_upgrading(hub) { "upgrading" } else { "stopping" };
     let is_in_cluster = hub.cluster.is_enabled() && !hub.cluster.router.is_stopped();
     match hub.persistence.status().final_saved_keys {
-        Some(keys) => format!("{goal}: saving the snapshot, {keys} keys so far"),
+        Some(keys) => format!("{goal}: saving the snapshot, {} so far", counted(keys, "key")),
         None if is_in_cluster => format!("{goal}: handing over the slots"),
         None => format!("{goal}: closing the connections"),
     }

@@ -60,6 +60,11 @@ pub fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
+/// A count with its noun and the form of a verb that agrees with it, as in `1 slot has` or `5 slots have`.
+pub fn counted_with_verb(number: u64, noun: &str, singular: &str, plural: &str) -> String {
+    format!("{} {}", counted(number, noun), if number == 1 { singular } else { plural })
+}
+
 /// A duration in its largest unit, as in `40 ms`, `3.2 s`, `5 min`, `2.5 h` or `12 days`.
 pub fn duration(ms: u64) -> String {
     let seconds = ms as f64 / 1e3;

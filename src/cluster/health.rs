@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::id::NodeId;
+use crate::base::text::{counted, counted_with_verb};
 use crate::cluster::slot_set::SlotSet;
 use crate::cluster::slot_table::{Member, SlotTable};
 
@@ -77,11 +78,10 @@ pub fn assess(seen: &Observations<'_>) -> Health {
     };
     let working = seen.voters.iter().filter(can_vote).count();
     let quorum = seen.voters.len() / 2 + 1;
-    let health =
-        outage(seen, working).or_else(|| weakness(seen)).unwrap_or_else(|| match seen.table.members.len() {
-            1 => Health::new(Verdict::Ok, "1 node serves all slots", ""),
-            nodes => Health::new(Verdict::Ok, format!("{nodes} nodes serve all slots"), ""),
-        });
+    let health = outage(seen, working).or_else(|| weakness(seen)).unwrap_or_else(|| {
+        let nodes = counted_with_verb(seen.table.members.len() as u64, "node", "serves", "serve");
+        Health::new(Verdict::Ok, format!("{nodes} all slots"), "")
+    });
     let staying = seen
         .voters
         .iter()
@@ -167,9 +167,9 @@ fn weakness(seen: &Observations<'_>) -> Option<Health> {
 /// The begin of a sentence on these slots, as in `5 slots and database 1 are`.
 fn with_verb(slots: &SlotSet, singular: &str, plural: &str) -> String {
     let hash_slots = slots.hash_part().len();
-    let mut subjects = Vec::from_iter((hash_slots > 0).then(|| format!("{hash_slots} slots")));
+    let mut subjects = Vec::from_iter((hash_slots > 0).then(|| counted(hash_slots as u64, "slot")));
     subjects.extend(slots.database_part().iter().map(|slot| format!("database {}", slot.database())));
-    let verb = if hash_slots == 0 && subjects.len() == 1 { singular } else { plural };
+    let verb = if hash_slots <= 1 && subjects.len() == 1 { singular } else { plural };
     format!("{} {verb}", subjects.join(" and "))
 }
 
@@ -252,7 +252,7 @@ mod tests {
             &assess(&seen(&table, &voters)),
             Verdict::Down,
             0,
-            "16384 slots are not served, because cache-1",
+            "16,384 slots are not served, because cache-1",
         );
     }
 

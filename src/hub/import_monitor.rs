@@ -1,6 +1,7 @@
 //! Detects an import that does not fit into memory: keys arrive by RESTORE while others are evicted. The tool that
 //! sends them sees no error, so the log has a warning.
 
+use crate::base::text::counted;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Minimum time between two warnings.
@@ -33,8 +34,9 @@ impl ImportMonitor {
         }
         self.warned_ms.store(now_ms, Ordering::Relaxed);
         Some(format!(
-            "evicted {evicted} keys while RESTORE adds others: the import exceeds maxmemory. Raise maxmemory, or set \
-             maxmemory-policy to noeviction during the import, so that it fails instead of losing keys"
+            "evicted {} while RESTORE adds others: the import exceeds maxmemory. Raise maxmemory, or set \
+             maxmemory-policy to noeviction during the import, so that it fails instead of losing keys",
+            counted(evicted, "key")
         ))
     }
 }

@@ -9,6 +9,7 @@ use anyhow::Context;
 
 use crate::base::file::{create, sync_directory_of, with_suffix};
 use crate::base::os::{OS, OperatingSystem};
+use crate::base::text::counted;
 use crate::config::types::human_memory;
 use crate::hub::Hub;
 use crate::hub::persistence::SavePace;
@@ -118,8 +119,8 @@ pub fn save(hub: &Hub, path: &Path, options: SaveOptions<'_>) -> anyhow::Result<
     if let Ok(saved) = &result {
         let seconds = ended_ms.saturating_sub(started_ms) as f64 / 1e3;
         tracing::info!(
-            "saved {} keys ({}) in {shown} in {seconds:.2} s",
-            saved.keys,
+            "saved {} ({}) in {shown} in {seconds:.2} s",
+            counted(saved.keys, "key"),
             human_memory(saved.bytes)
         );
     }

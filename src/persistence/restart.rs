@@ -11,6 +11,7 @@ use anyhow::{anyhow, bail};
 use tracing::{error, info, warn};
 
 use crate::base::file::{create, create_directory, open, with_suffix};
+use crate::base::text::counted;
 use crate::cluster::saved_node::SavedNode;
 use crate::cluster::slot_set::SlotSet;
 use crate::config::Config;
@@ -163,8 +164,9 @@ pub fn load(hub: &Arc<Hub>, snapshot: Option<Snapshot>) -> anyhow::Result<Option
         let seconds = hub.clock.wall_ms().saturating_sub(status.started_ms) as f64 / 1e3;
         let evicted = hub.keyspace.removals().evicted;
         info!(
-            "loaded {} keys in {seconds:.2} s; {} had expired, {evicted} were evicted",
-            status.keys, status.expired_keys
+            "loaded {} in {seconds:.2} s; {} had expired, {evicted} were evicted",
+            counted(status.keys, "key"),
+            status.expired_keys
         );
     }
     let outdated = "it is not from a node's shutdown, so its keys may be outdated; `larder import` loads them all the same";

@@ -31,6 +31,7 @@ use tracing::{error, info, warn};
 use crate::base::format::FormatLevels;
 use crate::base::os::{OS, OperatingSystem};
 use crate::base::rules::definition::print_lines;
+use crate::base::text::counted;
 use crate::base::version::LARDER_VERSION;
 use crate::command::acl::sources::LocalUsers;
 use crate::config::environment::UPGRADE_VARIABLE;
@@ -306,6 +307,6 @@ pub fn inherit() -> anyhow::Result<Inherited> {
 pub fn save_in_memory(hub: &Hub, options: SaveOptions<'_>) -> io::Result<File> {
     let file = OS.memory_file("larder-snapshot")?;
     let saved = write_snapshot(hub, &file, options)?;
-    info!("passing {} keys ({}) on to the new program", saved.keys, human_memory(saved.bytes));
+    info!("passing {} ({}) on to the new program", counted(saved.keys, "key"), human_memory(saved.bytes));
     Ok(file)
 }

@@ -27,6 +27,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::spawn_local;
 use tracing::{info, warn};
 
+use crate::base::text::counted;
 use crate::command::core::subscriptions::Subscriptions;
 use crate::hub::clients::Client;
 use crate::hub::pubsub::forward::Scope;
@@ -166,9 +167,9 @@ impl WorkerContext {
             undelivered: self.undelivered.take(),
         };
         info!(
-            "a script holds thread {}; a new thread continues with {} connections",
+            "a script holds thread {}; a new thread continues with {}",
             self.index,
-            inherited.connections.len()
+            counted(inherited.connections.len() as u64, "connection")
         );
         let config = WorkerConfig {
             index: self.index,

@@ -22,6 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
+use crate::base::text::counted;
 use crate::cluster::forecast::{Shortfall, SlotCounts};
 use crate::cluster::slot_table::{Member, MembershipState};
 use crate::hub::Hub;
@@ -175,7 +176,7 @@ pub async fn drain(hub: &Hub) -> bool {
     }
     let remaining = hub.clients.connected();
     if remaining > 0 {
-        info!("closing {remaining} connections with unsent replies");
+        info!("closing {} with unsent replies", counted(remaining as u64, "connection"));
         hub.clients.signal_all(clients::signal::KILL);
     }
     true

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use larder::app;
 use larder::base::slot::slot_of;
+use larder::base::text::counted;
 use larder::config::Config;
 use larder::config::store::ConfigStore;
 use larder::hub::persistence::Restriction;
@@ -75,7 +76,7 @@ fn a_file_of_redis_is_loaded_at_the_start_and_by_import() {
     let loaded = start_loaded(&["--dir", &dir]);
     let imported = Server::start(&[]);
     let output = larder(imported.address(), &["import", &format!("{dir}/dump.rdb")]).stdout;
-    assert!(output.starts_with(&format!("imported {} keys\n", expected.len())), "{output}");
+    assert!(output.starts_with(&format!("imported {}\n", counted(expected.len() as u64, "key"))), "{output}");
     for (server, log) in [(&loaded, loaded.output()), (&imported, output)] {
         let mut client = server.connect();
         assert_equal(&contents(&mut client, 1), &expected);

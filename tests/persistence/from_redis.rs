@@ -152,7 +152,7 @@ fn all_primaries_of_a_redis_cluster_are_imported() {
     redis.fill((0..3_000).map(|number| (format!("key:{number}"), number.to_string())));
     let unreachable = format!("redis://127.0.0.1:{}", reserve_port());
     let output = larder(server.address(), &["import", &unreachable, &url(redis.address(4)), "--cut-over"]);
-    assert!(output.all().contains("imported 3000 keys"), "{}", output.all());
+    assert!(output.all().contains("imported 3,000 keys"), "{}", output.all());
     server.connect().check("DBSIZE", "3000");
 }
 

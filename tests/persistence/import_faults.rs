@@ -227,7 +227,7 @@ fn a_source_with_the_default_tls_settings_is_followed() {
     import.env("LARDER_TLS_CERT_FILE", &certificate).env("LARDER_TLS_KEY_FILE", &key);
     assert_fails(&tool::run(import.env("LARDER_TLS_CA_CERT_FILE", &other), b""), "tls-ca-cert-file");
     let output = tool::run(import.env("LARDER_TLS_CA_CERT_FILE", &certificate), b"");
-    assert!(output.stdout.contains("all 1 keys are equal"), "{}", output.all());
+    assert!(output.stdout.contains("1 key is equal, and none differs"), "{}", output.all());
 }
 
 #[test]
@@ -314,7 +314,7 @@ fn a_file_with_commands_after_its_snapshot_is_refused() {
     assert_fails(&larder(server.address(), &["import", &path]), "bytes after the end");
     server.connect().check("DBSIZE", "0");
     std::fs::write(&path, snapshot).expect("a file");
-    assert_eq!(larder(server.address(), &["import", &path]).stdout, "imported 1 keys\n");
+    assert_eq!(larder(server.address(), &["import", &path]).stdout, "imported 1 key\n");
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn an_export_has_each_key_of_a_cluster_once_while_slots_migrate() {
     let expected = cluster_contents(&cluster);
     cluster.join();
     let output = larder(cluster.address(0), &["export", &format!("{dir}/dump.rdb")]).all();
-    assert!(output.contains("exported 20000 keys"), "{output}");
+    assert!(output.contains("exported 20,000 keys"), "{output}");
     let Some(redis) = Server::start_redis(&["--dir", &dir]) else { return };
     wait_for_info(&mut redis.connect(), "loading", "0");
     assert_equal(&contents(&mut redis.connect(), 1), &expected);
@@ -117,7 +117,7 @@ fn an_export_finds_the_slots_of_a_node_that_leaves_before_its_turn() {
         cluster.connect(node).check("CONFIG SET save-max-rate 0", "OK");
     }
     let output = export.join().expect("the export ends");
-    assert!(output.contains("exported 20000 keys"), "{output}");
+    assert!(output.contains("exported 20,000 keys"), "{output}");
 }
 
 #[test]

@@ -15,6 +15,7 @@ use crate::support::client::Client;
 use crate::support::cluster::Cluster;
 use crate::support::server::{Server, SetOnDrop, wait_until};
 use crate::support::tool;
+use larder::base::text::counted;
 
 #[test]
 fn an_upgrade_keeps_process_keys_and_port_without_a_disk() {
@@ -33,7 +34,10 @@ fn an_upgrade_keeps_process_keys_and_port_without_a_disk() {
         let _end = SetOnDrop(&is_over);
         let output = larder(address, &["upgrade"]).all();
         assert!(
-            output.contains(&format!("upgraded to larder 1.0.0 with {} keys", expected.len())),
+            output.contains(&format!(
+                "upgraded to larder 1.0.0 with {}",
+                counted(expected.len() as u64, "key")
+            )),
             "{output}"
         );
     });
@@ -106,7 +110,7 @@ fn an_upgrade_without_free_memory_needs_the_disk() {
     assert!(refused.contains("no upgrade: the snapshot needs up to"), "{refused}");
     assert!(refused.contains("free some memory, or restart the server with --dir"), "{refused}");
     let done = upgrade(&["--dir", &dir]);
-    assert!(done.contains("so it goes through the disk") && done.contains("with 10000 keys"), "{done}");
+    assert!(done.contains("so it goes through the disk") && done.contains("with 10,000 keys"), "{done}");
     assert!(fs::exists(format!("{dir}/dump.rdb")).is_ok_and(|exists| exists));
 }
 

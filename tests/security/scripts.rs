@@ -292,7 +292,7 @@ fn stuck_server(lines: &[&str]) -> (Server, Client) {
 fn a_shutdown_saves_without_a_worker_that_is_stuck() {
     let (mut server, _client) = stuck_server(&["DEBUG SLEEP 3600"]);
     assert!(server.terminate().success(), "{}", server.output());
-    assert!(server.output().contains("saved 1 keys"), "{}", server.output());
+    assert!(server.output().contains("saved 1 key ("), "{}", server.output());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! CONFIG GET.
 
 use crate::base::slot::SLOT_COUNT;
+use crate::base::text::counted_with_verb;
 use crate::cli::cluster::databases::{self, DatabaseReport};
 use crate::cli::health::{HealthReport, MemberHealth};
 use crate::client::connection::{Fields, ServerConnection, text_of};
@@ -126,6 +127,11 @@ impl ClusterReport {
         self.info.get(name).map_or("", String::as_str)
     }
 
+    /// A count in the contacted node's CLUSTER INFO; 0 if it is missing.
+    pub fn number(&self, name: &str) -> u64 {
+        self.field(name).parse().unwrap_or(0)
+    }
+
     /// All migrations in progress.
     pub fn migrations(&self) -> impl Iterator<Item = &MigrationReport> {
         self.nodes
@@ -193,7 +199,8 @@ impl ClusterReport {
             let node_report = match node_report {
                 _ if node.is_absent && node.slots == 0 => continue,
                 _ if node.is_absent => {
-                    return Some(format!("{} is down, and {} slots wait for it", node.address, node.slots));
+                    let waiting = counted_with_verb(node.slots as u64, "slot", "waits", "wait");
+                    return Some(format!("{} is down, and {waiting} for it", node.address));
                 }
                 Err(why) => return Some(format!("{}: {why:#}", node.address)),
                 Ok(node_report) => node_report,
@@ -210,17 +217,22 @@ impl ClusterReport {
                 return Some(format!("{} has a different version of the slot table", node.address));
             }
         }
-        let migrations = self.field("cluster_migrations_active");
-        let misplaced = self.field("cluster_slots_misplaced");
-        if migrations != "0" || misplaced != "0" {
-            return Some(format!("{misplaced} slots are misplaced, {migrations} migrations are in progress"));
+        let migrations = self.number("cluster_migrations_active");
+        let misplaced = self.number("cluster_slots_misplaced");
+        if migrations > 0 || misplaced > 0 {
+            return Some(format!(
+                "{} misplaced, {} in progress",
+                counted_with_verb(misplaced, "slot", "is", "are"),
+                counted_with_verb(migrations, "migration", "is", "are")
+            ));
         }
         if self.field("cluster_placement_pending") == "1" {
             return Some("the members have changed, and the slots have not been placed again".to_owned());
         }
-        let lacking = self.field("cluster_slots_under_replicated");
-        if !matches!(lacking, "" | "0") {
-            return Some(format!("{lacking} slots have too few replicas in sync"));
+        let lacking = self.number("cluster_slots_under_replicated");
+        if lacking > 0 {
+            let slots = counted_with_verb(lacking, "slot", "has", "have");
+            return Some(format!("{slots} too few replicas in sync"));
         }
         let is_absent = |id: &str| !self.nodes.iter().any(|(node, _)| node.id == id && !node.is_absent);
         if let Some(waiting) = databases::with_sizes(self).iter().find(|database| is_absent(&database.node)) {

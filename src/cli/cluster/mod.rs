@@ -14,6 +14,7 @@ mod render;
 
 use crate::base::clock::Clock;
 use crate::base::limits::{CLUSTER_NODES_MAX, DATABASES_MAX, REPLICAS_MAX};
+use crate::base::text::{counted, counted_with_verb};
 use crate::cli::args::ServerFlags;
 use crate::cli::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
 use crate::cli::health::{HealthReport, Output};
@@ -236,9 +237,9 @@ impl ClusterCommand {
     }
 
     fn set_replicas(&self, count: u64) -> anyhow::Result<String> {
-        let count = count.to_string();
-        ServerConnection::open(&self.node()?)?.call(&["CLUSTER", "SET-REPLICAS", &count])?;
-        Ok(format!("each slot will have {count} replicas; `larder cluster status` shows the progress\n"))
+        ServerConnection::open(&self.node()?)?.call(&["CLUSTER", "SET-REPLICAS", &count.to_string()])?;
+        let replicas = counted(count, "replica");
+        Ok(format!("each slot will have {replicas}; `larder cluster status` shows the progress\n"))
     }
 
     fn wait(&self, size: usize, limit: Duration) -> anyhow::Result<String> {
@@ -247,7 +248,11 @@ impl ClusterCommand {
             let why = match self.node().and_then(|node| ClusterReport::collect(&node)) {
                 Ok(report) => match report.first_problem(size) {
                     Some(problem) => problem,
-                    None => return Ok(format!("{} nodes serve all slots\n", report.present_nodes())),
+                    None => {
+                        let nodes =
+                            counted_with_verb(report.present_nodes() as u64, "node", "serves", "serve");
+                        return Ok(format!("{nodes} all slots\n"));
+                    }
                 },
                 // The node may not listen yet.
                 Err(error) => format!("{error:#}"),

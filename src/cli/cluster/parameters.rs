@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 
+use crate::base::text::counted;
 use crate::cli::cluster::collect::{ClusterReport, at_each_node, parse_nodes};
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
@@ -56,5 +57,5 @@ pub fn set(target: &ServerTarget, pairs: &[String]) -> anyhow::Result<String> {
     if !failures.is_empty() {
         bail!("changed at {} of {count} nodes, but not at {}", count - failures.len(), failures.join(", "));
     }
-    Ok(format!("changed at {count} nodes\n"))
+    Ok(format!("changed at {}\n", counted(count as u64, "node")))
 }

@@ -2,6 +2,7 @@
 
 use crate::base::clock::Clock;
 use crate::base::slot::SLOT_COUNT;
+use crate::base::text::{counted, counted_with_verb};
 use crate::cli::cluster::collect::{ClusterReport, MigrationReport, NodeEntry, NodeReport, node_state};
 use crate::cli::cluster::databases::{self, DatabaseReport};
 use crate::cli::cluster::parameters::{self, Difference};
@@ -39,17 +40,18 @@ pub fn text(report: &ClusterReport) -> String {
     line(
         "slots",
         format!(
-            "{} of {SLOT_COUNT} assigned, {} misplaced, {} migrations in progress{}",
+            "{} of {SLOT_COUNT} assigned, {} misplaced, {} in progress{}",
             field("cluster_slots_assigned"),
             field("cluster_slots_misplaced"),
-            field("cluster_migrations_active"),
+            counted(report.number("cluster_migrations_active"), "migration"),
             left
         ),
     );
     if report.has_replicas() {
         let wanted = field("cluster_replicas");
-        let lacking = field("cluster_slots_under_replicated");
-        line("replicas", format!("{wanted} of each slot, {lacking} slots have fewer in sync"));
+        let lacking =
+            counted_with_verb(report.number("cluster_slots_under_replicated"), "slot", "has", "have");
+        line("replicas", format!("{wanted} of each slot, {lacking} fewer in sync"));
     }
     for (member, progress) in report.restarting() {
         line("restart", format!("{} is {progress}", member.label()));

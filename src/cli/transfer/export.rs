@@ -20,6 +20,7 @@ use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::slot::slot_in;
+use crate::base::text::counted;
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
 use crate::cluster::slot_set::SlotSet;
@@ -125,7 +126,7 @@ fn write_file(
         match wanted.without(&export.slots).len() {
             0 => break,
             count if round == ROUNDS_MAX => {
-                bail!("no node serves {count} slots; see `larder cluster status`");
+                bail!("no node serves {}; see `larder cluster status`", counted(count as u64, "slot"));
             }
             _ => thread::sleep(ROUND_PAUSE),
         }
@@ -137,8 +138,8 @@ fn write_file(
     );
     let (file, bytes) = export.writer.finish(&mut export.records).with_context(unwritable)?;
     file.commit().with_context(unwritable)?;
-    let keys = export.records.keys;
-    Ok(format!("exported {keys} keys ({}) to {path}, for {}\n", human_memory(bytes), version.readers()))
+    let keys = counted(export.records.keys, "key");
+    Ok(format!("exported {keys} ({}) to {path}, for {}\n", human_memory(bytes), version.readers()))
 }
 
 impl Export<'_> {
@@ -165,7 +166,7 @@ impl Export<'_> {
                 written.context("cannot write the file")?;
             }
             if timer.has_elapsed(clock.wall_ms()) {
-                (self.report)(&format!("{}: {} keys so far", node.endpoint, self.records.keys));
+                (self.report)(&format!("{}: {} so far", node.endpoint, counted(self.records.keys, "key")));
             }
             Ok(())
         });

@@ -16,6 +16,7 @@ use super::source::Source;
 use super::verify::{self, Compared};
 use super::{LiveImport, ProgressTimer, Report};
 use crate::base::clock::Clock;
+use crate::base::text::{counted, counted_with_verb};
 use crate::cli::health::Output;
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
@@ -86,11 +87,11 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
     while let Some(batch) = reader.next_batch().with_context(unreadable)? {
         keys += copier.copy_batch(&batch)?;
         if timer.has_elapsed(clock.wall_ms()) {
-            report(&format!("{} %: {keys} keys", reader.position() * 100 / total_bytes));
+            report(&format!("{} %: {}", reader.position() * 100 / total_bytes, counted(keys, "key")));
         }
     }
     copier.check_evictions()?;
-    Ok(output(&format!("imported {keys} keys"), copier.skipped(), ""))
+    Ok(output(&format!("imported {}", counted(keys, "key")), copier.skipped(), ""))
 }
 
 /// The copier of a source whose stream has ended; `None` if it was cancelled.
@@ -226,9 +227,13 @@ impl LiveImport {
                 let (keys, commands) = totals(sources);
                 let lag = lag_bytes.map_or("unknown".to_owned(), human_memory);
                 report(&match is_streaming {
-                    true => format!("{keys} keys and {commands} commands copied; lag {lag}"),
+                    true => format!(
+                        "{} and {} copied; lag {lag}",
+                        counted(keys, "key"),
+                        counted(commands, "command")
+                    ),
                     false if keys == 0 => "waiting for the source's snapshot".to_owned(),
-                    false => format!("{keys} keys copied"),
+                    false => format!("{} copied", counted(keys, "key")),
                 });
             }
             // With an unknown lag, the cut-over only takes longer.
@@ -248,10 +253,11 @@ impl LiveImport {
     fn summary(&self, sources: &[Source], compared: &[Compared], skipped: &SkippedKeys) -> Output {
         let (keys, commands) = totals(sources);
         let equal: u64 = compared.iter().map(|own| own.equal_keys).sum();
+        let are_equal = counted_with_verb(equal, "key", "is", "are") + " equal";
         let check = match compared.iter().map(|own| own.remaining_keys).sum::<u64>() {
-            0 => format!("all {equal} keys are equal"),
+            0 => format!("{are_equal}, and none differs"),
             remaining => format!(
-                "{equal} keys are equal, about {} % of all; --compare gives more time for the others",
+                "{are_equal}, about {} % of all; --compare gives more time for the others",
                 equal * 100 / (equal + remaining)
             ),
         };
@@ -261,7 +267,8 @@ impl LiveImport {
                 "The source accepts writes again in {seconds} s: switch the clients to the target now."
             ),
         };
-        output(&format!("imported {keys} keys and {commands} commands; {check}"), skipped, &(next + "\n"))
+        let copied = format!("{} and {}", counted(keys, "key"), counted(commands, "command"));
+        output(&format!("imported {copied}; {check}"), skipped, &(next + "\n"))
     }
 }
 

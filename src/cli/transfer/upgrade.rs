@@ -7,6 +7,7 @@ use anyhow::bail;
 
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
+use crate::base::text::counted;
 use crate::client::connection::{Fields, ServerConnection};
 use crate::client::endpoint::ServerTarget;
 
@@ -48,8 +49,8 @@ pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<S
             }
         } else if field(&fields, "run_id") != old_id {
             let version = field(&fields, "larder_version");
-            let keys = field(&fields, "rdb_last_load_keys_loaded");
-            return Ok(format!("upgraded to larder {version} with {keys} keys\n"));
+            let keys = counted(field(&fields, "rdb_last_load_keys_loaded").parse().unwrap_or(0), "key");
+            return Ok(format!("upgraded to larder {version} with {keys}\n"));
         }
     }
 }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::base::rng::Rng;
+use crate::base::text::counted;
 use crate::cluster::bootstrap::{
     self, Bootstrap, BootstrapAction, BootstrapMessage, BootstrapView, DISCOVERY_MS,
     MISSING_NODES_TIMEOUT_MS, RETRY_MS, SenderIdentity, find_cluster,
@@ -189,9 +190,9 @@ async fn create_cluster(
     let node = &context.node;
     let cluster = ClusterId::random(&mut Rng::from_entropy());
     tracing::info!(
-        "creating the cluster {cluster} with {} nodes, {} of them voters",
-        members.len(),
-        voters.len()
+        "creating the cluster {cluster} with {} and {}",
+        counted(members.len() as u64, "node"),
+        counted(voters.len() as u64, "voter")
     );
     loop {
         let view = node.gossip().view().borrow().clone();

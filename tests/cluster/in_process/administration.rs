@@ -60,7 +60,7 @@ fn status_shows_every_node_and_every_migration() {
         assert!(shown.contains(&node.address.to_string()), "{shown}");
     }
     for part in
-        ["version 3, generation 0", "3 of 3 have this slot table", "term 3", "1 migrations in progress"]
+        ["version 3, generation 0", "3 of 3 have this slot table", "term 3", "1 migration in progress"]
     {
         assert!(shown.contains(part), "{part} not in\n{shown}");
     }
