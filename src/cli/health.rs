@@ -1,12 +1,14 @@
 //! The verdict of a server on itself or on its cluster, with which `larder status` and `larder cluster status` begin. The
 //! first takes it from the overview, the second from `INFO health`.
 
-use anyhow::Context;
+use anyhow::bail;
 
 use crate::base::clock::Clock;
-use crate::base::text::{duration, time_of_day};
+use crate::base::text::{counted, duration, time_of_day};
 use crate::cli::json::JsonObject;
+use crate::cli::target::{require_larder, with_address};
 use crate::client::connection::{Fields, ServerConnection};
+use crate::client::endpoint::ServerTarget;
 use crate::cluster::health::{Health, Verdict};
 
 /// Digits of a node id in reports.
@@ -73,9 +75,14 @@ pub struct HealthReport {
 }
 
 impl HealthReport {
-    /// Asks a server at any of its ports.
-    pub fn query(connection: &mut ServerConnection) -> anyhow::Result<Self> {
-        Self::parse(&connection.call_fields(&["INFO", "health"])?).context("the server reports no health")
+    /// Asks a server at any of its ports, over a connection to `target`.
+    pub fn query(connection: &mut ServerConnection, target: &ServerTarget) -> anyhow::Result<Self> {
+        let Some(mut report) = Self::parse(&connection.call_fields(&["INFO", "health"])?) else {
+            require_larder(target)?;
+            bail!("the server reports no health");
+        };
+        report.health.next_step = with_address(&report.health.next_step, &target.endpoint);
+        Ok(report)
     }
 
     fn parse(fields: &Fields) -> Option<Self> {
@@ -106,8 +113,8 @@ impl HealthReport {
             text += &line("next", next_step);
         }
         if !self.members.is_empty() {
-            let failures = if *survivable_failures == 1 { "failure" } else { "failures" };
-            text += &line("survives", &format!("{survivable_failures} more {failures} of a node"));
+            let failures = counted(*survivable_failures as u64, "more failure");
+            text += &line("survives", &format!("{failures} of a node"));
         }
         for member in &self.members {
             if let Some(downtime) = member.downtime(now_ms) {

@@ -1,4 +1,5 @@
-//! The server of a subcommand: that of its flags, or else that of the configuration.
+//! The server of a subcommand: that of its flags, or else that of the configuration. Also the check that it is a
+//! Larder, and its address in the commands that a subcommand suggests.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use anyhow::bail;
 use crate::cli::args::{ProbeArgs, STEP_SECONDS, ServerFlags};
 use crate::cli::probe::{Health, Probe};
 use crate::cli::startup::Sources;
+use crate::client::connection::ServerConnection;
 use crate::client::endpoint::{Endpoint, ServerTarget};
 use crate::config::Config;
 use crate::config::environment::Environment;
@@ -77,6 +79,43 @@ impl Defaults {
         };
         Ok((target, config))
     }
+}
+
+/// The server is a Redis or a Valkey, which have the same default port.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is not a Larder server; name one with --host and --port")]
+pub struct NotLarder(Endpoint);
+
+/// Fails with [`NotLarder`] if INFO shows another program. A server that refuses INFO passes.
+pub fn require_larder(target: &ServerTarget) -> anyhow::Result<()> {
+    let info = ServerConnection::open(target)?.call_fields(&["INFO", "server"]);
+    if info.is_ok_and(|fields| !fields.contains_key("larder_version")) {
+        bail!(NotLarder(target.endpoint.clone()));
+    }
+    Ok(())
+}
+
+/// The flags with which a subcommand reaches this endpoint.
+pub fn address_flags(endpoint: &Endpoint) -> String {
+    match endpoint {
+        Endpoint::Tcp(host, port) => format!("-h {host} -p {port}"),
+        Endpoint::Tls(host, port, _) | Endpoint::NodeTls(host, port, _) => {
+            format!("-h {host} -p {port} --tls --cacert FILE")
+        }
+        Endpoint::Unix(path) => format!("-s {}", path.display()),
+    }
+}
+
+/// Adds the address to each `larder cluster` command that a text has in backticks. Without it, the command would reach
+/// the server at the default port, which may be another one.
+pub fn with_address(text: &str, endpoint: &Endpoint) -> String {
+    let mut parts: Vec<String> = text.split('`').map(str::to_owned).collect();
+    for command in parts.iter_mut().skip(1).step_by(2) {
+        if command.starts_with("larder cluster ") {
+            *command += &format!(" {}", address_flags(endpoint));
+        }
+    }
+    parts.join("`")
 }
 
 /// The certificates for `--tls`: those of the flags, or else those of the configuration.

@@ -217,7 +217,8 @@ fn advise_suggests_rules_that_the_server_accepts() {
     let mut commands: Vec<String> = advice(&server).rules.into_iter().map(|rule| rule.command).collect();
     commands.sort();
     assert_eq!(commands, ["PREFIX SET \"hot:\" GUARD yes", "PREFIX SET \"page:\" TTL 86400"]);
-    assert!(advise(&server, &[]).contains("\n  larder cli PREFIX SET \"hot:\" GUARD yes\n"));
+    let line = format!("\n  larder cli -h 127.0.0.1 -p {} PREFIX SET \"hot:\" GUARD yes\n", server.port());
+    assert!(advise(&server, &[]).contains(&line));
     for command in commands {
         assert!(!client.line(&command).is_error(), "{command}");
     }

@@ -7,6 +7,7 @@ mod config;
 mod connections;
 mod console;
 mod events;
+mod first_steps;
 mod like_redis;
 mod memory_limit;
 mod metrics;

@@ -96,7 +96,7 @@ impl ClusterReport {
         let mut connection = ServerConnection::open(target)?;
         let info = cluster_info(&mut connection)?;
         let seen = parse_nodes(&connection.call_text(&["CLUSTER", "NODES"])?);
-        let health = HealthReport::query(&mut connection)?;
+        let health = HealthReport::query(&mut connection, target)?;
         let answers = at_each_node(target, &seen, query);
         Ok(Self { info, nodes: seen.into_iter().zip(answers).collect(), health })
     }

@@ -18,6 +18,7 @@ use crate::base::text::{counted, counted_with_verb};
 use crate::cli::args::ServerFlags;
 use crate::cli::cluster::collect::{ClusterReport, NodeEntry, SHORT_TIMEOUT, target_at};
 use crate::cli::health::{HealthReport, Output};
+use crate::cli::target::{NotLarder, with_address};
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use anyhow::{Context, anyhow, bail};
@@ -147,7 +148,7 @@ impl ClusterCommand {
             if text.contains("cluster support disabled") {
                 anyhow!("{text}; `larder status` shows a single server, and `larder cluster demo` starts a cluster")
             } else {
-                error
+                anyhow!(with_address(&text, &self.target.endpoint))
             }
         })
     }
@@ -168,14 +169,17 @@ impl ClusterCommand {
                 self.wait(*size as usize, Duration::from_secs(*timeout))
             }
         };
-        Ok(Output { text: text?, exit_code: 0 })
+        Ok(Output { text: with_address(&text?, &self.target.endpoint), exit_code: 0 })
     }
 
     /// The client port of the contacted node.
     fn node(&self) -> anyhow::Result<ServerTarget> {
-        // A user who may not run INFO can still administer the cluster through a client port.
-        let health = HealthReport::query(&mut ServerConnection::open(&self.target)?).unwrap_or_default();
-        self.client_port(&health)
+        match HealthReport::query(&mut ServerConnection::open(&self.target)?, &self.target) {
+            Ok(health) => self.client_port(&health),
+            Err(error) if error.is::<NotLarder>() => Err(error),
+            // A user who may not run INFO can still administer the cluster through a client port.
+            Err(_) => Ok(self.target.clone()),
+        }
     }
 
     fn client_port(&self, health: &HealthReport) -> anyhow::Result<ServerTarget> {
@@ -191,7 +195,7 @@ impl ClusterCommand {
     }
 
     fn status(&self, json: bool) -> anyhow::Result<Output> {
-        let health = HealthReport::query(&mut ServerConnection::open(&self.target)?)?;
+        let health = HealthReport::query(&mut ServerConnection::open(&self.target)?, &self.target)?;
         let node = match self.client_port(&health) {
             Ok(node) => node,
             Err(_) if json => return Ok(health.output(health.render(true))),
@@ -254,6 +258,7 @@ impl ClusterCommand {
                         return Ok(format!("{nodes} all slots\n"));
                     }
                 },
+                Err(error) if error.is::<NotLarder>() => return Err(error),
                 // The node may not listen yet.
                 Err(error) => format!("{error:#}"),
             };

@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
 use crate::cli::console::render::{self, Style};
+use crate::cli::target::address_flags;
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use crate::resp::reply_framing::split_elements;
@@ -162,7 +163,10 @@ impl Session {
                 return Ok(reply);
             }
         }
-        bail!("the nodes have redirected the command {REDIRECTS_MAX} times; see `larder cluster status`")
+        let address = address_flags(&self.options.target.endpoint);
+        bail!(
+            "the nodes have redirected the command {REDIRECTS_MAX} times; see `larder cluster status {address}`"
+        )
     }
 
     /// Connects to the node that a reply names. Returns whether the reply is such a redirect.

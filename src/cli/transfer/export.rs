@@ -21,6 +21,7 @@ use crate::base::clock::Clock;
 use crate::base::rng::Rng;
 use crate::base::slot::slot_in;
 use crate::base::text::counted;
+use crate::cli::target::{address_flags, require_larder};
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
 use crate::cluster::slot_set::SlotSet;
@@ -75,6 +76,7 @@ struct Export<'a> {
 }
 
 pub(super) fn run(server: &ServerTarget, args: &ExportArgs, report: Report<'_>) -> anyhow::Result<String> {
+    require_larder(server)?;
     write_file(server, args, RdbVersion::Redis70, report).or_else(|error| {
         let needs: NeedsVersion = error.downcast()?;
         report(&needs.to_string());
@@ -126,7 +128,11 @@ fn write_file(
         match wanted.without(&export.slots).len() {
             0 => break,
             count if round == ROUNDS_MAX => {
-                bail!("no node serves {}; see `larder cluster status`", counted(count as u64, "slot"));
+                let slots = counted(count as u64, "slot");
+                bail!(
+                    "no node serves {slots}; see `larder cluster status {}`",
+                    address_flags(&server.endpoint)
+                );
             }
             _ => thread::sleep(ROUND_PAUSE),
         }

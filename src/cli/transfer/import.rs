@@ -18,6 +18,7 @@ use super::{LiveImport, ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::base::text::{counted, counted_with_verb};
 use crate::cli::health::Output;
+use crate::cli::target::require_larder;
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use crate::client::topology::Topology;
@@ -51,10 +52,8 @@ fn output(first_line: &str, skipped: &SkippedKeys, next: &str) -> Output {
 /// its own source would overwrite new values with old ones.
 fn check_target(server: &ServerTarget, sources: &[Source]) -> anyhow::Result<()> {
     for primary in Topology::discover(std::slice::from_ref(server))?.primaries {
+        require_larder(&primary)?;
         let info = ServerConnection::open(&primary)?.call_fields(&["INFO", "server"])?;
-        if !info.contains_key("larder_version") {
-            bail!("{} is not a Larder server; name the target with --host and --port", primary.endpoint);
-        }
         if sources.iter().any(|source| source.run_id.as_ref() == info.get("run_id")) {
             bail!("{} is also the source; name the target with --host and --port", primary.endpoint);
         }
@@ -79,6 +78,7 @@ pub(super) fn from_file(path: &Path, server: &ServerTarget, report: Report<'_>) 
             path.display()
         );
     }
+    require_larder(server)?;
     let mut reader = open()?;
     let clock = Clock::system();
     let mut copier = Copier::new(NetworkTarget::open(server, false)?, None, true);

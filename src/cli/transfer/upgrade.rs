@@ -8,6 +8,7 @@ use anyhow::bail;
 use super::{ProgressTimer, Report};
 use crate::base::clock::Clock;
 use crate::base::text::counted;
+use crate::cli::target::require_larder;
 use crate::client::connection::{Fields, ServerConnection};
 use crate::client::endpoint::ServerTarget;
 
@@ -20,6 +21,7 @@ const CLOSED_MAX_MS: u64 = 60_000;
 pub(super) fn run(server: &ServerTarget, report: Report<'_>) -> anyhow::Result<String> {
     let info = |link: &mut ServerConnection| link.call_fields(&["INFO", "server", "persistence"]);
     let field = |fields: &Fields, name: &str| fields.get(name).cloned().unwrap_or_default();
+    require_larder(server)?;
     let mut link = ServerConnection::open(server)?;
     let clock = Clock::system();
     let old_id = field(&info(&mut link)?, "run_id");

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use crate::base::text::size;
+use crate::cli::target::address_flags;
 use crate::cli::watch::fetch;
-use crate::client::connection::ServerConnection;
-use crate::client::endpoint::ServerTarget;
+use crate::client::endpoint::{Endpoint, ServerTarget};
 use crate::hub::overview::model::{Advice, CurvePoint};
 
 /// The note below suggested rules.
@@ -16,11 +16,11 @@ const BAR_COLUMNS: usize = 40;
 
 /// Returns the text to print. The error is one line for the user.
 pub fn run(target: &ServerTarget, json: bool) -> anyhow::Result<String> {
-    let advice = fetch(&mut ServerConnection::open(target)?)?.advice;
-    Ok(if json { serde_json::to_string(&advice)? + "\n" } else { render(&advice) })
+    let advice = fetch(target)?.advice;
+    Ok(if json { serde_json::to_string(&advice)? + "\n" } else { render(&advice, &target.endpoint) })
 }
 
-fn render(advice: &Advice) -> String {
+fn render(advice: &Advice, endpoint: &Endpoint) -> String {
     let mut text = advice.sentences.join("\n") + "\n";
     if let Some(present) = advice.curve.iter().find(|point| point.factor >= 1.0) {
         text.push('\n');
@@ -32,7 +32,8 @@ fn render(advice: &Advice) -> String {
         let _ = writeln!(text, "\n{}", advice.waits.join("\n"));
     }
     for rule in &advice.rules {
-        let _ = writeln!(text, "\n{}\n  larder cli {}", rule.reason, rule.command);
+        let _ =
+            writeln!(text, "\n{}\n  larder cli {} {}", rule.reason, address_flags(endpoint), rule.command);
     }
     if !advice.rules.is_empty() {
         let _ = writeln!(text, "\n{RULES_NOTE}");

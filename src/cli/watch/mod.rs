@@ -12,14 +12,14 @@ pub mod top;
 
 use anyhow::Context;
 
+use crate::cli::target::{require_larder, with_address};
 use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use crate::hub::overview::model::Overview;
 
 /// Asks a server for the overview, at any of its client ports. The error is one line for the user.
-pub fn fetch(connection: &mut ServerConnection) -> anyhow::Result<Overview> {
-    let json = connection.call_text(&["OVERVIEW"])?;
-    serde_json::from_str(&json).context("cannot read the overview; use the same release as the server")
+pub fn fetch(target: &ServerTarget) -> anyhow::Result<Overview> {
+    ask(target, &mut None)
 }
 
 /// Makes one request. It keeps the connection only after a success, since a late reply would pass for the next one.
@@ -28,7 +28,16 @@ fn ask(target: &ServerTarget, kept: &mut Option<ServerConnection>) -> anyhow::Re
         Some(connection) => connection,
         None => ServerConnection::open(target)?,
     };
-    let overview = fetch(&mut connection)?;
+    let reply = connection.call_text(&["OVERVIEW"]);
+    if reply.as_ref().is_err_and(|error| error.to_string().starts_with("ERR unknown command")) {
+        require_larder(target)?;
+    }
+    let mut overview: Overview = serde_json::from_str(&reply?)
+        .context("cannot read the overview; use the same release as the server")?;
+    overview.next_step = with_address(&overview.next_step, &target.endpoint);
+    for check in &mut overview.checks {
+        check.next_step = with_address(&check.next_step, &target.endpoint);
+    }
     *kept = Some(connection);
     Ok(overview)
 }

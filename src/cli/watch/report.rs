@@ -4,14 +4,13 @@ use crate::base::text::{count, size};
 use crate::cli::health::{HealthReport, MemberHealth, Output, line};
 use crate::cli::table::Table;
 use crate::cli::watch::fetch;
-use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use crate::cluster::health::Health;
 use crate::hub::overview::model::{Check, Load, NodeRow, Overview};
 
 /// Runs `larder status`. The error is one line for the user.
 pub fn status(target: &ServerTarget, json: bool) -> anyhow::Result<Output> {
-    let overview = fetch(&mut ServerConnection::open(target)?)?;
+    let overview = fetch(target)?;
     let report = health(&overview);
     Ok(report.output(if json { report.render(true) } else { summary(&overview) }))
 }

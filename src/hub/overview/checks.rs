@@ -161,7 +161,7 @@ fn check_snapshots(nodes: &[CheckedNode<'_>], now_ms: u64) -> Option<Check> {
     let failing: Vec<&str> = snapshots().filter(|(_, last)| last.has_failed).map(|(name, _)| name).collect();
     if !failing.is_empty() {
         let finding = format!("The last snapshot has failed on {}", list(&failing));
-        let next_step = "Remove the cause that the log names, then run `larder cli BGSAVE` there";
+        let next_step = "Remove the cause that the log names, then run BGSAVE there";
         return Some(failed("Snapshot", finding, next_step.to_owned()));
     }
     let (name, oldest) = snapshots().min_by_key(|(_, last)| last.saved_ms)?;

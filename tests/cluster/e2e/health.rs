@@ -23,6 +23,12 @@ pub fn larder(address: SocketAddr, words: &[&str]) -> Finished {
     tool::run(&mut command, b"")
 }
 
+/// Runs the first command that an output has in backticks, as it stands there.
+fn run_suggestion(finished: &Finished) -> Finished {
+    let suggestion = finished.stdout.split('`').nth(1).expect("a command");
+    tool::run(Command::new(env!("CARGO_BIN_EXE_larder")).args(suggestion.split(' ').skip(1)), b"")
+}
+
 fn page(cluster: &Cluster, number: usize, path: &str) -> String {
     http::get(SocketAddr::new(cluster.address(number).ip(), 9121), path).unwrap_or_default().1
 }
@@ -60,7 +66,8 @@ fn a_failed_node_stays_listed_until_it_is_drained() {
     wait_for_status(&cluster, "down since");
     wait_for_status(&cluster, "degraded");
     for port in ports {
-        let parts = ["\nnext     start the node", "\nsurvives 0 more", "\ndown     third:", "is down since"];
+        let parts =
+            ["\nnext     start the node", "\nsurvives 0 more", "\ndown     third:", "is down since", " -p "];
         for words in [&["cluster", "status"][..], &["status"]] {
             check(&larder(port, words), 2, "health   degraded: 2 of 3 nodes serve; third:", &parts);
             let parts = [
@@ -84,7 +91,9 @@ fn a_failed_node_stays_listed_until_it_is_drained() {
     let too_few = larder(ports[0], &["cluster", "wait", "--size", "3", "--timeout", "1"]);
     assert!(too_few.stderr.contains("2 of 3 nodes"), "{}", too_few.all());
 
-    check(&larder(ports[1], &["cluster", "drain", "third"]), 0, "", &["the cluster forgets it"]);
+    let drained = run_suggestion(&larder(ports[1], &["status"]));
+    check(&drained, 0, "", &["the cluster forgets it"]);
+    assert!(run_suggestion(&drained).stdout.starts_with("health "));
     wait_for_status(&cluster, "health   ok: 2 nodes");
 }
 

@@ -1,6 +1,7 @@
 //! The live page in headless Chromium, served by real nodes.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use larder::server::net::page::asset;
@@ -9,8 +10,8 @@ use crate::health::PORTS;
 use crate::support::browser::{Browser, has_browser};
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
 use crate::support::docker::path;
-use crate::support::server::{Server, has_redis, reserve_port};
-use crate::support::tool;
+use crate::support::server::{Server, reserve_port};
+use crate::support::tool::{self, Finished};
 
 const PAGE_MAX_BYTES: usize = 150_000;
 const NO_PROBLEMS: [&str; 0] = [];
@@ -35,6 +36,12 @@ fn open_server(host: &str, flags: &[&str]) -> (Server, Browser) {
     let port = reserve_port().to_string();
     let server = Server::start(&[&["--metrics-port", &port], flags].concat());
     (server, Browser::open(&format!("http://{host}:{port}/")))
+}
+
+/// Runs commands of the page in a shell that has no program but `larder`.
+fn run_copied(commands: &str) -> Finished {
+    let folder = Path::new(env!("CARGO_BIN_EXE_larder")).parent().expect("a folder");
+    tool::run(Command::new("/bin/sh").args(["-ec", commands]).env("PATH", folder), b"")
 }
 
 /// The selector of a node's row.
@@ -70,6 +77,7 @@ fn the_page_says_that_a_node_was_killed() {
     cluster.kill(2);
     browser.wait_for_text("#verdict.warning", "2 of 3 nodes serve; cache-2");
     browser.wait_for_text("#verdict .next", "larder cluster drain");
+    let drain = browser.text("#verdict .next code");
     browser.wait_for_text(&row("cache-2"), "down for");
     browser.wait_for_text("#events .warning", "cache-2");
     browser.wait("event at its mark", |browser| {
@@ -77,6 +85,8 @@ fn the_page_says_that_a_node_was_killed() {
         browser.text("#moment").contains("cache-2")
     });
     assert_eq!(browser.problems(), NO_PROBLEMS);
+    let address = cluster.address(0);
+    assert_eq!(drain, format!("larder cluster drain cache-2 -h {} -p {}", address.ip(), address.port()));
 
     cluster.kill(0);
     browser.wait_for_text("#verdict.bad", "cache-0 does not answer");
@@ -168,7 +178,7 @@ fn updates_keep_the_selection_and_the_focus() {
 
 #[test]
 fn the_commands_of_an_empty_server_work() {
-    if !has_browser() || !has_redis() {
+    if !has_browser() {
         return;
     }
     let (_server, mut browser) = open_server("127.0.0.1", &[]);
@@ -176,14 +186,14 @@ fn the_commands_of_an_empty_server_work() {
     browser.act(&["click", "#welcome .copy >> nth=0"]);
     browser.wait_for_text(".command:has(.copied)", "SET greeting");
 
-    let finished = tool::run(Command::new("sh").args(["-ec", &browser.text("#welcome code")]), b"");
+    let finished = run_copied(&browser.text("#welcome code"));
     assert!(
         finished.status.success() && finished.stdout.starts_with("OK\nhello\nOK\n"),
         "{}",
         finished.all()
     );
     browser.wait("end of the first steps", |browser| browser.text("#welcome").is_empty());
-    browser.wait_for_text("#prefixes", "key:");
+    browser.wait_for_text("#prefixes", "(no prefix)");
     browser.act(&["click", "text=Last hour"]);
     browser.wait_for_text(".requests .axis", "10 min ago");
     assert_eq!(browser.problems(), NO_PROBLEMS);
@@ -233,5 +243,5 @@ fn the_page_says_that_a_foreign_host_name_gets_no_names() {
     assert_eq!(browser.text("#sign-in, #names"), "");
     // Without HTTPS or localhost, the button has to copy in the older way.
     browser.act(&["click", "#welcome .copy >> nth=0"]);
-    browser.wait_for_text(".command:has(.copied)", "redis-cli -h cache.test");
+    browser.wait_for_text(".command:has(.copied)", "larder cli -h cache.test -p ");
 }

@@ -31,7 +31,6 @@ use clap::Args;
 
 use crate::cli::health::Output;
 use crate::cli::watch::{fetch, report};
-use crate::client::connection::ServerConnection;
 use crate::client::endpoint::ServerTarget;
 use crate::hub::overview::model::Overview;
 
@@ -54,7 +53,7 @@ pub struct TopArgs {
 /// # Errors
 /// One line for the user, if the first request or the terminal fails. Later requests that fail show on the screen.
 pub fn run(target: &ServerTarget, args: TopArgs) -> anyhow::Result<Output> {
-    let overview = fetch(&mut ServerConnection::open(target)?)?;
+    let overview = fetch(target)?;
     let health = report::health(&overview);
     if args.json {
         return Ok(health.output(serde_json::to_string(&overview)? + "\n"));

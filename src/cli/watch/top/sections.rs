@@ -4,6 +4,7 @@ use ratatui::text::Span;
 
 use crate::base::text::{count, counted, duration, size, time_of_day};
 use crate::cli::table::Table;
+use crate::cli::target::address_flags;
 use crate::cli::watch::advise::RULES_NOTE;
 use crate::cli::watch::report::{self, measured};
 use crate::cli::watch::top::charts::{self, latency, percent, rate};
@@ -130,18 +131,12 @@ pub fn welcome(overview: &Overview, endpoint: &Endpoint, width: usize) -> Lines 
         return Lines::new();
     }
     let connect = &overview.connect;
-    let mut command = match endpoint {
-        Endpoint::Tcp(host, port) => format!("larder cli -h {host} -p {port}"),
-        Endpoint::Tls(host, port, _) | Endpoint::NodeTls(host, port, _) => {
-            format!("larder cli -h {host} -p {port} --tls --cacert FILE")
-        }
-        Endpoint::Unix(path) => format!("larder cli -s {}", path.display()),
-    };
+    let mut command = format!("larder cli {}", address_flags(endpoint));
     if overview.is_cluster {
         command += " -c";
     }
     if connect.needs_password {
-        command += " --askpass";
+        command += " -a PASSWORD";
     }
     let ports = [
         (connect.port, if overview.is_cluster { "cluster clients" } else { "any Redis client" }),

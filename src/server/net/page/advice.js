@@ -2,16 +2,17 @@
 
 import { element, renderPanel } from "./dom.js";
 import { percent, size } from "./format.js";
-import { command, heading, withCommands } from "./parts.js";
+import { cliCommand, heading, withCommands } from "./parts.js";
 import { areaLine, placeAt } from "./plot.js";
 
 // The scale spans at least this much hit ratio, so that a flat curve looks flat.
 const SPAN_MIN = 0.1;
 
-export function showAdvice({ advice }) {
-  const sentences = advice.sentences.map((sentence) => element("p", {}, withCommands(sentence)));
+export function showAdvice(overview) {
+  const { advice, connect } = overview;
+  const sentences = advice.sentences.map((sentence) => element("p", {}, withCommands(sentence, connect)));
   const rule = (suggested) =>
-    element("li", {}, element("p", {}, suggested.reason), command(suggested.command));
+    element("li", {}, element("p", {}, suggested.reason), cliCommand(suggested.command, overview));
   renderPanel(
     "advice",
     heading("What memory is worth", "the predicted hit ratio"),

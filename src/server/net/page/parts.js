@@ -19,17 +19,35 @@ export function table(columns, rows, rowAttributes = () => ({})) {
   return element("table", {}, element("thead", {}, element("tr", {}, titles)), element("tbody", {}, body));
 }
 
-export function command(text) {
+function command(text) {
   const button = element("button.copy", { type: "button", "aria-label": `Copy ${text}` });
   return element("span.command", {}, element("code", {}, text), button);
 }
 
-// A line of the server, in which commands stand in backticks.
-export function withCommands(text) {
-  return text.split("`").map((part, position) => (position % 2 === 1 ? command(part) : part));
+// The flags for the node's client port. The host is the one at which the browser has reached the node.
+function addressFlags({ port, tls_port, needs_password }) {
+  const host = location.hostname.replace(/^\[|\]$/g, "");
+  const flags = [
+    !["localhost", "127.0.0.1"].includes(host) && `-h ${host}`,
+    `-p ${port || tls_port}`,
+    port === 0 && "--tls",
+    needs_password && "-a PASSWORD",
+  ];
+  return flags.filter(Boolean).join(" ");
 }
 
-export const nextStep = (text) => text && element("p.next", {}, element("b", {}, "Next"), withCommands(text));
+// The command that sends `words` to the node.
+export const cliCommand = (words, { connect, is_cluster }) =>
+  command(`larder cli ${addressFlags(connect)}${is_cluster ? " -c" : ""} ${words}`);
+
+// A line of the server, in which commands stand in backticks. Those for a cluster get the node's address.
+export function withCommands(text, connect) {
+  const addressed = (part) => (part.startsWith("larder cluster ") ? `${part} ${addressFlags(connect)}` : part);
+  return text.split("`").map((part, position) => (position % 2 === 1 ? command(addressed(part)) : part));
+}
+
+export const nextStep = (text, connect) =>
+  text && element("p.next", {}, element("b", {}, "Next"), withCommands(text, connect));
 
 // Handles a click anywhere on the page.
 export async function copyCommand({ target }) {

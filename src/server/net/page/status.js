@@ -12,11 +12,11 @@ const VERDICTS = {
 const SILENCE = { word: "No answer", tone: "bad" };
 
 export function showVerdict(overview) {
-  const sentence = withCommands(overview.reason);
+  const sentence = withCommands(overview.reason, overview.connect);
   showBanner(
     VERDICTS[overview.health],
     sentence,
-    [nextStep(overview.next_step), notes(overview)],
+    [nextStep(overview.next_step, overview.connect), notes(overview)],
     totals(overview),
   );
   render(byId("source"), element("span.dot"), `live from ${overview.source}`);
@@ -95,7 +95,7 @@ export function showEvents({ events, at_ms }) {
   );
 }
 
-export function showChecks({ checks }) {
+export function showChecks({ checks, connect }) {
   const item = (check) =>
     element(
       "li",
@@ -109,8 +109,8 @@ export function showChecks({ checks }) {
         "div",
         {},
         element("h3", {}, check.subject),
-        quiet(withCommands(check.finding)),
-        nextStep(check.next_step),
+        quiet(withCommands(check.finding, connect)),
+        nextStep(check.next_step, connect),
       ),
     );
   const list = element("ul", {}, checks.map(item));
