@@ -130,8 +130,7 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
     let addresses: Vec<String> = clients.iter().map(SocketAddr::to_string).collect();
     let pages = http.map_or(&[][..], HttpServer::local_addrs);
     let scheme = if hub.config.load().tls_metrics { "https" } else { "http" };
-    let metrics =
-        pages.first().map_or_else(|| "none".to_owned(), |page| format!("{scheme}://{page}/metrics"));
+    let page = pages.first().map_or_else(|| "none".to_owned(), |address| format!("{scheme}://{address}/"));
     let maxmemory = match hub.keyspace.limit_bytes() {
         0 => "none".to_owned(),
         bytes => human_memory(bytes),
@@ -149,7 +148,7 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         addresses = %addresses.join(","),
         gateway_port = Some(config.gateway_port).filter(|port| *port != 0),
         cluster_port = cluster::peer_port(&config, clients).ok().filter(|_| config.is_clustered()),
-        %metrics,
+        %page,
         threads = hub.stats.workers.len(),
         shards = hub.keyspace.shard_map().hash_shards(),
         %maxmemory,
@@ -186,7 +185,7 @@ fn http_port(store: &ConfigStore, config: &Config) -> anyhow::Result<Vec<BoundLi
             return Err(why);
         }
         tracing::warn!(
-            "{why:#}; /metrics, /healthz and /readyz are disabled: set --metrics-port to a free port"
+            "{why:#}; the page, /metrics, /healthz and /readyz are disabled: set --metrics-port to a free port"
         );
         Ok(Vec::new())
     })

@@ -18,13 +18,13 @@ const COMMON: [&str; 13] = [
     "requirepass",
     "maxmemory",
     "maxmemory-policy",
+    "guard",
     "cluster-seeds",
     "cluster-bootstrap-expect",
     "cluster-secret",
     "dir",
     "gateway-port",
     "loglevel",
-    "logfile",
     "metrics-port",
 ];
 

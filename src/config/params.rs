@@ -363,7 +363,7 @@ parameters! {
         logformat: LogFormat = Param::plain("logformat", "text").alias(&["log-format"]);
         /// Log file, opened for appending; empty for the standard output.
         logfile: String = Param::plain("logfile", "");
-        /// HTTP port for Prometheus (`/metrics`) and probes (`/healthz`, `/readyz`); 0 for none.
+        /// HTTP port for the live page (`/`), Prometheus (`/metrics`) and probes (`/healthz`, `/readyz`); 0 for none.
         metrics_port: u16 = Param::integer("metrics-port", 0, 65535, "9121");
         /// Addresses of the HTTP port.
         metrics_bind: Vec<BindAddress> = Param::plain("metrics-bind", "127.0.0.1").many();

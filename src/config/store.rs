@@ -312,6 +312,16 @@ impl ParamChange<'_> {
     }
 }
 
+/// Redis's words for a parameter that CONFIG SET cannot change.
+const IMMUTABLE: &str = "can't set immutable config";
+/// Such parameters whose effect another command changes in a running server.
+const CHANGED_BY_COMMAND: [(&str, &str); 4] = [
+    ("guard", "PREFIX SET \"\" GUARD yes|no"),
+    ("prefix-rule", "PREFIX SET"),
+    ("user", "ACL SETUSER"),
+    ("cluster-replicas", "CLUSTER SET-REPLICAS"),
+];
+
 /// Looks up the names in `pairs`. The first mistake decides the error, as in Redis.
 fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Vec<ParamChange<'a>>, ConfigError> {
     let mut changes: Vec<ParamChange<'a>> = Vec::with_capacity(pairs.len());
@@ -321,7 +331,10 @@ fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Vec<ParamChange<'a>>
             return Err(ConfigError::Unknown(name));
         };
         let why = if !param.mutable {
-            "can't set immutable config"
+            match CHANGED_BY_COMMAND.iter().find(|(name, _)| *name == param.name) {
+                Some((_, command)) => &format!("{IMMUTABLE}; use {command}"),
+                None => IMMUTABLE,
+            }
         } else if changes.iter().any(|known| known.param.name == param.name) {
             "duplicate parameter"
         } else {

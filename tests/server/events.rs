@@ -41,13 +41,13 @@ fn commands_are_events_without_secrets_and_with_names_only_in_the_details() {
     client.check("FLUSHALL", "OK");
     let expected = [
         ("cache-1 started with version ", ""),
-        ("PURGE at cache-1 removed 2 keys in ", "PREFIX page:, by default from 127.0.0.1:"),
-        ("CONFIG SET at cache-1 changed 2 parameters", "masterauth, timeout 300, by default"),
+        ("PURGE at cache-1 removed 2 keys in ", "PREFIX page:, by the user default from 127.0.0.1:"),
+        ("CONFIG SET at cache-1 changed 2 parameters", "masterauth, timeout 300, by the user default"),
         ("PREFIX SET at cache-1 set 1 rule", "page: TTL 5, by"),
         ("PREFIX DEL at cache-1 removed 1 rule", "page:, by"),
         ("ACL SETUSER at cache-1 set 1 user", "ann, by"),
         ("ACL DELUSER at cache-1 removed 1 user", "ann, by"),
-        ("FLUSHALL at cache-1 removed 1 key in ", "by default"),
+        ("FLUSHALL at cache-1 removed 1 key in ", "by the user default"),
     ];
     let events = events_with(&server, EventKind::Flushed);
     assert_eq!(events.len(), expected.len(), "{events:#?}");

@@ -57,3 +57,44 @@ fn the_command_that_top_suggests_connects() {
     let flags = rest.lines().next().expect("a line").replace("PASSWORD", "secret");
     assert_eq!(said(&Vec::from_iter(format!("cli {flags} PING").split(' '))), "PONG\n");
 }
+
+#[test]
+fn the_help_and_the_log_lead_to_guard_and_to_the_page() {
+    let help = said(&["--help"]);
+    assert!(help.contains("--guard") && help.contains("live page"), "{help}");
+    let port = reserve_port().to_string();
+    let server = Server::start(&["--metrics-port", &port]);
+    wait_until("the log has the start", || server.output().contains("ready to serve"));
+    assert!(server.output().contains(&format!("http://127.0.0.1:{port}/ ")), "{}", server.output());
+}
+
+#[test]
+fn config_set_names_the_command_that_changes_an_immutable_parameter() {
+    let server = Server::start(&[]);
+    for (setting, command) in [
+        ("guard yes", "GUARD yes"),
+        ("prefix-rule a", "PREFIX SET"),
+        ("user a", "ACL SETUSER"),
+        ("cluster-replicas 2", "CLUSTER SET-REPLICAS"),
+    ] {
+        let reply = server.connect().line(&format!("CONFIG SET {setting}")).to_string();
+        assert!(reply.contains("immutable config; use ") && reply.contains(command), "{reply}");
+    }
+}
+
+#[test]
+fn a_quiet_server_has_no_hot_key_and_says_how_full_it_is() {
+    let server = Server::start(&["--maxmemory", "256mb"]);
+    let mut client = server.connect();
+    client.cmd(&["SET", "key", &"v".repeat(26 << 20)]);
+    client.check_all("STRLEN other => 0\nEXISTS key => 1\nGET other => nil");
+    let seen = overview_when(&mut client, "the key is seen", |seen| !seen.largest_keys.is_empty());
+    assert_eq!(seen.hot_keys, []);
+    assert!(said(&["top", "-p", &server.port()]).contains("no key is hot"));
+    let advice = || said(&["advise", "-p", &server.port()]);
+    wait_until("the reads are counted", || advice().contains("It has had 3 reads in the last hour."));
+    let text = advice();
+    let percent = text.strip_prefix("The cache is ").and_then(|rest| rest.split_once(" % full: "));
+    assert!(percent.is_some_and(|(number, _)| (10..20).contains(&number.parse().unwrap_or(0))), "{text}");
+    assert!(text.contains(" of 256 MB. More memory would gain nothing now.\n"), "{text}");
+}

@@ -43,7 +43,8 @@ fn the_overview_shows_the_keys_and_the_traffic() {
             client.line("GET user:7:name");
         }
         seen = page_overview(page);
-        seen.total.hits > 0.0 && seen.hot_keys[0].key == "user:7:name" && !seen.clients.is_empty()
+        let is_hot = seen.hot_keys.first().is_some_and(|hot| hot.key == "user:7:name");
+        seen.total.hits > 0.0 && is_hot && !seen.clients.is_empty()
     });
     assert_eq!((seen.health, seen.is_cluster, seen.source.as_str()), (Verdict::Ok, false, "pantry"));
     assert_eq!((seen.total.keys, seen.total.limit_bytes, seen.nodes.len()), (101, 64 << 20, 1));

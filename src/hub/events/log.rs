@@ -149,14 +149,14 @@ impl Hub {
     }
 }
 
-/// A client as in `ann from 10.0.0.7:5120, named web`. For a gateway's link, this is the client of the gateway.
+/// A client as in `the user ann from 10.0.0.7:5120, named web`. For a gateway's link, this is the client of the gateway.
 fn describe(client: &Client) -> String {
     let labels = client.labels();
     let (user, address) = match &labels.caller {
         Some(caller) => (&caller.user, &caller.address),
         None => (&labels.user, &client.peer),
     };
-    let mut text = format!("{} from {}", printable(user.as_bytes()), printable(address.as_bytes()));
+    let mut text = format!("the user {} from {}", printable(user.as_bytes()), printable(address.as_bytes()));
     if labels.caller.is_none() && !labels.name.is_empty() {
         text += &format!(", named {}", printable(labels.name.as_bytes()));
     }

@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::text::{count, size};
+use crate::base::text::{count, counted, size};
 use crate::hub::Hub;
-use crate::hub::overview::model::{Advice, CurvePoint, PrefixRow, SuggestedRule};
+use crate::hub::overview::model::{Advice, CurvePoint, Load, PrefixRow, Series, SuggestedRule};
 use crate::store::curve::forecast::{FACTORS, LIMIT_MIN_BYTES, Obstacle, PRESENT, Prediction};
 
 /// A smaller difference of hit ratios would be shown as 0.0 points.
 const DIFFERENCE_MIN: f64 = 0.0005;
+/// A cache that is less full and evicts nothing has enough memory.
+const ROOMY_PERCENT_MAX: f64 = 90.0;
 /// Most suggested rules.
 const RULES_MAX: usize = 5;
 /// A TTL is suggested for at least this many keys, if nine tenths of them have none.
@@ -61,6 +63,25 @@ pub fn advise<'a>(curves: impl Iterator<Item = &'a NodeCurve>, prefixes: &[Prefi
         sentences.push("The sample is small or young, so these numbers may be off by a few points.".into());
     }
     Advice { curve: curve.into(), sentences, rules, ..Advice::default() }
+}
+
+/// The sentences for an advice without a curve: how full the cache is, and how many reads it has had. `total` and `hour`
+/// are those of all nodes.
+pub fn describe_use(total: &Load, hour: &Series) -> Vec<String> {
+    if total.limit_bytes == 0 {
+        return Vec::new();
+    }
+    let percent = total.used_bytes as f64 / total.limit_bytes as f64 * 100.0;
+    let mut fullness = format!(
+        "The cache is {percent:.0} % full: {} of {}.",
+        size(total.used_bytes),
+        size(total.limit_bytes)
+    );
+    if percent < ROOMY_PERCENT_MAX && hour.evictions.iter().all(|evictions| *evictions == 0) {
+        fullness += " More memory would gain nothing now.";
+    }
+    let reads = hour.hits.iter().chain(&hour.misses).copied().fold(0, u64::saturating_add);
+    vec![fullness, format!("It has had {} in the last hour.", counted(reads, "read"))]
 }
 
 /// The mean of the nodes, by their reads. Nodes with few reads hardly count, so the others need not wait for them.

@@ -23,6 +23,8 @@ const LARGEST_PREFIXES_MAX: usize = 24;
 const MISSED_PREFIXES_MAX: usize = 8;
 /// The hottest keys whose size is measured, since a sample misses most of the few very large keys.
 const MEASURED_HOT_KEYS_MAX: usize = 128;
+/// Requests per second from which a key is listed as hot.
+const HOT_PER_SECOND_MIN: u64 = 10;
 /// A longer name is not remembered among the largest keys.
 const KEY_MAX_BYTES: usize = 1024;
 
@@ -76,7 +78,7 @@ impl KeyExaminer {
             curve: NodeCurve::of(hub),
             ..KeyUsage::default()
         };
-        for hot in hot.iter().take(ROWS_MAX) {
+        for hot in hot.iter().take(ROWS_MAX).filter(|hot| hot.per_second >= HOT_PER_SECOND_MIN) {
             let key = printable(&hot.name);
             usage.hot_keys.push(HotKey { key, db: hot.db, node: node.clone(), per_second: hot.per_second });
         }

@@ -9,7 +9,7 @@ use crate::cluster::health::{Health, Verdict};
 use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::SlotTable;
 use crate::hub::events;
-use crate::hub::overview::advice::advise;
+use crate::hub::overview::advice::{advise, describe_use};
 use crate::hub::overview::checks::{self, CheckedNode};
 use crate::hub::overview::history::{HOUR, RECENT};
 use crate::hub::overview::keys::{ROWS_MAX, main_prefixes};
@@ -97,6 +97,9 @@ impl Reports {
             waits: waits::merge(current.iter().flat_map(|report| &report.waits)),
         };
         waits::add_advice(&mut overview.advice, &overview.waits);
+        if overview.advice.curve.is_empty() {
+            overview.advice.sentences.splice(..0, describe_use(&overview.total, &overview.hour));
+        }
         overview.stop_obstacle = stop_obstacle(&overview, view.table);
         overview
     }

@@ -129,7 +129,11 @@ fn the_flush_of_a_database_names_the_client_of_the_gateway() {
         flushed.map(|event| event.details.clone()).collect()
     };
     let seen = overview_when(&mut cluster.connect(0), "all are listed", |seen| flushes(seen).len() == 6);
-    assert!(flushes(&seen).iter().all(|details| details.contains("by default from")), "{:?}", seen.events);
+    assert!(
+        flushes(&seen).iter().all(|details| details.contains("by the user default from")),
+        "{:?}",
+        seen.events
+    );
 }
 
 #[test]

@@ -101,7 +101,7 @@ pub fn checks(overview: &Overview, width: usize) -> Lines {
 pub fn highlights(overview: &Overview, width: usize) -> Lines {
     let room = width.saturating_sub(LABEL_WIDTH);
     let hot_keys = overview.hot_keys.iter().map(|hot| format!("{} ({}/s)", hot.key, count(hot.per_second)));
-    // Without a curve, the sentence only says why there is none.
+    // Without a curve, the sentences add nothing to the charts.
     let advice = overview.advice.sentences.first().filter(|_| !overview.advice.curve.is_empty());
     let mut lines = labelled("hot keys", &lines::listed(&hot_keys.collect::<Vec<_>>(), room), PLAIN, width);
     lines.extend(gain_and_cost_of_guard(overview, width));
@@ -177,6 +177,9 @@ fn node(overview: &Overview, name: &str) -> String {
 
 /// The most requested keys.
 pub fn hot_keys(overview: &Overview, width: usize) -> Lines {
+    if overview.has_names && overview.hot_keys.is_empty() {
+        return section("Hot keys", paragraph("no key is hot", FAINT, width));
+    }
     let table = Table::new(&overview.hot_keys)
         .left("key", |hot| hot.key.clone())
         .right("db", |hot| database(hot.db))

@@ -36,7 +36,7 @@ export function showNames({ prefixes, waits, hot_keys, largest_keys, slow_comman
   showWaits(waits);
   showList("hot-keys", {
     title: "Hot keys",
-    empty: "No key is requested often.",
+    empty: "No key is hot.",
     columns: [key, ...node, gauge("Requests/s", hot_keys, "per_second", short)],
     rows: hot_keys,
   });
