@@ -1,8 +1,9 @@
 //! `larder cli`, and the same program under the name `redis-cli` beside the real one.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::symlink;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use tempfile::{NamedTempFile, TempDir};
 
@@ -51,6 +52,13 @@ fn run(program: &str, server: &Server, arguments: &[&str], input: &str) -> Finis
     let mut command = Command::new(program);
     command.args((program == LARDER).then_some("cli")).args(["-p", &server.port()]);
     tool::run(command.args(arguments).env_remove("REDISCLI_AUTH"), input.as_bytes())
+}
+
+/// Runs a line of the shell in a terminal of 120 columns.
+fn in_terminal(line: &str) -> Command {
+    let mut command = Command::new("script");
+    command.args(["-qec", &format!("stty cols 120 rows 40; {line}"), "/dev/null"]).env("TERM", "xterm");
+    command
 }
 
 /// A link with the name `redis-cli` in `dir`.
@@ -125,15 +133,73 @@ fn under_its_own_name_an_error_is_the_exit_code() {
 #[test]
 fn the_prompt_shows_the_state_and_survives_a_lost_connection() {
     let server = Server::start(&[]);
-    let shell = format!("{LARDER} cli -p {}", server.port());
-    let mut command = Command::new("script");
-    command.args(["-qec", &shell, "/dev/null"]).env("TERM", "dumb");
+    let mut command = in_terminal(&format!("{LARDER} cli -p {}", server.port()));
+    command.env("TERM", "dumb");
     let typed = "SELECT 2\nMULTI\nSET key 1\nEXEC\nCLIENT KILL SKIPME no TYPE normal\nPING\nINCR key\nQUIT\n";
     let finished = tool::run(&mut command, typed.as_bytes());
     assert!(finished.status.success(), "{}", finished.all());
     for part in ["[2]> ", "[2](TX)> ", "1) OK", "Error: ", "not connected> ", "(integer) 2"] {
         assert!(finished.stdout.contains(part), "no {part:?} in {}", finished.all());
     }
+}
+
+#[test]
+fn help_has_the_syntax_and_needs_no_server() {
+    for (words, expected) in [
+        (&["getlease"][..], "GETLEASE key "),
+        (&["PREFIX"], "\nPREFIX STATS [prefix]\n    Returns "),
+        (&["client", "setname"], "CLIENT SETNAME connection-name\n"),
+        (&["nosuch"], "There is no command 'nosuch'"),
+        (&[], "Tab completes"),
+    ] {
+        let finished = tool::run(Command::new(LARDER).args(["cli", "-s", "/none", "help"]).args(words), b"");
+        assert!(finished.stdout.contains(expected), "{}", finished.all());
+    }
+}
+
+#[test]
+fn tab_completes_commands_subcommands_and_options() {
+    let server = Server::start(&[]);
+    let output = NamedTempFile::new().expect("a file");
+    let mut command = in_terminal(&format!("{LARDER} cli -p {}", server.port()));
+    let mut client =
+        Background::start(command.stdin(Stdio::piped()).stdout(output.reopen().expect("a file")));
+    let mut keyboard = client.0.stdin.take().expect("a pipe");
+    let printed = || fs::read_to_string(&output).expect("the output");
+    // The editor has the terminal only while it shows a prompt.
+    wait_until("the first prompt", || printed().contains("> "));
+    for (typed, reply) in [
+        ("incrbyf\t number 1.5\r", "\"1.5\""),
+        ("SET number 2 KEEPT\t\r", "OK"),
+        ("object enc\t number\r", "\"int\""),
+        ("help getle\t\r", "GETLEASE key "),
+    ] {
+        keyboard.write_all(typed.as_bytes()).expect("the client runs");
+        wait_until(reply, || printed().split_once(reply).is_some_and(|(_, rest)| rest.contains("> ")));
+    }
+}
+
+#[test]
+fn prefix_stats_is_a_table_only_in_a_terminal() {
+    let dir = TempDir::new().expect("a folder");
+    let server = Server::start(&[]);
+    server.connect().check_all("PREFIX SET page: TTL 900 => OK\nGET page:1 => nil\nSET page:1 v => OK");
+    let shown = |program: &str| {
+        let line = format!("{program} -p {} prefix stats", server.port());
+        tool::run(&mut in_terminal(&line), b"").stdout
+    };
+    for protocol in ["-2", "-3"] {
+        let table = shown(&format!("{LARDER} cli {protocol}"));
+        let cells: Vec<Vec<&str>> =
+            table.lines().map(|line| line.split_whitespace().take(5).collect()).collect();
+        let expected = [["prefix", "source", "hits", "misses", "keys"], ["\"page:\"", "rule", "0", "1", "1"]];
+        assert_eq!(cells[..2], expected, "{table}");
+    }
+    for program in [link(&dir), format!("{LARDER} cli --no-raw")] {
+        assert!(shown(&program).contains("1) \"prefix\""), "{program}");
+    }
+    assert!(shown(&format!("{LARDER} cli --raw")).contains("prefix\r\npage:\r\n"));
+    assert!(run(LARDER, &server, &["PREFIX", "STATS"], "").stdout.starts_with("prefix\npage:\n"));
 }
 
 #[test]

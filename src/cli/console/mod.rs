@@ -3,7 +3,11 @@
 //! - `session`: the connection, with its database, its login and its redirects
 //! - `render`: replies as text
 //! - `prompt`: commands from a terminal or from the standard input
+//! - `commands`: the help on a command, and the completion by Tab
+//! - `prefix_table`: PREFIX STATS as a table
 
+mod commands;
+mod prefix_table;
 mod prompt;
 mod render;
 mod session;
@@ -114,6 +118,7 @@ fn parse_seconds(text: &str) -> anyhow::Result<Duration> {
 pub struct Console {
     options: SessionOptions,
     args: ConsoleArgs,
+    manner: Manner,
 }
 
 impl Console {
@@ -138,13 +143,21 @@ impl Console {
             needs_login: manner == Manner::Larder,
             fails_on_error: args.fails_on_error || manner == Manner::Larder,
             style: if is_typed { Style::Typed } else { Style::Raw },
+            prints_tables: is_typed && !args.no_raw && manner == Manner::Larder,
         };
-        Ok(Self { options, args })
+        Ok(Self { options, args, manner })
     }
 
     /// Runs the command, the scan or the prompt. Returns the exit code; the error is one line for the user.
     pub fn run(self) -> anyhow::Result<u8> {
-        let Self { options, args } = self;
+        let Self { options, args, manner } = self;
+        let words = args.words();
+        if manner == Manner::Larder
+            && args.eval.is_none()
+            && words.first().is_some_and(|word| commands::is_help(word))
+        {
+            return session::print(commands::help(&words[1..]).as_bytes()).map(|()| 0);
+        }
         let mut session = Session::open(options)?;
         let outcome = if args.scan {
             session.scan(&args.pattern, args.count)
@@ -179,8 +192,13 @@ impl ConsoleArgs {
         Ok(())
     }
 
+    /// The command with its arguments.
+    fn words(&self) -> Vec<Vec<u8>> {
+        self.command.iter().cloned().map(OsString::into_vec).collect()
+    }
+
     fn run_command(self, session: &mut Session) -> anyhow::Result<()> {
-        let mut words: Vec<Vec<u8>> = self.command.into_iter().map(OsString::into_vec).collect();
+        let mut words = self.words();
         if let Some(path) = &self.eval {
             let script = file::read(path, INPUT_BYTES_MAX as usize);
             let script = script.with_context(|| format!("--eval: cannot read {}", path.display()))?;

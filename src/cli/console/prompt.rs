@@ -3,15 +3,15 @@
 use std::io::{self, BufRead, IsTerminal, Read};
 
 use anyhow::{Context, anyhow, bail};
-use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
+use rustyline::history::DefaultHistory;
+use rustyline::{CompletionType, Config, Editor};
 
 use crate::cli::console::INPUT_BYTES_MAX;
+use crate::cli::console::commands::{Completion, help, is_help};
 use crate::cli::console::session::{Session, complain, print};
 use crate::cli::redis_conf::split;
 
-const HELP: &str = "Type a command with its arguments, such as SET greeting \"hello world\" EX 60.\n\
-                    COMMAND LIST names all commands, and COMMAND DOCS SET describes one. QUIT or Ctrl-D ends.\n";
 const UNBALANCED: &str = "Invalid argument(s): a quote is not closed";
 
 /// Runs commands until QUIT or the end of the input.
@@ -19,14 +19,17 @@ pub(super) fn run(session: &mut Session) -> anyhow::Result<()> {
     if io::stdin().is_terminal() { converse(session) } else { run_script(session) }
 }
 
-fn is_command(words: &[Vec<u8>], names: &[&str]) -> bool {
-    names.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()))
+fn is_quit(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"quit") || word.eq_ignore_ascii_case(b"exit")
 }
 
 /// The history stays in memory, because commands may have passwords.
 fn converse(session: &mut Session) -> anyhow::Result<()> {
     session.options.fails_on_error = false;
-    let mut editor = DefaultEditor::new().context("cannot use the terminal")?;
+    let config = Config::builder().completion_type(CompletionType::List).build();
+    let mut editor: Editor<Completion, DefaultHistory> =
+        Editor::with_config(config).context("cannot use the terminal")?;
+    editor.set_helper(Some(Completion));
     loop {
         let line = match editor.readline(&session.prompt()) {
             Ok(line) => line,
@@ -37,8 +40,8 @@ fn converse(session: &mut Session) -> anyhow::Result<()> {
         match split(line.as_bytes()) {
             Err(_) => complain(UNBALANCED),
             Ok(words) if words.is_empty() => {}
-            Ok(words) if is_command(&words, &["quit", "exit"]) => return Ok(()),
-            Ok(words) if is_command(&words, &["help", "?"]) => print(HELP.as_bytes())?,
+            Ok(words) if is_quit(&words[0]) => return Ok(()),
+            Ok(words) if is_help(&words[0]) => print(help(&words[1..]).as_bytes())?,
             Ok(words) => {
                 // The next command connects again.
                 if let Err(error) = session.run(&words) {
@@ -66,7 +69,7 @@ fn run_script(session: &mut Session) -> anyhow::Result<()> {
         if words.is_empty() {
             continue;
         }
-        if is_command(&words, &["quit", "exit"]) {
+        if is_quit(&words[0]) {
             break;
         }
         session.run(&words)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
+use crate::cli::console::prefix_table;
 use crate::cli::console::render::{self, Style};
 use crate::cli::target::address_flags;
 use crate::client::connection::ServerConnection;
@@ -36,6 +37,8 @@ pub(super) struct SessionOptions {
     /// Whether an error reply goes to the standard error, and decides the exit code.
     pub fails_on_error: bool,
     pub style: Style,
+    /// Whether PREFIX STATS is printed as a table.
+    pub prints_tables: bool,
 }
 
 pub(super) struct Session {
@@ -96,6 +99,11 @@ impl Session {
             self.has_failed = true;
             complain(&text);
             return Ok(());
+        }
+        if self.options.prints_tables
+            && let Some(table) = prefix_table::render(&reply, words)
+        {
+            return print(table.as_bytes());
         }
         print(&render::reply(&reply, self.options.style, words))?;
         if render::error_text(&reply).is_some() {

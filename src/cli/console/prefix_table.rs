@@ -1,0 +1,59 @@
+//! The reply to PREFIX STATS as a table, for a terminal. As a list, each prefix would fill a screen.
+
+use ratatui::crossterm::terminal;
+
+use crate::base::text::{count, printable, size};
+use crate::cli::console::render::contents;
+use crate::cli::table::Table;
+use crate::resp::reply_framing::split_elements;
+
+/// The fields with numbers, the most important first. One that no row has gets no column.
+const NUMBERS: [&str; 11] = [
+    "hits",
+    "misses",
+    "keys",
+    "bytes",
+    "waits",
+    "vain_waits",
+    "waiting",
+    "vain_wait_ms",
+    "fills",
+    "load_p50_ms",
+    "load_p99_ms",
+];
+const NOTE: &str = "Some numbers are estimates. `larder cli --no-raw` prints all fields, and says which.\n";
+
+/// The names and the encoded values of one prefix, in turns.
+type Row<'a> = Vec<&'a [u8]>;
+
+/// The table for a reply to the command `words`. `None` for other commands, for an error, and if there are no rows.
+pub(super) fn render(reply: &[u8], words: &[Vec<u8>]) -> Option<String> {
+    let [command, subcommand, ..] = words else { return None };
+    if !command.eq_ignore_ascii_case(b"prefix") || !subcommand.eq_ignore_ascii_case(b"stats") {
+        return None;
+    }
+    let rows: Vec<Row<'_>> = split_elements(reply)?.into_iter().map(split_elements).collect::<Option<_>>()?;
+    if rows.is_empty() {
+        return None;
+    }
+    let mut table = Table::new(&rows)
+        .left("prefix", |row| format!("\"{}\"", text(row, "prefix")))
+        .right("db", |row| text(row, "db"))
+        .left("source", |row| text(row, "source"));
+    for field in NUMBERS {
+        let format = if field == "bytes" { size } else { count };
+        table = table.right(field, |row| {
+            let value = text(row, field);
+            value.parse().map_or(value, format)
+        });
+    }
+    let width = terminal::size().map_or(usize::MAX, |(columns, _)| columns.into());
+    let lines: String = table.lines(width).iter().map(|line| format!("{}\n", line.trim_end())).collect();
+    Some(lines + NOTE)
+}
+
+/// The value of a field; empty if it is null or absent.
+fn text(row: &Row<'_>, field: &str) -> String {
+    let pair = row.chunks_exact(2).find(|pair| contents(pair[0]) == field.as_bytes());
+    pair.map(|pair| printable(contents(pair[1]))).unwrap_or_default()
+}
