@@ -89,7 +89,7 @@ pub enum Task {
 /// A subcommand of `larder cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterWord {
-    /// Start three nodes on this machine, and stop them at Ctrl-C
+    /// Run three nodes on this machine until Ctrl-C, with traffic, a crash and the healing
     Demo(DemoArgs),
     #[command(flatten)]
     Task(Box<ClusterTask>),

@@ -44,7 +44,7 @@ const ELSEWHERE: [&str; 5] = [
     "config/guides/systemd.md",
     "docker/README.md",
 ];
-/// The block that tests/cluster/e2e/demo.rs runs. Two demos at a time could choose the same ports.
+/// The block that tests/cluster/e2e/demo.rs runs. It runs until Ctrl-C.
 const DEMO: &str = "larder cluster demo\n";
 
 /// Start of each script: uses the port of the test's server, fails on the first error, and leaves no process.

@@ -37,19 +37,12 @@ pub struct EventsArgs {
 pub fn run(target: &ServerTarget, args: EventsArgs, notify: &dyn Fn(&str)) -> anyhow::Result<()> {
     let mut connection = None;
     let mut events = ask(target, &mut connection)?.events;
-    let mut printed = VecDeque::new();
+    let mut printed = PrintedEvents::default();
     loop {
         let mut text = String::new();
-        for event in events {
-            // The ids that still occur move to the back, so that only those of past events are forgotten.
-            match printed.iter().position(|id| *id == event.id) {
-                Some(position) => drop(printed.remove(position)),
-                None if args.json => text += &(serde_json::to_string(&event)? + "\n"),
-                None => text += &line(&event),
-            }
-            printed.push_back(event.id);
+        for event in printed.keep_new(events) {
+            text += &if args.json { serde_json::to_string(&event)? + "\n" } else { line(&event) };
         }
-        printed.drain(..printed.len().saturating_sub(PRINTED_IDS_MAX));
         match io::stdout().write_all(text.as_bytes()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             written => written.context("cannot print")?,
@@ -71,7 +64,35 @@ pub fn run(target: &ServerTarget, args: EventsArgs, notify: &dyn Fn(&str)) -> an
     }
 }
 
-fn line(event: &Event) -> String {
-    let mark = if event.is_warning { "WARN" } else { "" };
-    format!("{} {mark:4} {event}\n", time_of_day(event.at_ms))
+/// The ids of the events that were printed, the last seen at the back.
+#[derive(Default)]
+pub struct PrintedEvents(VecDeque<String>);
+
+impl PrintedEvents {
+    /// Returns the events that no earlier call has had.
+    pub fn keep_new(&mut self, mut events: Vec<Event>) -> Vec<Event> {
+        let ids = &mut self.0;
+        events.retain(|event| {
+            // The ids that still occur move to the back, so that only those of past events are forgotten.
+            let position = ids.iter().position(|id| *id == event.id);
+            if let Some(position) = position {
+                ids.remove(position);
+            }
+            ids.push_back(event.id.clone());
+            position.is_none()
+        });
+        ids.drain(..ids.len().saturating_sub(PRINTED_IDS_MAX));
+        events
+    }
+}
+
+/// The line of an event.
+pub fn line(event: &Event) -> String {
+    timed_line(event.at_ms, event.is_warning, &event.to_string())
+}
+
+/// A line in the form of an event. `at_ms` is a Unix time.
+pub fn timed_line(at_ms: u64, is_warning: bool, text: &str) -> String {
+    let mark = if is_warning { "WARN" } else { "" };
+    format!("{} {mark:4} {text}\n", time_of_day(at_ms))
 }

@@ -1,0 +1,65 @@
+//! The demo's account of a crash and of the healing. All of it comes from the cluster's overview.
+
+use crate::base::text::{count, counted};
+use crate::cli::cluster::demo::nodes::NODES;
+use crate::cli::watch::events::{PrintedEvents, line, timed_line};
+use crate::cluster::health::Verdict;
+use crate::hub::overview::model::Overview;
+
+/// The state that the user knows of.
+pub(super) struct Story {
+    /// Earlier events are left out.
+    formed_ms: u64,
+    events: PrintedEvents,
+    verdict: Verdict,
+    next_step: String,
+    /// Whether the cluster has had a problem, and has not healed yet.
+    is_healing: bool,
+}
+
+impl Story {
+    /// Begins with a cluster that has formed by this Unix time.
+    pub fn new(formed_ms: u64) -> Self {
+        Self {
+            formed_ms,
+            events: PrintedEvents::default(),
+            verdict: Verdict::Ok,
+            next_step: String::new(),
+            is_healing: false,
+        }
+    }
+
+    /// The lines for all that has changed since the last overview.
+    pub fn news(&mut self, overview: Overview) -> String {
+        let healed = healed(&overview).filter(|_| self.is_healing);
+        let Overview { at_ms, health, reason, next_step, mut events, .. } = overview;
+        events.retain(|event| event.at_ms >= self.formed_ms);
+        let mut text: String = self.events.keep_new(events).iter().map(line).collect();
+        // The reason has numbers that change each second, so only another next step is news.
+        if health != Verdict::Ok && (health != self.verdict || next_step != self.next_step) {
+            self.is_healing = true;
+            text += &timed_line(at_ms, false, &format!("the cluster is {}: {reason}", health.name()));
+            // The demo starts nodes again. A command is needed only after the loss of the quorum.
+            if health == Verdict::Down && next_step.contains('`') {
+                text += &timed_line(at_ms, false, &next_step);
+            }
+        }
+        self.verdict = health;
+        self.next_step = next_step;
+        if let Some(healed) = healed {
+            self.is_healing = false;
+            text += &timed_line(at_ms, false, &healed);
+        }
+        text
+    }
+}
+
+/// The sentence for a cluster in which all nodes have their share and their replicas; otherwise `None`.
+fn healed(overview: &Overview) -> Option<String> {
+    if overview.stop_obstacle.is_some() || overview.nodes.len() < NODES {
+        return None;
+    }
+    let slots: Vec<String> = overview.nodes.iter().map(|node| count(node.slots.into())).collect();
+    let keys = counted(overview.total.keys, "key");
+    Some(format!("the cluster has healed: it has {keys}, and its nodes own {} slots", slots.join(" + ")))
+}
