@@ -72,7 +72,11 @@ fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error>
     if outcome != FillOutcome::Unawaited {
         return Ok(GuardedRead::Waiting);
     }
-    let found = if wait::has_waited(cx) { cx.data.find(key) } else { None };
+    let mut found = None;
+    if wait::has_waited(cx) {
+        cx.data.stop_counting_reads();
+        found = cx.data.get(key);
+    }
     finish_read(cx, key, found);
     require_string(cx, key, found).map(GuardedRead::Entry)
 }
@@ -87,12 +91,14 @@ fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error>
 #[inline(never)]
 pub fn mget(cx: &mut Cx<'_>, names: Args<'_>) -> Result<(), Error> {
     let outcome = wait_for_keys(cx, names.iter())?;
-    let has_waited = wait::has_waited(cx);
+    if wait::has_waited(cx) {
+        cx.data.stop_counting_reads();
+    }
     let mark = cx.reply.mark();
     cx.reply.array(names.len());
     for name in names.iter() {
         let key = cx.data.key(name);
-        let mut found = if has_waited { cx.data.find(&key) } else { cx.data.get(&key) };
+        let mut found = cx.data.get(&key);
         if outcome == FillOutcome::Unawaited {
             finish_read(cx, &key, found);
             found = found.filter(|&found| !refreshes_early(cx, &key, found));

@@ -107,6 +107,9 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if args[1].len() > LEASED_KEY_BYTES_MAX {
         return Err(Error::err(format!("a key with a lease can have at most {LEASED_KEY_BYTES_MAX} bytes")));
     }
+    if wait::has_waited(cx) {
+        cx.data.stop_counting_reads();
+    }
     let key = cx.data.key(&args[1]);
     let now_ms = cx.now_ms;
     let open = cx.data.db(&key).fill_lease(key.bytes).filter(|lease| lease.is_open(now_ms)).copied();
@@ -115,6 +118,10 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if let Some(lease) = promised
         && waits_for_holder(cx, &key, &lease, options.wait_ms)?
     {
+        // The miss counts when the client blocks. After a provisional reply, the gateway sends the request anew.
+        if cx.pending_wait.is_some() {
+            cx.data.get(&key);
+        }
         return Ok(());
     }
     let fresh = get_string(cx, &key)?;

@@ -1,11 +1,12 @@
 //! Samples the keys of requests, for HOTKEYS, PREFIX STATS and the [curve](crate::store::curve) of hit ratios.
 
+use std::cell::Cell;
+
 use crate::command::core::context::Cx;
 use crate::command::core::keys;
-use crate::command::core::spec::flags::DENYOOM;
-use crate::command::core::spec::key_spec::{ACCESS, DELETE, OW, RO, UPDATE};
+use crate::command::core::spec::key_spec::{DELETE, OW, RO, UPDATE};
 use crate::command::core::spec::{CommandGroup, Spec};
-use crate::hub::stats::usage::KeyUse;
+use crate::hub::stats::usage::{KeyUse, ReadSample};
 use crate::resp::args::Args;
 use crate::store::curve::SampledKey;
 use crate::store::key::Key;
@@ -13,41 +14,34 @@ use crate::store::key::Key;
 /// Of a request with more arguments, only some keys are sampled, with a greater weight.
 const SAMPLED_ARGS_MAX: usize = 32;
 
-/// Counts a command that is about to run under its locks, and now and then records its keys.
-#[inline]
-pub fn count(cx: &mut Cx<'_>, spec: &Spec, args: &Args<'_>) {
-    if cx.worker.sampler.count_request() {
-        record(cx, spec, *args);
-    }
-}
-
-#[cold]
-fn record(cx: &mut Cx<'_>, spec: &Spec, args: Args<'_>) {
+/// Records the keys of a sampled command that is about to run under its locks. Returns the recorder of its reads.
+pub fn begin<'a>(cx: &mut Cx<'a>, spec: &Spec, args: Args<'_>) -> Option<ReadSample<'a>> {
     let now_ns = cx.worker.last_end_ns;
     let weight = cx.worker.sampler.restart(&mut cx.worker.rng, now_ns);
-    // The commands of a script count, not the keys that it declares.
-    if spec.script.is_some() || cx.session.is_internal() {
-        return;
+    // The commands of a script or transaction are sampled on their own.
+    if spec.script.is_some() || !spec.has_keys() || cx.session.is_internal() {
+        return None;
     }
     let stride = args.len().div_ceil(SAMPLED_ARGS_MAX) as u64;
-    let mut number = cx.worker.rng.below(stride);
+    let weight = weight * stride;
+    let first = cx.worker.rng.below(stride);
+    let mut number = first;
+    let hub = cx.hub;
+    let shard_map = hub.keyspace.shard_map();
     // A command whose keys are unknown will fail.
     let _ = keys::for_each_key(spec, args, |at, flags| {
         number += 1;
         let Some(bytes) = args.get(at).filter(|_| number.is_multiple_of(stride)) else { return };
         let key = cx.data.key(bytes);
-        // INCR returns the value too, but is no lookup in a cache.
-        let is_read = flags & ACCESS != 0 && !spec.has(DENYOOM);
-        let is_hit = is_read.then(|| exists(cx, &key));
-        let weight = weight * stride;
         // Clients fill a key with SET and its relatives, which overwrite a string.
         let is_fill = spec.group == CommandGroup::String && flags == OW | UPDATE;
         let is_repeated_fill = is_fill
             && exists(cx, &key)
             && cx.data.db(&key).recent_misses.take_repeats(key.hashed.hash, weight, cx.now_ms);
-        let used = KeyUse { db: cx.data.db, key, weight, is_hit, is_repeated_fill };
-        cx.hub.stats.usage.record(used, cx.hub.keyspace.shard_map(), now_ns / 1_000_000);
+        let used = KeyUse { db: cx.data.db, key, weight, is_repeated_fill };
+        hub.stats.usage.record(used, shard_map, now_ns / 1_000_000);
     });
+    Some(ReadSample { usage: &hub.stats.usage, shard_map, weight, stride, number: Cell::new(first) })
 }
 
 fn exists(cx: &Cx<'_>, key: &Key<'_>) -> bool {

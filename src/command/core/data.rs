@@ -1,5 +1,9 @@
 //! The data that a command sees: the session's database in the shards that the command has locked.
+//!
+//! [`Data::count_read`] defines hits and misses for all statistics: the lookups that Redis counts in `keyspace_hits` and
+//! `keyspace_misses`. The lookup of a key that a command is about to change, as LPOP does, is neither.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 
 use crate::base::rules::lookup::Rule;
@@ -9,6 +13,7 @@ use crate::command::core::locked_shards::{LockedShards, ShardLock};
 use crate::hub::clients::blocked::BlockedKey;
 use crate::hub::pubsub::keyspace_events::{EventClass, KeyspaceEvent};
 use crate::hub::rules::RuleReader;
+use crate::hub::stats::usage::ReadSample;
 use crate::store::curve::SampledKey;
 use crate::store::db::{ACCESS_CLOCK_PERIOD_MS, Db, Found, ReadEntry};
 use crate::store::index::prefetch::PrefetchTarget;
@@ -20,6 +25,16 @@ use crate::store::shard::Shard;
 use crate::store::shard_set::ShardSet;
 
 const UNDECLARED_KEY: &str = "a command uses only keys that its spec declares";
+
+/// Bits of `Data::read_mode`. They share a byte, so that an ordinary read checks them all at once.
+mod read_mode {
+    /// CLIENT NO-TOUCH: reads do not update the access time.
+    pub const NO_TOUCH: u8 = 1;
+    /// The command is a sample for the statistics of prefixes.
+    pub const SAMPLED: u8 = 2;
+    /// An earlier run of the request has counted its reads.
+    pub const COUNTED: u8 = 4;
+}
 
 /// A command's view of the data: the session's database in the locked shards.
 #[derive(Debug)]
@@ -41,14 +56,16 @@ pub struct Data<'a> {
     /// The prefix rules as of the start of the command, transaction or script; `None` if there are none.
     pub rules: Option<&'a RuleReader>,
     now_ms: u64,
-    /// False for CLIENT NO-TOUCH: reads do not update the access time.
-    counts_access: bool,
+    /// Bits of [`read_mode`]; 0 for ordinary reads.
+    read_mode: u8,
+    /// Present while a sampled command runs.
+    sample: Option<ReadSample<'a>>,
     /// Expired entries are skipped, not removed, because CLIENT PAUSE forbids changes or an import may need them.
     pub keeps_expired: bool,
     /// Reads that found their key.
-    pub hits: u64,
+    pub hits: Cell<u64>,
     /// Reads that did not find their key.
-    pub misses: u64,
+    pub misses: Cell<u64>,
     /// Changed keys, counted as for INFO's `rdb_changes_since_last_save`.
     pub dirty: u64,
     /// Event classes with subscribers, as bits of `notify-keyspace-events`.
@@ -71,10 +88,11 @@ impl<'a> Data<'a> {
             db,
             rules: None,
             now_ms,
-            counts_access,
+            read_mode: if counts_access { 0 } else { read_mode::NO_TOUCH },
+            sample: None,
             keeps_expired: false,
-            hits: 0,
-            misses: 0,
+            hits: Cell::new(0),
+            misses: Cell::new(0),
             dirty: 0,
             event_classes: 0,
             events: Vec::new(),
@@ -289,7 +307,7 @@ impl<'a> Data<'a> {
     #[inline(always)]
     pub fn read<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
         let visited = match self.locked.get_mut(key.shard) {
-            Some(ShardLock::Exclusive(guard)) if self.counts_access && !self.keeps_expired => {
+            Some(ShardLock::Exclusive(guard)) if self.read_mode == 0 && !self.keeps_expired => {
                 guard.db(self.db).read(
                     key,
                     self.now_ms,
@@ -297,7 +315,7 @@ impl<'a> Data<'a> {
                     |entry| (entry.found, entry.is_hot, with(entry)),
                 )
             }
-            _ => self.read_unusually(key, with),
+            _ => return self.read_unusually(key, with),
         };
         let Some((found, is_hot, result)) = visited else {
             self.miss(key);
@@ -306,80 +324,110 @@ impl<'a> Data<'a> {
         if is_hot && let Some(hot_keys) = self.hot_keys {
             hot_keys.insert(key.hashed.hash);
         }
-        self.hits += 1;
-        self.report_read(key, Some(found));
+        self.count_ordinary_read(key, Some(found), true);
         Some(result)
     }
 
     #[inline(never)]
-    fn read_unusually<R>(
-        &mut self,
-        key: &Key<'_>,
-        with: impl FnOnce(ReadEntry<'_>) -> R,
-    ) -> Option<(Found, bool, R)> {
-        let found = self.find_unusually(key)?;
-        Some((found, false, with(self.read_db(key).read_entry(found))))
+    fn read_unusually<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
+        let found = self.get_unusually(key)?;
+        Some(with(self.read_db(key).read_entry(found)))
     }
 
-    /// Finds and touches the key of a read that has a shared lock, must keep expired entries, or counts no access.
+    /// As [`Data::get`], for a read that has a shared lock, must keep expired entries, or has a [`read_mode`].
     #[inline(never)]
-    fn find_unusually(&mut self, key: &Key<'_>) -> Option<Found> {
-        if let Some(ShardLock::Shared(guard)) = self.locked.get(key.shard) {
+    fn get_unusually(&mut self, key: &Key<'_>) -> Option<Found> {
+        let counts_access = self.read_mode & read_mode::NO_TOUCH == 0;
+        let found = if let Some(ShardLock::Shared(guard)) = self.locked.get(key.shard) {
             // The entry was fresh under this lock, and has recorded an access like this one.
-            return guard.existing_db(self.db)?.peek(key);
-        }
-        let found = self.find(key)?;
-        if self.counts_access {
+            guard.existing_db(self.db).and_then(|db| db.peek(key))
+        } else {
             let now_ms = self.now_ms;
-            self.db(key).touch(found, now_ms);
+            let found = self.find(key);
+            if let Some(found) = found.filter(|_| counts_access) {
+                self.db(key).touch(found, now_ms);
+            }
+            found
+        };
+        if found.is_none() && self.read_mode & read_mode::COUNTED == 0 {
+            self.announce_miss(key);
         }
-        Some(found)
+        self.count_read(key, found, counts_access);
+        found
     }
 
     #[inline(never)]
     fn miss(&mut self, key: &Key<'_>) {
-        let now_ms = self.now_ms;
-        self.db(key).recent_misses.note(key.hashed.hash, now_ms);
-        self.misses += 1;
-        self.notify(EventClass::Miss, "keymiss", key.bytes);
-        self.report_read(key, None);
+        self.announce_miss(key);
+        self.count_ordinary_read(key, None, true);
     }
 
-    /// Reports a read to the statistics of its rule, and to the simulations.
+    /// Tells the detection of stampedes and the subscribers that a value is missing.
     #[inline(always)]
-    fn report_read(&mut self, key: &Key<'_>, found: Option<Found>) {
-        if let Some(rules) = self.rules {
-            rules.count_read(self.db, key.bytes, found.is_some());
-        }
-        if self.keyspace.curve.samples(key.hashed.hash) {
-            self.simulate_read(key, found, self.counts_access);
-        }
+    fn announce_miss(&mut self, key: &Key<'_>) {
+        let now_ms = self.now_ms;
+        self.db(key).recent_misses.note(key.hashed.hash, now_ms);
+        self.notify(EventClass::Miss, "keymiss", key.bytes);
     }
 
     /// Finds a key to read its metadata. Counts a hit or miss, but no access.
     #[inline]
     pub fn get_untouched(&mut self, key: &Key<'_>) -> Option<Found> {
         let found = self.find(key);
-        match found {
-            Some(_) => self.hits += 1,
-            None => self.misses += 1,
+        self.count_read(key, found, false);
+        found
+    }
+
+    /// Counts a hit or a miss: for INFO, the key's rule, its sampled prefix and the simulations. `counts_access` says
+    /// whether the read protects the entry from eviction.
+    pub fn count_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
+        if self.read_mode & read_mode::COUNTED != 0 {
+            return;
+        }
+        if let Some(sample) = &self.sample {
+            sample.record(self.db, key.bytes, found.is_some());
+        }
+        self.count_ordinary_read(key, found, counts_access);
+    }
+
+    /// All that [`Data::count_read`] does without a [`read_mode`].
+    #[inline(always)]
+    fn count_ordinary_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
+        let count = if found.is_some() { &self.hits } else { &self.misses };
+        count.set(count.get() + 1);
+        if let Some(rules) = self.rules {
+            rules.count_read(self.db, key.bytes, found.is_some());
         }
         if self.keyspace.curve.samples(key.hashed.hash) {
-            self.simulate_read(key, found, false);
+            self.simulate_read(key, found, counts_access);
         }
-        found
     }
 
     /// Reports the read of a sampled key to the [simulations](crate::store::curve).
     #[cold]
-    fn simulate_read(&mut self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
+    fn simulate_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
         // Every simulated cache has a hot key too, and its readers would all wait for the simulations' lock.
         if matches!(self.locked.get(key.shard), Some(ShardLock::Shared(_))) {
             return;
         }
-        let sampled = SampledKey { db: self.db, hash: key.hashed.hash, now_ms: self.now_ms };
-        let keyspace = self.keyspace;
-        keyspace.curve.read(sampled, self.read_db(key), found, counts_access);
+        if let Some(db) = self.existing_db(key) {
+            let sampled = SampledKey { db: self.db, hash: key.hashed.hash, now_ms: self.now_ms };
+            self.keyspace.curve.read(sampled, db, found, counts_access);
+        }
+    }
+
+    /// Sends the following reads to the statistics of prefixes; `None` ends that.
+    pub(in crate::command) fn set_sample(&mut self, sample: Option<ReadSample<'a>>) {
+        self.read_mode &= !read_mode::SAMPLED;
+        if sample.is_some() {
+            self.read_mode |= read_mode::SAMPLED;
+        }
+        self.sample = sample;
+    }
+
+    /// Counts no further reads, because the request has waited for a fill and was counted when it arrived.
+    pub(in crate::command) fn stop_counting_reads(&mut self) {
+        self.read_mode |= read_mode::COUNTED;
     }
 
     /// As [`Data::find`], to change or delete the key. A stale entry is removed, because it is outdated from now on.

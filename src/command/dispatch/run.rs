@@ -94,6 +94,8 @@ pub fn run(
     if cx.worker.released_shards.is_some() {
         wake_waiters(&mut cx);
     }
+    // The reads of a command that has to wait count too, as they do for rules and prefixes.
+    record_key_stats(&cx.worker.stats, cx.data.hits.get(), cx.data.misses.get(), cx.data.dirty);
     if cx.must_retry {
         return CommandOutcome::Retry;
     }
@@ -102,10 +104,6 @@ pub fn run(
     }
     if stays_blocked || cx.pending_wait.is_some() {
         feed_monitors(&mut cx, command, args);
-        // A read that waits for a fill counts its hits and misses now, and none when it runs again.
-        if cx.pending_wait.as_ref().is_some_and(|wait| wait.fill.is_some()) {
-            record_key_stats(&cx.worker.stats, cx.data.hits, cx.data.misses, 0);
-        }
         cx.worker.pending_wait = cx.pending_wait.take();
         cx.session.client.last_command.store(command.id as u32, Ordering::Relaxed);
         if cx.hub.tracking.any() {
@@ -117,8 +115,6 @@ pub fn run(
         route::write_error(cx.hub, cx.session, cx.reply, error);
     }
     finish(&mut cx, command, args, started_ns, result.as_ref().err());
-    let Data { hits, misses, dirty, .. } = cx.data;
-    record_key_stats(&cx.worker.stats, hits, misses, dirty);
     if cx.hub.tracking.any() {
         invalidation::send_invalidations(&mut cx, true);
     }
@@ -182,7 +178,23 @@ fn restrict_expiry(cx: &mut Cx<'_>) {
 
 #[inline(always)]
 fn call(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
-    sample::count(cx, command.spec, args);
+    if cx.worker.sampler.count_request() {
+        return call_sampled(cx, command, args);
+    }
+    call_handler(cx, command, args)
+}
+
+#[cold]
+fn call_sampled(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
+    let sample = sample::begin(cx, command.spec, *args);
+    cx.data.set_sample(sample);
+    let result = call_handler(cx, command, args);
+    cx.data.set_sample(None);
+    result
+}
+
+#[inline(always)]
+fn call_handler(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>) -> Result<(), Error> {
     let result = if cx.data.rules.is_some() && command.spec.has(WRITE) {
         rule_effects::call_handler(cx, command, *args)
     } else {

@@ -6,6 +6,8 @@
 //!
 //! Bound: the tables take 140 KB, and up to `KEY_MAX_BYTES` more for each of their long keys.
 
+use std::cell::Cell;
+
 use crate::base::lock::Mutex;
 use crate::base::rng::Rng;
 use crate::hub::stats::top::{Counted, Name, TopNames};
@@ -83,10 +85,36 @@ pub struct KeyUse<'a> {
     pub key: Key<'a>,
     /// The number of uses for which it stands.
     pub weight: u64,
-    /// For a read, whether the key exists.
-    pub is_hit: Option<bool>,
     /// Whether it fills a key that several clients have missed, and that another one has filled already.
     pub is_repeated_fill: bool,
+}
+
+/// Records the hits and misses of a sampled command.
+#[derive(Debug)]
+pub struct ReadSample<'a> {
+    pub usage: &'a Usage,
+    pub shard_map: &'a ShardMap,
+    /// The number of reads for which a recorded one stands.
+    pub weight: u64,
+    /// One of so many reads is recorded.
+    pub stride: u64,
+    /// The number of the last read. It begins at a random one below `stride`.
+    pub number: Cell<u64>,
+}
+
+impl ReadSample<'_> {
+    /// Adds a read of the command.
+    pub fn record(&self, db: usize, key: &[u8], is_hit: bool) {
+        self.number.set(self.number.get() + 1);
+        if !self.number.get().is_multiple_of(self.stride) {
+            return;
+        }
+        let prefix = prefix_of(key);
+        let mut prefixes = self.usage.prefixes.lock();
+        let reads = prefixes.add(db, &prefix, self.shard_map.hash(&prefix), self.weight);
+        let count = if is_hit { &mut reads.hits } else { &mut reads.misses };
+        *count += self.weight;
+    }
 }
 
 /// Estimated reads of the keys with a prefix.
@@ -122,7 +150,7 @@ impl Default for Usage {
 impl Usage {
     /// Adds a sample.
     pub fn record(&self, used: KeyUse<'_>, shard_map: &ShardMap, now_ms: u64) {
-        let KeyUse { db, key, weight, is_hit, is_repeated_fill } = used;
+        let KeyUse { db, key, weight, is_repeated_fill } = used;
         if key.bytes.len() <= KEY_MAX_BYTES {
             let mut keys = self.keys.lock();
             keys.age(now_ms);
@@ -131,11 +159,6 @@ impl Usage {
         let prefix = prefix_of(key.bytes);
         let mut prefixes = self.prefixes.lock();
         let reads = prefixes.add(db, &prefix, shard_map.hash(&prefix), weight);
-        match is_hit {
-            Some(true) => reads.hits += weight,
-            Some(false) => reads.misses += weight,
-            None => {}
-        }
         if is_repeated_fill {
             reads.repeated_misses += weight;
         }

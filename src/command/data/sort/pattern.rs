@@ -77,8 +77,6 @@ impl<'a> SortPattern<'a> {
 #[derive(Default)]
 pub struct Lookups {
     name: Vec<u8>,
-    pub hits: u64,
-    pub misses: u64,
 }
 
 impl Lookups {
@@ -98,12 +96,11 @@ impl Lookups {
         for part in [prefix, element.bytes(), suffix] {
             self.name.extend_from_slice(part);
         }
-        let Some(value) = locked_value(data, &data.key(&self.name)) else {
-            self.misses += 1;
-            return None;
-        };
-        self.hits += 1;
-        match (value, field) {
+        let key = data.key(&self.name);
+        let db = data.existing_db(&key);
+        let found = db.and_then(|db| db.peek_live(&key, data.now_ms()));
+        data.count_read(&key, found, false);
+        match (db?.value(found?), field) {
             (ValueRef::Str(bytes), None) => Some(TextRef::Bytes(bytes)),
             (ValueRef::Hash(hash), Some(field)) => hash.get(field, data.now_ms()).map(TextRef::from),
             _ => None,

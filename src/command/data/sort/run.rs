@@ -72,8 +72,6 @@ pub fn run(cx: &mut Cx<'_>, key: &Key<'_>, mut options: SortOptions<'_>) -> Resu
             Some((destination, collect(&cx.data, &items, &options, &mut lookups, &thresholds)))
         }
     });
-    cx.data.hits += lookups.hits;
-    cx.data.misses += lookups.misses;
     match stored? {
         Some((destination, list)) => store(cx, destination, list),
         None => Ok(()),
