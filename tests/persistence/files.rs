@@ -37,6 +37,9 @@ fn redis_loads_and_accepts_our_file() {
     wait_for_info(&mut client, "loading", "0");
     assert_equal(&contents(&mut client, 2), &expected);
     client.check("FCALL answer 0", "42");
+    if !tool::is_installed("redis-check-rdb", &["--version"]) {
+        return;
+    }
     let checked = tool::run(Command::new("redis-check-rdb").arg(format!("{dir}/dump.rdb")), b"");
     assert!(checked.status.success() && checked.all().contains("Checksum OK"), "{}", checked.all());
 }

@@ -158,6 +158,9 @@ fn all_primaries_of_a_redis_cluster_are_imported() {
 
 #[test]
 fn redis_cli_imports_into_a_cluster() {
+    if !tool::is_installed("redis-cli", &["--version"]) {
+        return;
+    }
     let Some(redis) = Server::start_redis(&[]) else { return };
     fill_strings(&mut redis.connect(), 500, 'a');
     let cluster = Cluster::start(2, &[]);

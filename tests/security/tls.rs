@@ -305,6 +305,9 @@ fn external_clients_get_a_certificate_of_their_own() {
 
 #[test]
 fn all_handshakes_of_a_storm_get_their_turn() {
+    if !tool::is_installed("redis-benchmark", &["--version"]) {
+        return;
+    }
     let Some(own) = Authority::new() else { return };
     let (_server, address) = start(&own);
     let [ca, cert, key] = &own.files;

@@ -28,7 +28,9 @@ fn libraries() -> Vec<Command> {
     node.arg(format!("{SOURCES}/ioredis.js"));
     java.args(["-XX:TieredStopAtLevel=1", "-cp", &format!("{built}/java/*"), &format!("{SOURCES}/Tls.java")]);
     let node = tool::is_installed("node", &["-e", "require('ioredis')"]).then_some(node);
-    let java = tool::is_installed("ls", &[&format!("{built}/java")]).then_some(java);
+    let has_java =
+        tool::is_installed("javac", &["--version"]) && tool::is_installed("ls", &[&format!("{built}/java")]);
+    let java = has_java.then_some(java);
     [python("redis_py.py"), node, java].into_iter().flatten().collect()
 }
 

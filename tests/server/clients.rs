@@ -73,7 +73,7 @@ fn redis_cli_runs_single_commands() {
 
 #[test]
 fn redis_cli_works_interactively() {
-    if !has_cli() {
+    if !has_cli() || !tool::is_installed("script", &["--version"]) {
         return;
     }
     // On a terminal, redis-cli reads COMMAND DOCS for its hints and aborts on an unexpected reply.
@@ -151,7 +151,7 @@ impl Display {
 
 #[test]
 fn redis_cli_shows_statistics() {
-    if !has_cli() {
+    if !has_cli() || !tool::is_installed("stdbuf", &["--version"]) {
         return;
     }
     let server = Server::start(&[]);
@@ -165,7 +165,7 @@ fn redis_cli_shows_statistics() {
 
 #[test]
 fn redis_cli_monitors() {
-    if !has_cli() {
+    if !has_cli() || !tool::is_installed("stdbuf", &["--version"]) {
         return;
     }
     let server = Server::start(&[]);

@@ -132,6 +132,9 @@ fn under_its_own_name_an_error_is_the_exit_code() {
 
 #[test]
 fn the_prompt_shows_the_state_and_survives_a_lost_connection() {
+    if !tool::is_installed("script", &["--version"]) {
+        return;
+    }
     let server = Server::start(&[]);
     let mut command = in_terminal(&format!("{LARDER} cli -p {}", server.port()));
     command.env("TERM", "dumb");

@@ -1,8 +1,9 @@
-//! Tests of the test support: the reply decoder, the line splitter and the server process.
+//! Tests of the test support: the reply decoder, the line splitter, the versions of programs and the server process.
 
 use crate::support::frame::Frame;
 use crate::support::line;
 use crate::support::server::{Server, both_protocols};
+use crate::support::versions::Wanted::{AtLeast, Exactly};
 use std::io::Cursor;
 
 fn decode(wire: &str) -> String {
@@ -77,4 +78,21 @@ fn servers_start_answer_and_stop() {
     client.check("PING", "PONG");
     assert!(server.terminate().success(), "{}", server.output());
     assert!(client.is_closed_by_server());
+}
+
+#[test]
+fn versions_are_compared_by_their_numbers() {
+    for (wanted, label, printed, is_accepted) in [
+        (Exactly("8.8"), "redis-cli ", "redis-cli 8.8.0 (git:46690297)", true),
+        (Exactly("8.8"), "redis-cli ", "redis-cli 7.0.15", false),
+        (Exactly("8.8"), "redis-cli ", "redis-cli 8.80.0", false),
+        (Exactly("8.8"), "redis-cli ", "valkey-cli 8.8.0", false),
+        (AtLeast("3.3"), "tmux ", "tmux 3.3a", true),
+        (AtLeast("3.3"), "tmux ", "tmux 3.10", true),
+        (AtLeast("3.3"), "tmux ", "tmux 3.2a", false),
+        (AtLeast("3"), "OpenSSL ", "LibreSSL 3.3.6", false),
+        (AtLeast("5"), "stunnel ", "stunnel starts\nstunnel 5.68 on x86_64", true),
+    ] {
+        assert_eq!(wanted.accepts(label, printed), is_accepted, "{wanted:?}: {printed}");
+    }
 }

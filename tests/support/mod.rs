@@ -30,3 +30,4 @@ pub mod port;
 pub mod server;
 pub mod shape;
 pub mod tool;
+pub mod versions;

@@ -153,7 +153,7 @@ impl Drop for Server {
 /// Whether redis-server is installed in the version that the tests know. If not, skips the test.
 #[track_caller]
 pub fn has_redis() -> bool {
-    tool::is_installed("sh", &["-c", "redis-server --version | grep -F v=8.8."])
+    tool::is_installed("redis-server", &["--version"])
 }
 
 /// A port for a server that the test starts itself. It stays reserved until the test's process ends.

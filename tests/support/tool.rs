@@ -1,7 +1,7 @@
 //! Runs other programs that tests need, with a time limit, and keeps their output.
 //!
-//! A test that lacks a program says which, and how to install it. With `CI=true` it fails, because `.ci/run`
-//! installs them all. Otherwise it is skipped.
+//! A test that lacks a program in the [right version](super::versions) says which, and how to install it. With `CI=true` it
+//! fails, because `.ci/run` installs them all. Otherwise it is skipped.
 
 use std::env;
 use std::fs::File;
@@ -10,6 +10,8 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use super::versions;
 
 /// Longest run of one program.
 pub const TOOL_LIMIT: Duration = Duration::from_secs(120);
@@ -20,14 +22,14 @@ const POLL_PAUSE: Duration = Duration::from_millis(5);
 const INSTALL: &[(&str, &str)] = &[
     ("redis-shake", "build https://github.com/tair-opensource/RedisShake, and put it on PATH"),
     ("redis-", "micromamba install -c conda-forge redis-server=8.8"),
-    ("valkey-", "micromamba install -c conda-forge valkey-server"),
+    ("valkey-", "micromamba install -c conda-forge valkey-server=9.1"),
     ("actionlint", "micromamba install -c conda-forge actionlint"),
     ("shellcheck", "apt-get install shellcheck"),
     ("mmdebstrap", "apt-get install mmdebstrap"),
     ("systemd-", "apt-get install systemd systemd-container"),
     ("cargo-deny", "cargo install --locked cargo-deny"),
     ("helm", "micromamba install -c conda-forge kubernetes-helm"),
-    ("import redis", "pip install redis"),
+    ("import redis", "pip install --upgrade redis"),
     ("import glide", "pip install valkey-glide"),
     ("import kubernetes_validate", "pip install kubernetes-validate"),
     ("ioredis", "npm install redis ioredis, and set NODE_PATH"),
@@ -46,6 +48,8 @@ const INSTALL: &[(&str, &str)] = &[
     ("openssl", "apt-get install openssl"),
     ("prom", "apt-get install prometheus"),
     ("python3", "apt-get install python3"),
+    ("script --version", "apt-get install bsdutils"),
+    ("stdbuf", "apt-get install coreutils"),
     ("stunnel", "apt-get install stunnel4"),
     ("tmux", "apt-get install tmux"),
     ("unshare", "apt-get install util-linux, and run the test as root"),
@@ -65,7 +69,7 @@ impl Finished {
     }
 }
 
-/// Whether `program` runs with the arguments `probe`. If not, calls [`skip`].
+/// Whether `program` runs with the arguments `probe`, and has a version that suits the tests. If not, calls [`skip`].
 #[track_caller]
 pub fn is_installed(program: &str, probe: &[&str]) -> bool {
     let found = Command::new(program)
@@ -73,12 +77,16 @@ pub fn is_installed(program: &str, probe: &[&str]) -> bool {
         .stdin(Stdio::null())
         .output()
         .is_ok_and(|output| output.status.success());
-    if !found {
-        let command = format!("{program} {}", probe.join(" "));
-        let known = INSTALL.iter().find(|(word, _)| command.contains(word));
-        skip(&format!("`{command}` does not run"), known.map_or(".ci/run", |(_, install)| install));
-    }
-    found
+    let command = format!("{program} {}", probe.join(" "));
+    let objection = if found {
+        versions::objection(program, &command)
+    } else {
+        Some(format!("`{command}` does not run"))
+    };
+    let Some(reason) = objection else { return true };
+    let known = INSTALL.iter().find(|(word, _)| command.contains(word));
+    skip(&reason, known.map_or(".ci/run", |(_, install)| install));
+    false
 }
 
 /// Reports that the test cannot run and what to do about it, or fails with `CI=true`. The caller then returns.
