@@ -14,6 +14,7 @@ mod geo;
 mod guard;
 mod guard_shapes;
 mod hashes;
+mod hits_and_misses;
 mod hot_reads;
 mod hyperloglog;
 mod introspect;
