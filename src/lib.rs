@@ -51,6 +51,7 @@
 //! - plain writes wait for a replica that lags: `peer/replication/lag.rs`
 //! - FLUSHALL, KEYS and DBSIZE over all slots: `command/core/cover.rs`, `command/cluster/gateway/coverage.rs`
 //! - PURGE: `command/cache/purge.rs` starts it, `hub/purge.rs` runs its slices on all workers
+//! - what counts as an error: `server/connection/error_stats.rs`; as a hit or a miss: `command/core/data.rs`
 //! - HOTKEYS and PREFIX STATS: `command/cache/sample.rs` samples requests into `hub/stats/usage.rs`
 //! - reads from replicas: `command/dispatch/route.rs`; `peer/slots/followed.rs` selects the slots
 //! - BLPOP and other blocking commands: `command/dispatch/blocking.rs`, `server/connection/blocking.rs`

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use redis_protocol::resp2::types::OwnedFrame;
 
-use crate::client::connection::{ServerConnection, fields_of, text_of};
+use crate::client::connection::{Fields, ServerConnection, fields_of, text_of};
 use crate::client::endpoint::{Endpoint, ServerTarget};
 
 /// Maximum length of the status line of `/readyz`, and of the rest of its response.
@@ -52,9 +52,14 @@ impl Probe {
             check_ready(endpoint, self.target.timeout)?;
         }
         if !wants_password {
-            connection.send(b"CLUSTER INFO\r\nINFO replication\r\n")?;
-            check_cluster(&connection.reply()?)?;
-            check_primary_link(&connection.reply()?)?;
+            connection.send_command(&["INFO", "cluster", "replication"])?;
+            let info = fields_of(&text_of(&connection.reply()?).unwrap_or_default());
+            // Any other server would count CLUSTER INFO as an error, at each check.
+            if info.get("cluster_enabled").is_some_and(|is_enabled| is_enabled == "1") {
+                connection.send_command(&["CLUSTER", "INFO"])?;
+                check_cluster(&connection.reply()?)?;
+            }
+            check_primary_link(&info)?;
         }
         Ok("")
     }
@@ -83,7 +88,7 @@ fn line(stream: &mut impl BufRead) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
 }
 
-/// Checks the reply to CLUSTER INFO. An error means that cluster support is disabled, which is healthy.
+/// Checks the reply to CLUSTER INFO. An error means that the user may not run it.
 fn check_cluster(reply: &OwnedFrame) -> anyhow::Result<()> {
     let OwnedFrame::BulkString(info) = reply else { return Ok(()) };
     if String::from_utf8_lossy(info).lines().any(|line| line == "cluster_state:ok") {
@@ -93,8 +98,8 @@ fn check_cluster(reply: &OwnedFrame) -> anyhow::Result<()> {
 }
 
 /// Checks the reply to INFO. A link that is down for a while is healthy, as the server connects again.
-fn check_primary_link(reply: &OwnedFrame) -> anyhow::Result<()> {
-    match fields_of(&text_of(reply).unwrap_or_default()).get("master_link_error") {
+fn check_primary_link(info: &Fields) -> anyhow::Result<()> {
+    match info.get("master_link_error") {
         Some(reason) => Err(anyhow!("the server is not ready: its replication has stopped: {reason}")),
         None => Ok(()),
     }
@@ -129,7 +134,7 @@ fn reason(stream: &mut impl BufRead) -> Option<String> {
 mod tests {
     use super::{Endpoint, Health, Probe, ServerTarget};
     use std::io::{Read, Write};
-    use std::net::TcpListener;
+    use std::net::{Shutdown, TcpListener};
     use std::time::Duration;
 
     /// Accepts one connection, reads once and sends `reply`. Returns the port.
@@ -141,12 +146,15 @@ mod tests {
             let mut request = [0; 512];
             let _ = stream.read(&mut request);
             let _ = stream.write_all(reply.as_bytes());
+            // Later requests must not meet a closed socket.
+            let _ = stream.shutdown(Shutdown::Write);
+            let _ = stream.read_to_end(&mut Vec::new());
         });
         port
     }
 
-    /// Replies to PING, CLUSTER INFO and INFO of a server without cluster support.
-    const ALONE: &str = "+PONG\r\n-ERR This instance has cluster support disabled\r\n$0\r\n\r\n";
+    /// Replies to PING and INFO of a server without cluster support.
+    const ALONE: &str = "+PONG\r\n$0\r\n\r\n";
 
     fn target(port: u16) -> ServerTarget {
         ServerTarget {
@@ -207,9 +215,9 @@ mod tests {
 
     #[test]
     fn a_node_whose_cluster_is_down_is_not_healthy() {
-        let up = answering("+PONG\r\n$18\r\ncluster_state:ok\r\n\r\n$0\r\n\r\n");
+        let up = answering("+PONG\r\n$17\r\ncluster_enabled:1\r\n$18\r\ncluster_state:ok\r\n\r\n");
         assert_eq!(run(health(up, None)), Ok(""));
-        let down = answering("+PONG\r\n$20\r\ncluster_state:fail\r\n\r\n");
+        let down = answering("+PONG\r\n$17\r\ncluster_enabled:1\r\n$20\r\ncluster_state:fail\r\n\r\n");
         let why = run(health(down, None)).expect_err("it is down");
         assert!(why.contains("cluster_state"), "{why}");
     }

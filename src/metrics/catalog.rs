@@ -115,7 +115,8 @@ catalog! {
          contents are in use: 1 or 0.";
     RECEIVED = Counter "larder_network_received_bytes_total" [] "Bytes read from clients.";
     SENT = Counter "larder_network_sent_bytes_total" [] "Bytes written to clients.";
-    ERROR_REPLIES = Counter "larder_error_replies_total" [] "Error replies sent.";
+    ERROR_REPLIES = Counter "larder_error_replies_total" []
+        "Errors that the clients of this node got, also through its gateway, and those that its scripts caught.";
     COMMANDS = Counter "larder_commands_total" ["command"] "Calls per command.";
     COMMANDS_FAILED = Counter "larder_commands_failed_total" ["command"]
         "Calls per command that returned an error.";

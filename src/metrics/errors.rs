@@ -18,15 +18,15 @@ pub struct ErrorCounts {
 }
 
 impl ErrorCounts {
-    /// Counts an error reply with this code.
-    pub(super) fn count(&self, code: &str) {
+    /// Counts error replies with this code.
+    pub(super) fn add(&self, code: &str, replies: u64) {
         let mut counts = self.counts.lock();
         if let Some(count) = counts.get_mut(code) {
-            *count += 1;
+            *count += replies;
             return;
         }
         let code = if counts.len() < CODES_MAX { code } else { OVERFLOW };
-        *counts.entry(code.to_owned()).or_default() += 1;
+        *counts.entry(code.to_owned()).or_default() += replies;
     }
 
     /// The sums over several workers, by code.

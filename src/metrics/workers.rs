@@ -133,10 +133,12 @@ counters! {
     commands_processed;
     /// Keys changed by commands.
     keys_changed;
-    /// Error replies sent.
+    /// Errors sent to clients, and those that scripts have caught.
     error_replies;
-    /// Commands answered with MOVED.
+    /// MOVED errors sent to clients.
     redirects;
+    /// Requests of gateways that were refused, because another node owns their slot.
+    link_redirects;
     /// Requests of gateway clients that were executed on this node.
     gateway_local;
     /// Requests of gateway clients, or parts of one, that were sent to another node.
@@ -181,10 +183,10 @@ impl WorkerStats {
         self.commands.get(id)
     }
 
-    /// Counts an error reply with this code.
-    pub fn count_error(&self, code: &str) {
-        self.error_replies.add(1);
-        self.errors.count(code);
+    /// Counts error replies with this code.
+    pub fn count_errors(&self, code: &str, replies: u64) {
+        self.error_replies.add(replies);
+        self.errors.add(code, replies);
     }
 
     /// Connections currently open on this worker.

@@ -10,6 +10,8 @@ use std::fmt;
 
 /// Most bytes of a request that an error quotes, as in Redis.
 const QUOTED_MAX_BYTES: usize = 128;
+/// Longest code of an error.
+const CODE_MAX_BYTES: usize = 30;
 
 /// Declares the errors with a fixed text.
 macro_rules! errors {
@@ -226,19 +228,16 @@ impl Error {
     pub fn err(text: impl fmt::Display) -> Self {
         Self::Custom(format!("ERR {text}"))
     }
+}
 
-    /// The code, which is the first word of the line (`ERR`, `WRONGTYPE`, …).
-    pub fn code(&self) -> &str {
-        let line = match self {
-            Self::WrongArity(_) | Self::InvalidExpireTime(_) | Self::Protocol(_) => "ERR",
-            Self::UnknownCommand(line)
-            | Self::UnknownSubcommand(line)
-            | Self::NoPermission(line)
-            | Self::Moved { line, .. }
-            | Self::Custom(line) => line,
-            fixed => fixed.fixed_text().unwrap_or("ERR"),
-        };
-        line.split_once(' ').map_or(line, |(code, _)| code)
+/// The code of an error line, which is its first word. As in Redis, a line of a script without a space near its start has
+/// the code `ERR`.
+pub fn code_of(line: &[u8]) -> Cow<'_, str> {
+    let start = &line[..line.len().min(CODE_MAX_BYTES + 1)];
+    // In a reply, spaces replace line ends.
+    match start.iter().position(|byte| matches!(byte, b' ' | b'\r' | b'\n')) {
+        Some(end) => String::from_utf8_lossy(&start[..end]),
+        None => Cow::Borrowed("ERR"),
     }
 }
 
@@ -382,16 +381,5 @@ mod tests {
             line(&[b"f", &long[..100], &long[..100], b"more"]),
             format!("ERR unknown command 'f', with args beginning with: '{half}' '{}' ", "x".repeat(25))
         );
-    }
-
-    #[test]
-    fn the_code_is_the_first_word() {
-        assert_eq!(Error::Syntax.code(), "ERR");
-        assert_eq!(Error::WrongType.code(), "WRONGTYPE");
-        assert_eq!(Error::NoAuthHello.code(), "NOAUTH");
-        assert_eq!(Error::wrong_arity("get").code(), "ERR");
-        assert_eq!(Error::Fixed("BUSY now").code(), "BUSY");
-        assert_eq!(Error::Custom("ODD".to_owned()).code(), "ODD");
-        assert_eq!(Error::from(ProtocolError::InvalidCount).code(), "ERR");
     }
 }

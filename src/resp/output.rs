@@ -1,7 +1,8 @@
 //! Output buffer of a connection: copied bytes in one reusable buffer, and shared values inserted between them.
 //!
 //! Pending output is read as slices for a vectored write, and removed from the front once sent. Copied bytes are
-//! only appended, and move at most once. The buffer does not interpret its content.
+//! only appended, and move at most once. The buffer does not interpret its content. It only knows where its writer
+//! has noted an error, and that note stays with the error when output is cut or moved.
 
 use crate::base::limits;
 use bytes::Bytes;
@@ -42,6 +43,8 @@ pub struct Output {
     shared_pending: usize,
     /// Shared values sent since the connection began.
     shared_dropped: u64,
+    /// Positions of the error lines that are not taken yet, ascending and counted as in [`OutputMark`].
+    errors: Vec<u64>,
     /// Bound of the pending bytes for [`Output::make_room`]; 0 for none.
     pub limit_bytes: usize,
     /// Output was left out because of that bound, so the rest must not be sent.
@@ -79,6 +82,31 @@ impl Output {
         &mut self.copied
     }
 
+    /// Notes that an error line begins `offset` bytes after the present end. The caller copies it next.
+    pub fn note_error(&mut self, offset: usize) {
+        self.errors.push(self.mark().copied + offset as u64);
+    }
+
+    /// Whether [`Output::take_errors`] has work.
+    #[inline]
+    pub fn has_errors(&self) -> bool {
+        !self.errors.is_empty()
+    }
+
+    /// Visits the noted errors once, each as its line without `-` and line end. Call it before they are sent.
+    pub fn take_errors(&mut self, mut visit: impl FnMut(&[u8])) {
+        for at in std::mem::take(&mut self.errors) {
+            let Some(at) = at.checked_sub(self.dropped) else { continue };
+            let rest = self.copied.get(at as usize + 1..).unwrap_or_default();
+            visit(&rest[..memchr::memchr(b'\r', rest).unwrap_or(rest.len())]);
+        }
+    }
+
+    /// The index in `errors` of the first one at or behind `mark`.
+    fn first_error_since(&self, mark: OutputMark) -> usize {
+        self.errors.partition_point(|&at| at < mark.copied)
+    }
+
     /// The current end of the output.
     #[inline]
     pub fn mark(&self) -> OutputMark {
@@ -101,6 +129,7 @@ impl Output {
         let (copied_at, shared) = self.position(mark);
         assert!(copied_at >= self.head, "the reply is partly sent");
         self.copied.truncate(copied_at);
+        self.errors.truncate(self.first_error_since(mark));
         for segment in self.shared.drain(shared..) {
             self.shared_pending -= segment.bytes.len();
         }
@@ -212,6 +241,7 @@ impl Output {
     /// Moves all pending output to the end of `into`. Swaps the buffers instead of copying if `into` is empty and
     /// no output is shared.
     pub fn take_into(&mut self, into: &mut Vec<u8>) {
+        self.errors.clear();
         if self.shared.is_empty() && self.head == 0 && into.is_empty() {
             std::mem::swap(&mut self.copied, into);
             self.dropped += into.len() as u64;
@@ -271,6 +301,8 @@ impl Output {
         let (copied_at, shared) = self.position(mark);
         assert!(copied_at >= self.head, "the reply is partly sent");
         let mut rest = Self { copied: self.copied.split_off(copied_at), ..Self::default() };
+        let first_error = self.first_error_since(mark);
+        rest.errors.extend(self.errors.drain(first_error..).map(|at| at - mark.copied));
         for segment in self.shared.drain(shared..) {
             self.shared_pending -= segment.bytes.len();
             rest.shared_pending += segment.bytes.len();
@@ -284,6 +316,7 @@ impl Output {
         debug_assert!(other.head == 0 && other.shared_head == 0 && other.dropped == 0);
         let base = self.dropped + self.copied.len() as u64;
         self.copied.extend_from_slice(&other.copied);
+        self.errors.extend(other.errors.iter().map(|at| base + at));
         self.shared_pending += other.shared_pending;
         self.shared.extend(
             other.shared.into_iter().map(|segment| SharedSegment { at: base + segment.at, ..segment }),
@@ -302,6 +335,10 @@ impl Output {
             return;
         }
         insert(&mut self.copied, copied_at, header);
+        let first_error = self.first_error_since(mark);
+        for at in &mut self.errors[first_error..] {
+            *at += header.len() as u64;
+        }
         for segment in self.shared.range_mut(shared..) {
             segment.at += header.len() as u64;
         }

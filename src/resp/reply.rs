@@ -7,11 +7,15 @@
 //! The writer does not count elements: after `array(3)`, the caller must write three replies. The server compares
 //! [`Reply::pending_bytes`] with the output-buffer limits, and [`Reply::set_limit`] bounds a single reply. It never writes blob errors
 //! (`!`), because clients fail on them.
+//!
+//! The writer remembers its errors until the connection [takes](Reply::take_errors) them for the statistics. So an error
+//! must be written by [`Reply::error`], [`Reply::error_line`] or [`Reply::relay`], and never by [`Reply::raw`].
 
 use crate::base::limits;
 use crate::base::num::{DoubleText, IntegerText};
 use crate::resp::error::Error;
 use crate::resp::output::{Output, OutputMark};
+use crate::resp::reply_framing::find_errors;
 use bytes::Bytes;
 use std::fmt::{self, Write};
 use std::io::IoSlice;
@@ -119,9 +123,18 @@ impl Reply {
     /// `-line`. Replaces CR and LF, which quoted input may contain, by blanks.
     #[cold]
     pub fn error(&mut self, error: &Error) {
+        self.out.note_error(0);
         let mut line = OneLine(self.out.tail());
         // Writing to memory cannot fail.
         let _ = write!(line, "-{error}");
+        self.out.extend(b"\r\n");
+    }
+
+    /// `-line`, for a line that need not be UTF-8. It must not contain CR or LF.
+    pub fn error_line(&mut self, line: &[u8]) {
+        self.out.note_error(0);
+        self.out.extend(b"-");
+        self.out.extend(line);
         self.out.extend(b"\r\n");
     }
 
@@ -282,7 +295,35 @@ impl Reply {
         self.out.make_room(bytes)
     }
 
-    /// Copies replies that are already encoded.
+    /// Copies a complete reply of another node, which may be an error or contain some.
+    #[inline]
+    pub fn relay(&mut self, encoded: &[u8]) {
+        find_errors(encoded, |at| self.out.note_error(at));
+        self.out.extend(encoded);
+    }
+
+    /// As [`Self::relay`], but shares the bytes if there are many.
+    pub fn relay_owned(&mut self, encoded: Vec<u8>) {
+        if encoded.len() < limits::SHARED_REPLY_MIN {
+            return self.relay(&encoded);
+        }
+        let mut has_errors = false;
+        find_errors(&encoded, |_| has_errors = true);
+        if has_errors { self.relay(&encoded) } else { self.out.append_shared(encoded.into()) }
+    }
+
+    /// See [`Output::has_errors`].
+    #[inline]
+    pub fn has_errors(&self) -> bool {
+        self.out.has_errors()
+    }
+
+    /// See [`Output::take_errors`].
+    pub fn take_errors(&mut self, visit: impl FnMut(&[u8])) {
+        self.out.take_errors(visit);
+    }
+
+    /// Copies replies that are already encoded, and have no error.
     pub fn raw(&mut self, encoded: &[u8]) {
         self.out.extend(encoded);
     }

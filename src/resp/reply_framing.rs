@@ -126,6 +126,36 @@ pub fn is_nesting_within(reply: &[u8], levels_max: usize) -> bool {
     })
 }
 
+/// Reports the position of each error in a complete reply, at any level.
+#[inline]
+pub fn find_errors(reply: &[u8], found: impl FnMut(usize)) {
+    if matches!(reply.first(), Some(b'-' | b'*' | b'~' | b'%')) {
+        scan_for_errors(reply, found);
+    }
+}
+
+#[inline(never)]
+fn scan_for_errors(reply: &[u8], mut found: impl FnMut(usize)) {
+    // This search is much faster than the walk below, which few replies need.
+    if !reply.starts_with(b"-") && memchr::memmem::find(reply, b"\n-").is_none() {
+        return;
+    }
+    let mut at = 0;
+    while let Some(rest) = reply.get(at..)
+        && let Some(line_end) = memchr::memchr(b'\n', rest)
+    {
+        match &rest[..line_end] {
+            [b'-', ..] => found(at),
+            // The content of a string may look like an error. A null has no content.
+            [b'$' | b'=', length @ .., b'\r'] => {
+                at += parse_count(length).map_or(0, |length| length.min(reply.len()) + 2);
+            }
+            _ => {}
+        }
+        at += line_end + 1;
+    }
+}
+
 fn parse_count(text: &[u8]) -> Result<usize, MalformedReply> {
     num::parse_i64(text).and_then(|count| usize::try_from(count).ok()).ok_or(MalformedReply)
 }

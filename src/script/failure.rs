@@ -15,8 +15,8 @@ pub enum RaisedError {
     Reply {
         /// The line, starting with its error code.
         line: Vec<u8>,
-        /// The error statistics include it already.
-        counted: bool,
+        /// A command has returned it.
+        from_command: bool,
     },
     /// Ends the script; scripts cannot catch it.
     Stop(Cow<'static, str>),
@@ -44,7 +44,7 @@ impl From<RaisedError> for Error {
 impl RaisedError {
     /// An error table with the code `ERR`, as the functions of `redis` raise it.
     pub fn err(text: &str) -> Error {
-        Self::Reply { line: format!("ERR {text}").into_bytes(), counted: false }.into()
+        Self::Reply { line: format!("ERR {text}").into_bytes(), from_command: false }.into()
     }
 
     /// A string that starts with the caller's position, as Lua's own libraries raise it.
@@ -117,8 +117,8 @@ pub fn script_position(lua: &Lua) -> Option<(String, usize)> {
 pub struct CaughtError {
     /// The line of the error reply, starting with its code.
     pub line: Vec<u8>,
-    /// The error statistics include it already.
-    pub counted: bool,
+    /// A command has returned it.
+    pub from_command: bool,
     /// Source and line of the script's own code.
     pub position: Option<(String, usize)>,
 }
@@ -131,7 +131,7 @@ impl CaughtError {
         if let Some((source, at)) = self.position.filter(|_| !name.is_empty()) {
             line.extend_from_slice(format!(" script: {name}, on {source}:{at}.").as_bytes());
         }
-        Failure { line, counted: self.counted, stopped: false }
+        Failure { line, from_command: self.from_command, stopped: false }
     }
 }
 
@@ -160,8 +160,8 @@ pub fn size_of_error(error: &Error) -> usize {
 pub struct Failure {
     /// The line of the error reply, without `-`, starting with its code.
     pub line: Vec<u8>,
-    /// The error statistics include it already.
-    pub counted: bool,
+    /// A command has returned it.
+    pub from_command: bool,
     /// The host stopped the script.
     pub stopped: bool,
 }
@@ -181,8 +181,8 @@ impl Failure {
         }
     }
 
-    /// A failure that the error statistics do not include yet.
+    /// A failure that no command has returned.
     pub fn new(line: impl Into<Vec<u8>>) -> Self {
-        Self { line: line.into(), counted: false, stopped: false }
+        Self { line: line.into(), from_command: false, stopped: false }
     }
 }

@@ -191,7 +191,9 @@ pub fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, 
         match RaisedError::find(&error) {
             Some(RaisedError::Stop(_)) => Err(*error),
             Some(RaisedError::Text(text)) => lua.create_string(text).map(Value::String),
-            Some(RaisedError::Reply { line, counted }) => error_table(lua, line, *counted).map(Value::Table),
+            Some(RaisedError::Reply { line, from_command }) => {
+                error_table(lua, line, *from_command).map(Value::Table)
+            }
             None => lua.create_string(first_line(&error)).map(Value::String),
         }
     })?;
@@ -202,10 +204,10 @@ pub fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, 
 ///
 /// # Errors
 /// Out of memory.
-pub fn error_table(lua: &Lua, line: &[u8], counted: bool) -> Result<Table, Error> {
+pub fn error_table(lua: &Lua, line: &[u8], from_command: bool) -> Result<Table, Error> {
     let table = lua.create_table()?;
     table.raw_set("err", lua.create_string(line)?)?;
-    if counted {
+    if from_command {
         table.raw_set("ignore_error_stats_update", true)?;
     }
     Ok(table)

@@ -54,7 +54,7 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     let call = callback::create(lua, move |lua, staged: StagedCommand| {
         match command(lua, &own, &strings, staged)? {
             LuaReply::Value(value) => Ok(value),
-            LuaReply::Error(line) => Err(RaisedError::Reply { line, counted: true }.into()),
+            LuaReply::Error(line) => Err(RaisedError::Reply { line, from_command: true }.into()),
         }
     })?;
     api.raw_set("call", call)?;
@@ -64,7 +64,7 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             Ok(LuaReply::Value(value)) => return Ok(value),
             Ok(LuaReply::Error(line)) => error_table(lua, &line, true)?,
             Err(error) => match RaisedError::find(&error) {
-                Some(RaisedError::Reply { line, counted }) => error_table(lua, line, *counted)?,
+                Some(RaisedError::Reply { line, from_command }) => error_table(lua, line, *from_command)?,
                 _ => return Err(error),
             },
         };

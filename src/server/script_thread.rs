@@ -47,7 +47,6 @@ fn reject_queued_requests(hub: &Hub, requests: &Receiver<Arc<Waiter>>) {
     let Some(busy) = hub.scripting.running.busy_error(ShardSet::ALL) else { return };
     while let Ok(waiter) = requests.try_recv() {
         let Some(mut parked) = take_request(&waiter) else { continue };
-        hub.stats.script_thread.count_error(busy.code());
         parked.reply.error(&busy);
         return_request(hub, &waiter, parked, true);
     }

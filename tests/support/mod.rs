@@ -18,6 +18,7 @@ mod cluster_client;
 pub mod deployed;
 pub mod docker;
 pub mod embedded;
+pub mod error_stats;
 pub mod frame;
 pub mod guard_histories;
 pub mod http;

@@ -304,8 +304,10 @@ fn cluster_info(connection: &mut ServerConnection) -> anyhow::Result<Fields> {
 fn query(connection: &mut ServerConnection) -> anyhow::Result<NodeReport> {
     let info = cluster_info(connection)?;
     let migrations = parse_migrations(&connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?);
-    // A node without a lease rejects DBSIZE.
-    let keys = connection.call_text(&["DBSIZE"]).ok().and_then(|keys| keys.parse().ok());
+    // A node without a lease rejects DBSIZE, and its chart of errors would show that.
+    let has_lease = info.get("cluster_lease_ms").is_some_and(|left_ms| left_ms != "0");
+    let keys = if has_lease { connection.call_text(&["DBSIZE"]).ok() } else { None };
+    let keys = keys.and_then(|keys| keys.parse().ok());
     let memory = connection.call_fields(&["INFO", "memory"])?;
     let memory_bytes = memory.get("used_memory").and_then(|bytes| bytes.parse().ok());
     let number = |name: &str| memory.get(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(0u64);

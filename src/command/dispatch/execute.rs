@@ -204,7 +204,6 @@ fn reject(
     // The rejected request may be a retry. No later one must take its outcome.
     session.login.proposal = None;
     session.purge = None;
-    worker.state.stats.count_error(error.code());
     if let Some(command) = command {
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();
@@ -232,18 +231,14 @@ fn reject(
     route::write_error(&worker.hub, session, reply, &error);
 }
 
-/// Counts a blocked command whose wait has ended without data; `error` is its reply, if an error.
-pub fn record_timeout(worker: &mut WorkerLocal, command: &Command, error: Option<&Error>) {
+/// Counts a blocked command whose wait has ended without data.
+pub fn record_timeout(worker: &mut WorkerLocal, command: &Command, has_failed: bool) {
     let tracks_latency = worker.state.config().latency_tracking;
     let stats = &worker.state.stats;
     stats.commands_processed.add(1);
-    let row = stats.command(command.id);
-    if let Some(row) = row {
+    if let Some(row) = stats.command(command.id) {
         row.record(0, tracks_latency);
-    }
-    if let Some(error) = error {
-        stats.count_error(error.code());
-        if let Some(row) = row {
+        if has_failed {
             row.fail();
         }
     }

@@ -56,10 +56,7 @@ pub fn admit(
         Ok(DataScope::Node) if covers_cluster(session, command) => return Err(AdmitError::Remote(None)),
         Ok(DataScope::Node) => None,
         Ok(DataScope::Slot(slot)) => Some(slot),
-        Err(error) => {
-            increment(&worker.hub.cluster.counters.crossslot_errors);
-            return Err(error.into());
-        }
+        Err(error) => return Err(error.into()),
     };
     if let (Some(link), Some(slot)) = (session.link(), slot)
         && let Some(error) = link.ordering_error(slot)
@@ -71,7 +68,6 @@ pub fn admit(
         if let Some(slot) = slot.filter(|_| worker.hub.cluster.router.is_stopped()) {
             return Err(not_served_here(&worker.hub, &mut worker.state, session, slot));
         }
-        count_clusterdown(&worker.hub, session);
         record_refusal(session, slot);
         return Err(Error::ClusterDown.into());
     }
@@ -141,14 +137,13 @@ fn not_served_reason(hub: &Hub, worker: &mut WorkerState, session: &mut Session,
     match router.locate(worker.routing.current(router), slot) {
         SlotLocation::Remote(_) if session.via_gateway() => AdmitError::Remote(Some(slot)),
         SlotLocation::Remote(address) => {
-            worker.stats.redirects.add(1);
+            if session.link().is_some() {
+                worker.stats.link_redirects.add(1);
+            }
             let (host, port) = address.endpoint_for(session.network);
             AdmitError::Rejected(Error::moved(slot.number(), host, port))
         }
-        SlotLocation::Unassigned => {
-            count_clusterdown(hub, session);
-            AdmitError::Rejected(Error::SlotNotServed)
-        }
+        SlotLocation::Unassigned => AdmitError::Rejected(Error::SlotNotServed),
         SlotLocation::Unplaced => {
             hub.cluster.request_placement(slot);
             match retry_or_reject(hub, session, now_ms) {
@@ -191,15 +186,7 @@ pub fn retry_or_reject(hub: &Hub, session: &mut Session, now_ms: u64) -> AdmitEr
     if now_ms < session.retrying_since_ms + MIGRATION_PAUSE_MAX_MS {
         return AdmitError::Retry;
     }
-    count_clusterdown(hub, session);
     AdmitError::Rejected(Error::SlotNotServed)
-}
-
-/// Counts a CLUSTERDOWN reply, unless it goes to another node's gateway, which retries and counts its own reply.
-fn count_clusterdown(hub: &Hub, session: &Session) {
-    if session.link().is_none() {
-        increment(&hub.cluster.counters.clusterdown_errors);
-    }
 }
 
 /// The gateway's error for a command on keys of all nodes within a `script` or `transaction`.

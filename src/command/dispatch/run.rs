@@ -114,7 +114,7 @@ pub fn run(
     if let Err(error) = &result {
         route::write_error(cx.hub, cx.session, cx.reply, error);
     }
-    finish(&mut cx, command, args, started_ns, result.as_ref().err());
+    finish(&mut cx, command, args, started_ns, result.is_err());
     if cx.hub.tracking.any() {
         invalidation::send_invalidations(&mut cx, true);
     }
@@ -159,7 +159,7 @@ pub fn run_queued(cx: &mut Cx<'_>, command: &'static Command, args: Args<'_>) {
     if let Err(error) = &result {
         cx.reply.error(error);
     }
-    finish(cx, command, &args, started_ns, result.as_ref().err());
+    finish(cx, command, &args, started_ns, result.is_err());
     cx.command = outer;
 }
 
@@ -254,19 +254,9 @@ fn feed_existing_monitors(cx: &mut Cx<'_>, command: &Command, args: Args<'_>) {
 
 /// Feeds monitors, and updates statistics, SLOWLOG and LATENCY.
 #[inline(always)]
-fn finish(
-    cx: &mut Cx<'_>,
-    command: &'static Command,
-    args: &Args<'_>,
-    started_ns: u64,
-    error: Option<&Error>,
-) {
+fn finish(cx: &mut Cx<'_>, command: &'static Command, args: &Args<'_>, started_ns: u64, has_failed: bool) {
     feed_monitors(cx, command, args);
-    let has_failed = error.is_some();
     audit::record(cx, command, *args, has_failed);
-    if let Some(error) = error {
-        cx.worker.stats.count_error(error.code());
-    }
     let ended_ns = cx.worker.clock.mono_ns();
     cx.worker.last_end_ns = ended_ns;
     let took_ns = ended_ns.saturating_sub(started_ns);

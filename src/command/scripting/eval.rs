@@ -3,8 +3,6 @@
 //! The key specs name the keys, so a script starts with their shards locked. It holds these locks until it
 //! ends, as EXEC does, and all its commands see the same time.
 
-use std::borrow::Cow;
-
 use crate::base::num::parse_i64;
 use crate::command::core::context::{Cx, WorkerState};
 use crate::command::core::spec::arg::Arg;
@@ -15,6 +13,7 @@ use crate::command::core::spec::key_spec::{ACCESS, KeySpec, RO, RW, UPDATE};
 use crate::command::core::spec::rules::ScriptSource;
 use crate::command::core::spec::{CommandGroup, Handler, Spec};
 use crate::command::dispatch::{locks, run};
+use crate::command::scripting::caught_errors::CaughtErrors;
 use crate::command::scripting::host::{ScriptHost, ScriptPermissions};
 use crate::command::scripting::interpreter_cache::{CompiledScript, ScriptCache};
 use crate::command::scripting::run_control::{self, ScriptRun};
@@ -28,9 +27,6 @@ use crate::script::convert::lua_to_resp;
 use crate::script::engine::{Engine, ReturnValue, RunInput};
 use crate::script::failure::Failure;
 use crate::script::functions::flags::ScriptFlags;
-
-/// Longest error code that the statistics count.
-const ERROR_CODE_MAX_BYTES: usize = 30;
 
 pub const COMMANDS: &[Spec] = &[
     row(
@@ -242,6 +238,7 @@ pub fn run_on_engine<'p>(
     cx.data.keeps_locks = true;
     let mut host = ScriptHost::new(cx, script_run, permissions, reply);
     let outcome = run(engine, &mut host);
+    let errors = std::mem::take(&mut host.errors);
     let (reply, stopped) = host.finish();
     cx.session.db = db;
     cx.data.db = db;
@@ -249,7 +246,7 @@ pub fn run_on_engine<'p>(
     cx.slot = slot;
     if stopped != Some(run_control::ScriptStopReason::Restart) {
         count_stopped(cx, stopped, &outcome);
-        write_outcome(cx, outcome);
+        write_outcome(cx, outcome, errors);
     }
     reply
 }
@@ -270,41 +267,21 @@ fn count_stopped(
     counter.add(1);
 }
 
-/// Writes the script's result and counts each error in it once.
-fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>) {
+/// Writes the script's result, and counts those `errors` of its commands that are not part of it.
+fn write_outcome(cx: &mut Cx<'_>, outcome: Result<ReturnValue, Failure>, mut errors: CaughtErrors) {
     let is_error = match outcome {
-        Ok(returned) => {
-            let errors = returned.write(cx.reply);
-            for line in &errors.lines {
-                count_error(cx, line);
-            }
-            errors.is_error
-        }
+        Ok(returned) => returned.write(cx.reply, &mut |line| errors.pass_on(line)),
         Err(failure) => {
-            lua_to_resp::put_line(cx.reply, b'-', &failure.line);
-            if !failure.counted {
-                count_error(cx, &failure.line);
+            lua_to_resp::put_error(cx.reply, &failure.line);
+            if failure.from_command {
+                errors.pass_on(&failure.line);
             }
             true
         }
     };
+    errors.count(&cx.worker.stats);
     if is_error && let Some(row) = cx.worker.stats.command(cx.command.id) {
         row.fail();
-    }
-}
-
-fn count_error(cx: &Cx<'_>, line: &[u8]) {
-    cx.worker.stats.count_error(&error_code(line));
-}
-
-/// The code of an error line that a script wrote. As in Redis, a line without a space near its start has the code
-/// `ERR`.
-fn error_code(line: &[u8]) -> Cow<'_, str> {
-    let start = &line[..line.len().min(ERROR_CODE_MAX_BYTES + 1)];
-    // In the reply, spaces replace line ends.
-    match start.iter().position(|byte| matches!(byte, b' ' | b'\r' | b'\n')) {
-        Some(end) => String::from_utf8_lossy(&start[..end]),
-        None => Cow::Borrowed("ERR"),
     }
 }
 

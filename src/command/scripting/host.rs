@@ -2,7 +2,7 @@
 //! shard locks, and write to a reply buffer of their own.
 //!
 //! Commands that a script may not run are refused here, in Redis's order and wording, before they touch any
-//! data. Such a refusal is an error reply like any other and is counted like one.
+//! data. Such a refusal is an error reply like any other.
 
 use std::sync::atomic::Ordering;
 
@@ -21,6 +21,7 @@ use crate::command::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READON
 use crate::command::dispatch::restrictions;
 use crate::command::dispatch::route;
 use crate::command::dispatch::{locks, run};
+use crate::command::scripting::caught_errors::CaughtErrors;
 use crate::command::scripting::run_control::{self, ScriptRun};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -73,6 +74,8 @@ pub struct ScriptHost<'h, 'a, 'p> {
     has_written: bool,
     /// `cx.reply` and `reply` are swapped, because a command is running.
     has_swapped_replies: bool,
+    /// The errors with which its commands have replied.
+    pub errors: CaughtErrors,
     /// Why the script was stopped, if it was.
     pub stopped: Option<run_control::ScriptStopReason>,
 }
@@ -98,6 +101,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             entered_slots,
             has_written: false,
             has_swapped_replies: false,
+            errors: CaughtErrors::default(),
             stopped: None,
         }
     }
@@ -122,9 +126,8 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
         (reply, stopped)
     }
 
-    /// Replies with `error` and counts it.
+    /// Replies with `error`, and counts the call as rejected.
     fn refuse(&mut self, command: Option<&Command>, error: &Error) {
-        self.cx.worker.stats.count_error(error.code());
         if let Some(row) = command.and_then(|command| self.cx.worker.stats.command(command.id)) {
             row.reject();
         }
@@ -339,6 +342,9 @@ impl Host for ScriptHost<'_, '_, '_> {
         if self.reply.exceeds_limit() {
             self.reply.discard();
             self.refuse(None, &LONG_REPLY);
+        }
+        if self.reply.has_errors() {
+            self.reply.take_errors(|line| self.errors.add(line));
         }
         self.reply.take_into(into);
         Ok(())

@@ -229,7 +229,7 @@ pub fn parse_digest(text: &[u8]) -> Option<ScriptDigest> {
     Some(digest.map(|byte| byte.to_ascii_lowercase()))
 }
 
-/// Converts a failure to an error reply. The error has not been counted yet.
+/// Converts a failure to an error reply.
 pub fn failure_to_error(failure: Failure) -> Error {
     Error::Custom(String::from_utf8_lossy(&failure.line).into_owned())
 }

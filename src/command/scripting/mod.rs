@@ -4,10 +4,12 @@
 //! - [`manage`] (SCRIPT)
 //! - [`function`]: FCALL and FUNCTION.
 //! - [`host`]: `redis.call` and the other services that a running script uses.
+//! - [`caught_errors`]: the statistics of errors that stay within a script.
 //! - [`run_control`]: shard locks, time limits and the end of a running script.
 //! - [`flags`]: the shebang line of a script and the flags in it.
 //! - [`interpreter_cache`]: each worker's interpreter and compiled scripts.
 
+pub mod caught_errors;
 pub mod eval;
 pub mod flags;
 pub mod function;

@@ -30,6 +30,8 @@ pub struct Stats {
     pub script_thread: Arc<WorkerStats>,
     /// Counters of the thread that loads functions, or applies the commands of a primary.
     pub import_thread: Arc<WorkerStats>,
+    /// Counters of the thread that accepts connections.
+    pub accept_thread: WorkerStats,
     /// Counters of workers' threads that were replaced, because a script holds them.
     replaced: [OnceLock<Arc<WorkerStats>>; REPLACED_THREADS_MAX],
     /// Held to choose one of `replaced`.
@@ -52,6 +54,7 @@ impl Stats {
             workers: repeat_with(new).take(workers).collect(),
             script_thread: new(),
             import_thread: new(),
+            accept_thread: WorkerStats::new(0),
             replaced: [const { OnceLock::new() }; REPLACED_THREADS_MAX],
             choice: Mutex::new(()),
             commands,
@@ -63,10 +66,11 @@ impl Stats {
         }
     }
 
-    /// The counters of all threads that execute commands.
+    /// The counters of all threads that serve clients or execute commands.
     pub fn threads(&self) -> impl Iterator<Item = &WorkerStats> {
         let replaced = self.replaced.iter().filter_map(OnceLock::get);
-        self.workers.iter().chain([&self.script_thread, &self.import_thread]).chain(replaced).map(Arc::as_ref)
+        let executing = self.workers.iter().chain([&self.script_thread, &self.import_thread]).chain(replaced);
+        executing.map(Arc::as_ref).chain([&self.accept_thread])
     }
 
     /// Number of changes to keys since the start.
@@ -77,6 +81,11 @@ impl Stats {
     /// Number of commands that were answered with MOVED since the start.
     pub fn redirects(&self) -> u64 {
         self.threads().map(|stats| stats.redirects.get()).sum()
+    }
+
+    /// Number of requests of clients and gateways since the start whose slot another node owns.
+    pub fn misdirected(&self) -> u64 {
+        self.threads().map(|stats| stats.redirects.get() + stats.link_redirects.get()).sum()
     }
 
     /// Hits and misses since the start.

@@ -33,7 +33,7 @@ impl Linger {
     /// Whether the node need not redirect clients any longer. A shutdown or restart must be complete at `deadline_ms`.
     /// Call it several times within `QUIET_MS`.
     pub(super) fn is_over(&mut self, node: &Node, deadline_ms: Option<u64>) -> bool {
-        let redirects = node.hub().stats.redirects();
+        let redirects = node.hub().stats.misdirected();
         let min_ms = node.hub().config.load().cluster_linger * 1_000;
         let is_useful =
             node.hub().clients.connected() > 0 && node.ownership().table().has_successor_for(node.id());

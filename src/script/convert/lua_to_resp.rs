@@ -27,18 +27,8 @@ const WRITE_MAX_NS: u64 = 3_000_000_000;
 /// Values between two readings of the CPU time.
 const VALUES_PER_CHECK: usize = 256;
 
-/// Most errors within a reply that are reported for the error statistics.
-const ERRORS_MAX: usize = 64;
-/// Bytes that are reported of each. The statistics need only the first word.
-const ERROR_START_BYTES: usize = 256;
-
-/// Errors in a reply that the error statistics do not include yet.
-#[derive(Debug, Default)]
-pub struct ReplyErrors {
-    pub lines: Vec<Vec<u8>>,
-    /// The reply as a whole is an error.
-    pub is_error: bool,
-}
+/// Receives the line of each error of a command that a script passes on in its reply.
+pub type PassOn<'a> = &'a mut dyn FnMut(&[u8]);
 
 /// A table that is being written.
 struct TableWalk {
@@ -54,8 +44,9 @@ enum WalkKind {
     Row(usize),
 }
 
-/// Writes `value`. `proto` is the script's choice by `redis.setresp`; `flatten` is the sandbox's function.
-pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function) -> ReplyErrors {
+/// Writes `value`. `proto` is the script's choice by `redis.setresp`; `flatten` is the sandbox's function. Returns
+/// whether the reply as a whole is an error.
+pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function, pass_on: PassOn<'_>) -> bool {
     let was_complete = !reply.is_truncated();
     let mut writer = LuaReplyWriter {
         start: reply.mark(),
@@ -65,13 +56,14 @@ pub fn write(reply: &mut Reply, value: Value, proto: Proto, flatten: &Function) 
         tables: 0,
         values: 0,
         deadline_ns: None,
-        errors: ReplyErrors::default(),
+        pass_on,
+        is_error: false,
     };
     writer.run(value);
     if was_complete && writer.reply.undo_truncation(writer.start) {
         writer.replace_with_error();
     }
-    writer.errors
+    writer.is_error
 }
 
 struct LuaReplyWriter<'a> {
@@ -83,7 +75,8 @@ struct LuaReplyWriter<'a> {
     values: usize,
     /// CPU time of the thread; `None` before the first check.
     deadline_ns: Option<u64>,
-    errors: ReplyErrors,
+    pass_on: PassOn<'a>,
+    is_error: bool,
 }
 
 impl LuaReplyWriter<'_> {
@@ -103,13 +96,13 @@ impl LuaReplyWriter<'_> {
                     return self.replace_with_error();
                 }
                 if depth >= DEPTH_MAX {
-                    self.error(b"ERR reached lua stack limit", false);
+                    self.error(b"ERR reached lua stack limit");
                 } else if let Some(walk) = self.put(value) {
                     depth += walk.depth();
                     stack.push(walk);
                 }
                 // An error inside a table does not make the whole reply an error.
-                self.errors.is_error &= stack.is_empty() && depth == 0;
+                self.is_error &= stack.is_empty() && depth == 0;
             }
             let Some(walk) = stack.last_mut() else { return };
             match walk.next() {
@@ -138,8 +131,7 @@ impl LuaReplyWriter<'_> {
     /// Replaces the reply with an error.
     fn replace_with_error(&mut self) {
         self.reply.truncate_to(self.start);
-        self.errors.lines.clear();
-        self.error(b"ERR the script's reply is too large", false);
+        self.error(b"ERR the script's reply is too large");
     }
 
     /// Writes a value, or starts writing a table.
@@ -159,8 +151,11 @@ impl LuaReplyWriter<'_> {
     fn put_table(&mut self, table: Table) -> Option<TableWalk> {
         let field = |name: &str| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
         if let Some(line) = text(field("err")) {
-            let counted = matches!(field("ignore_error_stats_update"), Value::Boolean(true));
-            self.error(&line, counted);
+            // Redis's name for the mark of an error that a command has returned.
+            if matches!(field("ignore_error_stats_update"), Value::Boolean(true)) {
+                (self.pass_on)(&line);
+            }
+            self.error(&line);
             return None;
         }
         if let Some(line) = text(field("ok")) {
@@ -198,7 +193,7 @@ impl LuaReplyWriter<'_> {
     /// Starts writing a map or set.
     fn row(&mut self, table: &Table, is_map: bool) -> Option<TableWalk> {
         let Ok((row, len)) = self.flatten.call::<(Table, usize)>((table, is_map)) else {
-            self.error(b"ERR not enough memory", false);
+            self.error(b"ERR not enough memory");
             return None;
         };
         if is_map {
@@ -209,12 +204,9 @@ impl LuaReplyWriter<'_> {
         Some(TableWalk { kind: WalkKind::Row(len), table: row, written: 0 })
     }
 
-    fn error(&mut self, line: &[u8], counted: bool) {
-        put_line(self.reply, b'-', line);
-        self.errors.is_error = true;
-        if !counted && self.errors.lines.len() < ERRORS_MAX {
-            self.errors.lines.push(line[..line.len().min(ERROR_START_BYTES)].to_vec());
-        }
+    fn error(&mut self, line: &[u8]) {
+        put_error(self.reply, line);
+        self.is_error = true;
     }
 }
 
@@ -254,8 +246,15 @@ fn number(value: Value) -> Value {
     }
 }
 
-/// Writes a line with the script's text, in which spaces replace line breaks.
-pub fn put_line(reply: &mut Reply, kind: u8, text: &[u8]) {
+/// Writes an error with the script's text, in which spaces replace line breaks.
+pub fn put_error(reply: &mut Reply, text: &[u8]) {
+    if reply.make_room(text.len() + 3) {
+        reply.error_line(&on_one_line(text));
+    }
+}
+
+/// As [`put_error`], for another kind of line.
+fn put_line(reply: &mut Reply, kind: u8, text: &[u8]) {
     if !reply.make_room(text.len() + 3) {
         return;
     }

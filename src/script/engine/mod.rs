@@ -15,7 +15,7 @@ use crate::resp::args::Args;
 use crate::resp::reply::{Proto, Reply};
 use crate::script::callback::{self, Collector};
 use crate::script::convert::keys_argv::{self, KeysArgv, VisibleTables};
-use crate::script::convert::lua_to_resp::{self, ReplyErrors};
+use crate::script::convert::lua_to_resp::{self, PassOn};
 use crate::script::engine::code_table::CodeTable;
 use crate::script::failure::{self, CaughtError, Failure, RaisedError};
 use crate::script::host::Host;
@@ -102,9 +102,9 @@ pub struct ReturnValue {
 }
 
 impl ReturnValue {
-    /// Writes the value as a reply.
-    pub fn write(self, reply: &mut Reply) -> ReplyErrors {
-        lua_to_resp::write(reply, self.value, self.proto, &self.flatten)
+    /// Writes the value as a reply. Returns whether that is an error.
+    pub fn write(self, reply: &mut Reply, pass_on: PassOn<'_>) -> bool {
+        lua_to_resp::write(reply, self.value, self.proto, &self.flatten, pass_on)
     }
 
     /// The Lua value, for callers that do not reply with it.
@@ -397,8 +397,8 @@ impl Engine {
 /// The failure for an error outside of the script's own code.
 fn failure_outside_script(name: &str, error: &Error) -> Failure {
     match RaisedError::find(error) {
-        Some(RaisedError::Reply { line, counted }) => {
-            Failure { line: line.clone(), counted: *counted, stopped: false }
+        Some(RaisedError::Reply { line, from_command }) => {
+            Failure { line: line.clone(), from_command: *from_command, stopped: false }
         }
         Some(RaisedError::Stop(error)) => Failure::new(error.as_bytes()),
         _ => Failure::new(format!("ERR Error running script {name}, {}", readonly_tables::first_line(error))),
@@ -410,24 +410,24 @@ fn create_error_handler(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Function, 
     let bridge = Rc::clone(bridge);
     callback::create(lua, move |lua, value: Value| {
         bridge.count_error(&value);
-        let (line, counted) = match value {
+        let (line, from_command) = match value {
             Value::Error(error) => match RaisedError::find(&error) {
                 Some(RaisedError::Text(text)) => ([b"ERR ", &text[..]].concat(), false),
-                Some(RaisedError::Reply { line, counted }) => (line.clone(), *counted),
+                Some(RaisedError::Reply { line, from_command }) => (line.clone(), *from_command),
                 Some(RaisedError::Stop(error)) => (error.as_bytes().to_vec(), false),
                 None => (format!("ERR {}", readonly_tables::first_line(&error)).into_bytes(), false),
             },
             Value::Table(table) => match table.raw_get::<Value>("err")? {
                 Value::String(line) => {
-                    let counted = table.raw_get::<Value>("ignore_error_stats_update")?;
-                    (line.as_bytes().to_vec(), counted == Value::Boolean(true))
+                    let from_command = table.raw_get::<Value>("ignore_error_stats_update")?;
+                    (line.as_bytes().to_vec(), from_command == Value::Boolean(true))
                 }
                 _ => (b"ERR unknown error".to_vec(), false),
             },
             other => (format!("ERR {}", text_of(lua, other)?).into_bytes(), false),
         };
         *bridge.caught.borrow_mut() =
-            Some(CaughtError { line, counted, position: failure::script_position(lua) });
+            Some(CaughtError { line, from_command, position: failure::script_position(lua) });
         Ok(())
     })
 }

@@ -86,7 +86,7 @@ fn run_on(engine: &mut Engine, host: &mut MockHost, source: &str, proto: Proto) 
     let run = RunInput { name: "sha", keys: keys.as_args(), argv: argv.as_args() };
     let returned = engine.run(host, &script, run)?;
     let mut reply = Reply::new(proto);
-    returned.write(&mut reply);
+    returned.write(&mut reply, &mut |_| {});
     Ok(bytes(&reply))
 }
 

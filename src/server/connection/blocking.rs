@@ -124,18 +124,12 @@ impl Connection {
             blocked.deadline_ms = Some(0);
             return self.retry_request(cx, scratch, *parked);
         }
-        let error = match reason {
-            UnblockReason::Timeout => {
-                parked.on_timeout.write(&mut parked.reply);
-                None
-            }
-            UnblockReason::Error => {
-                parked.reply.error(&Error::Unblocked);
-                Some(Error::Unblocked)
-            }
+        match reason {
+            UnblockReason::Timeout => parked.on_timeout.write(&mut parked.reply),
+            UnblockReason::Error => parked.reply.error(&Error::Unblocked),
             UnblockReason::Retry => return self.retry_request(cx, scratch, *parked),
-        };
-        record_timeout(&mut scratch.worker, parked.command, error.as_ref());
+        }
+        record_timeout(&mut scratch.worker, parked.command, reason == UnblockReason::Error);
         self.unblock(cx, scratch, Some(parked));
     }
 

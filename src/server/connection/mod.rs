@@ -19,6 +19,7 @@ mod batching;
 mod blocked_request;
 mod blocking;
 mod certificate;
+mod error_stats;
 mod execution;
 mod gateway;
 mod held;
@@ -369,6 +370,9 @@ impl Connection {
             self.movable.state = ConnectionState::Aborted;
             return;
         };
+        if reply.has_errors() {
+            error_stats::count_errors(worker, &self.guard.client, reply);
+        }
         let previous_bytes = reply.pending_bytes();
         let outcome = write(&mut self.stream, cx, reply, held_bytes);
         let remaining_bytes = reply.pending_bytes();

@@ -1,9 +1,8 @@
 //! Parts of a forwarded request that run on this node.
 
-use std::io::IoSlice;
 use std::sync::Arc;
 
-use crate::base::limits::{REQUEST_MAX_BYTES, WRITE_SLICES};
+use crate::base::limits::REQUEST_MAX_BYTES;
 use crate::command::cluster::gateway::handle_message;
 use crate::command::core::context::WorkerLocal;
 use crate::command::core::link::Refusal;
@@ -51,7 +50,8 @@ pub fn run_locally(context: &mut GatewayContext<'_>, proto: Proto, part: &Reques
             return None;
         }
         at += consumed_bytes;
-        last = take_output(&mut reply);
+        last.clear();
+        reply.take_into(&mut last);
         if session.client.has(flag::TRACKING | flag::PUBSUB) {
             queue_messages(context.worker, &session.client, &mut last);
         }
@@ -68,20 +68,4 @@ fn queue_messages(worker: &mut WorkerLocal, client: &Client, output: &mut Vec<u8
         let limit = client.output_limit(&worker.state.config().client_output_buffer_limit);
         client.push(output.split_off(length).into(), limit, worker.state.now_ms);
     }
-}
-
-/// Takes all output as bytes.
-fn take_output(reply: &mut Reply) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(reply.pending_bytes());
-    while !reply.is_empty() {
-        let mut slices = [IoSlice::new(&[]); WRITE_SLICES];
-        let filled = reply.slices(&mut slices);
-        let before = bytes.len();
-        for slice in &slices[..filled] {
-            bytes.extend_from_slice(slice);
-        }
-        let length = bytes.len() - before;
-        reply.advance(length);
-    }
-    bytes
 }

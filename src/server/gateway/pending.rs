@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::base::limits::SHARED_REPLY_MIN;
 use crate::base::rng::Rng;
 use crate::base::slot::Slot;
 use crate::command::cluster::gateway::{Coverage, MergeRule, PartTarget, PlannedPart};
@@ -96,9 +95,7 @@ impl RequestPart {
         if let Some(user) = &self.user {
             upstream.set_user(user);
         }
-        if let Some(client) = self.client {
-            upstream.set_client(client);
-        }
+        upstream.set_client(self.client);
         let feed = self.is_cached.then(|| hub.tracking.feeds.id_for_read(upstream.address())).flatten();
         let call = match feed {
             None => upstream.send(notifier, &self.bytes, self.requests),
@@ -184,12 +181,7 @@ impl PendingRequest {
         }
         if !self.suppress_reply {
             match (&self.merge, self.parts.first_mut().map(|part| &mut part.state)) {
-                (MergeRule::AsIs, Some(PartState::Done(reply))) if reply.len() < SHARED_REPLY_MIN => {
-                    out.raw(reply)
-                }
-                (MergeRule::AsIs, Some(PartState::Done(reply))) => {
-                    out.raw_shared(std::mem::take(reply).into())
-                }
+                (MergeRule::AsIs, Some(PartState::Done(reply))) => out.relay_owned(std::mem::take(reply)),
                 _ => self.write_merged(rng, out),
             }
         }

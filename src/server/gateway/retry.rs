@@ -69,9 +69,6 @@ impl RetryPolicy<'_> {
                 }
                 _ => UNREACHABLE.to_vec(),
             };
-            if reply.starts_with(b"-CLUSTERDOWN ") {
-                increment(&worker.hub.cluster.counters.clusterdown_errors);
-            }
             return PartState::Done(reply);
         }
         PartState::Unsent

@@ -262,8 +262,11 @@ impl Upstream {
         }
     }
 
-    /// Names the connection of the requests that follow, for fill leases.
-    pub fn set_client(&self, client: LinkClient) {
+    /// Names the connection of the requests that follow, for fill leases. With `None`, the last name stays, but the
+    /// requests are no repetitions, whose reads would not be counted.
+    pub fn set_client(&self, client: Option<LinkClient>) {
+        let last = || self.state.borrow().client.map(|last| LinkClient { is_repeating: false, ..last });
+        let Some(client) = client.or_else(last) else { return };
         if self.state.borrow_mut().client.replace(client) != Some(client) {
             let mut message = Vec::new();
             LinkMessage::Client(client).encode_into(&mut message);

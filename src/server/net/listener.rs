@@ -31,6 +31,7 @@ use crate::hub::Hub;
 use crate::hub::clients::{Client, NewClient, flag};
 use crate::hub::cluster::links::Link;
 use crate::hub::security::admission::displace_stranger;
+use crate::resp::error::code_of;
 use crate::server::connection::transfer::MovedConnection;
 use crate::server::net::link::LinkSocket;
 use crate::server::net::stream::AcceptedSocket;
@@ -397,9 +398,7 @@ impl Acceptor {
         let needs_certificate = tls.is_some() && config.tls_auth_clients == ClientAuth::Yes;
         let is_open = || !needs_certificate && self.hub.security.users.default_user().is_open();
         if config.protected_mode && !connection.is_local && is_open() {
-            self.count_rejected();
-            connection.reject(PROTECTED_MODE_DENIED);
-            return;
+            return self.reject(connection, PROTECTED_MODE_DENIED);
         }
         let worker = self.least_loaded();
         let new = NewClient {
@@ -417,9 +416,7 @@ impl Acceptor {
             is_admin || self.hub.clients.connected() >= maxclients && displace_stranger(&self.hub.clients);
         let limit = if has_place { usize::MAX } else { maxclients };
         let Some(client) = self.hub.clients.register(new, limit) else {
-            self.count_rejected();
-            connection.reject(TOO_MANY_CLIENTS);
-            return;
+            return self.reject(connection, TOO_MANY_CLIENTS);
         };
         if is_admin {
             self.add_operator(&client);
@@ -454,7 +451,7 @@ impl Acceptor {
             };
             let limit = (self.hub.config.load().maxclients as usize).saturating_add(GATEWAY_LINKS_MAX);
             let Some(client) = self.hub.clients.register(new, limit) else {
-                self.count_rejected();
+                self.hub.stats.accept_thread.connections_rejected.add(1);
                 continue;
             };
             client.set(flag::LINK, true);
@@ -487,12 +484,12 @@ impl Acceptor {
         self.operators.push(Arc::clone(client));
     }
 
-    /// Counts a rejected connection. Only the accepting thread writes this counter, so the first worker's can
-    /// hold it.
-    fn count_rejected(&self) {
-        if let Some(stats) = self.hub.stats.workers.first() {
-            stats.connections_rejected.add(1);
-        }
+    /// Closes a connection with an error, which is an encoded reply.
+    fn reject(&self, connection: IncomingConnection, error: &str) {
+        let stats = &self.hub.stats.accept_thread;
+        stats.connections_rejected.add(1);
+        stats.count_errors(&code_of(&error.as_bytes()[1..]), 1);
+        connection.reject(error);
     }
 
     /// Worker with the fewest connections; ties go to the next one in turn.

@@ -119,7 +119,7 @@ impl Coverage {
     /// Writes the merged results, or an error unless all slots are covered.
     pub fn write(&self, merge_rule: &MergeRule, rng: &mut Rng, reply: &mut Reply) {
         match &self.failure {
-            Some(error) if error.starts_with(b"-") => reply.raw(error),
+            Some(error) if error.starts_with(b"-") => reply.relay(error),
             Some(_) => reply.error(&UNEXPECTED_REPLY),
             None if !self.missing.is_empty() => reply.error(&Error::SlotNotServed),
             None => merge_rule.write(&self.results.iter().map(Vec::as_slice).collect::<Vec<_>>(), rng, reply),

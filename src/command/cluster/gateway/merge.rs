@@ -58,14 +58,14 @@ impl MergeRule {
             let ok = parts.iter().find(|part| !is_error(part));
             let answer = ok.or_else(|| parts.iter().find(is_other_error)).or(parts.first());
             if let Some(answer) = answer {
-                reply.raw(answer);
+                reply.relay(answer);
             }
             return;
         }
         if !matches!(self, Self::Transaction(_))
             && let Some(error) = parts.iter().find(is_error)
         {
-            return reply.raw(error);
+            return reply.relay(error);
         }
         let mark = reply.mark();
         if self.try_write(parts, rng, reply).is_none() {
@@ -76,7 +76,7 @@ impl MergeRule {
 
     fn try_write(&self, parts: &[&[u8]], rng: &mut Rng, reply: &mut Reply) -> Option<()> {
         match self {
-            Self::AsIs | Self::Scan | Self::AllOk | Self::AnyOk => reply.raw(parts.first()?),
+            Self::AsIs | Self::Scan | Self::AllOk | Self::AnyOk => reply.relay(parts.first()?),
             Self::Flushed => reply.ok(),
             Self::Sum => reply.integer(read_integers(parts)?.iter().sum()),
             Self::FewestReplicas => reply.integer(read_integers(parts)?.into_iter().min()?),
@@ -128,7 +128,7 @@ impl MergeRule {
                     pick = pick.saturating_sub(count);
                     here
                 });
-                reply.raw(parts.get(2 * chosen.unwrap_or(0) + 1)?);
+                reply.relay(parts.get(2 * chosen.unwrap_or(0) + 1)?);
             }
         }
         Some(())

@@ -120,14 +120,10 @@ pub(in crate::command) fn admit(
         Err(_) if rule == MultiRule::Exec && may_split_transaction(worker, session) => {
             return Err(AdmitError::Remote(None));
         }
-        Err(_) => {
-            increment(&worker.hub.cluster.counters.crossslot_errors);
-            return Err(Error::GatewayCrossSlot.into());
-        }
+        Err(_) => return Err(Error::GatewayCrossSlot.into()),
     };
     if matches!(rule, MultiRule::Exec | MultiRule::Watch) {
         if watched_slot(session).is_some_and(|watched| watched != slot) {
-            increment(&worker.hub.cluster.counters.crossslot_errors);
             return Err(Error::GatewayCrossSlot.into());
         }
         if session.remote_watched_slot().is_some() {
@@ -260,6 +256,5 @@ fn admit_here(
     if now_ms < session.retrying_since_ms + patience_ms {
         return Err(AdmitError::Retry);
     }
-    increment(&cluster.counters.clusterdown_errors);
     Err(error.into())
 }

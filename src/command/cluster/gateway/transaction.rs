@@ -25,7 +25,6 @@ use crate::command::core::spec::flags::{DENYOOM, PUBSUB, READONLY, WRITE};
 use crate::command::core::spec::rules::GatewayRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::dispatch::route::data_scope;
-use crate::hub::cluster::counters::increment;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -92,14 +91,10 @@ pub(super) fn check_keys(
     if data_scope(worker, session, command, args).is_ok() {
         return Ok(());
     }
-    let result = match command.spec.gateway {
+    match command.spec.gateway {
         GatewayRule::EachSlot(merge) => split(command, merge, args).map(drop),
         _ => Err(Error::GatewayCrossSlot),
-    };
-    if matches!(result, Err(Error::GatewayCrossSlot)) {
-        increment(&worker.hub.cluster.counters.crossslot_errors);
     }
-    result
 }
 
 impl SplitTransaction {
@@ -214,7 +209,7 @@ pub(super) fn write_replies(sources: &[ReplySource], parts: &[&[u8]], rng: &mut 
     // After these errors a part has certainly not run. If none has, the client may repeat the transaction.
     let is_refused = |part: &&[u8]| part.starts_with(b"-CLUSTERDOWN ") || part.starts_with(b"-EXECABORT ");
     if let Some(first) = parts.first().filter(|_| parts.iter().all(is_refused)) {
-        return reply.raw(first);
+        return reply.relay(first);
     }
     let mut results: Vec<Result<&[u8], Vec<u8>>> = Vec::with_capacity(parts.len());
     for part in parts {
@@ -237,7 +232,7 @@ pub(super) fn write_replies(sources: &[ReplySource], parts: &[&[u8]], rng: &mut 
             None => Some(SKIPPED),
         });
         match failure {
-            Some(error) => reply.raw(error),
+            Some(error) => reply.relay(error),
             None => source.merge_rule.write(&elements, rng, reply),
         }
     }

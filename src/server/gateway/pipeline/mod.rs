@@ -59,10 +59,8 @@ use crate::command::core::session::{ReplyMode, Session};
 use crate::command::dispatch::run::feed_monitors_forwarded;
 use crate::hub::Hub;
 use crate::hub::clients::Client;
-use crate::hub::cluster::counters::increment;
 use crate::hub::rules::RuleReader;
 use crate::resp::args::Args;
-use crate::resp::error::Error;
 use crate::resp::output::OutputMark;
 use crate::resp::reply::{Proto, Reply};
 use crate::server::gateway::call::ReplyNotifier;
@@ -369,10 +367,6 @@ impl Pipeline {
                 true
             }
             GatewayPlan::Refused(error) => {
-                context.worker.state.stats.count_error(error.code());
-                if error.code() == Error::ClusterDown.code() {
-                    increment(&context.worker.hub.cluster.counters.clusterdown_errors);
-                }
                 reply.error(&error);
                 true
             }

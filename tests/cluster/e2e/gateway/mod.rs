@@ -10,6 +10,7 @@ mod limits;
 mod order;
 mod scans;
 mod scripts;
+mod statistics;
 mod transactions;
 mod transfer;
 mod wait;
