@@ -8,14 +8,13 @@ use crate::cli::table::Table;
 use crate::resp::reply_framing::split_elements;
 
 /// The fields with numbers, the most important first. One that no row has gets no column.
-const NUMBERS: [&str; 11] = [
+const NUMBERS: [&str; 10] = [
     "hits",
     "misses",
     "keys",
     "bytes",
     "waits",
     "vain_waits",
-    "waiting",
     "vain_wait_ms",
     "fills",
     "load_p50_ms",
