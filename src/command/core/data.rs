@@ -330,25 +330,26 @@ impl<'a> Data<'a> {
 
     #[inline(never)]
     fn read_unusually<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
+        if let Some(ShardLock::Shared(guard)) = self.locked.get(key.shard) {
+            // The entry was fresh under this lock, and has recorded an access like this one.
+            let db = guard.existing_db(self.db)?;
+            let found = db.peek(key)?;
+            self.count_read(key, Some(found), false);
+            return Some(with(db.read_entry(found)));
+        }
         let found = self.get_unusually(key)?;
         Some(with(self.read_db(key).read_entry(found)))
     }
 
-    /// As [`Data::get`], for a read that has a shared lock, must keep expired entries, or has a [`read_mode`].
+    /// As [`Data::get`], for a read that must keep expired entries, or has a [`read_mode`].
     #[inline(never)]
     fn get_unusually(&mut self, key: &Key<'_>) -> Option<Found> {
         let counts_access = self.read_mode & read_mode::NO_TOUCH == 0;
-        let found = if let Some(ShardLock::Shared(guard)) = self.locked.get(key.shard) {
-            // The entry was fresh under this lock, and has recorded an access like this one.
-            guard.existing_db(self.db).and_then(|db| db.peek(key))
-        } else {
-            let now_ms = self.now_ms;
-            let found = self.find(key);
-            if let Some(found) = found.filter(|_| counts_access) {
-                self.db(key).touch(found, now_ms);
-            }
-            found
-        };
+        let now_ms = self.now_ms;
+        let found = self.find(key);
+        if let Some(found) = found.filter(|_| counts_access) {
+            self.db(key).touch(found, now_ms);
+        }
         if found.is_none() && self.read_mode & read_mode::COUNTED == 0 {
             self.announce_miss(key);
         }
@@ -380,6 +381,7 @@ impl<'a> Data<'a> {
 
     /// Counts a hit or a miss: for INFO, the key's rule, its sampled prefix and the simulations. `counts_access` says
     /// whether the read protects the entry from eviction.
+    #[inline(always)]
     pub fn count_read(&self, key: &Key<'_>, found: Option<Found>, counts_access: bool) {
         if self.read_mode & read_mode::COUNTED != 0 {
             return;
