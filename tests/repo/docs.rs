@@ -192,9 +192,8 @@ fn links_have_targets() {
 /// The help of the subcommands whose flags the pages name on their own.
 fn subcommand_help() -> String {
     let mut help = String::new();
-    for subcommand in ["cli", "top", "events", "cluster demo"] {
-        let line = format!("larder {subcommand} --help");
-        let words = line.split(' ').map(OsString::from);
+    for subcommand in ["cli", "top", "events"] {
+        let words = ["larder", subcommand, "--help"].into_iter().map(OsString::from);
         if let Ok(cli::Invocation::Print(text)) = cli::parse(words, iter::empty()) {
             help += &text;
         }

@@ -4,6 +4,8 @@
 #[path = "../support/tool.rs"]
 #[expect(dead_code, reason = "other test programs use the rest")]
 mod tool;
+#[path = "../support/versions.rs"]
+mod versions;
 
 use std::io::{Write, stderr};
 use std::process::Command;
