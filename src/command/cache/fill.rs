@@ -76,7 +76,7 @@ impl Fill {
         None
     }
 
-    /// Lets GUARD learn from a write without a token, also if its condition will fail. Returns a fill only under REFRESH.
+    /// Tells GUARD of a write without a token, also if its condition will fail. Returns a fill only under REFRESH.
     /// A write `is_plain` without a condition and without GET. Call it before the key is looked up for the write.
     #[inline]
     pub fn without_token(cx: &mut Cx<'_>, key: &Key<'_>, is_plain: bool) -> Option<Self> {

@@ -118,7 +118,7 @@ fn getlease(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if let Some(lease) = promised
         && waits_for_holder(cx, &key, &lease, options.wait_ms)?
     {
-        // The miss counts when the client blocks. After a provisional reply, the gateway sends the request anew.
+        // The miss counts when the client blocks. After a provisional reply, the gateway sends the request again.
         if cx.pending_wait.is_some() {
             cx.data.get(&key);
         }

@@ -1,6 +1,6 @@
 //! The shape of a key: its name with `*` in place of numbers, hashes and UUIDs.
 //!
-//! Each part between colons is folded by itself. In an ordinary part, only the numbers are: `page-17` becomes `page-*`.
+//! Each part between colons is folded separately. In an ordinary part, only the numbers are: `page-17` becomes `page-*`.
 //! A part with something random in it keeps only its words, because a random text may have any punctuation.
 
 use crate::hub::stats::top::Name;

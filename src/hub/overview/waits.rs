@@ -12,7 +12,7 @@ use crate::hub::overview::model::{Advice, SuggestedRule, WaitRow};
 
 /// Prefixes that the advice describes.
 const DESCRIBED_ROWS_MAX: usize = 5;
-/// An exemption from GUARD is suggested after this many waits, if all were in vain. Mostly GUARD stops by itself sooner.
+/// An exemption from GUARD is suggested after this many waits, if all were in vain. GUARD usually stops sooner.
 const VAIN_WAITS_MIN: u64 = 20;
 
 /// The rows of this node.

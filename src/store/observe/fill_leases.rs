@@ -6,7 +6,7 @@
 //!
 //! A lease stays in the table for a while after its end, because GUARD learns from the requests that follow.
 //!
-//! Bounds: [`FillLeases::open`] for the leases, and `PURGED_TAGS_MAX`. To forget a lease is safe: a fill with its token
+//! Bounds: `FillLeases::open` for the leases, and `PURGED_TAGS_MAX`. To forget a lease is safe: a fill with its token
 //! is refused, and no reader waits for it.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};

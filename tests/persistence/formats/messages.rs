@@ -15,6 +15,7 @@ use larder::cluster::slot_table::SlotTable;
 use larder::command::acl::sources::AgreedUsers;
 use larder::command::core::link::{LinkMessage, PROVISIONAL, Refusal};
 use larder::command::scripting::function::shared::StoredLibrary;
+use larder::hub::overview::model::WaitRow;
 use larder::hub::overview::report::Report;
 use larder::hub::pubsub::forward::{ForwardQueues, Records};
 use larder::peer::gossip::codec;
@@ -67,6 +68,15 @@ fn requests_and_responses_are_frozen() {
     check_postcard::<SlotTable>("slot-table");
     check_postcard::<StoredLibrary>("function-library");
     check_postcard::<Report>("report");
+    check_postcard::<Vec<WaitRow>>("report-waits");
+}
+
+#[test]
+fn a_report_is_readable_with_and_without_its_waits() {
+    let report = Report { waits: vec![WaitRow::default()], ..Report::default() };
+    assert_eq!(Report::decode(&report.encode()).as_ref(), Some(&report));
+    assert_eq!(postcard::from_bytes(&report.encode()), Ok(Report::default()));
+    assert_eq!(Report::decode(&postcard::to_allocvec(&report).expect("bytes")), Some(Report::default()));
 }
 
 /// The files of a real cluster have only some of the variants.

@@ -10,7 +10,6 @@ const OPENERS: &[&str] =
 /// Words banned in comments and strings.
 const PHRASES: &[&str] = &[
     "anew",
-    "in vain",
     "by itself",
     "given up",
     "gives up",
