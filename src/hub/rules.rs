@@ -154,6 +154,12 @@ impl RuleReader {
         self.set.has_guard()
     }
 
+    /// Whether any rule has REFRESH.
+    #[inline]
+    pub fn has_refresh(&self) -> bool {
+        self.set.has_refresh()
+    }
+
     /// Counts a read for the rule of its key.
     #[inline(never)]
     pub fn count_read(&self, db: usize, key: &[u8], is_hit: bool) {

@@ -25,6 +25,7 @@ pub struct RuleSet {
     rules: Vec<Arc<Rule>>,
     tables: [Arc<RuleTable>; DATABASES_MAX],
     has_guard: bool,
+    has_refresh: bool,
 }
 
 impl RuleSet {
@@ -33,12 +34,20 @@ impl RuleSet {
         let mut rules: Vec<Arc<Rule>> = rules.into_iter().map(Arc::new).collect();
         rules.sort_by(|a, b| a.scope.cmp(&b.scope));
         let has_guard = rules.iter().any(|rule| rule.options.guard);
-        Self { tables: std::array::from_fn(|db| Arc::new(RuleTable::new(&rules, db))), rules, has_guard }
+        let has_refresh = rules.iter().any(|rule| rule.options.refresh);
+        let tables = std::array::from_fn(|db| Arc::new(RuleTable::new(&rules, db)));
+        Self { rules, tables, has_guard, has_refresh }
     }
 
     /// Whether any rule has GUARD.
     pub fn has_guard(&self) -> bool {
         self.has_guard
+    }
+
+    /// Whether any rule has REFRESH.
+    #[inline]
+    pub fn has_refresh(&self) -> bool {
+        self.has_refresh
     }
 
     /// All rules, ordered by prefix and then by database.

@@ -35,7 +35,13 @@ pub enum GuardedRead {
     Waiting,
 }
 
-/// Runs GET on a server with rules.
+/// Whether a GET that finds its key needs more than the reply: it may be chosen for an early refresh, or end a wait.
+#[inline(always)]
+pub fn concerns_hits(cx: &Cx<'_>) -> bool {
+    cx.data.rules.is_some_and(|rules| rules.has_refresh() || wait::has_waited(cx))
+}
+
+/// Runs GET, if GUARD [concerns its hits](concerns_hits).
 ///
 /// # Errors
 /// `WRONGTYPE`.
@@ -63,8 +69,11 @@ pub fn read(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
 }
 
 /// Goes on with a read that has missed, just now or before a wait.
+///
+/// # Errors
+/// `WRONGTYPE`.
 #[inline(never)]
-fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
+pub fn read_after_miss(cx: &mut Cx<'_>, key: &Key<'_>) -> Result<GuardedRead, Error> {
     let outcome = wait_for_keys(cx, [key.bytes].into_iter())?;
     if outcome == FillOutcome::Provisional {
         cx.reply.null();

@@ -3,7 +3,7 @@
 //! They change only access data and counters, and allocate nothing, except for the lease of a miss under GUARD.
 
 use crate::base::num::parse_i64;
-use crate::command::cache::guard;
+use crate::command::cache::guard::{self, GuardedRead};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{FAST, READONLY};
@@ -72,13 +72,19 @@ const RANGE: &[Arg] = &[Arg::key("key", 0), Arg::integer("start"), Arg::integer(
 
 fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    if cx.data.rules.is_some() {
+    if guard::concerns_hits(cx) {
         return guard::get(cx, &key);
     }
     match read_and_write(cx, &key) {
         Some(true) => {}
         Some(false) => return Err(Error::WrongType),
-        None => cx.reply.null(),
+        None => {
+            let waits =
+                cx.data.rules.is_some() && matches!(guard::read_after_miss(cx, &key)?, GuardedRead::Waiting);
+            if !waits {
+                cx.reply.null();
+            }
+        }
     }
     Ok(())
 }
