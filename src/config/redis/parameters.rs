@@ -155,7 +155,7 @@ const REFUSED: &[Lacking] = &[
     lacking(&["daemonize"], &["no"], "the server runs in the foreground; start it by systemd, or with `&`"),
     lacking(
         &["ttl-jitter"],
-        &[],
+        &["0"],
         "it would also end sessions, locks and revoked tokens early; give only the cached copies a rule, as in \
          `prefix-rule \"page: JITTER 10\"`",
     ),
