@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use super::versions;
 
-/// Longest run of one program.
-pub const TOOL_LIMIT: Duration = Duration::from_secs(120);
+/// Longest run of one program. It only ends a hang: on a busy machine, a client needs over two minutes to visit all slots.
+pub const TOOL_LIMIT: Duration = Duration::from_secs(480);
 /// Pause between two checks of a running program.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
 
