@@ -78,7 +78,7 @@ impl RunningImport {
     pub fn finish_with(self, exit_code: i32) {
         let output = self.cut_over();
         assert_eq!(output.status.code(), Some(exit_code), "{}", output.all());
-        assert!(output.stdout.contains("commands; all "), "{}", output.all());
+        assert!(output.stdout.contains("equal, and none differs"), "{}", output.all());
     }
 }
 

@@ -202,7 +202,7 @@ fn wait_ends_when_all_nodes_serve_their_share() {
         node.follow(&moving);
     }
     let said = refused(&larder(&nodes[0], &["wait", "--timeout", "1"]));
-    assert!(said.contains("slots are misplaced"), "{said}");
+    assert!(said.contains("1 slot is misplaced"), "{said}");
 }
 
 #[test]
