@@ -104,17 +104,19 @@ function showPrefixes(prefixes) {
 
 function showWaits(rows) {
   byId("waits").hidden = rows.length === 0;
-  const stopped = (row) => row.stopped_shapes.map((shape) => name(shape || "(no prefix)"));
+  const prefix = (row) => [
+    name(row.prefix || "(no prefix)", databaseTag(row)),
+    row.stopped_shapes.length > 0 && element("small", {}, `stopped waiting for ${row.stopped_shapes.join(", ")}`),
+  ];
   showList("waits", {
     title: "Waits under GUARD",
     note: "a wait is in vain if it ends without a fill",
     empty: "No reader has waited.",
     columns: [
-      { title: "Prefix", class: "name", cell: (row) => name(row.prefix || "(no prefix)", databaseTag(row)) },
+      { title: "Prefix", class: "name", cell: prefix },
       { title: "Waits", class: "number optional", cell: (row) => short(row.waits) },
       { title: "In vain", class: "number", cell: (row) => short(row.vain_waits) },
       { title: "Time lost", class: "number", cell: (row) => duration(row.vain_wait_ms) },
-      { title: "Stopped waiting for", class: "name", cell: stopped },
     ],
     rows,
   });
