@@ -162,6 +162,9 @@ fn help_has_the_syntax_and_needs_no_server() {
 
 #[test]
 fn tab_completes_commands_subcommands_and_options() {
+    if !tool::is_installed("script", &["--version"]) {
+        return;
+    }
     let server = Server::start(&[]);
     let output = NamedTempFile::new().expect("a file");
     let mut command = in_terminal(&format!("{LARDER} cli -p {}", server.port()));
@@ -184,6 +187,9 @@ fn tab_completes_commands_subcommands_and_options() {
 
 #[test]
 fn prefix_stats_is_a_table_only_in_a_terminal() {
+    if !tool::is_installed("script", &["--version"]) {
+        return;
+    }
     let dir = TempDir::new().expect("a folder");
     let server = Server::start(&[]);
     server.connect().check_all("PREFIX SET page: TTL 900 => OK\nGET page:1 => nil\nSET page:1 v => OK");
