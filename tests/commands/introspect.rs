@@ -42,7 +42,8 @@ fn slowlog_keeps_the_newest_commands_in_short_form() {
         let entries = client.line("SLOWLOG GET");
         let newest = entries.items()[0].items();
         assert_eq!(newest[3].items().iter().map(Frame::text).collect::<Vec<_>>(), ["DEBUG", "SLEEP", "0.13"]);
-        assert!(newest[2].integer() >= 130_000 && newest[1].integer() > 1_700_000_000, "{entries}");
+        // Durations come from the processor's counter, whose rate each process estimates at its start.
+        assert!(newest[2].integer() >= 129_000 && newest[1].integer() > 1_700_000_000, "{entries}");
         assert!(newest[4].text().starts_with("127.0.0.1:") && newest[5].text() == "sleeper", "{entries}");
         assert_eq!(newest[0].integer(), entries.items()[1].items()[0].integer() + 1);
         assert_eq!(client.line("SLOWLOG GET 1").items().len(), 1);
