@@ -35,8 +35,9 @@ pub struct RuleStats {
     reads: Box<[Reads]>,
     /// Writes that have ended a fill lease.
     pub fills: SharedCount,
-    /// Waits for a fill that have ended, those that have ended without one, and the length of these.
+    /// Waits for a fill that have ended.
     waits: SharedCount,
+    /// Waits that have ended without a fill, and the sum of their lengths.
     vain_waits: SharedCount,
     vain_wait_ms: AtomicU64,
     /// Reads that were chosen to reload a key before its TTL has ended.
