@@ -141,10 +141,9 @@ pub const FLUSHED_IN_PLACE_MAX: usize = 100_000;
 pub const MIGRATION_PAUSE_MAX_MS: u64 = 5_000;
 /// Retry interval of a paused command that is not woken.
 pub const MIGRATION_PAUSE_RETRY_MS: u64 = 20;
-/// Requests with scripts queued for the thread that runs long ones. Further requests fail.
+/// Requests with scripts queued for the thread that runs long ones. Further requests are retried later.
 pub const OFFLOADED_SCRIPTS_MAX: usize = 4096;
-/// Threads that are replaced because a script holds them for longer than `busy-reply-threshold`. One that has
-/// written reserves at least one shard. While one without keys runs, further ones fail with BUSY.
+/// Threads that were replaced because a command held them for longer than `busy-reply-threshold`, and have not ended.
 pub const REPLACED_THREADS_MAX: usize = SHARDS_MAX;
 /// Total size of all function libraries.
 pub const LIBRARIES_MAX_BYTES: usize = 64 * 1024 * 1024;

@@ -1,7 +1,8 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
 //! EXEC locks the shards of all queued commands and watched keys, checks the watch flag, and runs the queue.
-//! Writers set the flag under the key's lock, so EXEC misses no change.
+//! Writers set the flag under the key's lock, so EXEC misses no change. A transaction with a script first takes the
+//! [turn](crate::hub::scripting::turn), because it cannot restart.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -153,7 +154,19 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
     if transaction.aborted {
         return Err(transaction.rejection.map_or(Error::ExecAbort, |error| Error::exec_aborted_by(&error)));
     }
-    check_memory(cx, &transaction).map_err(|error| Error::exec_aborted_by(&error))?;
+    let result = lock_and_run(cx, &transaction);
+    if cx.must_retry {
+        cx.session.client.set(flag::MULTI, true);
+        cx.session.client.queued_commands.store(transaction.queue.len() as i32, Ordering::Relaxed);
+        cx.session.transaction = Some(transaction);
+    }
+    result
+}
+
+fn lock_and_run(cx: &mut Cx<'_>, transaction: &Transaction) -> Result<(), Error> {
+    let has_script = transaction.queue.iter().any(|(command, _)| command.spec.script.is_some());
+    let _turn = if has_script { Some(locks::take_turn(cx)?) } else { None };
+    check_memory(cx, transaction).map_err(|error| Error::exec_aborted_by(&error))?;
     let mut shards = cx.data.shards_of(cx.slot);
     for (command, args) in &transaction.queue {
         shards |= locks::needed_shards(&cx.data, command, args.as_args(), true);
@@ -164,13 +177,8 @@ fn run_transaction(cx: &mut Cx<'_>, transaction: Transaction) -> Result<(), Erro
     cx.data.lock_shards(shards);
     let changes_all_keys =
         transaction.queue.iter().any(|(command, _)| route::changes_all_slots(command, cx.session.db));
-    let result = locks::recheck_ownership(cx, changes_all_keys).and_then(|()| run_commands(cx, &transaction));
-    if cx.must_retry {
-        cx.session.client.set(flag::MULTI, true);
-        cx.session.client.queued_commands.store(transaction.queue.len() as i32, Ordering::Relaxed);
-        cx.session.transaction = Some(transaction);
-    }
-    result
+    locks::recheck_ownership(cx, changes_all_keys)?;
+    run_commands(cx, transaction)
 }
 
 /// Evicts keys for a transaction that may use more memory, or rejects it.

@@ -150,8 +150,8 @@ catalog! {
     SCRIPTS = Counter "larder_scripts_total" ["kind"]
         "Scripts (EVAL, EVALSHA and their variants: script) and functions (FCALL: function) executed.";
     SCRIPTS_ABORTED = Counter "larder_scripts_aborted_total" ["reason"]
-        "Scripts and functions aborted by SCRIPT KILL or FUNCTION KILL (killed), over lua-memory-limit \
-         (memory), or after a write because another script locked a key that they needed (conflict).";
+        "Scripts and functions aborted by SCRIPT KILL or FUNCTION KILL (killed), or over lua-memory-limit \
+         (memory).";
     SCRIPTS_OVER_THRESHOLD = Gauge "larder_scripts_over_threshold" []
         "Scripts and functions that have been running for longer than busy-reply-threshold.";
     SCRIPTS_RUNNING_MAX = Gauge "larder_scripts_running_max_seconds" []

@@ -344,7 +344,6 @@ impl Exporter {
         self.counter(&catalog::SCRIPTS, &["function"], scripts.functions);
         self.counter(&catalog::SCRIPTS_ABORTED, &["killed"], totals.scripts_killed);
         self.counter(&catalog::SCRIPTS_ABORTED, &["memory"], totals.scripts_out_of_memory);
-        self.counter(&catalog::SCRIPTS_ABORTED, &["conflict"], totals.scripts_in_conflict);
         self.gauge(&catalog::SCRIPTS_OVER_THRESHOLD, &[], scripts.over_threshold as f64);
         self.gauge(&catalog::SCRIPTS_RUNNING_MAX, &[], scripts.longest_seconds);
         self.gauge(&catalog::SCRIPTS_CACHED, &[], scripts.cached as f64);

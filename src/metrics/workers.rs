@@ -169,8 +169,6 @@ counters! {
     scripts_killed;
     /// Scripts and functions aborted over `lua-memory-limit`.
     scripts_out_of_memory;
-    /// Scripts and functions aborted after a write, because another script locked a shard that they needed.
-    scripts_in_conflict;
     /// Nanoseconds spent on clients' requests, without waiting for them.
     busy_ns;
 }

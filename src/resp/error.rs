@@ -89,7 +89,6 @@ errors! {
     Loading => "LOADING Redis is loading the dataset in memory",
     BusyScript => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
     BusyFunction => "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.",
-    TooManyScripts => "ERR Too many long-running scripts are queued: retry later",
     NotBusy => "NOTBUSY No scripts in execution right now.",
     Unkillable => "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either \
         wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",

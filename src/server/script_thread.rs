@@ -46,13 +46,14 @@ fn reject_queued_requests(hub: &Hub, requests: &Receiver<Arc<Waiter>>) {
     // `busy-reply-threshold` may be 0, for no such error.
     let Some(busy) = hub.scripting.running.busy_error(ShardSet::ALL) else { return };
     while let Ok(waiter) = requests.try_recv() {
-        let Some(mut parked) = take_request(&waiter) else { continue };
+        let Some(mut parked) = take_request(hub, &waiter) else { continue };
         parked.reply.error(&busy);
         return_request(hub, &waiter, parked, true);
     }
 }
 
-fn take_request(waiter: &Waiter) -> Option<Box<ParkedCommand>> {
+fn take_request(hub: &Hub, waiter: &Waiter) -> Option<Box<ParkedCommand>> {
+    hub.scripting.running.note_dequeued();
     waiter.take_for_offload()?.downcast().ok()
 }
 
@@ -66,11 +67,11 @@ fn return_request(hub: &Hub, waiter: &Waiter, parked: Box<ParkedCommand>, done: 
 }
 
 fn serve(worker: &mut WorkerLocal, waiter: &Waiter) {
-    let Some(mut parked) = take_request(waiter) else { return };
+    let Some(mut parked) = take_request(&worker.hub, waiter) else { return };
     parked.session.run_mode = RunMode::Offloaded;
     worker.refresh_now();
     let mut is_done = true;
-    // Another script may hold a shard that this one needs, or the slot may be about to migrate.
+    // Another script may have the turn or a declared key, or the slot may be about to migrate.
     while blocking::rerun(worker, &mut parked) == CommandOutcome::Retry && !waiter.client.is_killed() {
         if slot_has_moved(&worker.hub, &parked) {
             is_done = false;

@@ -1,5 +1,5 @@
-//! Scripts that run for a long time. They delay only clients that need their keys, are atomic, and can be
-//! killed.
+//! Scripts that run for a long time. They delay only other scripts and the clients that need their keys, are atomic,
+//! and can be killed.
 
 use crate::support::client::Client;
 use crate::support::server::{Server, wait_until};
@@ -9,6 +9,7 @@ use std::thread;
 const ENDLESS: &str = "while true do end";
 /// Long enough that a script releases its locks in between: some 10 ms in an unoptimized build.
 const BUSY_WORK: &str = "local x = 0 for i = 1, 200000 do x = x + i % 7 end";
+const READ_UNDECLARED: &str = "return redis.call('GET', ARGV[1])";
 
 /// Starts an endless script and waits until the server replies BUSY to others.
 fn endless(server: &Server, control: &mut Client, request: &[&str]) -> Client {
@@ -93,8 +94,11 @@ fn a_script_that_has_written_and_does_not_end_silences_no_client() {
             other.check("GET {b}other", "nil");
             let refused = other.line("GET {a}k").to_string();
             assert!(refused.starts_with("-BUSY"), "{kill}: {refused}");
-            let refused = other.cmd(&["EVAL", "return redis.call('GET', ARGV[1])", "0", "{a}k"]).to_string();
-            assert!(refused.contains("locked by another script"), "{kill}: {refused}");
+            for command in ["EVAL", "EVAL_RO"] {
+                let refused = other.cmd(&[command, READ_UNDECLARED, "0", "{a}k"]).to_string();
+                assert!(refused.starts_with("-BUSY"), "{kill}: {refused}");
+            }
+            assert_eq!(other.cmd(&["EVAL_RO", READ_UNDECLARED, "0", "{b}other"]).to_string(), "nil");
             let refused = other.line(kill).to_string();
             assert!(refused.starts_with("-UNKILLABLE"), "{kill}: {refused}");
         }
@@ -153,46 +157,6 @@ fn a_script_that_waits_for_an_endless_one_gets_busy() {
     assert!(refused.starts_with("-BUSY"), "{refused}");
     control.check("SCRIPT KILL", "OK");
     client.reply();
-}
-
-#[test]
-fn scripts_that_need_each_others_keys_do_not_deadlock() {
-    const CLIENTS: usize = 3;
-    const RUNS: usize = 12;
-    let server = Server::start(&["--threads", "2"]);
-    let declared = format!("redis.call('INCR', KEYS[1]) {BUSY_WORK} return redis.call('INCR', KEYS[2])");
-    let undeclared = format!("redis.call('INCR', ARGV[1]) {BUSY_WORK} return redis.call('INCR', ARGV[2])");
-    let halves: i64 = thread::scope(|scope| {
-        let spawn = |number: usize| {
-            let server = &server;
-            let declared = &declared;
-            let undeclared = &undeclared;
-            scope.spawn(move || {
-                let mut client = server.connect();
-                let mut halves = 0;
-                for run in 0..RUNS {
-                    let (first, second) =
-                        if (number + run).is_multiple_of(2) { ("{a}", "{b}") } else { ("{b}", "{a}") };
-                    let (script, count) = if run % 3 == 0 { (undeclared, "0") } else { (declared, "2") };
-                    let reply = client.cmd(&["EVAL", script, count, first, second]);
-                    if reply.to_string().contains("locked by another script") {
-                        // Two scripts had written, and each needed the other's key. This one was aborted
-                        // halfway.
-                        client.cmd(&["INCR", second]);
-                        halves += 1;
-                    } else {
-                        assert!(reply.integer() > 0);
-                    }
-                }
-                halves
-            })
-        };
-        let clients: Vec<_> = (0..CLIENTS).map(spawn).collect();
-        clients.into_iter().map(|client| client.join().expect("a client panicked")).sum()
-    });
-    println!("{halves} of {} scripts were aborted by a conflict", CLIENTS * RUNS);
-    let total = CLIENTS * RUNS;
-    server.connect().check_all(&format!("GET {{a}} => \"{total}\"\nGET {{b}} => \"{total}\""));
 }
 
 /// The end of a script wakes blocked clients only after all its keys are unlocked. Otherwise a client that is

@@ -30,6 +30,7 @@ mod prefix_rules;
 mod pubsub;
 mod purge;
 mod scan;
+mod script_conflicts;
 mod scripts;
 mod server;
 mod sets;

@@ -355,7 +355,6 @@ fn running_killed_and_oversized_scripts_are_counted() {
         ("larder_scripts_total{kind=\"function\"}", 1.0),
         ("larder_scripts_aborted_total{reason=\"killed\"}", 1.0),
         ("larder_scripts_aborted_total{reason=\"memory\"}", 1.0),
-        ("larder_scripts_aborted_total{reason=\"conflict\"}", 0.0),
         ("larder_scripts_over_threshold", 0.0),
         ("larder_scripts_running_max_seconds", 0.0),
         ("larder_scripts_cached", 3.0),

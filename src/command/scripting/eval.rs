@@ -159,8 +159,17 @@ pub fn parse_keys_and_argv(args: Args<'_>, at: usize, bad: Error) -> Result<(Arg
 }
 
 fn run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Result<(), Error> {
-    // MONITOR shows the script before the commands that it runs.
-    run::feed_monitors_always(cx, args);
+    find_and_run(cx, args, by_digest, read_only).inspect_err(|_| monitor_refused(cx, args))
+}
+
+/// Shows MONITOR clients a script that did not start, unless it will be retried. [`ScriptRun::start`] shows the others.
+pub fn monitor_refused(cx: &mut Cx<'_>, args: Args<'_>) {
+    if !cx.must_retry {
+        run::feed_monitors_always(cx, args);
+    }
+}
+
+fn find_and_run(cx: &mut Cx<'_>, args: Args<'_>, by_digest: bool, read_only: bool) -> Result<(), Error> {
     if by_digest && args[1].len() != 40 {
         return Err(Error::NoScript);
     }
@@ -211,7 +220,7 @@ fn run_compiled(
 ) -> Result<(), Error> {
     let reply = cache.reply.take().unwrap_or_default();
     let (engine, code) = cache.code(script)?;
-    let script_run = ScriptRun::new(cx, ScriptKind::Script, &script.name, args);
+    let script_run = ScriptRun::start(cx, ScriptKind::Script, &script.name, args, permissions.read_only)?;
     let input = RunInput { name: &script.name, keys, argv };
     let reply = run_on_engine(cx, engine, script_run, permissions, reply, |engine, host| {
         engine.run(host, &code, input)
@@ -251,7 +260,7 @@ pub fn run_on_engine<'p>(
     reply
 }
 
-/// Counts scripts that were killed, met a lock conflict, or ran out of memory.
+/// Counts scripts that were killed or ran out of memory.
 fn count_stopped(
     cx: &Cx<'_>,
     stopped: Option<run_control::ScriptStopReason>,
@@ -260,7 +269,6 @@ fn count_stopped(
     let stats = &cx.worker.stats;
     let counter = match stopped {
         Some(run_control::ScriptStopReason::Killed) => &stats.scripts_killed,
-        Some(run_control::ScriptStopReason::LockConflict) => &stats.scripts_in_conflict,
         _ if outcome.as_ref().is_err_and(Failure::is_out_of_memory) => &stats.scripts_out_of_memory,
         _ => return,
     };

@@ -43,8 +43,6 @@ const SLOTS_MIGRATING: Error =
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL.";
 const FUNCTION_KILLED: &str = "ERR Script killed by user with FUNCTION KILL.";
-const LOCK_CONFLICT: &str =
-    "ERR Script accessed an undeclared key locked by another script: declare it in KEYS or retry the script";
 
 /// The permissions of one run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -325,11 +323,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
 
     fn abort(&mut self, stop: run_control::ScriptStopReason) -> ScriptAbort {
         self.stopped.get_or_insert(stop);
-        let error = match stop {
-            run_control::ScriptStopReason::LockConflict => LOCK_CONFLICT,
-            _ if self.permissions.is_function => FUNCTION_KILLED,
-            _ => KILLED,
-        };
+        let error = if self.permissions.is_function { FUNCTION_KILLED } else { KILLED };
         ScriptAbort { error: error.into() }
     }
 }

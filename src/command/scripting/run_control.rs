@@ -1,16 +1,17 @@
 //! Shard locks and time limits of a running script.
 //!
-//! A script starts in place, with its shards locked. After 1 ms it reserves its shards instead, and locks
-//! them only while one of its commands runs. After 5 ms a script that has not written restarts on the thread
-//! for long scripts, so that it does not block a worker. One that cannot restart keeps its thread. After
-//! `busy-reply-threshold` another thread replaces it for all other clients (`server::replacement`).
+//! A script starts in place, with its shards locked, and with the [turn](crate::hub::scripting::turn) unless it is
+//! read-only. After 1 ms it reserves its shards instead, and locks them only while one of its commands runs. After
+//! 5 ms a script that has not written restarts on the thread for long scripts, so that it does not block a worker.
+//! There every script has the turn. One that cannot restart keeps its thread. After `busy-reply-threshold` another
+//! thread replaces it for all other clients (`server::replacement`).
 //!
 //! The replacement cannot take the place of the restart. It fails the gateway requests of other clients that wait for
 //! other nodes, and costs a thread and an interpreter. So it is too harsh after 5 ms, and after 5 seconds it comes too late.
 //!
 //! As in Redis, no time limit stops a script. SCRIPT KILL stops it at its next checkpoint, unless it has written.
 //!
-//! The caller creates a [`ScriptRun`] and calls:
+//! The caller [starts](ScriptRun::start) a run and calls:
 //! - [`ScriptRun::checkpoint`] every few hundred instructions;
 //! - [`ScriptRun::before_command`] and [`ScriptRun::after_command`] around each command;
 //! - [`ScriptRun::lock_undeclared`] for each shard that a command needs and the script has not locked;
@@ -22,7 +23,9 @@
 //!
 //! A script may use keys that it did not declare. If the shard's lock is free, the script takes it at once.
 //! Otherwise it reserves its shards, releases all locks, and takes them again in ascending order. So no
-//! thread waits for a lock while it holds a higher-numbered one.
+//! thread waits for a lock while it holds a higher-numbered one. If the shard is reserved, the holder of the turn
+//! waits, and any other script restarts on the thread for long scripts. That wait is short, because a script without
+//! the turn waits for no reservation and ends or restarts within 5 ms.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,10 +34,12 @@ use crate::base::slot::Slot;
 use crate::cluster::routing::SlotRouter;
 use crate::command::core::context::Cx;
 use crate::command::core::session::RunMode;
-use crate::command::dispatch::locks;
+use crate::command::dispatch::{locks, run};
 use crate::hub::scripting::running::{RunningScript, ScriptKind};
+use crate::hub::scripting::turn::Turn;
 use crate::hub::shutdown_signal::ShutdownMode;
 use crate::resp::args::Args;
+use crate::resp::error::Error;
 use crate::store::shard_set::ShardSet;
 
 /// Longest time that a script holds its shards' locks before it reserves the shards instead.
@@ -49,9 +54,8 @@ const CHECK_INTERVAL_MAX_NS: u64 = 50_000_000;
 /// Age from which a shutdown stops a script that has not written. Others have until `shutdown-timeout` to complete their
 /// writes.
 const SHUTDOWN_GRACE_NS: u64 = 1_000_000_000;
-/// Attempts, and the pause between them, to lock a shard that another script has reserved.
-const LOCK_ATTEMPTS_MAX: usize = 10;
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// Pause between two attempts to lock a reserved shard.
+const LOCK_RETRY_DELAY: Duration = Duration::from_micros(100);
 /// Time between two calls of [`WorkerState::release_clients`](crate::command::core::context::WorkerState).
 const RELEASE_INTERVAL_NS: u64 = 100_000_000;
 
@@ -63,8 +67,6 @@ pub enum ScriptStopReason {
     /// The script has changed nothing and runs again: later if `Cx::must_retry` is set, on the thread for
     /// long scripts if `Cx::must_offload` is. Its partial reply is dropped.
     Restart,
-    /// The script has written, so it cannot restart, and needs a shard that another script has reserved.
-    LockConflict,
 }
 
 /// One run of a script or function.
@@ -88,17 +90,33 @@ pub struct ScriptRun<'a> {
     next_release_ns: u64,
     /// The script may stop and start again on the thread for long scripts.
     is_restartable: bool,
+    /// `None` for a read-only script that can restart, and in a transaction, which has the turn itself.
+    turn: Option<Turn<'a>>,
 }
 
 impl<'a> ScriptRun<'a> {
     /// Starts a run under the locks of the declared keys. `name` is the function's name or the script's SHA1.
-    pub fn new(cx: &Cx<'_>, kind: ScriptKind, name: &'a str, args: Args<'a>) -> Self {
+    ///
+    /// # Errors
+    /// As [`locks::take_turn`].
+    pub fn start<'hub: 'a>(
+        cx: &mut Cx<'hub>,
+        kind: ScriptKind,
+        name: &'a str,
+        args: Args<'a>,
+        is_read_only: bool,
+    ) -> Result<Self, Error> {
+        let is_in_transaction = cx.data.keeps_locks;
         // EXEC holds its locks before the script starts, and cannot restart. Only a connection can hand its request to
         // the thread for long scripts, and it does so once.
         let is_restartable =
-            !cx.data.keeps_locks && cx.session.run_mode == RunMode::Direct && !cx.session.is_internal();
+            !is_in_transaction && cx.session.run_mode == RunMode::Direct && !cx.session.is_internal();
+        let needs_turn = !(is_in_transaction || is_read_only && is_restartable);
+        let turn = if needs_turn { Some(locks::take_turn(cx)?) } else { None };
+        // MONITOR shows the script once it has its turn, and before the commands that it runs.
+        run::feed_monitors_always(cx, args);
         // The previous command read the clock when it ended.
-        Self {
+        Ok(Self {
             kind,
             name,
             args,
@@ -107,11 +125,16 @@ impl<'a> ScriptRun<'a> {
             checked_ns: None,
             registration: None,
             has_written: false,
-            is_in_transaction: cx.data.keeps_locks,
+            is_in_transaction,
             released_at: None,
             next_release_ns: 0,
             is_restartable,
-        }
+            turn,
+        })
+    }
+
+    fn has_turn(&self) -> bool {
+        self.turn.is_some() || self.is_in_transaction
     }
 
     /// Checks the time limits and whether the script was killed.
@@ -138,13 +161,13 @@ impl<'a> ScriptRun<'a> {
         if elapsed_ns < LOCK_HOLD_MAX_NS {
             return Ok(());
         }
-        if elapsed_ns >= WORKER_TIME_MAX_NS && self.is_restartable && !self.has_written {
-            // The client still waits for proxied replies to earlier requests, which must come first.
-            cx.must_retry = cx.session.pending_remote_view() != 0;
-            cx.must_offload = !cx.must_retry;
-            return Err(ScriptStopReason::Restart);
+        if elapsed_ns >= WORKER_TIME_MAX_NS && self.may_restart() {
+            return Err(restart_on_script_thread(cx));
         }
         self.release_locks(cx);
+        if self.has_turn() {
+            cx.hub.scripting.turn.mark_long();
+        }
         let threshold_ms = cx.worker.config().busy_reply_threshold;
         if threshold_ms != 0 && elapsed_ns / 1_000_000 >= threshold_ms {
             cx.hub.scripting.running.mark_over_threshold(&run);
@@ -167,6 +190,7 @@ impl<'a> ScriptRun<'a> {
     /// # Errors
     /// The script was killed.
     pub fn mark_write(&mut self) -> Result<(), ScriptStopReason> {
+        debug_assert!(self.has_turn(), "only the holder of the turn writes");
         if !self.has_written && self.registration.as_ref().is_some_and(|run| !run.mark_write()) {
             return Err(ScriptStopReason::Killed);
         }
@@ -184,7 +208,7 @@ impl<'a> ScriptRun<'a> {
     /// Locks a shard that the script did not declare. Call after [`Self::before_command`].
     ///
     /// # Errors
-    /// Another script has reserved the shard and kept it for 10 attempts, 1 ms apart.
+    /// The script was killed, or must restart.
     pub fn lock_undeclared(&mut self, cx: &mut Cx<'_>, shard: usize) -> Result<(), ScriptStopReason> {
         if cx.data.reserved_shards().is_empty() && cx.data.try_lock_shard(shard) {
             return Ok(());
@@ -195,10 +219,7 @@ impl<'a> ScriptRun<'a> {
         let run = Arc::clone(self.register(cx));
         self.release_locks(cx);
         let keyspace = &cx.hub.keyspace;
-        for attempt in 0..LOCK_ATTEMPTS_MAX {
-            if attempt > 0 {
-                std::thread::sleep(LOCK_RETRY_DELAY);
-            }
+        loop {
             cx.data.lock_shards(cx.data.reserved_shards() | ShardSet::of(shard));
             if !keyspace.is_reserved(shard) {
                 cx.hub.scripting.running.reserve(keyspace, &run, ShardSet::of(shard));
@@ -206,14 +227,13 @@ impl<'a> ScriptRun<'a> {
                 return Ok(());
             }
             cx.data.unlock();
+            // The holder of the turn may be waiting for a shard of this script.
+            if !self.has_turn() {
+                return Err(restart_on_script_thread(cx));
+            }
+            self.checkpoint(cx)?;
+            std::thread::sleep(LOCK_RETRY_DELAY);
         }
-        // The other script may never end.
-        let is_held_long = cx.hub.scripting.running.busy_error(ShardSet::of(shard)).is_some();
-        if is_held_long || !self.may_restart() {
-            return Err(ScriptStopReason::LockConflict);
-        }
-        cx.must_retry = true;
-        Err(ScriptStopReason::Restart)
     }
 
     /// Whether this node has lost a slot since the script used it. The slot may be back, with changes by others.
@@ -229,7 +249,7 @@ impl<'a> ScriptRun<'a> {
         self.is_restartable && !self.has_written
     }
 
-    /// Ends the run and releases its reservations. The shards are locked until the caller unlocks them, so other
+    /// Ends the run, its turn and its reservations. The shards are locked until the caller unlocks them, so other
     /// clients see the script's writes as a whole.
     pub fn finish(self, cx: &mut Cx<'_>) {
         let Some(run) = self.registration else { return };
@@ -264,4 +284,12 @@ impl<'a> ScriptRun<'a> {
         }
         locks::unlock(cx);
     }
+}
+
+/// Marks a script that has changed nothing for a new start on the thread for long scripts.
+fn restart_on_script_thread(cx: &mut Cx<'_>) -> ScriptStopReason {
+    // The client may still wait for proxied replies to earlier requests, which must come first.
+    cx.must_retry = cx.session.pending_remote_view() != 0 || !cx.hub.scripting.running.has_room_to_offload();
+    cx.must_offload = !cx.must_retry;
+    ScriptStopReason::Restart
 }

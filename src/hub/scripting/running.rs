@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::base::limits::OFFLOADED_SCRIPTS_MAX;
 use crate::base::lock::Mutex;
@@ -99,14 +99,16 @@ pub struct RunningScripts {
     scripts: Mutex<Vec<Arc<RunningScript>>>,
     /// Number of scripts over `busy-reply-threshold`.
     over_threshold: AtomicUsize,
-    offload_queue: Mutex<Option<SyncSender<Arc<Waiter>>>>,
+    offload_queue: Mutex<Option<Sender<Arc<Waiter>>>>,
+    /// Length of that queue.
+    offloaded: AtomicUsize,
 }
 
 impl RunningScripts {
     /// Opens the queue for [`offload`](Self::offload). The script thread receives the waiters, whose state holds
     /// session and request.
     pub fn open_offload_queue(&self) -> Receiver<Arc<Waiter>> {
-        let (sender, receiver) = sync_channel(OFFLOADED_SCRIPTS_MAX);
+        let (sender, receiver) = channel();
         *self.offload_queue.lock() = Some(sender);
         receiver
     }
@@ -116,9 +118,20 @@ impl RunningScripts {
         *self.offload_queue.lock() = None;
     }
 
-    /// Queues a request for the script thread; false if the queue is full or closed.
+    /// Whether a request may be [offloaded](Self::offload). Each worker can exceed the bound by one request.
+    pub fn has_room_to_offload(&self) -> bool {
+        self.offloaded.load(Ordering::Relaxed) < OFFLOADED_SCRIPTS_MAX
+    }
+
+    /// Queues a request for the script thread; false if the queue is closed.
     pub fn offload(&self, waiter: Arc<Waiter>) -> bool {
-        self.offload_queue.lock().as_ref().is_some_and(|sender| sender.try_send(waiter).is_ok())
+        self.offloaded.fetch_add(1, Ordering::Relaxed);
+        self.offload_queue.lock().as_ref().is_some_and(|sender| sender.send(waiter).is_ok())
+    }
+
+    /// Records that the script thread has taken a request from its queue.
+    pub fn note_dequeued(&self) {
+        self.offloaded.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Lists a script for SCRIPT KILL, FUNCTION STATS and the BUSY error.

@@ -16,8 +16,8 @@ use crate::resp::reply::Reply;
 use crate::server::connection::blocked_request::BlockedRequest;
 
 impl Connection {
-    /// Hands the request that was just executed to the script thread, or replies with an error if too many
-    /// wait.
+    /// Hands the request that was just executed to the script thread, or replies with an error if that thread has
+    /// ended.
     #[cold]
     pub(super) fn offload(&mut self, worker: &mut WorkerLocal, reply: &mut Reply, args: OwnedArgs) {
         let Some((entry, slot)) = worker.state.waiting_command.take() else { return };
@@ -44,6 +44,6 @@ impl Connection {
         {
             self.movable.session = parked.session;
         }
-        reply.error(&Error::TooManyScripts);
+        reply.error(&Error::Fixed("ERR The script did not run, because the server is shutting down"));
     }
 }

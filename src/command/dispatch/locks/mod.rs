@@ -20,6 +20,7 @@ use crate::command::dispatch::prefetch::{Access, Lookahead};
 use crate::command::dispatch::route::{self, AdmitError};
 use crate::command::dispatch::{acks, invalidation};
 use crate::hub::pubsub::keyspace_events::Delivery;
+use crate::hub::scripting::turn::Turn;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::store::index::prefetch::{
@@ -296,6 +297,12 @@ fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
         return Ok(());
     }
     cx.data.unlock();
+    Err(wait_for_script(cx, shards))
+}
+
+/// Marks a command for a retry, because a script has these shards. Returns BUSY instead if that script is over
+/// `busy-reply-threshold`.
+fn wait_for_script(cx: &mut Cx<'_>, shards: ShardSet) -> Error {
     // Clients that waited before the script started keep waiting.
     let has_waited = cx.session.run_mode == RunMode::Rerun || cx.session.queue_ticket.is_some();
     // The server waits, too, because BUSY would lose a command of its primary.
@@ -303,14 +310,37 @@ fn check_script_reservation(cx: &mut Cx<'_>) -> Result<(), Error> {
         && !cx.session.is_internal()
         && let Some(busy) = cx.hub.scripting.running.busy_error(shards)
     {
-        return Err(busy);
+        return busy;
     }
     if let Some(link) = cx.session.link_mut().filter(|link| link.is_shared) {
         // The gateway repeats the request over a link that may block.
-        return Err(link.record_busy(cx.slot));
+        return link.record_busy(cx.slot);
     }
     cx.must_retry = true;
-    Err(Error::BusyScript)
+    Error::BusyScript
+}
+
+/// Takes the [turn](crate::hub::scripting::turn) of scripts. The command's shards may be unlocked in between.
+///
+/// # Errors
+/// As [`without_locks`], also if a long script has the turn.
+#[inline]
+pub fn take_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
+    match Turn::try_take(cx.hub) {
+        Some(turn) => Ok(turn),
+        None => wait_for_turn(cx),
+    }
+}
+
+#[inline(never)]
+fn wait_for_turn<'a>(cx: &mut Cx<'a>) -> Result<Turn<'a>, Error> {
+    let hub = cx.hub;
+    let Some(turn) = without_locks(cx, || Turn::wait(hub))? else {
+        return Err(wait_for_script(cx, ShardSet::ALL));
+    };
+    // The wait is no part of the script's running time.
+    cx.worker.last_end_ns = cx.worker.clock.mono_ns();
+    Ok(turn)
 }
 
 /// Returns whether the command changes all keys of a cluster node.

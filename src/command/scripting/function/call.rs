@@ -4,9 +4,8 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::Spec;
 use crate::command::core::spec::flags::{MAY_REPLICATE, READONLY};
 use crate::command::core::spec::rules::ScriptSource;
-use crate::command::dispatch::run;
 use crate::command::scripting::eval::{
-    READ_KEYS_NOTED, WRITE_KEYS_NOTED, parse_keys_and_argv, permissions, row, run_on_engine,
+    READ_KEYS_NOTED, WRITE_KEYS_NOTED, monitor_refused, parse_keys_and_argv, permissions, row, run_on_engine,
 };
 use crate::command::scripting::function::interpreter_cache::{FunctionCache, LoadedFunction, NOT_FOUND};
 use crate::command::scripting::function::manage::with_cache;
@@ -46,12 +45,11 @@ fn fcall_ro(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 }
 
 fn run(cx: &mut Cx<'_>, args: Args<'_>, read_only: bool) -> Result<(), Error> {
-    // MONITOR shows the call before the commands that it runs.
-    run::feed_monitors_always(cx, args);
-    with_cache(cx, |cx, cache| {
+    let result = with_cache(cx, |cx, cache| {
         let loaded = cache.find(cx, &args[1])?;
         run_loaded(cx, args, cache, &loaded, read_only)
-    })
+    });
+    result.inspect_err(|_| monitor_refused(cx, args))
 }
 
 fn run_loaded(
@@ -67,7 +65,7 @@ fn run_loaded(
     let reply = cache.reply.take().unwrap_or_default();
     let interpreter = cache.interpreter(cx)?;
     let Some(code) = interpreter.function(loaded.number) else { return Err(NOT_FOUND) };
-    let script_run = ScriptRun::new(cx, ScriptKind::Function, &function.name, args);
+    let script_run = ScriptRun::start(cx, ScriptKind::Function, &function.name, args, permissions.read_only)?;
     let input = RunInput { name: &function.name, keys, argv };
     let reply = run_on_engine(cx, interpreter.engine(), script_run, permissions, reply, |engine, host| {
         engine.run(host, &code, input)
