@@ -17,22 +17,23 @@ LABEL org.opencontainers.image.title="larder" \
       org.opencontainers.image.licenses="Apache-2.0 AND GPL-2.0-only AND LGPL-2.1-or-later" \
       larder.notice="Contains Debian's BusyBox (GPL-2.0-only). /sbom.cdx.json has its version and the address of its source."
 # Inside a container "all addresses" are those of its networks; what is reachable from elsewhere is what is published.
-# Protected mode would serve clients in this very container alone; give a password (LARDER_REQUIREPASS) where the
+# Protected mode would serve clients in this very container alone; give a password (REDIS_PASSWORD) where the
 # container's networks are not yours alone. These variables only change defaults, so a mounted file still decides.
+# LARDER_IN_IMAGE makes REDIS_PASSWORD and its like apply under the name `larder`, too.
 ENV PATH=/usr/local/bin:/bin \
+    LARDER_IN_IMAGE=yes \
     LARDER_DEFAULT_BIND="* -::*" \
     LARDER_DEFAULT_METRICS_BIND="* -::*" \
     LARDER_DEFAULT_PROTECTED_MODE=no
-# Clients, metrics and probes, other nodes. Gateway and external ports are off unless they are set.
+# Clients, metrics and probes, other nodes. Gateway and external ports are off unless they are set, and under Redis's
+# name so is the port for metrics.
 EXPOSE 6379 9121 16379
 # SIGTERM drains the node or, with `dir`, saves a snapshot: allow `cluster-drain-timeout` and `shutdown-timeout` together
 # (30 s and 10 s) before the container is killed. Docker's own default is 10 s.
 STOPSIGNAL SIGTERM
-# `larder healthcheck` knows only the variables. /readyz also finds a server whose port is set by a flag or a redis.conf.
 # A service's own check inherits these times, so a failure shows after 90 s, as with Docker's defaults. A cluster node is
 # healthy when it has its share of the keys: give it a longer `start_period` where unhealthy containers are replaced.
-HEALTHCHECK --interval=5s --start-period=75s --retries=3 \
-    CMD larder healthcheck || wget -q -Y off -O /dev/null http://127.0.0.1:9121/readyz
+HEALTHCHECK --interval=5s --start-period=75s --retries=3 CMD ["healthcheck.sh"]
 # The entry point starts as root, to take over a volume, and runs the server as user 999.
 ENTRYPOINT ["docker-entrypoint.sh"]
 CMD ["redis-server"]

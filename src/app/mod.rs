@@ -34,12 +34,15 @@ use crate::command::families;
 use crate::config::Config;
 use crate::config::choices::EvictionPolicy;
 use crate::config::container;
+use crate::config::environment::UPGRADE_VARIABLE;
+use crate::config::redis::Dialect;
 use crate::config::store::ConfigStore;
 use crate::config::types::human_memory;
 use crate::hub::Hub;
 use crate::hub::clients::Clients;
 use crate::hub::cluster::ClusterHandle;
 use crate::hub::cluster::sentinel::Sentinel;
+use crate::hub::persistence::Restriction;
 use crate::hub::process::ProcessState;
 use crate::hub::pubsub::keyspace_events::EventDispatcher;
 use crate::hub::pubsub::keyspace_notifications;
@@ -51,6 +54,7 @@ use crate::hub::stats::Stats;
 use crate::hub::tracking::Tracking;
 use crate::metrics::allocator;
 use crate::persistence::jobs::JobRunner;
+use crate::persistence::redis::append_only;
 use crate::persistence::restart;
 use crate::persistence::upgrade::{self, Program};
 use crate::server::net::http::HttpServer;
@@ -64,6 +68,12 @@ use crate::store::keyspace::Keyspace;
 /// The error is one line with the reason why the start failed.
 pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> anyhow::Result<()> {
     allocator::set_page_release(allocator::PageRelease::Delayed);
+    // This precedes the warnings, one of which advises removing the file. An upgrade has its keys from the earlier program.
+    if std::env::var_os(UPGRADE_VARIABLE).is_none() {
+        let new_hub =
+            |config, clock| build_with(Arc::new(ConfigStore::new(config, None)), clock, Rng::from_entropy());
+        append_only::check_keys(store.append_only(), &store.load(), new_hub)?;
+    }
     for warning in store.warnings() {
         tracing::warn!("{warning}");
     }
@@ -109,6 +119,7 @@ pub fn run(store: Arc<ConfigStore>, reopen_log: impl Fn() + Send + 'static) -> a
     restart::end_load(&hub);
     let jobs = JobRunner::start(&hub, program.clone())?;
     systemd::report_ready();
+    announce_as_redis(&hub);
     let stopped = node.as_ref().and_then(cluster::NodeThread::wait_until_stopped);
     let wait_for_clients = || {
         let listeners = server.wait();
@@ -154,6 +165,21 @@ fn announce(hub: &Hub, clients: &[SocketAddr], http: Option<&HttpServer>) {
         %maxmemory,
         "{state}; {keys}"
     );
+}
+
+/// Logs the line for which scripts and test libraries wait when they start a Redis. Some of them need its `*`, too.
+fn announce_as_redis(hub: &Hub) {
+    if hub.config.dialect() != Dialect::Redis {
+        return;
+    }
+    let config = hub.config.load();
+    for (kind, is_open) in
+        [("tcp", config.port != 0), ("unix", !config.unixsocket.is_empty()), ("tls", config.tls_port != 0)]
+    {
+        if is_open {
+            tracing::info!("* Ready to accept connections {kind}");
+        }
+    }
 }
 
 /// A warning if `maxmemory` is implausible for this much available memory.
@@ -243,6 +269,7 @@ pub fn build_with(store: Arc<ConfigStore>, clock: Clock, mut rng: Rng) -> Arc<Hu
         shutdown_signal: Default::default(),
         clock,
     });
+    hub.persistence.set(Restriction::MissingDatabases, hub.config.promised_databases() != 0);
     security::follow_config(&hub);
     hub
 }

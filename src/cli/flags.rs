@@ -12,13 +12,14 @@ use crate::config::param;
 use crate::config::sources::Setting;
 
 /// Flags that are not parameters. clap reads them.
-const OWN_FLAGS: [&str; 9] = [
+const OWN_FLAGS: [&str; 10] = [
     "config",
     "check-config",
     "import-config",
     "print-config",
     "print-formats",
     "print-parameters",
+    "healthcheck",
     "help",
     "help-all",
     "version",

@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, Command, Subcommand, value_parser};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::base::version;
+use crate::base::version::{self, RedisVersion};
 use crate::cli::args::Task;
 use crate::config::param::{self, Param};
 
@@ -61,6 +61,7 @@ pub fn command() -> Command {
         .arg(file("import-config", "Convert a redis.conf to TOML, print it and exit"))
         .arg(print("print-config", "Print the effective configuration as a file and exit"))
         .arg(print("print-formats", "Print the format levels that this release reads and exit").hide_short_help(true))
+        .arg(print("healthcheck", "Check the running server that these arguments describe and exit").hide_short_help(true))
         .arg(print("print-parameters", "Print the table of parameters in Markdown").hide(true))
         .arg(Arg::new("help-all").long("help-all").action(ArgAction::HelpLong).help("Print help with all parameters"))
         .arg(version_flag())
@@ -96,6 +97,15 @@ fn flag(param: &'static Param) -> Arg {
         .hide_short_help(!COMMON.contains(&param.name))
         .help(format!("{first_sentence} [default: {default}]"))
         .long_help(format!("{} [default: {default}]", param.doc()))
+}
+
+/// The answer to `--version` under the name of Redis's or Valkey's server, in the form that scripts parse.
+pub fn borrowed_version(product: &str, reported: RedisVersion) -> String {
+    let own = version::with_commit();
+    format!(
+        "{product} server v={reported} sha=00000000:0 malloc=jemalloc bits={} build=0 larder {own}\n",
+        usize::BITS
+    )
 }
 
 /// The script that completes subcommands and flags in a shell.

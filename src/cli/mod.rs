@@ -1,6 +1,6 @@
 //! The command line: the flags of the server, and the subcommands.
 //!
-//! Under the name `redis-server`, the program has Redis's defaults for the disk. Under the name `redis-cli`, it is
+//! Under the name `redis-server`, the program has Redis's defaults for the network and the disk. Under the name `redis-cli`, it is
 //! `larder cli`. Each error is one line with the place, the cause and the cure.
 //!
 //! - [`flags`]: the flags of the server, as redis-server reads them
@@ -55,10 +55,10 @@ use crate::cli::transfer::Transfer;
 use crate::cli::watch::events::EventsArgs;
 use crate::cli::watch::top::TopArgs;
 use crate::client::endpoint::ServerTarget;
-use crate::config::environment::{self, Environment};
+use crate::config::environment::Environment;
 use crate::config::file;
 use crate::config::params::Config;
-use crate::config::redis::{Dialect, is_server_program};
+use crate::config::redis::{Dialect, is_server_program, product_of};
 use crate::config::store::ConfigStore;
 use crate::persistence::redis::append_only;
 
@@ -112,8 +112,10 @@ pub fn parse(
         words.remove(0);
     }
     let Some((program, words)) = words.split_first() else { bail!("the program has no name") };
-    let defaults = defaults(variables)?;
+    let mut defaults = defaults(variables)?;
     if is_client_program(program) {
+        // The original does not read the server's variables for the password.
+        defaults.environment.passwords = Default::default();
         return subcommand(&[&["cli".into()], words].concat(), &defaults, Manner::RedisCli);
     }
     let first = words.first().and_then(|word| word.to_str());
@@ -125,8 +127,9 @@ pub fn parse(
         texts
             .push(word.to_str().with_context(|| format!("argument {number} is not valid UTF-8"))?.to_owned());
     }
-    let dialect = if is_server_program(program) { Dialect::Redis } else { Dialect::Larder };
-    server(&texts, &defaults.environment, dialect)
+    let product = product_of(program);
+    defaults.environment.dialect = if product.is_some() { Dialect::Redis } else { Dialect::Larder };
+    server(&texts, defaults, product)
 }
 
 fn is_client_program(word: &OsString) -> bool {
@@ -152,7 +155,7 @@ fn defaults(variables: impl Iterator<Item = (OsString, OsString)>) -> anyhow::Re
         let Some(name) = name.to_str() else { continue };
         if PASSWORD_VARIABLES.contains(&name) && !value.is_empty() {
             password = Some(value.to_string_lossy().into_owned());
-        } else if name.starts_with(environment::PREFIX) {
+        } else if Environment::knows(name) {
             let value = value.into_string().map_err(|_| anyhow!("{name}: not valid UTF-8"))?;
             ours.push((name.to_owned(), value));
         }
@@ -211,12 +214,15 @@ fn subcommand(words: &[OsString], defaults: &Defaults, manner: Manner) -> anyhow
     })
 }
 
-fn server(words: &[String], environment: &Environment, dialect: Dialect) -> anyhow::Result<Invocation> {
+/// `product` is Redis or Valkey if the program has the name of its server.
+fn server(words: &[String], mut defaults: Defaults, product: Option<&str>) -> anyhow::Result<Invocation> {
     if let Some(first) = words.first() {
         check_first_word(first)?;
     }
     let flags = flags::divide(words)?;
-    let own_words = flags.for_clap.into_iter().map(OsString::from);
+    let is_version = |word: &String| product.is_some() && ["--version", "-v", "-V"].contains(&word.as_str());
+    let asks_for_version = flags.for_clap.iter().any(is_version);
+    let own_words = flags.for_clap.into_iter().filter(|word| !is_version(word)).map(OsString::from);
     let matches = match read(own_words, "`larder --help-all` lists all flags")? {
         Ok(matches) => matches,
         Err(text) => return Ok(Invocation::Print(text)),
@@ -236,18 +242,23 @@ fn server(words: &[String], environment: &Environment, dialect: Dialect) -> anyh
         return startup::examine(path).map(Invocation::Import);
     }
     let file = matches.get_one("config").or(matches.get_one("FILE"));
-    let mut sources = Sources { dialect, ..Sources::new(file, environment) };
-    sources.settings.extend(flags.settings);
-    let mut startup = sources.configure()?;
+    defaults.environment.settings.extend(flags.settings);
+    let sources = Sources::new(file, &defaults.environment);
+    if let Some(product) = product.filter(|_| asks_for_version) {
+        return Ok(Invocation::Print(help::borrowed_version(product, sources.reported_version()?)));
+    }
+    if matches.get_flag("healthcheck") {
+        defaults.environment.file = sources.file.map(|path| path.display().to_string());
+        return subcommand(&["healthcheck".into()], &defaults, Manner::Larder);
+    }
+    let mut startup = sources.configure_server()?;
     if matches.get_flag("print-config") {
         return Ok(Invocation::Print(file::render(&startup.config, &startup.overridden)));
     }
     if matches.get_flag("print-formats") {
         return Ok(Invocation::Print(format!("{}\n", startup.config.format_levels())));
     }
-    if let Some(request) = &startup.append_only {
-        startup.warnings.extend(append_only::check(request, &startup.config)?);
-    }
+    startup.warnings.extend(append_only::check_times(&startup.append_only, &startup.config)?);
     // The path stays valid if the working directory changes.
     let path = sources.file.map(|path| std::path::absolute(&path).unwrap_or(path));
     Ok(Invocation::Serve(ConfigStore::of_startup(startup, path)))

@@ -36,7 +36,8 @@ impl Probe {
         let mut connection = ServerConnection::open_without_login(&self.target)?;
         if let Some(words) = self.target.auth_command() {
             let reply = status_reply(&mut connection, &words)?;
-            if reply != "+OK" {
+            // A command may have changed the password of a healthy server.
+            if reply != "+OK" && self.health.is_none() {
                 bail!("authentication failed: {reply}");
             }
         }

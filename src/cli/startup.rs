@@ -4,8 +4,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use crate::base::version::RedisVersion;
 use crate::cli::redis_conf::{self, Imported};
 use crate::client::dns::resolve_blocking;
+use crate::command::acl::protection;
+use crate::command::families;
 use crate::config::environment::Environment;
 use crate::config::file;
 use crate::config::redis::Dialect;
@@ -18,8 +21,7 @@ pub struct Sources {
     pub file: Option<PathBuf>,
     /// From the environment and the flags.
     pub settings: Vec<Setting>,
-    /// By the program's name. A `redis.conf` makes it Redis's in any case.
-    pub dialect: Dialect,
+    environment: Environment,
 }
 
 impl Sources {
@@ -28,7 +30,7 @@ impl Sources {
         Self {
             file: file.cloned().or_else(|| environment.file.as_ref().map(PathBuf::from)),
             settings: environment.settings.clone(),
-            dialect: Dialect::Larder,
+            environment: environment.clone(),
         }
     }
 
@@ -38,12 +40,43 @@ impl Sources {
         for setting in &mut settings {
             resolve_host_names(setting)?;
         }
-        Ok(sources::configure(&settings, dialect)?)
+        let passwords = &self.environment.passwords;
+        if dialect == Dialect::Larder && !self.environment.is_in_image {
+            let mut startup = sources::configure(&settings, dialect)?;
+            startup.access.warning = passwords.warning_if_set();
+            return Ok(startup);
+        }
+        let added = passwords.settings(&settings)?;
+        settings.extend_from_slice(&added);
+        let mut startup = sources::configure(&settings, dialect)?;
+        startup
+            .other_defaults
+            .extend(added.last().map(|setting| format!("{} sets the password", setting.origin)));
+        startup.access.objection = passwords.objection();
+        startup.access.warning = passwords.warning_if_empty();
+        Ok(startup)
     }
 
+    /// As [`configure`](Self::configure), for a server. It also fails if that would be open against its settings.
+    pub fn configure_server(&self) -> anyhow::Result<Startup> {
+        let mut startup = self.configure()?;
+        // The rules of users name commands, so the table must be installed.
+        families::table();
+        protection::check(&mut startup)?;
+        Ok(startup)
+    }
+
+    /// The value of `redis-version`, whatever mistakes the other settings have.
+    pub fn reported_version(&self) -> anyhow::Result<RedisVersion> {
+        let (mut settings, _) = self.read()?;
+        settings.retain(|setting| setting.is_named("redis-version"));
+        Ok(sources::configure(&settings, Dialect::Larder)?.config.redis_version)
+    }
+
+    /// The settings of all sources. With a `redis.conf` they are for Redis, whatever the program's name is.
     fn read(&self) -> anyhow::Result<(Vec<Setting>, Dialect)> {
         let mut settings = Vec::new();
-        let mut dialect = self.dialect;
+        let mut dialect = self.environment.dialect;
         if let Some(path) = &self.file {
             let name = path.display().to_string();
             let bytes = file::bytes(path)?;
@@ -101,7 +134,7 @@ pub fn examine(path: &Path) -> anyhow::Result<Imported> {
         ));
         sources.settings.push(Setting::flag("daemonize", "no"));
     }
-    let startup = sources.configure()?;
+    let startup = sources.configure_server()?;
     let toml = redis_conf::convert(&startup);
     // A different default matters most, because no line of the file shows it.
     let notes =

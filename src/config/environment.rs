@@ -1,5 +1,7 @@
 //! Settings from environment variables: `LARDER_MAXMEMORY_POLICY` sets `maxmemory-policy`.
 
+use crate::config::redis::Dialect;
+use crate::config::redis::passwords::PasswordVariables;
 use crate::config::sources::{Setting, Source};
 
 /// The beginning of the names of all variables.
@@ -7,6 +9,8 @@ pub const PREFIX: &str = "LARDER_";
 /// With this beginning, a variable only changes a default. An image uses it, so that a mounted file still decides.
 const DEFAULT_PREFIX: &str = "LARDER_DEFAULT_";
 const FILE_VARIABLE: &str = "LARDER_CONFIG";
+/// Set by the image, where Redis's variables for the password apply under each name of the server.
+const IMAGE_VARIABLE: &str = "LARDER_IN_IMAGE";
 /// Set by a server for the program that replaces it in an upgrade.
 pub const UPGRADE_VARIABLE: &str = "LARDER_UPGRADE_FROM";
 /// Beginnings of variables that name no parameter. Tests and benchmarks set most of them.
@@ -14,20 +18,37 @@ const FOREIGN: [&str; 6] =
     [UPGRADE_VARIABLE, "LARDER_TEST_", "LARDER_SIM_", "LARDER_WRITE_", "LARDER_FUZZ_", "LARDER_BENCH_"];
 
 /// Settings from the environment.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Environment {
     pub settings: Vec<Setting>,
     /// Path of the configuration file, from `LARDER_CONFIG`.
     pub file: Option<String>,
+    pub passwords: PasswordVariables,
+    pub is_in_image: bool,
+    /// By the program's name.
+    pub dialect: Dialect,
 }
 
 impl Environment {
-    /// Reads the `LARDER_` variables among these names and values.
+    /// Whether [`read`](Self::read) may use this variable.
+    pub fn knows(variable: &str) -> bool {
+        variable.starts_with(PREFIX) || PasswordVariables::knows(variable)
+    }
+
+    /// Reads the `LARDER_` variables and those for Redis's password among these names and values.
     pub fn read(variables: impl Iterator<Item = (String, String)>) -> Self {
         let mut found = Self::default();
         for (variable, text) in variables {
             if variable == FILE_VARIABLE {
                 found.file = Some(text).filter(|path| !path.is_empty());
+                continue;
+            }
+            if variable == IMAGE_VARIABLE {
+                found.is_in_image = !text.is_empty();
+                continue;
+            }
+            if PasswordVariables::knows(&variable) {
+                found.passwords.insert(variable, text);
                 continue;
             }
             if is_link(&variable, &text) || FOREIGN.iter().any(|foreign| variable.starts_with(foreign)) {

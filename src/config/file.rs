@@ -136,7 +136,7 @@ pub fn render(config: &Config, overridden: &[&str]) -> String {
 }
 
 /// Whether the parameter is a secret from the environment or from a flag. The operator keeps it out of the file.
-fn is_withheld(param: &Param, overridden: &[&str]) -> bool {
+pub(super) fn is_withheld(param: &Param, overridden: &[&str]) -> bool {
     param.secret && overridden.contains(&param.name)
 }
 
@@ -164,22 +164,17 @@ fn wrapped(text: &str) -> Vec<String> {
     lines
 }
 
-/// CONFIG REWRITE: writes `config` into the file at `path`.
+/// CONFIG REWRITE: writes `config` into the TOML file at `path`.
 /// Changed values are replaced; missing ones are appended unless they are the default. Comments and order stay.
 /// `overridden` has the parameters that the environment or flags define; their secrets are not written.
 pub fn rewrite(path: &Path, config: &Config, overridden: &[&str]) -> Result<(), SettingError> {
     let old = contents(path)?;
-    if is_redis_conf(path, &old) {
-        return Err(SettingError::new(
-            "Larder writes only TOML; convert the file with `larder --import-config`",
-        ));
-    }
     let document: DocumentMut =
         old.parse().map_err(|_| SettingError::new("the file is no longer valid TOML; repair it first"))?;
     let written = || PARAMS.iter().filter(|param| !is_withheld(param, overridden));
     let has_secrets = written().any(|param| param.secret && !param.print(config).is_empty());
     let text = updated(document, config, written());
-    replace(path, &text, has_secrets).map_err(|error| SettingError(error.to_string()))
+    replace(path, text, has_secrets).map_err(|error| SettingError(error.to_string()))
 }
 
 fn updated(
@@ -226,10 +221,10 @@ fn effective_value(param: &Param, value: &Value) -> Option<String> {
 ///
 /// # Errors
 /// Those of the system. The file is unchanged.
-pub fn replace(path: &Path, text: &str, has_secrets: bool) -> std::io::Result<()> {
+pub fn replace(path: &Path, text: impl AsRef<[u8]>, has_secrets: bool) -> std::io::Result<()> {
     let target = fs::canonicalize(path)?;
     let mode = file::open(&target)?.metadata()?.permissions().mode();
-    file::replace(&target, text.as_bytes(), if has_secrets { mode & OWNER_AND_GROUP } else { mode })
+    file::replace(&target, text.as_ref(), if has_secrets { mode & OWNER_AND_GROUP } else { mode })
 }
 
 #[cfg(test)]

@@ -212,6 +212,11 @@ impl Param {
         OWN_NAMES.contains(&self.name) || OWN_ENDINGS.iter().any(|ending| self.name.ends_with(ending))
     }
 
+    /// Whether its value is the path of a file.
+    pub fn names_file(&self) -> bool {
+        self.name.ends_with("file") || self.name == "unixsocket"
+    }
+
     /// Whether `name` is its name or an alias, ignoring case.
     pub fn is_named(&self, name: &str) -> bool {
         self.names().any(|own| own.eq_ignore_ascii_case(name))

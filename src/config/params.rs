@@ -11,6 +11,7 @@ use crate::base::limits::{
     BULK_LIMIT_MIN, CLUSTER_HASH_SHARDS_MAX, CLUSTER_NODES_MAX, DATABASES_MAX, SHARDS_MAX,
 };
 use crate::base::rules::definition::RuleDefinitions;
+use crate::base::version::{REDIS_VERSION, RedisVersion};
 use crate::config::choices::{
     Allowed, AppendFsync, CertificateUser, ClientAuth, EvictionPolicy, InitialChannels, KeyspaceEvents,
     LogFormat, LogLevel, TlsVersions, WriteAcks,
@@ -356,6 +357,8 @@ parameters! {
         /// Name of this server in events and in the status, unique in its cluster; empty for the host's name and the
         /// port.
         node_name: NodeName = Param::plain("node-name", "");
+        /// Version of Redis that INFO, HELLO and scripts report. With a higher one, clients may send commands that Larder lacks.
+        redis_version: RedisVersion = Param::plain("redis-version", REDIS_VERSION);
         /// Log level: lines of this severity and above are written. `trace`, `info`, `warn` and `off` are
         /// synonyms.
         loglevel: LogLevel = Param::plain("loglevel", "notice").mutable();
@@ -420,8 +423,8 @@ parameters! {
         appendfsync: AppendFsync = Param::plain("appendfsync", "everysec").mutable().ineffective();
         /// Always `no`: there is no append-only file.
         appendonly: Fixed = Param::only("appendonly", "no", "a cache has no append-only file").mutable();
-        /// Always `no`: the allocator limits fragmentation.
-        activedefrag: Fixed = Param::only("activedefrag", "no", "the allocator limits fragmentation").mutable();
+        /// No effect: the allocator limits fragmentation.
+        activedefrag: bool = Param::plain("activedefrag", "no").mutable().ineffective();
         /// Always `no`: run the server in the background with a supervisor or a container.
         daemonize: Fixed = Param::only("daemonize", "no", "use a supervisor or a container");
     }

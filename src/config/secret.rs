@@ -26,7 +26,7 @@ impl Secret {
     }
 
     /// Reads the file, unless `path` is empty. A final line end is not part of the secret.
-    fn read(&mut self, path: &str) -> Result<(), SettingError> {
+    pub(super) fn read(&mut self, path: &str) -> Result<(), SettingError> {
         if path.is_empty() {
             return Ok(());
         }

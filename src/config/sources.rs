@@ -4,12 +4,13 @@
 
 use std::collections::HashMap;
 
+use crate::base::limits::DATABASES_MAX;
 use crate::config::error::{InvalidValue, SettingError};
 use crate::config::param::{self, Param, ValueKind};
 use crate::config::params::Config;
-use crate::config::redis::Dialect;
 use crate::config::redis::disk::{self, AppendOnly};
 use crate::config::redis::parameters::{Effect, effect};
+use crate::config::redis::{Dialect, network_defaults};
 
 /// The kind of place of a setting. A later variant overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,8 +77,26 @@ pub struct Startup {
     pub other_defaults: Vec<String>,
     /// One line with the names of the settings that change nothing, if there are any.
     pub without_effect: Option<String>,
-    pub append_only: Option<AppendOnly>,
+    pub append_only: AppendOnly,
+    /// The value of `databases` if it exceeds the databases of a single server; otherwise 0.
+    pub promised_databases: u64,
+    pub dialect: Dialect,
+    pub access: Access,
 }
+
+/// The settings that decide who may connect. `command/acl/protection.rs` checks them against the resulting users.
+#[derive(Debug, Default)]
+pub struct Access {
+    /// Those for the password and the users, in the order of their precedence. Replaced ones are included.
+    pub settings: Vec<Setting>,
+    /// The error, if the server is open although a variable that sets no parameter asks for a password.
+    pub objection: Option<String>,
+    /// The warning, if the server is open.
+    pub warning: Option<String>,
+}
+
+/// The parameters of [`Access`].
+const ACCESS_PARAMETERS: [&str; 4] = ["requirepass", "requirepass-file", "user", "aclfile"];
 
 /// The state while settings are applied.
 #[derive(Default)]
@@ -151,9 +170,10 @@ impl<'a> Builder<'a> {
     }
 
     /// Derives the values that depend on several settings, and checks those.
-    fn finish(self, dialect: Dialect, append_only: Option<AppendOnly>) -> Result<Startup, SettingError> {
+    fn finish(self, dialect: Dialect, append_only: AppendOnly) -> Result<Startup, SettingError> {
         let mut startup = self.startup;
-        for (name, setting, _) in self.applied {
+        let setting_of = |wanted| self.applied.iter().find(|(name, ..)| *name == wanted).map(|found| found.1);
+        for &(name, setting, _) in &self.applied {
             if setting.source > Source::Default {
                 startup.explicit.push(name);
             }
@@ -163,10 +183,24 @@ impl<'a> Builder<'a> {
         }
         let config = &mut startup.config;
         config.reconcile();
-        disk::complete(config, dialect, &startup.explicit, append_only.is_some());
+        disk::complete(config, dialect, &startup.explicit, append_only.request.is_some());
         check(config)?;
+        let has_other_listener = config.tls_port != 0 || !config.unixsocket.is_empty();
+        if let Some(port) = setting_of("port")
+            .filter(|_| dialect == Dialect::Redis && config.port == 0 && !has_other_listener)
+        {
+            let why = "with 0, the server would listen nowhere; name a port, or set unixsocket or tls-port";
+            return Err(SettingError::new(why).at(port.place()));
+        }
+        if let Some(file) = setting_of("requirepass-file") {
+            config.requirepass.read(&config.requirepass_file).map_err(|why| why.at(file.place()))?;
+        }
+        if let Some(databases) = setting_of("databases").filter(|_| !config.is_clustered()) {
+            let count = databases.text.parse().ok().filter(|count| *count > DATABASES_MAX as u64);
+            startup.promised_databases = count.unwrap_or(0);
+        }
         config.read_secret_files()?;
-        startup.warnings.extend(append_only.iter().map(|request| request.warning(config)));
+        startup.warnings.extend(append_only.warning(config));
         if dialect == Dialect::Redis && !startup.explicit.contains(&"maxmemory-policy") {
             startup.other_defaults.push(format!(
                 "maxmemory-policy is not set: when its memory is full, Larder evicts keys ({}), whereas Redis refuses \
@@ -179,7 +213,7 @@ impl<'a> Builder<'a> {
             startup.without_effect =
                 Some(format!("Larder needs none of these settings, and ignores them: {names}"));
         }
-        Ok(Startup { append_only, ..startup })
+        Ok(Startup { append_only, dialect, ..startup })
     }
 }
 
@@ -198,16 +232,15 @@ fn invalid(param: &Param, setting: &Setting, why: &InvalidValue) -> SettingError
     SettingError(format!("{}: expected {}, got {got}{reason}", setting.place(), param.expects()))
 }
 
-/// The request for an append-only file, if the last `appendonly` is one.
-fn append_only(settings: &[&Setting]) -> Option<AppendOnly> {
+/// The last settings for an append-only file.
+fn append_only(settings: &[&Setting]) -> AppendOnly {
     let last = |name: &str| settings.iter().rfind(|setting| setting.is_named(name));
     let text = |name, default: &str| last(name).map_or(default, |setting| &setting.text).to_owned();
-    let request = last("appendonly").filter(|setting| is_append_only(setting))?;
-    Some(AppendOnly {
-        place: request.place(),
+    AppendOnly {
+        request: last("appendonly").filter(|setting| is_append_only(setting)).map(|setting| setting.place()),
         directory: text("appenddirname", "appendonlydir"),
         file: text("appendfilename", "appendonly.aof"),
-    })
+    }
 }
 
 fn is_append_only(setting: &Setting) -> bool {
@@ -219,7 +252,8 @@ fn is_append_only(setting: &Setting) -> bool {
 /// # Errors
 /// One line for each mistake.
 pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, SettingError> {
-    let mut settings: Vec<&Setting> = settings.iter().collect();
+    let defaults = if dialect == Dialect::Redis { network_defaults(settings) } else { Vec::new() };
+    let mut settings: Vec<&Setting> = defaults.iter().chain(settings).collect();
     settings.sort_by_key(|setting| setting.source);
     let lower_names = settings.iter().map(|setting| setting.name.to_ascii_lowercase());
     let last_places: HashMap<String, usize> = lower_names.zip(0..).collect();
@@ -234,6 +268,8 @@ pub fn configure(settings: &[Setting], dialect: Dialect) -> Result<Startup, Sett
     if !mistakes.is_empty() {
         return Err(SettingError(mistakes.join("\n")));
     }
+    let decides_access = |setting: &&Setting| ACCESS_PARAMETERS.iter().any(|name| setting.is_named(name));
+    builder.startup.access.settings = settings.iter().copied().filter(decides_access).cloned().collect();
     builder.finish(dialect, append_only(&settings))
 }
 

@@ -9,16 +9,23 @@ use crate::config::error::{InvalidValue, SettingError};
 use crate::config::file;
 use crate::config::param::{self, Param};
 use crate::config::params::{Config, PARAMS};
-use crate::config::redis::disk;
+use crate::config::redis::Dialect;
+use crate::config::redis::disk::{self, AppendOnly};
+use crate::config::redis::parameters::{Effect, effect};
+use crate::config::redis::rewrite::{self, Replacement};
 use crate::config::secret::HIDDEN;
-use crate::config::sources::Startup;
+use crate::config::sources::{Setting, Startup};
 
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Most lines that one CONFIG SET writes to the log.
+const WARNINGS_MAX: usize = 32;
 
 /// Called with the old and the new snapshot before the new one is published.
 ///
@@ -57,6 +64,15 @@ pub struct ChangedParameter {
     pub current: String,
 }
 
+/// The settings that other commands than CONFIG SET change. As in Redis, CONFIG REWRITE writes them into a `redis.conf`.
+#[derive(Debug, Default)]
+pub struct CommandSettings {
+    /// The value of `user` for each user, if they differ from those of the configuration.
+    pub users: Option<Vec<String>>,
+    /// The value of `replicaof`, if the server is a replica.
+    pub primary: Option<String>,
+}
+
 /// The current configuration, shared by all threads.
 pub struct ConfigStore {
     version: AtomicU64,
@@ -73,8 +89,12 @@ pub struct ConfigStore {
     configured: Mutex<BTreeMap<&'static str, String>>,
     warnings: Vec<String>,
     notes: Vec<String>,
-    /// Whether the start has asked for an append-only file. In Redis, that stays whatever `save` becomes.
-    is_append_only: bool,
+    /// In Redis, the request for an append-only file stays whatever `save` becomes.
+    append_only: AppendOnly,
+    promised_databases: u64,
+    dialect: Dialect,
+    /// The place of a `user` that is not in the file itself, if there is one.
+    foreign_user: Option<String>,
 }
 
 impl fmt::Debug for ConfigStore {
@@ -101,23 +121,46 @@ impl ConfigStore {
             explicit: Vec::new(),
             warnings: Vec::new(),
             notes: Vec::new(),
-            is_append_only: false,
+            append_only: AppendOnly::default(),
+            promised_databases: 0,
+            dialect: Dialect::Larder,
+            foreign_user: None,
         }
     }
 
     /// Publishes the configuration of a start. CONFIG REWRITE writes to `file`.
     pub fn of_startup(startup: Startup, file: Option<PathBuf>) -> Self {
-        let Startup { config, explicit, overridden, warnings, other_defaults, without_effect, append_only } =
-            startup;
-        let notes = other_defaults.into_iter().chain(without_effect).collect();
+        let is_in_file = |setting: &&Setting| {
+            let named = setting.origin.rsplit_once(':').and_then(|(name, _)| std::path::absolute(name).ok());
+            named.is_some() && named == file
+        };
+        let mut users = startup.access.settings.iter().filter(|setting| setting.is_named("user"));
         Self {
-            explicit,
-            overridden,
-            warnings,
-            notes,
-            is_append_only: append_only.is_some(),
-            ..Self::new(config, file)
+            foreign_user: users.find(|user| !is_in_file(user)).map(Setting::place),
+            explicit: startup.explicit,
+            overridden: startup.overridden,
+            warnings: startup.warnings,
+            notes: startup.other_defaults.into_iter().chain(startup.without_effect).collect(),
+            append_only: startup.append_only,
+            promised_databases: startup.promised_databases,
+            dialect: startup.dialect,
+            ..Self::new(startup.config, file)
         }
+    }
+
+    /// The server for which the settings were written.
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    /// The settings for Redis's append-only file.
+    pub fn append_only(&self) -> &AppendOnly {
+        &self.append_only
+    }
+
+    /// The number of databases that the settings ask for, if the server has fewer; otherwise 0.
+    pub fn promised_databases(&self) -> u64 {
+        self.promised_databases
     }
 
     /// The warnings to log at the start.
@@ -189,26 +232,30 @@ impl ConfigStore {
 
     /// CONFIG SET: changes all of the pairs or none.
     pub fn set(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
-        self.change(|new| self.assign_pairs(new, pairs))
+        let resolved = resolve_pairs(pairs)?;
+        self.change(|new| self.assign(new, &resolved.changes))?;
+        for warning in resolved.warnings.iter().take(WARNINGS_MAX) {
+            tracing::warn!("CONFIG SET {warning}");
+        }
+        Ok(())
     }
 
     /// The configuration that [`set`](Self::set) would publish, unless a listener rejects it. Changes nothing.
     pub fn preview(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, ConfigError> {
         let mut new = Config::clone(&self.load());
-        self.assign_pairs(&mut new, pairs)?;
+        self.assign(&mut new, &resolve_pairs(pairs)?.changes)?;
         Ok(new)
     }
 
-    fn assign_pairs(&self, config: &mut Config, pairs: &[(&[u8], &[u8])]) -> Result<(), ConfigError> {
+    fn assign(&self, config: &mut Config, changes: &[ParamChange<'_>]) -> Result<(), ConfigError> {
         let had_save_points = !config.save.0.is_empty();
-        let changes = resolve_pairs(pairs)?;
         let sets_shutdown = changes.iter().any(|change| change.param.name == "save-on-shutdown");
         for change in changes {
             change
                 .apply(config)
-                .map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name, why })?;
+                .map_err(|InvalidValue(why)| ConfigError::Refused { name: change.name.clone(), why })?;
         }
-        if self.is_append_only {
+        if self.append_only.request.is_some() {
             disk::replace_append_only(config);
         } else if had_save_points == config.save.0.is_empty() && !sets_shutdown {
             // In Redis, `save` also decides whether a shutdown saves.
@@ -259,16 +306,65 @@ impl ConfigStore {
         Ok(())
     }
 
-    /// CONFIG REWRITE: writes the current values into the file and keeps its comments and order.
-    pub fn rewrite(&self) -> Result<(), ConfigError> {
+    /// CONFIG REWRITE: writes the current values into the file and keeps its comments and order. Returns whether it
+    /// has written `commands`, which a TOML file does not get.
+    pub fn rewrite(&self, commands: &CommandSettings) -> Result<bool, ConfigError> {
         let path = self.file.as_deref().ok_or(ConfigError::NoFile)?;
         let _one_at_a_time = self.listeners.lock();
         let config = self.load();
-        file::rewrite(path, &config, &self.overridden).map_err(|error| ConfigError::Rewrite(error.0))?;
+        let failed = |error: SettingError| ConfigError::Rewrite(error.0);
+        let old = file::bytes(path).map_err(failed)?;
+        let is_redis_conf = file::is_redis_conf(path, &String::from_utf8_lossy(&old));
+        if is_redis_conf {
+            rewrite::rewrite(path, &old, &self.replacements(&config, commands)?).map_err(failed)?;
+        } else {
+            file::rewrite(path, &config, &self.overridden).map_err(failed)?;
+        }
         self.configured
             .lock()
             .extend(mutable_values(&config).filter(|(name, _)| !self.overridden.contains(name)));
-        Ok(())
+        Ok(is_redis_conf)
+    }
+
+    /// The lines that a `redis.conf` needs to result in `config` and `commands`.
+    fn replacements(
+        &self,
+        config: &Config,
+        commands: &CommandSettings,
+    ) -> Result<Vec<Replacement>, ConfigError> {
+        let changed = self.changed_parameters();
+        let is_changed = |name: &str| changed.iter().any(|change| change.name == name);
+        let mut replacements = Vec::new();
+        for param in PARAMS.iter().filter(|param| !file::is_withheld(param, &self.overridden)) {
+            // At the next start, a flag that adds to the file's value would add to its own.
+            let is_from_flag = self.overridden.contains(&param.name) && !param.adds_up();
+            if is_from_flag && param.name == "databases" {
+                let count = self.promised_databases.max(config.databases);
+                replacements.push(Replacement { param, values: vec![count.to_string()] });
+            } else if is_changed(param.name) || is_from_flag {
+                replacements.push(Replacement { param, values: vec![written_value(param, config)] });
+            }
+        }
+        if is_changed("save") || is_changed("save-on-shutdown") {
+            // Redis does not know this parameter, so it gets a line only if `save` does not imply its value.
+            let is_implied =
+                config.save_on_shutdown != config.save.0.is_empty() && !self.is_explicit("save-on-shutdown");
+            let value = String::from(if config.save_on_shutdown { "yes" } else { "no" });
+            replacements
+                .push(Replacement::of("save-on-shutdown", Vec::from_iter((!is_implied).then_some(value))));
+        }
+        // The line that has made this server a replica may be in an included file.
+        let ended = config.replicaof.0.as_ref().map(|_| "no one".to_owned());
+        replacements.push(Replacement::of("replicaof", Vec::from_iter(commands.primary.clone().or(ended))));
+        if let Some(users) = &commands.users {
+            if let Some(place) = &self.foreign_user {
+                return Err(ConfigError::Rewrite(format!(
+                    "the users have changed, and {place} would still define some; move all users into the file"
+                )));
+            }
+            replacements.push(Replacement::of("user", users.clone()));
+        }
+        Ok(replacements)
     }
 
     /// The parameters whose values a restart would lose.
@@ -288,6 +384,13 @@ fn mutable_values(config: &Config) -> impl Iterator<Item = (&'static str, String
     PARAMS.iter().filter(|param| param.mutable).map(|param| (param.name, param.print(config)))
 }
 
+/// A value for a `redis.conf`. Paths are absolute, because relative ones would begin in `dir` there.
+fn written_value(param: &Param, config: &Config) -> String {
+    let value = param.print(config);
+    let absolute = std::path::absolute(&value).ok().filter(|_| param.names_file() || param.name == "dir");
+    absolute.map_or(value, |path| path.display().to_string())
+}
+
 /// A value for CONFIG GET.
 fn shown_value(param: &Param, config: &Config) -> String {
     let value = param.print(config);
@@ -301,13 +404,21 @@ struct ParamChange<'a> {
     param: &'static Param,
     /// Name as the client wrote it.
     name: String,
-    value: &'a [u8],
+    value: Cow<'a, [u8]>,
+}
+
+/// The meaning of the pairs of one CONFIG SET.
+#[derive(Default)]
+struct Resolved<'a> {
+    changes: Vec<ParamChange<'a>>,
+    /// One line for each pair whose effect differs from that in Redis.
+    warnings: Vec<String>,
 }
 
 impl ParamChange<'_> {
     fn apply(&self, config: &mut Config) -> Result<(), InvalidValue> {
         let text =
-            std::str::from_utf8(self.value).map_err(|_| InvalidValue::new("argument must be UTF-8 text"))?;
+            std::str::from_utf8(&self.value).map_err(|_| InvalidValue::new("argument must be UTF-8 text"))?;
         self.param.assign(config, text)
     }
 }
@@ -322,29 +433,46 @@ const CHANGED_BY_COMMAND: [(&str, &str); 4] = [
     ("cluster-replicas", "CLUSTER SET-REPLICAS"),
 ];
 
-/// Looks up the names in `pairs`. The first mistake decides the error, as in Redis.
-fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Vec<ParamChange<'a>>, ConfigError> {
-    let mut changes: Vec<ParamChange<'a>> = Vec::with_capacity(pairs.len());
+/// Looks up the names in `pairs`, and treats Redis's parameters as a start does. The first mistake decides the error, as in
+/// Redis.
+fn resolve_pairs<'a>(pairs: &[(&[u8], &'a [u8])]) -> Result<Resolved<'a>, ConfigError> {
+    let mut resolved = Resolved::default();
     for &(name, value) in pairs {
         let name = String::from_utf8_lossy(name).into_owned();
-        let Some(param) = param::find(&name) else {
-            return Err(ConfigError::Unknown(name));
-        };
+        let mut param = param::find(&name);
+        let mut value = Cow::Borrowed(value);
+        let mut warning = None;
+        let found = effect(&name, &String::from_utf8_lossy(&value));
+        match found {
+            Effect::Unchanged if param.is_none() => return Err(ConfigError::Unknown(name)),
+            Effect::Refused(why) if param.is_none() => {
+                return Err(ConfigError::Refused { name, why: why.to_owned() });
+            }
+            Effect::Unchanged | Effect::Refused(_) | Effect::None => {}
+            Effect::Ignored(why) => warning = Some(format!("{name} is ignored: {why}")),
+            Effect::Replaced { name: own, text, caveat } => {
+                warning = caveat.map(|caveat| format!("{name} is taken as another value; {caveat}"));
+                param = param::find(own);
+                value = Cow::Owned(text.into_bytes());
+            }
+        }
+        resolved.warnings.extend(warning);
+        let Some(param) = param else { continue };
         let why = if !param.mutable {
             match CHANGED_BY_COMMAND.iter().find(|(name, _)| *name == param.name) {
                 Some((_, command)) => &format!("{IMMUTABLE}; use {command}"),
                 None => IMMUTABLE,
             }
-        } else if changes.iter().any(|known| known.param.name == param.name) {
+        } else if resolved.changes.iter().any(|known| known.param.name == param.name) {
             "duplicate parameter"
         } else {
-            changes.push(ParamChange { param, name, value });
+            resolved.changes.push(ParamChange { param, name, value });
             continue;
         };
         let why = String::from(why);
         return Err(ConfigError::Refused { name, why });
     }
-    Ok(changes)
+    Ok(resolved)
 }
 
 /// One thread's cached snapshot. [`refresh`](Self::refresh) costs one atomic load while nothing changes.
@@ -383,7 +511,7 @@ impl ConfigReader {
 
 #[cfg(test)]
 mod tests {
-    use super::{ConfigError, ConfigStore};
+    use super::{CommandSettings, ConfigError, ConfigStore};
     use crate::config::params::Config;
     use std::sync::Arc;
 
@@ -489,6 +617,6 @@ mod tests {
 
     #[test]
     fn rewrite_needs_a_file() {
-        assert_eq!(store().rewrite(), Err(ConfigError::NoFile));
+        assert_eq!(store().rewrite(&CommandSettings::default()), Err(ConfigError::NoFile));
     }
 }

@@ -33,6 +33,8 @@ pub enum Restriction {
     Joining = 8,
     /// An import runs, so clients skip expired keys and do not remove them.
     Importing = 16,
+    /// The configuration asks for more databases than the server has.
+    MissingDatabases = 32,
 }
 
 /// The state of snapshots and replication; see the module.

@@ -140,7 +140,7 @@ pub fn load(hub: &Arc<Hub>, file: &File, bytes: u64) -> Loaded {
 fn open(file: &File, bytes: u64, item_max_bytes: usize) -> Result<Parts<'_>, ReadError> {
     let read = |from: u64, length: usize| {
         let mut part = Vec::new();
-        FileReader(file, from).take(length as u64).read_to_end(&mut part).map(|_| part)
+        FileReader(file, from).take((length as u64).min(bytes - from)).read_to_end(&mut part).map(|_| part)
     };
     let start = read(0, section::START_BYTES)?;
     let end = read(bytes.saturating_sub(section::END_BYTES as u64), section::END_BYTES)?;

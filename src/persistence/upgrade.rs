@@ -162,7 +162,8 @@ impl Program {
 
     fn output(&self, arguments: &[OsString]) -> anyhow::Result<String> {
         let path = self.path.display();
-        let output = Command::new(&self.path).args(arguments).stdin(Stdio::null()).output();
+        // Under Redis's name, the program would print Redis's version. `self.arguments` has that name if it matters.
+        let output = Command::new(&self.path).arg0("larder").args(arguments).stdin(Stdio::null()).output();
         let output = output.with_context(|| format!("cannot run {path}"))?;
         if !output.status.success() {
             bail!("{path} fails ({}): {}", output.status, String::from_utf8_lossy(&output.stderr).trim());

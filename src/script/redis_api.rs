@@ -5,7 +5,7 @@ use std::rc::Rc;
 use mlua::{Error, Lua, LuaString, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 
-use crate::base::version::REDIS_VERSION;
+use crate::base::version::RedisVersion;
 use crate::resp::reply::Proto;
 use crate::script::callback;
 use crate::script::convert::call_arguments::StagedCommand;
@@ -35,15 +35,21 @@ pub fn table(lua: &Lua, bridge: &Rc<HostBridge>, functions: bool) -> Result<Tabl
     {
         api.raw_set(name, bits)?;
     }
-    let parts = REDIS_VERSION.split('.').filter_map(|part| part.parse::<u32>().ok());
-    api.raw_set("REDIS_VERSION", REDIS_VERSION)?;
-    api.raw_set("REDIS_VERSION_NUM", parts.fold(0, |number, part| number << 8 | part))?;
     if !functions {
         api.raw_set("replicate_commands", callback::create(lua, |_, ()| Ok(true))?)?;
         api.raw_set("breakpoint", callback::create(lua, |_, ()| Ok(false))?)?;
         api.raw_set("debug", callback::create(lua, |_, ()| Ok(()))?)?;
     }
     Ok(api)
+}
+
+/// Adds the version that the server reports to the table.
+///
+/// # Errors
+/// Out of memory.
+pub fn add_version(api: &Table, version: RedisVersion) -> Result<(), Error> {
+    api.raw_set("REDIS_VERSION", version.to_string())?;
+    api.raw_set("REDIS_VERSION_NUM", version.number())
 }
 
 fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), Error> {

@@ -31,7 +31,7 @@ fn start_as_redis(dir: &Path, flags: &[&str]) -> Server {
     if !link.exists() {
         symlink(env!("CARGO_BIN_EXE_larder"), &link).expect("a link");
     }
-    let own = ["--metrics-port", "0", "--dir", dir.to_str().expect("UTF-8")];
+    let own = ["--bind", "127.0.0.1", "--dir", dir.to_str().expect("UTF-8")];
     let server = Server::start_program(link.to_str().expect("UTF-8"), &[&own, flags].concat());
     wait_until("the keys are loaded", || server.connect().line("PING").to_string() == "PONG");
     server
@@ -216,7 +216,6 @@ fn a_redis_conf_is_read_and_converted_with_its_includes() {
     assert_eq!(value(&read, "requirepass"), "the second");
     assert_eq!(value(&read, "user"), "ann on >a\nbob on >b");
     assert_eq!(value(&read, "logfile"), format!("{folder}/redis.log"));
-    assert!(read.rewrite().is_err_and(|why| why.to_string().contains("--import-config")));
 
     let converted = larder(&["--import-config", &path]);
     let toml = write(dir.path(), "larder.toml", &String::from_utf8_lossy(&converted.stdout));

@@ -15,6 +15,7 @@ mod metrics;
 mod overview;
 mod pipelines;
 mod protocol;
+mod redis_names;
 mod shutdown;
 #[path = "../support/mod.rs"]
 mod support;

@@ -21,6 +21,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(5);
 /// How to install what a test needs, by a word of the command that looks for it. The first match counts.
 const INSTALL: &[(&str, &str)] = &[
     ("redis-shake", "build https://github.com/tair-opensource/RedisShake, and put it on PATH"),
+    ("redis-exporter", "apt-get install prometheus-redis-exporter"),
+    ("import pytest_redis", "pip install pytest-redis"),
     ("redis-", "micromamba install -c conda-forge redis-server=8.8"),
     ("valkey-", "micromamba install -c conda-forge valkey-server=9.1"),
     ("actionlint", "micromamba install -c conda-forge actionlint"),

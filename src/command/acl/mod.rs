@@ -5,6 +5,7 @@
 //! - `rules`: the language of ACL SETUSER
 //! - `lacking`: the commands that rules for Redis name, and that Larder does not have
 //! - `sources`: users from `aclfile`, from the slot table, and from the program before an upgrade
+//! - `protection`: refuses a start without the password that a setting asks for
 //! - `check`: decides whether a session may run a request
 //! - `login`: AUTH, and the user of a new connection
 
@@ -13,6 +14,7 @@ mod inspect;
 mod lacking;
 pub mod login;
 mod manage;
+pub mod protection;
 pub mod rules;
 pub mod sources;
 pub mod specs;

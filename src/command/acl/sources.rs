@@ -11,6 +11,7 @@ use crate::cluster::slot_table::{SlotTable, TableVersion};
 use crate::command::acl::check;
 use crate::command::acl::rules::{self, AclError};
 use crate::command::agreed::USERS;
+use crate::config::Config;
 use crate::config::choices::InitialChannels;
 use crate::config::file;
 use crate::hub::Hub;
@@ -136,8 +137,7 @@ fn rules_of(users: &UserMap) -> UserRules {
 }
 
 /// Reads the users of `aclfile`, or else those of the parameter `user`.
-fn read_configured(hub: &Hub) -> Result<UserMap, AclError> {
-    let config = hub.config.load();
+pub(super) fn read_configured(config: &Config) -> Result<UserMap, AclError> {
     let path = &config.aclfile;
     let (text, place) = if path.is_empty() {
         (config.user.0.iter().map(|line| format!("user {line}\n")).collect(), "user: line ".to_owned())
@@ -153,8 +153,8 @@ fn read_configured(hub: &Hub) -> Result<UserMap, AclError> {
 /// # Errors
 /// One line with the place of the mistake. The users are unchanged.
 pub fn load(hub: &Hub, caller: u64) -> Result<(), AclError> {
-    let loaded = read_configured(hub)?;
     let config = hub.config.load();
+    let loaded = read_configured(&config)?;
     change(hub, caller, |users| {
         users.configured = rules_of(&loaded);
         users.local = loaded;
@@ -169,8 +169,8 @@ pub fn load(hub: &Hub, caller: u64) -> Result<(), AclError> {
 /// # Errors
 /// As for [`load`].
 pub fn load_changes(hub: &Hub) -> Result<(), AclError> {
-    let loaded = read_configured(hub)?;
     let config = hub.config.load();
+    let loaded = read_configured(&config)?;
     change(hub, NO_CALLER, |users| merge(users, &loaded, config.requirepass.expose()));
     warn_if_requirepass_is_overridden(hub);
     Ok(())
@@ -226,8 +226,31 @@ pub(super) fn save_file(hub: &Hub, path: &str) -> Result<(), AclError> {
     let text: String = saved.iter().map(|(name, rules)| format!("user {name} {rules}\n")).collect();
     file::replace(Path::new(path), &text, true)
         .map_err(|error| AclError(format!("cannot write {path}: {error}")))?;
-    change(hub, NO_CALLER, |users| users.configured = saved);
+    mark_saved(hub, saved);
     Ok(())
+}
+
+/// The users for the parameter `user`, if commands have changed them. `None` with an `aclfile` and in a cluster, which
+/// keep their users in other places.
+pub fn unsaved(hub: &Hub) -> Option<UserRules> {
+    let config = hub.config.load();
+    if !config.aclfile.is_empty() || hub.cluster.is_enabled() {
+        return None;
+    }
+    hub.security.users.read(|users| {
+        let mut rules = rules_of(&users.local);
+        // A definition of the default user would override later changes of `requirepass` in the file.
+        let implied = User::with_all_permissions(config.requirepass.expose()).to_string();
+        if !users.configured.contains_key(DEFAULT_USER) && rules.get(DEFAULT_USER) == Some(&implied) {
+            rules.remove(DEFAULT_USER);
+        }
+        (rules != users.configured).then_some(rules)
+    })
+}
+
+/// Records that the configuration now has these users.
+pub fn mark_saved(hub: &Hub, saved: UserRules) {
+    change(hub, NO_CALLER, |users| users.configured = saved);
 }
 
 /// Replaces the passwords of the local default user after a change of `requirepass`.
@@ -255,7 +278,7 @@ fn warn_if_old_password_remains(hub: &Hub) {
         }
         return;
     }
-    let saved = read_configured(hub).ok().filter(|_| !config.aclfile.is_empty());
+    let saved = read_configured(&config).ok().filter(|_| !config.aclfile.is_empty());
     let saved = saved.and_then(|mut users| users.remove(DEFAULT_USER));
     if saved.is_some_and(|saved| saved.passwords != user.passwords) {
         warn!(

@@ -3,6 +3,7 @@
 use tracing::{error, info};
 
 use crate::cluster::slot_table::settings::AgreedSettings;
+use crate::command::acl::sources as users;
 use crate::command::admin::introspect::help_row;
 use crate::command::agreed::{self, PARAMETERS};
 use crate::command::cache::rule_effects;
@@ -14,9 +15,10 @@ use crate::command::data::elements::checked_pattern;
 use crate::command::dispatch::locks;
 use crate::command::dispatch::redact;
 use crate::config::param::{self, Param};
-use crate::config::store::ConfigError;
+use crate::config::store::{CommandSettings, ConfigError};
 use crate::hub::Hub;
 use crate::hub::events::action::{Action, Cause};
+use crate::hub::security::users::UserRules;
 use crate::metrics::workers::Totals;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -86,14 +88,20 @@ fn get(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let patterns: Vec<&[u8]> = args.from_index(2).iter().map(checked_pattern).collect::<Result<_, _>>()?;
     let found = cx.hub.config.get(&patterns);
     cx.reply.map(found.len());
-    for (name, value) in &found {
-        cx.reply.bulk_str(name);
+    for (name, mut value) in found {
+        // Backup scripts find the snapshot by this path, from another working directory.
+        if name.eq_ignore_ascii_case("dir")
+            && let Ok(path) = std::fs::canonicalize(&value).or_else(|_| std::path::absolute(&value))
+        {
+            value = path.display().to_string();
+        }
+        cx.reply.bulk_str(&name);
         cx.reply.bulk_str(if name.eq_ignore_ascii_case("maxmemory-policy") {
             rule_effects::shown_policy(cx.hub, cx.session).name()
         } else if name.eq_ignore_ascii_case("databases") && cx.is_cluster_client() {
             "1"
         } else {
-            value
+            &value
         });
     }
     Ok(())
@@ -188,8 +196,16 @@ fn resetstat(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
 fn rewrite(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     // A concurrent CONFIG SET locks shards while it holds the lock that this call needs.
     let hub = cx.hub;
-    let outcome = locks::with_reservation(cx, || hub.config.rewrite());
-    outcome.map_err(|error| Error::Custom(error.to_string()))?;
+    let unsaved = users::unsaved(hub);
+    let lines = |users: &UserRules| users.iter().map(|(name, rules)| format!("{name} {rules}")).collect();
+    let primary =
+        hub.persistence.status().primary.as_ref().map(|link| format!("{} {}", link.host, link.port));
+    let commands = CommandSettings { users: unsaved.as_ref().map(lines), primary };
+    let outcome = locks::with_reservation(cx, || hub.config.rewrite(&commands));
+    let has_written_users = outcome.map_err(|error| Error::Custom(error.to_string()))?;
+    if let Some(saved) = unsaved.filter(|_| has_written_users) {
+        users::mark_saved(hub, saved);
+    }
     cx.reply.ok();
     Ok(())
 }

@@ -7,7 +7,6 @@
 
 use crate::base::limits::LABEL_MAX_BYTES;
 use crate::base::num::parse_i64;
-use crate::base::version::REDIS_VERSION;
 use crate::command::acl::login::{self, authenticate};
 use crate::command::admin::tracking;
 use crate::command::core::context::Cx;
@@ -243,7 +242,7 @@ fn describe_server(cx: &mut Cx<'_>) {
     reply.bulk_str("server");
     reply.bulk_str("redis");
     reply.bulk_str("version");
-    reply.bulk_str(REDIS_VERSION);
+    reply.bulk_str(&cx.worker.config().redis_version.to_string());
     reply.bulk_str("proto");
     reply.integer(if reply.proto() == Proto::Resp3 { 3 } else { 2 });
     reply.bulk_str("id");

@@ -200,6 +200,8 @@ pub struct Session {
     /// The part that other connections can access.
     pub client: Arc<Client>,
     pub db: usize,
+    /// The last SELECT has named a database that the configuration asks for, and that the server lacks.
+    pub lacks_database: bool,
     pub authenticated: bool,
     pub login: Login,
     pub closing: Option<Closing>,
@@ -239,6 +241,7 @@ impl Session {
         Self {
             client,
             db: 0,
+            lacks_database: false,
             authenticated,
             login: Login::default(),
             closing: None,
@@ -276,6 +279,7 @@ impl Session {
     /// Selects an existing database.
     pub fn select(&mut self, db: usize) {
         self.db = db;
+        self.lacks_database = false;
         self.client.database.store(db as u32, Ordering::Relaxed);
     }
 

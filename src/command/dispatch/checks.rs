@@ -12,7 +12,7 @@ use crate::command::core::session::Session;
 use crate::command::core::spec::CommandGroup;
 use crate::command::core::spec::flags::{ALLOW_BUSY, DENYOOM, NO_MULTI};
 use crate::command::dispatch::route::{self, AdmitError};
-use crate::command::dispatch::{joining, restrictions};
+use crate::command::dispatch::{joining, missing_database, restrictions};
 use crate::hub::Hub;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -38,6 +38,7 @@ pub fn check(
         acl::check::check(&worker.hub, &worker.state, session, request)?;
     }
     if worker.state.is_restricted {
+        missing_database::check(&worker.hub, session, command, *args)?;
         restrictions::check(worker, session, command, *args)?;
         joining::check(worker, session, command, *args)?;
     }

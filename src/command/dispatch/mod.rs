@@ -4,6 +4,7 @@
 //! - `checks`: authentication, memory, busy scripts and other checks before execution.
 //! - `restrictions`: checks while a snapshot is loaded or saved, and on a replica of Redis.
 //! - `joining`: checks before a cluster node knows the present users.
+//! - `missing_database`: checks if the configuration asks for more databases than the server has.
 //! - `route`: slot ownership and leases.
 //! - `run`: runs a command that has passed the checks.
 //! - `locks`: the shard locks of a command.
@@ -23,6 +24,7 @@ pub mod execute;
 pub mod invalidation;
 mod joining;
 pub mod locks;
+pub mod missing_database;
 pub mod prefetch;
 pub mod redact;
 pub mod restrictions;

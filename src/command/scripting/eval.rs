@@ -250,6 +250,7 @@ pub fn run_on_engine<'p>(
     let errors = std::mem::take(&mut host.errors);
     let (reply, stopped) = host.finish();
     cx.session.db = db;
+    cx.session.lacks_database = false;
     cx.data.db = db;
     cx.data.keeps_locks = kept_locks;
     cx.slot = slot;

@@ -20,7 +20,7 @@ use crate::command::core::registry::{self, Command};
 use crate::command::core::spec::flags::{DENYOOM, MAY_REPLICATE, NOSCRIPT, READONLY, WRITE};
 use crate::command::dispatch::restrictions;
 use crate::command::dispatch::route;
-use crate::command::dispatch::{locks, run};
+use crate::command::dispatch::{locks, missing_database, run};
 use crate::command::scripting::caught_errors::CaughtErrors;
 use crate::command::scripting::run_control::{self, ScriptRun};
 use crate::resp::args::Args;
@@ -193,6 +193,7 @@ impl<'h, 'a, 'p> ScriptHost<'h, 'a, 'p> {
             return Err(READ_ONLY);
         }
         if self.cx.worker.is_restricted && !self.cx.session.is_internal() {
+            missing_database::check(self.cx.hub, self.cx.session, command, args)?;
             restrictions::check_writable(self.cx.hub, spec)?;
         }
         // A script that has begun to write runs to its end.

@@ -15,7 +15,7 @@ use crate::resp::reply::Reply;
 use crate::script::engine::{CompiledCode, Engine, LuaEnvironment};
 use crate::script::failure::Failure;
 use crate::script::functions::flags::ScriptFlags;
-use crate::script::redis_api::sha1_hex;
+use crate::script::redis_api::{add_version, sha1_hex};
 
 /// Compiled scripts per worker. A new interpreter replaces one that has as many.
 const COMPILED_MAX: usize = 2048;
@@ -65,8 +65,10 @@ impl ScriptCache {
             self.version = generation;
         }
         if self.engine.is_none() {
+            let version = hub.config.load().redis_version;
             let engine =
-                Engine::new(LuaEnvironment::Scripts, limit_bytes, |_, _| Ok(())).map_err(failure_to_error)?;
+                Engine::new(LuaEnvironment::Scripts, limit_bytes, |_, api| add_version(api, version))
+                    .map_err(failure_to_error)?;
             self.engine = Some(engine);
         }
         let Some(engine) = &mut self.engine else { return Err(Error::OutOfMemory) };

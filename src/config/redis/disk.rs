@@ -13,11 +13,11 @@ const APPEND_ONLY_SECONDS: u64 = 60;
 /// Redis's default of `dir`.
 const WORKING_DIRECTORY: &str = ".";
 
-/// The request for an append-only file, with Redis's `appenddirname` and `appendfilename`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The settings for Redis's append-only file: `appendonly`, `appenddirname` and `appendfilename`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppendOnly {
-    /// The place of `appendonly yes`, for messages.
-    pub place: String,
+    /// The place of `appendonly yes`, for messages; `None` without that setting.
+    pub request: Option<String>,
     pub directory: String,
     pub file: String,
 }
@@ -55,7 +55,7 @@ pub fn replace_append_only(config: &mut Config) {
 
 /// Redis makes `dir` its working directory, so its relative paths begin there.
 fn move_paths_into_dir(config: &mut Config) {
-    for param in PARAMS.iter().filter(|param| param.name.ends_with("file") || param.name == "unixsocket") {
+    for param in PARAMS.iter().filter(|param| param.names_file()) {
         let path = param.print(config);
         if !path.is_empty() {
             let joined = Path::new(&config.dir).join(path);
@@ -65,8 +65,9 @@ fn move_paths_into_dir(config: &mut Config) {
 }
 
 impl AppendOnly {
-    /// The warning that says what the server does instead.
-    pub fn warning(&self, config: &Config) -> String {
+    /// The warning that says what the server does instead, if the settings ask for the file.
+    pub fn warning(&self, config: &Config) -> Option<String> {
+        let place = self.request.as_ref()?;
         let instead = if config.is_clustered() {
             "a node saves a snapshot when it stops, and replicas protect its keys against a crash".to_owned()
         } else {
@@ -75,6 +76,6 @@ impl AppendOnly {
                  changes since the last one"
             )
         };
-        format!("{}: there is no append-only file; {instead}", self.place)
+        Some(format!("{place}: there is no append-only file; {instead}"))
     }
 }

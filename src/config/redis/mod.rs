@@ -5,21 +5,52 @@
 //!
 //! - [`parameters`]: the parameters and values that Larder lacks
 //! - [`disk`]: Redis's defaults for snapshots, and snapshots in place of the append-only file
+//! - [`passwords`]: `REDIS_PASSWORD` and its like
+//! - [`rewrite`]: CONFIG REWRITE of a `redis.conf`
+//! - `version`: the reported version
 
 pub mod disk;
 pub mod parameters;
+pub mod passwords;
+pub mod rewrite;
+mod version;
 
 use std::path::Path;
 
-/// The server for which the settings were written. It decides the defaults for the disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use crate::config::sources::{Setting, Source};
+
+/// The server for which the settings were written. It decides the defaults for the network and the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
+    #[default]
     Larder,
     /// The program was called as `redis-server`, or it reads a `redis.conf`.
     Redis,
 }
 
-/// Whether a word of the command line names Redis's or Valkey's server, with or without a directory.
+/// `Redis` or `Valkey`, if a word of the command line names its server, with or without a directory.
+pub fn product_of(word: impl AsRef<Path>) -> Option<&'static str> {
+    match word.as_ref().file_name()?.to_str()? {
+        "redis-server" => Some("Redis"),
+        "valkey-server" => Some("Valkey"),
+        _ => None,
+    }
+}
+
+/// Whether a word of the command line names Redis's or Valkey's server.
 pub fn is_server_program(word: impl AsRef<Path>) -> bool {
-    word.as_ref().file_name().is_some_and(|name| name == "redis-server" || name == "valkey-server")
+    product_of(word).is_some()
+}
+
+/// Redis's defaults for the network, which all of `settings` override. Redis listens on all addresses, under the guard of
+/// `protected-mode`. It has no HTTP port, and Larder's default for that is the port of redis_exporter.
+pub(super) fn network_defaults(settings: &[Setting]) -> Vec<Setting> {
+    let default = |name, text| Setting { source: Source::Default, ..Setting::flag(name, text) };
+    let asks_for_http =
+        |setting: &Setting| setting.source > Source::Default && setting.is_named("metrics-bind");
+    let mut defaults = vec![default("bind", "* -::*")];
+    if !settings.iter().any(asks_for_http) {
+        defaults.push(default("metrics-port", "0"));
+    }
+    defaults
 }

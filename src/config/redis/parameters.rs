@@ -1,4 +1,4 @@
-//! The parameters and values of Redis 8 and Valkey 9 that Larder lacks, and the effect of each on a start.
+//! The parameters and values of Redis 8 and Valkey 9 that Larder lacks, and the effect of each on a start and in CONFIG SET.
 //!
 //! A name with a final `*` stands for all names with this beginning. A test compares the lists with both servers.
 
@@ -197,7 +197,7 @@ const REFUSED: &[Lacking] = &[
 /// Classes of keyspace events that Redis 8 has and Larder does not publish.
 const LACKING_EVENT_CLASSES: &str = "ocaSTIV";
 
-/// The effect of a setting on the start.
+/// The effect of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// None of the lists here applies: the name is a parameter of Larder, or it is unknown.
@@ -206,7 +206,7 @@ pub enum Effect {
     None,
     /// The setting is ignored for this reason, which the operator should know.
     Ignored(&'static str),
-    /// The start fails for this reason.
+    /// The start or the command fails for this reason.
     Refused(&'static str),
     /// A parameter of Larder takes its place.
     Replaced {
@@ -252,14 +252,15 @@ fn effect_of_value(name: &str, text: &str) -> Option<Effect> {
     let same = |name, text: &str| Some(Effect::Replaced { name, text: text.to_owned(), caveat: None });
     let similar = |name, text: String, caveat| Some(Effect::Replaced { name, text, caveat: Some(caveat) });
     match name {
-        "activedefrag" => Some(Effect::None),
         "commandlog-execution-slower-than" => same("slowlog-log-slower-than", text),
         "commandlog-slow-execution-max-len" => same("slowlog-max-len", text),
         // A list in YAML passes the quotes on, and Redis removes them.
         "save" if matches!(text, "\"\"" | "''") => same("save", ""),
-        "databases" if text.parse().is_ok_and(|count: usize| count > DATABASES_MAX) => {
-            similar("databases", DATABASES_MAX.to_string(), "SELECT of a higher database fails")
-        }
+        "databases" if text.parse().is_ok_and(|count: usize| count > DATABASES_MAX) => similar(
+            "databases",
+            DATABASES_MAX.to_string(),
+            "after SELECT of a higher database, a client gets only errors",
+        ),
         "log-format" if lower == "legacy" => same("logformat", "text"),
         "log-format" if lower == "logfmt" => similar("logformat", "text".into(), "the log is text or JSON"),
         "shutdown-on-sigterm" if has_word("nosave") => {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, Table, Value, Variadic};
 
+use crate::base::version::RedisVersion;
 use crate::script::callback;
 use crate::script::engine::code_table::CodeTable;
 use crate::script::engine::{CompiledCode, Engine, LuaEnvironment};
@@ -17,6 +18,7 @@ use crate::script::functions::flags::ScriptFlags;
 use crate::script::functions::header;
 use crate::script::functions::header::LibraryError;
 use crate::script::host::Host;
+use crate::script::redis_api;
 
 /// Source name of every library, as error messages show it.
 const SOURCE: &str = "@user_function";
@@ -63,9 +65,10 @@ impl FunctionInterpreter {
     ///
     /// # Errors
     /// Out of memory.
-    pub fn new(limit_bytes: usize) -> Result<Self, Failure> {
+    pub fn new(limit_bytes: usize, version: RedisVersion) -> Result<Self, Failure> {
         let mut prepared = None;
         let engine = Engine::new(LuaEnvironment::Functions, limit_bytes, |lua, full| {
+            redis_api::add_version(full, version)?;
             prepared = Some(prepare(lua, full)?);
             Ok(())
         })?;

@@ -29,6 +29,42 @@ pub fn of_value(value: ValueRef<'_>, seed: u64, now_ms: u64) -> u64 {
     of_bytes(seed, sum, value.value_type().name().as_bytes())
 }
 
+/// As [`of_value`], with the TTLs of hash fields and the consumer groups of a stream. It does not depend on how the entries
+/// of a stream are divided into nodes, so it also compares values that different programs have built.
+pub fn of_whole_value(value: ValueRef<'_>, seed: u64) -> u64 {
+    let chain =
+        |context: u64, element: Element<'_>| element.with_bytes(|bytes| of_bytes(seed, context, bytes));
+    let mut sum = 0u64;
+    match value {
+        ValueRef::Hash(hash) => hash.for_each_field(|field, value, expires_at_ms| {
+            sum = sum.wrapping_add(chain(chain(expires_at_ms.unwrap_or(0), field), value));
+        }),
+        ValueRef::Stream(stream) => {
+            sum = of_bytes(seed, sum, &stream.entries().meta().last_id.to_bytes());
+            let mut entries = stream.entries().cursor(StreamId::MIN, StreamId::MAX, Direction::Forward);
+            while let Some(id) = entries.next_id() {
+                sum = of_bytes(seed, sum, &id.to_bytes());
+                while let Some((field, value)) = entries.pair() {
+                    sum = chain(chain(sum, field), value);
+                }
+            }
+            for (name, group) in stream.groups() {
+                sum = of_bytes(seed, of_bytes(seed, sum, name), &group.last_id().to_bytes());
+                for (id, pending) in group.pending_from(StreamId::MIN) {
+                    sum = of_bytes(seed, sum ^ pending.deliveries, &id.to_bytes());
+                }
+                for consumer in group.consumers() {
+                    for id in consumer.pending_from(StreamId::MIN) {
+                        sum = of_bytes(seed, of_bytes(seed, sum, consumer.name()), &id.to_bytes());
+                    }
+                }
+            }
+        }
+        _ => return of_value(value, seed, 0),
+    }
+    of_bytes(seed, sum, value.value_type().name().as_bytes())
+}
+
 /// Number of bytes that [`of_value`] reads, in O(elements).
 pub fn content_bytes(value: ValueRef<'_>, now_ms: u64) -> usize {
     let mut bytes = 0;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::base::os::{OS, OperatingSystem};
-use crate::base::version::{LARDER_COMMIT, LARDER_VERSION, REDIS_VERSION};
+use crate::base::version::{LARDER_COMMIT, LARDER_VERSION};
 use crate::command::admin::info::{InfoContext, InfoText};
 use crate::command::cache::rule_effects;
 use crate::command::cluster::{owned_slot_count, reachable_member_count};
@@ -24,7 +24,7 @@ pub(super) fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     let clustered = context.cx.shows_cluster();
     let by_gateway = context.cx.session.via_gateway();
     let config = context.cx.worker.config();
-    text.field("redis_version", REDIS_VERSION);
+    text.field("redis_version", config.redis_version);
     text.field("larder_version", LARDER_VERSION);
     text.field("larder_commit", LARDER_COMMIT);
     text.field("redis_git_sha1", "00000000");

@@ -133,7 +133,9 @@ impl FunctionCache {
             self.clear();
         }
         if self.interpreter.is_none() {
-            self.interpreter = Some(FunctionInterpreter::new(limit_bytes).map_err(failure_to_error)?);
+            let version = cx.worker.config().redis_version;
+            self.interpreter =
+                Some(FunctionInterpreter::new(limit_bytes, version).map_err(failure_to_error)?);
         }
         let Some(interpreter) = &mut self.interpreter else { return Err(Error::OutOfMemory) };
         interpreter.engine().set_limit(limit_bytes);

@@ -83,6 +83,11 @@ services:
     cap_drop: [ALL]
     volumes: ["unprivileged:/data"]
 
+  # Only a variable of Bitnami's image has the password.
+  variable:
+    image: ${LARDER_IMAGE}
+    environment: {REDIS_PASSWORD: hush}
+
   # The test lets Redis write this folder first. The file's `bind` must win over the image's variable.
   inherited:
     image: ${LARDER_IMAGE}

@@ -26,7 +26,7 @@ struct Service {
 }
 
 const PASSWORD: &str = "--no-auth-warning -a hush";
-const SERVICES: [Service; 12] = [
+const SERVICES: [Service; 13] = [
     Service { name: "mastodon", flags: "", survives: Survives::Down },
     Service { name: "immich", flags: "", survives: Survives::Restart },
     Service { name: "authentik", flags: "", survives: Survives::Down },
@@ -38,6 +38,7 @@ const SERVICES: [Service; 12] = [
     Service { name: "netbox", flags: PASSWORD, survives: Survives::Down },
     Service { name: "mailcow", flags: PASSWORD, survives: Survives::Down },
     Service { name: "unprivileged", flags: "-p 7000 --no-auth-warning -a hush", survives: Survives::Down },
+    Service { name: "variable", flags: PASSWORD, survives: Survives::Restart },
     Service { name: "inherited", flags: "", survives: Survives::Down },
 ];
 
@@ -91,9 +92,13 @@ impl<'p> Running<'p> {
         assert_eq!(self.reply_to("sentry", "CONFIG GET maxmemory-policy"), "maxmemory-policy\nvolatile-lru");
         assert_eq!(self.reply_to("mailcow", "ACL USERS"), "default\nquota");
         assert!(!self.reply_to("unprivileged", "ACL LIST").contains("nopass"));
-        for (name, reply) in
-            [("sentry", "PONG"), ("chatwoot", "PONG"), ("langfuse", "-NOAUTH"), ("mailcow", "-NOAUTH")]
-        {
+        for (name, reply) in [
+            ("sentry", "PONG"),
+            ("chatwoot", "PONG"),
+            ("langfuse", "-NOAUTH"),
+            ("mailcow", "-NOAUTH"),
+            ("variable", "-NOAUTH"),
+        ] {
             self.project.wait(&format!("{name} answers {reply} in its network"), || {
                 self.ping_from_outside(name).is_some_and(|text| text.starts_with(reply))
             });

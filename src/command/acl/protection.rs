@@ -1,0 +1,78 @@
+//! The check before a start: a server that was meant to have a password never starts open.
+//!
+//! A later source replaces the whole value of a parameter, and a definition of the user `default` overrides `requirepass`.
+//! So the check compares the resulting user with each setting, including those that have been replaced.
+
+use std::path::Path;
+
+use crate::command::acl::sources::{parse_file, read_configured};
+use crate::config::Config;
+use crate::config::error::SettingError;
+use crate::config::file;
+use crate::config::redis::passwords::has_password;
+use crate::config::sources::{Setting, Startup};
+use crate::hub::security::user::DEFAULT_USER;
+
+/// Checks that the user `default` is not open, or that no setting asks for a password. Adds the warning for an open one.
+///
+/// # Errors
+/// One line with the setting that asks for a password, and the one that defeats it.
+pub fn check(startup: &mut Startup) -> Result<(), SettingError> {
+    let Startup { config, access, warnings, .. } = startup;
+    // The start reports invalid users when it loads them.
+    let Ok(users) = read_configured(config) else { return Ok(()) };
+    let defined = users.get(DEFAULT_USER);
+    if !defined.map_or(config.requirepass.expose().is_empty(), |user| user.is_open()) {
+        return Ok(());
+    }
+    let Some(request) = access.settings.iter().rfind(|setting| protects(setting, config)) else {
+        warnings.extend(access.warning.take());
+        return access.objection.take().map_or(Ok(()), |why| Err(SettingError(why)));
+    };
+    let last = |name: &str| access.settings.iter().rfind(|setting| setting.is_named(name));
+    let place = |setting: Option<&Setting>| setting.unwrap_or(request).place();
+    let asking = request.place();
+    let mistake = if defined.is_none() {
+        format!(
+            "{}: this replaces the value that protects the user default ({asking}), so clients would need no \
+             password; remove this setting, or give it the password",
+            place(last(&request.name))
+        )
+    } else {
+        let is_definition =
+            |setting: &&Setting| setting.is_named("user") && is_open_in(setting, config) == Some(true);
+        let definition = if config.aclfile.is_empty() {
+            access.settings.iter().rfind(is_definition)
+        } else {
+            last("aclfile")
+        };
+        format!(
+            "{}: the user default has nopass here, which overrides the setting that protects it ({asking}); write \
+             `>PASSWORD` in place of nopass",
+            place(definition)
+        )
+    };
+    Err(SettingError(format!("{mistake}; for a server without a password, remove the other setting")))
+}
+
+/// Whether clients would need a password if this were the only setting.
+fn protects(setting: &Setting, config: &Config) -> bool {
+    has_password(setting) || is_open_in(setting, config) == Some(false)
+}
+
+/// Whether the user `default` of a `user` or an `aclfile` is open; `None` if the setting does not define it.
+fn is_open_in(setting: &Setting, config: &Config) -> Option<bool> {
+    let lines: String = if setting.is_named("user") {
+        setting.text.lines().map(|line| format!("user {line}\n")).collect()
+    } else if setting.is_named("aclfile") {
+        // For Redis, a relative path begins in `dir`.
+        let in_dir = |_| file::contents(&Path::new(&config.dir).join(&setting.text));
+        file::contents(Path::new(&setting.text)).or_else(in_dir).ok()?
+    } else {
+        return None;
+    };
+    let is_definition = |line: &&str| line.split_whitespace().nth(1) == Some(DEFAULT_USER);
+    let users = parse_file(lines.lines().find(is_definition)?, config.acl_pubsub_default);
+    // Invalid rules may have been meant to protect the user.
+    users.map_or(Some(false), |users| users.get(DEFAULT_USER).map(|user| user.is_open()))
+}

@@ -1,0 +1,109 @@
+//! Loads a snapshot or the parts of an append-only file into a scratch server, and computes a digest of its keys.
+
+use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+
+use crate::base::file;
+use crate::base::limits::DATABASES_MAX;
+use crate::command::import_client::ImportClient;
+use crate::hub::Hub;
+use crate::persistence::load;
+use crate::persistence::redis::follow::source::{ITEM_MAX_BYTES, StreamPosition};
+use crate::persistence::redis::follow::stream::{CommandStream, StreamUnit};
+use crate::rdb::reader::BatchReader;
+use crate::resp::args::OwnedArgs;
+use crate::store::index::scan::ScanCursor;
+use crate::store::value::digest::{of_bytes, of_whole_value};
+
+/// Bytes of one read.
+const READ_BYTES: usize = 256 * 1024;
+/// Keys of one step of a scan.
+const SCANNED_KEYS: usize = 1024;
+/// The files are the operator's own, so the hash function need not be secret.
+const SEED: u64 = 1;
+
+/// The digest of the keys and functions that result from the files. The server must be empty, and is so afterwards.
+///
+/// # Errors
+/// A file is unreadable or damaged, or has a command that fails here.
+pub fn digest(hub: &Arc<Hub>, paths: &[PathBuf]) -> anyhow::Result<u64> {
+    for path in paths {
+        apply(hub, path).with_context(|| path.display().to_string())?;
+    }
+    let mut sum = digest_of_keys(hub);
+    for library in hub.scripting.functions.current().iter() {
+        sum = sum.wrapping_add(of_bytes(SEED, 0, &library.source));
+    }
+    ImportClient::new(Arc::clone(hub)).run(0, OwnedArgs::from_slices(&["FLUSHALL", "SYNC"]).as_args());
+    Ok(sum)
+}
+
+/// Applies a file that has a snapshot, commands, or first the one and then the others.
+fn apply(hub: &Arc<Hub>, path: &Path) -> anyhow::Result<()> {
+    let mut file = file::open(path)?;
+    let mut snapshot_bytes = 0;
+    if let Ok(mut reader) = BatchReader::open(&file, ITEM_MAX_BYTES) {
+        while reader.next_batch()?.is_some() {}
+        snapshot_bytes = reader.position();
+        let loaded = load::load(hub, &file, snapshot_bytes);
+        if let Some(why) = loaded.error {
+            bail!(why);
+        }
+        ensure!(!hub.keyspace.is_full_for(0), "its keys do not fit into the memory");
+    }
+    file.seek(SeekFrom::Start(snapshot_bytes))?;
+    let mut client = ImportClient::new(Arc::clone(hub));
+    let mut stream = CommandStream::new(StreamPosition::default());
+    let mut buffer = vec![0; READ_BYTES];
+    // An incomplete command or transaction at the end stays in the stream. Redis drops it, too.
+    while let read @ 1.. = file.read(&mut buffer)? {
+        stream.extend(&buffer[..read]);
+        while let Some(unit) = stream.next_unit()? {
+            if let StreamUnit::Commands(commands) = unit {
+                run(&mut client, &commands)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn run(client: &mut ImportClient, commands: &[(u64, OwnedArgs)]) -> anyhow::Result<()> {
+    for (db, command) in commands {
+        let args = command.as_args();
+        // The load skips the keys of higher databases. Lines with `#` are annotations, such as times.
+        if *db >= DATABASES_MAX as u64 || args[0].starts_with(b"#") {
+            continue;
+        }
+        if client.run(*db as usize, args).starts_with(b"-") {
+            bail!("its command {} fails", args[0].escape_ascii());
+        }
+    }
+    Ok(())
+}
+
+fn digest_of_keys(hub: &Hub) -> u64 {
+    let now_ms = hub.clock.wall_ms();
+    let mut sum = 0u64;
+    for shard in 0..hub.keyspace.shards() {
+        let mut shard = hub.keyspace.lock(shard);
+        for number in 0..DATABASES_MAX {
+            let Some(db) = shard.existing_db_mut(number) else { continue };
+            let mut next = Some(ScanCursor::default());
+            while let Some(cursor) = next {
+                let mut names: Vec<Vec<u8>> = Vec::new();
+                next = db.scan(cursor, SCANNED_KEYS, now_ms, None, |name| names.push(name.to_vec())).0;
+                for name in &names {
+                    let Some(found) = db.peek(&hub.keyspace.map_of(number).key(name)) else { continue };
+                    let key = of_bytes(SEED, number as u64, name);
+                    let value = of_whole_value(db.value(found), key);
+                    let expires_at_ms = db.expires_at_ms(found).unwrap_or(0);
+                    sum = sum.wrapping_add(of_bytes(key, value, &expires_at_ms.to_le_bytes()));
+                }
+            }
+        }
+    }
+    sum
+}
