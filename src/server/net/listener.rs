@@ -133,7 +133,15 @@ fn inherit_or_bind(
     let addresses = inherited.iter().map(|listener| listener.local_addr().ok().filter(fits));
     match addresses.enumerate().find_map(|(at, local)| Some((at, local?))) {
         Some((at, local)) => Ok(Some(BoundListener::Tcp(inherited.remove(at), local))),
-        None => bind_one(address, port, backlog),
+        None => {
+            // A socket of the earlier program for all addresses conflicts with one for a single address, and vice versa.
+            let conflicts = |local: SocketAddr| {
+                let is_any = local.ip().is_unspecified() || address.ip.is_unspecified();
+                local.port() == port && local.is_ipv4() == address.ip.is_ipv4() && is_any
+            };
+            inherited.retain(|listener| !listener.local_addr().is_ok_and(conflicts));
+            bind_one(address, port, backlog)
+        }
     }
 }
 
