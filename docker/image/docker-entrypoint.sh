@@ -26,7 +26,8 @@ set -- "$@" ${VALKEY_EXTRA_FLAGS:-}
 # Root without the capabilities to change its user, as after `cap_drop: [ALL]`, stays root.
 if [ "$(id -u)" = 0 ] && su redis -c true 2>/dev/null; then
     # A file that is mounted read-only keeps its owner. The server reports it if it cannot use the directory.
-    find . ! -user redis -exec chown -h redis {} + 2>/dev/null || true
+    # The working directory is not used, because it may be any folder of the host.
+    find /data ! -user redis -exec chown -h redis {} + 2>/dev/null || true
     # shellcheck disable=SC2016
     exec su -p redis -c 'exec "$0" "$@"' -- "$@"
 fi

@@ -3,6 +3,7 @@
 use super::nodes::ask;
 use super::support::docker::{Engine, IMAGE, with_engine};
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 
 /// Largest size of the image in bytes. The usual binary of the tests has debug assertions and little optimisation, so
 /// it is a third larger than a release build.
@@ -62,6 +63,14 @@ fn the_image_is_small_and_behaves() {
         assert!(run(&["--version"]).contains(env!("CARGO_PKG_VERSION")));
         // BusyBox has a program of this name, too.
         assert!(run(&["top", "--help"]).contains("larder top"));
+
+        // The entry point takes over only /data, and not a folder of the host that is the working directory.
+        let folder = tempfile::tempdir().expect("a folder");
+        let owner = || folder.path().metadata().expect("the folder exists").uid();
+        let before = owner();
+        let volume = format!("{}:/project", folder.path().display());
+        engine.docker(&["run", "--rm", "--volume", &volume, "--workdir", "/project", IMAGE, "--version"]);
+        assert_eq!(owner(), before);
 
         let limited = ["--memory", "256m", "--cpus", "1", "--read-only", "--cap-drop", "ALL"];
         let container = IsolatedContainer::start(engine, "limited", &limited);
