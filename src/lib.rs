@@ -39,6 +39,8 @@
 //!
 //! Requests of clients:
 //! - users and their permissions: `command/dispatch/checks.rs` calls `command/acl`; `hub/security` has the users
+//! - who may connect: `hub/security/entrance.rs`; a password: `command/acl/login.rs`; the audit log: the rule in a
+//!   command's row, and `command/dispatch/audit.rs`
 //! - `maxmemory-clients`: `hub/clients/memory.rs`
 //! - TLS: `config/tls.rs`, `server/net/tls.rs`
 //! - from the socket to the reply: `server/connection`, then `command/dispatch`

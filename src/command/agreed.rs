@@ -72,7 +72,12 @@ fn propose(
     let changes = SettingChanges { kind: kind.to_owned(), entries, known: present.version };
     view.table.changed_settings(&changes).map_err(|error| refusal(kind, &AdminError::Rejected(error)))?;
     let outcome = cx.hub.cluster.request(AdminRequest::SetSettings(Arc::new(changes))).map_err(Error::err)?;
-    Ok(Proposal { outcome: AdminOutcome(outcome), entries: planned })
+    Ok(Proposal {
+        outcome: AdminOutcome(outcome),
+        entries: planned,
+        command: cx.command.id,
+        is_audited: false,
+    })
 }
 
 fn refusal(kind: &str, error: &AdminError) -> Error {

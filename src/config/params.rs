@@ -99,8 +99,10 @@ parameters! {
         /// Close a connection that has not authenticated or ended its TLS handshake after this many seconds; 0 to
         /// disable.
         auth_timeout: u64 = Param::integer("auth-timeout", 0, INT_MAX, "60").mutable();
-        /// Whether the log records connections, authentications, administrative commands and flushes.
+        /// Whether the log records connections, authentications, administrative commands, flushes and purges.
         audit_log: bool = Param::plain("audit-log", "no").mutable();
+        /// Whether the log leaves out keys, channels, names of clients, and arguments of commands other than settings.
+        hide_user_data_from_log: bool = Param::plain("hide-user-data-from-log", "no").mutable();
     }
     "TLS" {
         /// TCP port for clients with TLS; 0 for none.
@@ -352,6 +354,8 @@ parameters! {
         sentinel_port: u16 = Param::integer("sentinel-port", 0, 65535, "0");
         /// Name of the master for the clients of `sentinel-port`. All nodes need the same value.
         sentinel_master_name: String = Param::plain("sentinel-master-name", "mymaster");
+        /// Whether `sentinel-port` tells clients without a password the addresses of the gateway and the nodes.
+        sentinel_anonymous_discovery: bool = Param::plain("sentinel-anonymous-discovery", "no");
     }
     "Logging and metrics" {
         /// Name of this server in events and in the status, unique in its cluster; empty for the host's name and the

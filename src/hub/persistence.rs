@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crate::base::lock::{Condvar, Mutex, MutexGuard};
 use crate::base::slot::Slot;
+use crate::config::Config;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, flag};
 use crate::hub::replica_feed::ReplicaFeed;
@@ -288,11 +289,18 @@ impl Persistence {
     ///
     /// # Errors
     /// One that names the keys, of the kind [`io::ErrorKind::Interrupted`]: [`Self::lowest_version`] now holds them.
-    pub fn check_version(&self, version: RdbVersion, keys: &FieldTtlKeys, now_ms: u64) -> io::Result<()> {
+    pub fn check_version(
+        &self,
+        version: RdbVersion,
+        keys: &FieldTtlKeys,
+        config: &Config,
+        now_ms: u64,
+    ) -> io::Result<()> {
         if keys.is_empty() || version.has_field_ttls() {
             return Ok(());
         }
         self.met_field_ttl_ms.store(now_ms, Ordering::Relaxed);
+        let keys = keys.for_log(config.hide_user_data_from_log);
         let reason = format!("{keys} now, which needs a snapshot in a later RDB version");
         Err(io::Error::new(io::ErrorKind::Interrupted, reason))
     }

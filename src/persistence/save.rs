@@ -123,7 +123,7 @@ fn write_keys(
             let reason = "clients flushed or rewrote the keys of a slot while it was saved";
             io::Error::new(io::ErrorKind::Interrupted, reason)
         })?;
-        hub.persistence.check_version(version, &records.field_ttl_keys, now_ms)?;
+        hub.persistence.check_version(version, &records.field_ttl_keys, &hub.config.load(), now_ms)?;
         longest_step_ns = longest_step_ns.max(began_ns.map_or(0, |began_ns| thread_cpu_ns() - began_ns));
         match step {
             WalkStep::Done => {

@@ -233,7 +233,9 @@ impl WorkerContext {
             let may_be_idle =
                 client.has(flag::MONITOR | flag::PUBSUB | flag::BLOCKED | flag::LINK | flag::IMPORT_SOURCE);
             let can_time_out = timeout_ms > 0 && !may_be_idle;
-            let must_log_in = auth_ms > 0 && client.has(flag::STRANGER);
+            let needs_password =
+                client.has(flag::AWAITS_AUTH) && !self.hub.allows_anonymous_discovery(client);
+            let must_log_in = auth_ms > 0 && (needs_password || client.has(flag::HANDSHAKE));
             let is_late = must_log_in && now_ms > client.connected_ms + auth_ms;
             self.hub.update_client_share(client, memory_bytes);
             if is_late {

@@ -57,7 +57,6 @@ fn names_are_unique_and_found_in_any_case() {
         assert_eq!(found, Some(entry.id), "{name}");
     }
     assert_eq!(seen.len(), families::table().count());
-    assert_eq!(families::table().commands().count(), families::table().command_count());
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Users, TLS, secrets and the bounds on hostile clients, with real processes.
 
+mod audit;
 mod bounds;
 mod certificate_kinds;
 mod doubling;
 mod files;
 mod links;
+mod page;
 mod restarts;
 mod rotation;
 mod scripts;

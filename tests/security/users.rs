@@ -3,9 +3,14 @@
 use std::fs;
 
 use larder::base::rng::Rng;
+use larder::command::core::session::Proposal;
+use larder::command::families;
+use larder::config::Config;
+use larder::hub::cluster::AdminOutcome;
 
 use crate::support::client::Client;
 use crate::support::cluster::{Cluster, SHORT_TIMEOUT};
+use crate::support::embedded::EmbeddedServer;
 use crate::support::server::{Server, wait_until};
 use crate::{refused_start, write};
 
@@ -172,6 +177,48 @@ fn a_file_is_loaded_whole_or_not_at_all() {
     server.signal("HUP");
     wait_until("the file is reloaded", || admin.line("ACL USERS").to_string() == r#"["default", "eve"]"#);
     server.connect().check("PING", "-NOAUTH Authentication required.");
+}
+
+#[test]
+fn a_client_that_revokes_its_own_feed_is_disconnected_after_the_reply() {
+    for (feed, rule) in [("SUBSCRIBE news", "resetchannels"), ("CLIENT TRACKING ON BCAST", "resetkeys")] {
+        let (_server, _, ann) = with_ann("+@all ~* &news");
+        let mut ann = ann.hello3();
+        ann.send_line(feed);
+        assert!(!ann.receive().is_error());
+        ann.check("ACL SETUSER ann &more", "OK");
+        ann.send_raw(format!("ACL SETUSER ann {rule}\r\nPING\r\n").as_bytes());
+        ann.expect("OK");
+        assert!(ann.try_receive().is_err(), "{feed}");
+    }
+}
+
+#[test]
+fn the_advice_for_rules_by_database_keeps_a_user_in_one() {
+    let (_server, mut admin, mut ann) = with_ann("+@all ~*");
+    let error = admin.line("ACL SETUSER ann db=0").to_string();
+    let advice: Vec<&str> = error.split(' ').skip(1).filter(|word| word.starts_with('-')).collect();
+    admin.check(&format!("ACL SETUSER ann {}", advice.join(" ")), "OK");
+    ann.check("SET k v", "OK");
+    for line in ["SELECT 1", "COPY k k DB 1 REPLACE", "MOVE k 1", "SWAPDB 0 1", "FLUSHALL", "MONITOR", "SYNC"]
+    {
+        assert!(ann.line(line).to_string().starts_with("-NOPERM"), "{line}");
+    }
+}
+
+#[test]
+fn a_pending_proposal_exempts_only_its_command_and_ends_with_an_error() {
+    let mut server = EmbeddedServer::new(Config::default());
+    server.line("ACL SETUSER ann on >pw +acl|whoami");
+    server.line("AUTH ann pw");
+    let command = families::table().find_full(b"acl|setuser").expect("a command").id;
+    for (line, reply) in [("GET k", "-NOPERM"), ("ACL SETUSER ann invalid", "-ERR")] {
+        let outcome = AdminOutcome(tokio::sync::oneshot::channel().1);
+        server.session.login.proposal =
+            Some(Box::new(Proposal { outcome, entries: 1, command, is_audited: true }));
+        assert!(server.line(line).to_string().starts_with(reply), "{line}");
+        assert!(server.line("ACL SETUSER ann +@all").to_string().starts_with("-NOPERM"), "after {line}");
+    }
 }
 
 #[test]

@@ -8,7 +8,8 @@ use crate::command::core::registry::{self, Command};
 use crate::command::core::session::{Closing, Session};
 use crate::command::core::spec::flags::NO_AUTH;
 use crate::command::core::spec::key_spec::{ACCESS, DELETE, INSERT, KeyFlags, UPDATE};
-use crate::command::core::spec::rules::{ChannelArgs, MultiRule};
+use crate::command::core::spec::rules::{ChannelArgs, MultiRule, SentinelRule};
+use crate::command::dispatch::redact::REDACTED;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, flag};
 use crate::hub::security::audit::AuditEvent;
@@ -35,7 +36,7 @@ impl Denied {
 /// Where a request comes from, for ACL LOG.
 #[derive(Clone, Copy)]
 pub struct DenialContext<'a> {
-    /// `toplevel`, `multi` or `lua`.
+    /// `toplevel`, `multi`, `lua`, or `http` for the page.
     pub name: &'static str,
     /// The client's own command, such as EXEC.
     pub command: &'a Command,
@@ -88,15 +89,23 @@ fn check_restricted(
 ) -> Result<(), Error> {
     let AclRequest { command, args, .. } = request;
     // A command that waits for its own change of agreed settings was checked before that change.
-    if command.spec.has(NO_AUTH) || session.login.proposal.is_some() {
+    let has_proposed = session.login.proposal.as_ref().is_some_and(|proposal| proposal.command == command.id);
+    if command.spec.has(NO_AUTH) || has_proposed {
+        return Ok(());
+    }
+    let sentinel_rule = session.client.has(flag::SENTINEL_PORT).then_some(command.spec.sentinel);
+    let is_discovery = sentinel_rule == Some(SentinelRule::Discovery);
+    if is_discovery && (session.authenticated || hub.allows_anonymous_discovery(&session.client)) {
         return Ok(());
     }
     if !session.authenticated {
         return Err(Error::NoAuth);
     }
-    // Such a session never counts as unrestricted, so the check costs the clients of other ports nothing.
-    if session.client.has(flag::SENTINEL_PORT) {
-        return check_sentinel_port(command);
+    if sentinel_rule == Some(SentinelRule::Unknown) {
+        return Err(Error::err(format_args!(
+            "unknown command '{}' on the Sentinel port; SENTINEL MASTERS names the address that serves it",
+            command.full_name
+        )));
     }
     let is_gateway = session.via_gateway() && worker.is_cluster_member;
     let login = &mut session.login;
@@ -111,7 +120,10 @@ fn check_restricted(
         login.version = worker.users_version;
     }
     let Some(user) = login.user.as_deref().filter(|user| !user.is_unrestricted()) else {
-        login.unrestricted_version = worker.users_version;
+        // A client of the Sentinel port never counts as unrestricted, so its rules cost other clients nothing.
+        if sentinel_rule.is_none() {
+            login.unrestricted_version = worker.users_version;
+        }
         return Ok(());
     };
     let is_denied = |(command, args): &(&Command, OwnedArgs)| denial(user, command, args.as_args()).is_some();
@@ -125,17 +137,6 @@ fn check_restricted(
     let Some(denied) = denial(user, command, args) else { return Ok(()) };
     let name = user.name.clone();
     Err(deny(hub, worker, session, request, &name, denied))
-}
-
-/// Checks that the Sentinel port serves a command.
-fn check_sentinel_port(command: &Command) -> Result<(), Error> {
-    if command.spec.for_sentinel_port {
-        return Ok(());
-    }
-    Err(Error::err(format_args!(
-        "unknown command '{}' on the Sentinel port; SENTINEL MASTERS names the address that serves it",
-        command.full_name
-    )))
 }
 
 /// Checks a command of a script for the user on whose behalf a gateway has sent the script. A user that this node
@@ -189,15 +190,15 @@ fn deny(
         DenialReason::Channel => (&args[at], Error::Fixed("NOPERM No permissions to access a channel")),
         _ => (command.full_name.as_bytes(), Error::no_permission_for_command(name, &command.full_name)),
     };
-    record_denial(hub, worker, session, context, reason, object, name.as_bytes());
+    record_denial(hub, &session.client, worker.now_ms, context, reason, object, name.as_bytes());
     error
 }
 
 /// Adds a denial of an object for a user to ACL LOG and to the audit log.
 pub(super) fn record_denial(
     hub: &Hub,
-    worker: &WorkerState,
-    session: &Session,
+    client: &Client,
+    now_ms: u64,
     context: DenialContext<'_>,
     reason: DenialReason,
     object: &[u8],
@@ -206,13 +207,22 @@ pub(super) fn record_denial(
     let text =
         |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(OBJECT_MAX_BYTES)]).into_owned();
     let denial = Denial { reason, context: context.name, object: text(object), user: text(user) };
+    let config = hub.config.load();
+    let hides = config.hide_user_data_from_log;
     let line = match reason {
+        // The name of an unknown user may be a password in the wrong field.
+        DenialReason::Auth if hides && hub.security.users.get(&denial.user).is_none() => {
+            format!("wrong password for the user {REDACTED}")
+        }
         DenialReason::Auth => format!("wrong password for the user {}", denial.user.escape_debug()),
+        DenialReason::Key | DenialReason::Channel if hides => {
+            format!("denied the {} {REDACTED}", reason.name())
+        }
         _ => format!("denied the {} {}", reason.name(), denial.object.escape_debug()),
     };
-    hub.audit(&session.client, AuditEvent::Denial, line);
-    let client = client_line(&session.client, Some(context.command), worker.now_ms);
-    hub.security.denials.record(denial, client, worker.now_ms, hub.config.load().acllog_max_len as usize);
+    hub.audit(client, AuditEvent::Denial, line);
+    let client = client_line(client, Some(context.command), now_ms);
+    hub.security.denials.record(denial, client, now_ms, config.acllog_max_len as usize);
 }
 
 /// Whether the session's scripts may run a command. A denial does not appear in ACL LOG.

@@ -1,4 +1,4 @@
-//! AUTH, and the user of a new connection.
+//! Logins: AUTH, the page, and the user of a new connection.
 
 use std::sync::Arc;
 
@@ -74,18 +74,37 @@ pub fn authenticate(cx: &mut Cx<'_>, name: &[u8], password: &[u8]) -> Result<(),
         cx.must_retry = !cx.data.keeps_locks;
         return Err(Error::WrongPass);
     }
-    let credential = Credential::password(password);
-    if !std::str::from_utf8(name).is_ok_and(|name| log_in(cx.hub, cx.session, name, credential)) {
-        let login = &mut cx.session.login;
-        login.failures = login.failures.saturating_add(1);
-        login.next_attempt_ms = if login.failures > FREE_ATTEMPTS { cx.now_ms + ATTEMPT_DELAY_MS } else { 0 };
-        let context = DenialContext {
-            name: if cx.data.keeps_locks { "multi" } else { "toplevel" },
-            command: cx.command,
-        };
-        record_denial(cx.hub, cx.worker, cx.session, context, DenialReason::Auth, b"AUTH", name);
-        return Err(Error::WrongPass);
+    let context =
+        DenialContext { name: if cx.data.keeps_locks { "multi" } else { "toplevel" }, command: cx.command };
+    if check_password(cx.hub, cx.session, PasswordAttempt { name, password, context, is_repeated: false }) {
+        return Ok(());
     }
-    cx.hub.audit(&cx.session.client, AuditEvent::Authentication, "authenticated");
-    Ok(())
+    let login = &mut cx.session.login;
+    login.failures = login.failures.saturating_add(1);
+    login.next_attempt_ms = if login.failures > FREE_ATTEMPTS { cx.now_ms + ATTEMPT_DELAY_MS } else { 0 };
+    Err(Error::WrongPass)
+}
+
+/// A name and a password that a client or a viewer of the page has sent.
+pub struct PasswordAttempt<'a> {
+    pub name: &'a [u8],
+    pub password: &'a [u8],
+    pub context: DenialContext<'a>,
+    /// The audit log has this login already, so only a failure is new.
+    pub is_repeated: bool,
+}
+
+/// Authenticates the session if the password is right, and returns whether it is. The outcome goes to the audit log, and
+/// a failure also to ACL LOG. Every password that arrives at any port is checked here.
+pub fn check_password(hub: &Hub, session: &mut Session, attempt: PasswordAttempt<'_>) -> bool {
+    let PasswordAttempt { name, password, context, is_repeated } = attempt;
+    let credential = Credential::password(password);
+    if !std::str::from_utf8(name).is_ok_and(|name| log_in(hub, session, name, credential)) {
+        record_denial(hub, &session.client, hub.clock.wall_ms(), context, DenialReason::Auth, b"AUTH", name);
+        return false;
+    }
+    if !is_repeated {
+        hub.audit(&session.client, AuditEvent::Authentication, "authenticated");
+    }
+    true
 }

@@ -9,7 +9,7 @@ use crate::command::core::session::Closing;
 use crate::hub::events::action::{Action, Cause};
 use crate::hub::security::reloads::Reloaded;
 use crate::hub::security::user::{DEFAULT_USER, User};
-use crate::hub::security::users::UserSources;
+use crate::hub::security::users::{UserSources, must_disconnect};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 
@@ -80,10 +80,11 @@ fn change(
     Ok(count)
 }
 
-/// Applies the new users to the rest of this batch.
+/// Applies the new users to the rest of this batch, and to the connection that has changed them.
 fn notice_change(cx: &mut Cx<'_>) {
     cx.worker.users_version = cx.hub.security.users.version();
-    if cx.session.login.user.as_ref().is_some_and(|user| cx.hub.security.users.get(&user.name).is_none()) {
+    let Some(earlier) = &cx.session.login.user else { return };
+    if must_disconnect(&cx.session.client, earlier, cx.hub.security.users.get(&earlier.name).as_deref()) {
         cx.session.closing = Some(Closing::AfterReply);
     }
 }

@@ -7,7 +7,7 @@
 //! - `sources`: users from `aclfile`, from the slot table, and from the program before an upgrade
 //! - `protection`: refuses a start without the password that a setting asks for
 //! - `check`: decides whether a session may run a request
-//! - `login`: AUTH, and the user of a new connection
+//! - `login`: the check of a password, and the user of a new connection
 
 pub mod check;
 mod inspect;

@@ -14,7 +14,8 @@ const NAME_MAX_BYTES: usize = 256;
 
 const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
-const BY_DATABASE: &str = "Larder has no rules for databases; limit the user by key patterns, or by -select";
+const BY_DATABASE: &str = "Larder has no rules for databases; limit the user by key patterns, or to database 0 by \
+    -select -copy -move -swapdb -flushall -@admin";
 const TOO_MANY: &str = "The user has too many rules";
 const INVALID_HASH: &str =
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";

@@ -5,6 +5,7 @@ use crate::command::acl::manage::{deluser, load, save, setuser};
 use crate::command::admin::introspect::help_row;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, Flags, LOADING, NOSCRIPT, STALE};
+use crate::command::core::spec::rules::{AuditRule, SentinelRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::command::dispatch::redact;
 use crate::resp::shape::Shape;
@@ -23,6 +24,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("whoami", whoami)
         .arity(2)
         .flags(NOSCRIPT | LOADING | STALE)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("6.0.0")
         .complexity("O(1).")
@@ -32,6 +34,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("cat", cat)
         .arity(-2)
         .flags(NOSCRIPT | LOADING | STALE)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("6.0.0")
         .complexity("O(N) where N is the number of categories or commands.")
@@ -42,6 +45,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("users", users)
         .arity(2)
         .flags(FLAGS)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("6.0.0")
         .complexity("O(1).")
@@ -51,6 +55,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("list", list)
         .arity(2)
         .flags(FLAGS)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("6.0.0")
         .complexity("O(1).")
@@ -60,6 +65,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("getuser", getuser)
         .arity(3)
         .flags(FLAGS)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("6.0.0")
         .complexity("O(1).")
@@ -72,6 +78,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Shape::OneOf(&[Shape::Map(&Shape::Bulk, &Shape::Any), Shape::Null]))
         .finish(),
     admin_row("setuser", setuser, -3, "6.0.0")
+        .audit(AuditRule::Settings)
         .complexity("O(N) where N is the number of rules.")
         .summary("Creates a user or changes its rules. In a cluster, all nodes get the change.")
         .history(&[("6.2.0", "Added channel patterns."), ("7.0.0", "Added selectors and key permissions.")])
@@ -80,18 +87,21 @@ const SUBCOMMANDS: &[Spec] = &[
         .reply(Shape::Ok)
         .finish(),
     admin_row("deluser", deluser, -3, "6.0.0")
+        .audit(AuditRule::Settings)
         .complexity("O(N) where N is the number of users and clients.")
         .summary("Deletes users and closes their connections. In a cluster, all nodes get the change.")
         .args(&[Arg::string("username").multiple()])
         .reply(Shape::Integer)
         .finish(),
     admin_row("dryrun", dryrun, -4, "7.0.0")
+        .sentinel(SentinelRule::ByPermission)
         .complexity("O(1).")
         .summary("Says whether a user may run a command, without running it.")
         .args(&[Arg::string("username"), Arg::string("command"), Arg::string("arg").optional().multiple()])
         .reply(Shape::OneOf(&[Shape::Ok, Shape::Bulk]))
         .finish(),
     admin_row("log", log, -2, "6.0.0")
+        .sentinel(SentinelRule::ByPermission)
         .complexity("O(N) where N is the number of entries.")
         .summary("Lists or clears the latest wrong passwords and denied commands.")
         .history(&[("7.2.0", "Added the ID and the timestamps of an entry.")])
@@ -111,6 +121,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("genpass", genpass)
         .arity(-2)
         .flags(NOSCRIPT | LOADING | STALE)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("6.0.0")
         .complexity("O(1).")
@@ -118,7 +129,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&[Arg::integer("bits").optional()])
         .reply(Shape::Bulk)
         .finish(),
-    help_row("6.0.0", CommandGroup::Server, 0),
+    Spec { sentinel: SentinelRule::ByPermission, ..help_row("6.0.0", CommandGroup::Server, 0) },
 ];
 
 const fn admin_row(name: &'static str, handler: Handler, arity: i32, since: &'static str) -> SpecBuilder {

@@ -13,6 +13,7 @@ use crate::command::core::session::{Closing, ReplyMode};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category::CONNECTION;
 use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, Flags, LOADING, NOSCRIPT, STALE};
+use crate::command::core::spec::rules::SentinelRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::hub::clients::blocked::{UnblockReason, Waiter};
 use crate::hub::clients::{Client, PauseKind, flag};
@@ -65,6 +66,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("id", id)
         .arity(2)
         .flags(SELF_FLAGS)
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Connection)
         .since("5.0.0")
         .complexity("O(1).")
@@ -75,6 +77,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(2)
         .flags(SELF_FLAGS)
         .tips(&["nondeterministic_output"])
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Connection)
         .since("6.2.0")
         .complexity("O(1).")
@@ -85,6 +88,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-2)
         .flags(ADMIN_FLAGS)
         .tips(&["nondeterministic_output"])
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Connection)
         .since("2.4.0")
         .complexity("O(N log N) where N is the number of connections.")
@@ -98,6 +102,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("kill", kill)
         .arity(-3)
         .flags(ADMIN_FLAGS)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Connection)
         .since("2.4.0")
         .complexity("O(N) where N is the number of connections.")
@@ -115,7 +120,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("setname", set_own_name)
         .arity(3)
         .flags(SELF_FLAGS)
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Connection)
         .since("2.6.9")
         .complexity("O(1).")
@@ -127,6 +132,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("getname", get_name)
         .arity(2)
         .flags(SELF_FLAGS)
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Connection)
         .since("2.6.9")
         .complexity("O(1).")
@@ -136,7 +142,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("setinfo", set_info)
         .arity(4)
         .flags(SELF_FLAGS)
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Connection)
         .since("7.2.0")
         .complexity("O(1).")
@@ -151,6 +157,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("no-evict", no_evict)
         .arity(3)
         .flags(ADMIN_FLAGS)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Connection)
         .since("7.0.0")
         .complexity("O(1).")
@@ -206,6 +213,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("reply", reply)
         .arity(3)
         .flags(SELF_FLAGS)
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Connection)
         .since("3.2.0")
         .complexity("O(1).")
@@ -219,6 +227,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec::new("unblock", unblock)
         .arity(-3)
         .flags(ADMIN_FLAGS)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Connection)
         .since("5.0.0")
         .complexity("O(1).")
@@ -244,7 +253,7 @@ const SUBCOMMANDS: &[Spec] = &[
     tracking::CACHING,
     tracking::TRACKINGINFO,
     tracking::GETREDIR,
-    help_row("5.0.0", CommandGroup::Connection, CONNECTION),
+    Spec { sentinel: SentinelRule::Discovery, ..help_row("5.0.0", CommandGroup::Connection, CONNECTION) },
 ];
 
 fn id(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
@@ -257,6 +266,12 @@ fn info(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
     describe(cx, &cx.session.client, &mut text);
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
+}
+
+/// Whether the session's commands may concern another client. A command for a Sentinel is not meant for the clients of
+/// the other ports.
+fn is_in_view(cx: &Cx<'_>, client: &Client) -> bool {
+    !cx.session.client.has(flag::SENTINEL_PORT) || client.has(flag::SENTINEL_PORT)
 }
 
 fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -278,7 +293,7 @@ fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         return Err(Error::Syntax);
     };
     let mut text = String::with_capacity(clients.len() * 320);
-    for client in &clients {
+    for client in clients.iter().filter(|client| is_in_view(cx, client)) {
         describe(cx, client, &mut text);
     }
     cx.reply.verbatim("txt", text.as_bytes());
@@ -411,7 +426,7 @@ fn matching_clients(cx: &Cx<'_>, filter: &KillFilter) -> Vec<Arc<Client>> {
         Some(id) => cx.hub.clients.get(id).into_iter().collect(),
         None => cx.hub.clients.list(),
     };
-    clients.retain(|client| filter.matches(client, cx.now_ms));
+    clients.retain(|client| is_in_view(cx, client) && filter.matches(client, cx.now_ms));
     clients
 }
 
@@ -532,8 +547,11 @@ fn unblock(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         Some(_) => return Err(Error::Fixed("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let id = parse_i64(&args[2]).ok_or(Error::NotAnInteger)?;
+    let client = u64::try_from(id).ok().and_then(|id| cx.hub.clients.get(id));
     // CLIENT UNBLOCK does not resume clients that CLIENT PAUSE suspended.
-    let waiter = u64::try_from(id).ok().and_then(|id| cx.hub.clients.blocked.waiter_of(id));
+    let waiter = client
+        .filter(|client| is_in_view(cx, client))
+        .and_then(|client| cx.hub.clients.blocked.waiter_of(client.id));
     // A transaction holds shard locks, and a waiter's lock comes before these in the lock order: only try it.
     let release = if cx.data.keeps_locks { Waiter::try_unblock } else { Waiter::unblock };
     cx.reply.integer(i64::from(waiter.is_some_and(|waiter| release(&waiter, why))));

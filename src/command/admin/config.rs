@@ -10,6 +10,7 @@ use crate::command::cache::rule_effects;
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ADMIN, LOADING, NOSCRIPT, STALE};
+use crate::command::core::spec::rules::AuditRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::elements::checked_pattern;
 use crate::command::dispatch::locks;
@@ -52,6 +53,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-4)
         .flags(ADMIN | NOSCRIPT | LOADING | STALE)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .audit(AuditRule::Settings)
         .group(CommandGroup::Server)
         .since("2.0.0")
         .secret_args(redact::config_set)

@@ -13,7 +13,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::session::{Closing, ReplyMode};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ALLOW_BUSY, FAST, Flags, LOADING, NO_AUTH, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::{GatewayRule, MultiRule};
+use crate::command::core::spec::rules::{GatewayRule, MultiRule, SentinelRule};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::keyspace;
 use crate::command::dispatch::redact;
@@ -73,7 +73,7 @@ pub const COMMANDS: &[Spec] = &[
         .group(CommandGroup::Connection)
         .since("1.0.0")
         .for_subscribers()
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .gateway(GatewayRule::AnyNode)
         .complexity("O(1).")
         .summary("Returns PONG, or the given message, to show that the server is alive.")
@@ -205,7 +205,7 @@ fn hello(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     if let Some((user, password)) = credentials {
         authenticate(cx, user, password)?;
     }
-    if !cx.session.authenticated {
+    if !cx.session.authenticated && !cx.hub.allows_anonymous_discovery(&cx.session.client) {
         return Err(Error::NoAuthHello);
     }
     if let Some(name) = name {
@@ -228,7 +228,8 @@ fn switch_protocol(cx: &mut Cx<'_>, protocol: Proto) {
 }
 
 fn describe_server(cx: &mut Cx<'_>) {
-    let mode = if cx.session.client.has(flag::SENTINEL_PORT) {
+    let is_sentinel = cx.session.client.has(flag::SENTINEL_PORT);
+    let mode = if is_sentinel {
         "sentinel"
     } else if cx.shows_cluster() {
         "cluster"
@@ -238,7 +239,7 @@ fn describe_server(cx: &mut Cx<'_>) {
     let is_replica = cx.hub.persistence.status().primary.is_some();
     let zone = &cx.worker.config().cluster_zone;
     let reply = &mut *cx.reply;
-    reply.map(7 + usize::from(!zone.is_empty()));
+    reply.map(6 + usize::from(!is_sentinel) + usize::from(!zone.is_empty()));
     reply.bulk_str("server");
     reply.bulk_str("redis");
     reply.bulk_str("version");
@@ -249,8 +250,10 @@ fn describe_server(cx: &mut Cx<'_>) {
     reply.integer(cx.session.client.id as i64);
     reply.bulk_str("mode");
     reply.bulk_str(mode);
-    reply.bulk_str("role");
-    reply.bulk_str(if is_replica { "replica" } else { "master" });
+    if !is_sentinel {
+        reply.bulk_str("role");
+        reply.bulk_str(if is_replica { "replica" } else { "master" });
+    }
     reply.bulk_str("modules");
     reply.array(0);
     if !zone.is_empty() {

@@ -12,9 +12,10 @@ use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category::{self, Categories};
 use crate::command::core::spec::flags::{FLAG_NAMES, LOADING, NO_MANDATORY_KEYS, STALE};
 use crate::command::core::spec::key_spec::{BeginSearch, FindKeys, KEY_FLAG_NAMES, KeyFlags, KeySpec};
-use crate::command::core::spec::rules::GatewayRule;
+use crate::command::core::spec::rules::{GatewayRule, SentinelRule};
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::data::elements::checked_pattern;
+use crate::hub::clients::flag;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::Reply;
@@ -27,6 +28,7 @@ pub const COMMANDS: &[Spec] = &[Spec::new("command", info_all)
     .flags(LOADING | STALE)
     .categories_exactly(category::CONNECTION)
     .tips(&["nondeterministic_output_order"])
+    .sentinel(SentinelRule::ByPermission)
     .group(CommandGroup::Server)
     .since("2.8.13")
     .complexity("O(N) where N is the number of commands.")
@@ -39,6 +41,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(2)
         .flags(LOADING | STALE)
         .categories_exactly(category::CONNECTION)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("2.8.13")
         .complexity("O(1).")
@@ -50,6 +53,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .flags(LOADING | STALE)
         .categories_exactly(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("2.8.13")
         .complexity("O(N) where N is the number of commands requested.")
@@ -63,6 +67,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .flags(LOADING | STALE)
         .categories_exactly(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("7.0.0")
         .complexity("O(N) where N is the number of commands requested.")
@@ -75,6 +80,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .flags(LOADING | STALE)
         .categories_exactly(category::CONNECTION)
         .tips(&["nondeterministic_output_order"])
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("7.0.0")
         .complexity("O(N) where N is the number of commands.")
@@ -95,6 +101,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(LOADING | STALE)
         .categories_exactly(category::CONNECTION)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("2.8.13")
         .complexity("O(N) where N is the number of arguments.")
@@ -106,6 +113,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-3)
         .flags(LOADING | STALE)
         .categories_exactly(category::CONNECTION)
+        .sentinel(SentinelRule::ByPermission)
         .group(CommandGroup::Server)
         .since("7.0.0")
         .complexity("O(N) where N is the number of arguments.")
@@ -113,7 +121,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .args(&FULL_COMMAND)
         .reply(Shape::Array(&Shape::Tuple(&[Shape::Bulk, Shape::Set(&Shape::Simple)])))
         .finish(),
-    help_row("5.0.0", CommandGroup::Server, category::CONNECTION),
+    Spec {
+        sentinel: SentinelRule::ByPermission,
+        ..help_row("5.0.0", CommandGroup::Server, category::CONNECTION)
+    },
 ];
 
 /// A command in COMMAND: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
@@ -171,16 +182,25 @@ pub fn help(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Those of the commands that the session's port serves.
+fn served<'a>(cx: &Cx<'_>, entries: impl Iterator<Item = &'a Command>) -> Vec<&'a Command> {
+    let is_sentinel = cx.session.client.has(flag::SENTINEL_PORT);
+    let is_served = |spec: &Spec| !is_sentinel || spec.sentinel != SentinelRule::Unknown;
+    entries.filter(|entry| is_served(entry.spec) || entry.spec.subcommands.iter().any(is_served)).collect()
+}
+
 fn info_all(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.reply.array(registry::table().command_count());
-    for entry in registry::table().commands() {
+    let entries = served(cx, registry::table().commands());
+    cx.reply.array(entries.len());
+    for entry in entries {
         write_info(cx.reply, entry);
     }
     Ok(())
 }
 
 fn count(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
-    cx.reply.integer(registry::table().command_count() as i64);
+    let count = served(cx, registry::table().commands()).len();
+    cx.reply.integer(count as i64);
     Ok(())
 }
 
@@ -200,7 +220,7 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn docs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let selected: Vec<&Command> = if args.len() == 2 {
-        registry::table().commands().collect()
+        served(cx, registry::table().commands())
     } else {
         let names = args.iter().skip(2);
         names.filter_map(|name| registry::table().find_full(name)).collect()
@@ -211,7 +231,7 @@ fn docs(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn list(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let filter = ListFilter::parse(args)?;
-    let entries = registry::table().all().iter();
+    let entries = served(cx, registry::table().all().iter()).into_iter();
     let names: Vec<&str> =
         entries.filter(|entry| filter.matches(entry)).map(|entry| entry.full_name.as_str()).collect();
     cx.reply.array(names.len());
@@ -564,7 +584,7 @@ mod tests {
     #[test]
     fn command_docs_have_the_fields_that_redis_cli_checks() {
         let all = written(Proto::Resp3, |reply| {
-            write_docs_map(reply, families::table().command_count(), families::table().commands());
+            write_docs_map(reply, families::table().commands().count(), families::table().commands());
         });
         let mut documented = 0;
         let mut waiting = vec![&all[..]];

@@ -2,7 +2,7 @@
 
 use crate::command::acl::check::denial;
 use crate::command::core::context::Cx;
-use crate::command::core::registry;
+use crate::command::core::registry::{self, Command};
 use crate::command::core::spec::flags::{ADMIN, ALLOW_BUSY, LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::core::spec::rules::GatewayRule;
 use crate::command::core::spec::{CommandGroup, Spec};
@@ -27,11 +27,15 @@ pub const COMMANDS: &[Spec] = &[Spec::new(NAME, overview)
     .reply(Shape::Bulk)
     .finish()];
 
+/// The command for which a request of the page stands.
+pub fn command() -> &'static Command {
+    registry::table().find(NAME.as_bytes()).expect("the table has the rows of this file")
+}
+
 /// Whether a user may see the names of keys, clients and users in the overview.
 pub fn may_see_names(user: &User) -> bool {
     let request = OwnedArgs::from_slices(&[NAME]);
-    let command = registry::table().find(NAME.as_bytes());
-    user.reads_all_keys() && command.is_some_and(|command| denial(user, command, request.as_args()).is_none())
+    user.reads_all_keys() && denial(user, command(), request.as_args()).is_none()
 }
 
 fn overview(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {

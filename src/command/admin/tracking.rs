@@ -9,6 +9,7 @@ use crate::command::core::client_line::redirect_of;
 use crate::command::core::context::Cx;
 use crate::command::core::session::{CachingMode, CachingState, Session};
 use crate::command::core::spec::arg::Arg;
+use crate::command::core::spec::rules::SentinelRule;
 use crate::command::core::spec::{CommandGroup, Spec};
 use crate::command::dispatch::invalidation::{collect_invalidations, send_invalidations};
 use crate::hub::Hub;
@@ -23,6 +24,7 @@ use std::sync::atomic::Ordering;
 pub const TRACKING: Spec = Spec::new("tracking", tracking)
     .arity(-3)
     .flags(SELF_FLAGS)
+    .sentinel(SentinelRule::Discovery)
     .group(CommandGroup::Connection)
     .since("6.0.0")
     .all_shards()
@@ -44,6 +46,7 @@ pub const TRACKING: Spec = Spec::new("tracking", tracking)
 pub const CACHING: Spec = Spec::new("caching", caching)
     .arity(3)
     .flags(SELF_FLAGS)
+    .sentinel(SentinelRule::Discovery)
     .group(CommandGroup::Connection)
     .since("6.0.0")
     .complexity("O(1).")
@@ -56,6 +59,7 @@ pub const CACHING: Spec = Spec::new("caching", caching)
 pub const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
     .arity(2)
     .flags(SELF_FLAGS)
+    .sentinel(SentinelRule::Discovery)
     .group(CommandGroup::Connection)
     .since("6.2.0")
     .complexity("O(1).")
@@ -67,6 +71,7 @@ pub const TRACKINGINFO: Spec = Spec::new("trackinginfo", tracking_info)
 pub const GETREDIR: Spec = Spec::new("getredir", get_redir)
     .arity(2)
     .flags(SELF_FLAGS)
+    .sentinel(SentinelRule::Discovery)
     .group(CommandGroup::Connection)
     .since("6.0.0")
     .complexity("O(1).")
@@ -182,7 +187,10 @@ fn tracking(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let request = TrackingRequest::parse(cx, args)?;
     if parse_on_off(&args[2])? {
         request.check(cx)?;
-        start(cx, &request);
+        // The Sentinel port has no keys, and its clients must not learn of those of other ports.
+        if !cx.session.client.has(flag::SENTINEL_PORT) {
+            start(cx, &request);
+        }
     } else {
         stop(cx);
     }
@@ -233,6 +241,10 @@ pub fn stop(cx: &mut Cx<'_>) {
 }
 
 fn caching(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if cx.session.client.has(flag::SENTINEL_PORT) {
+        cx.reply.ok();
+        return Ok(());
+    }
     if !cx.session.client.has(flag::TRACKING) {
         return Err(Error::err(
             "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",

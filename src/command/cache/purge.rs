@@ -14,7 +14,7 @@ use crate::command::core::cover::Cover;
 use crate::command::core::session::RunningPurge;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{NO_MULTI, NOSCRIPT, WRITE};
-use crate::command::core::spec::rules::GatewayRule;
+use crate::command::core::spec::rules::{AuditRule, GatewayRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, category};
 use crate::command::data::elements::checked_pattern;
 use crate::command::data::string::set_options::check_tags;
@@ -56,6 +56,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .finish(),
     row("tag", tags)
         .arity(-3)
+        .audit(AuditRule::Limited)
         .written_prefix(|_| b"")
         .complexity("O(N) where N is the number of keys with the tags.")
         .summary("Removes all keys that have one of the tags.")
@@ -134,13 +135,18 @@ fn start(
         (None, None) => cx.hub.cluster.router.served(),
     };
     let purge = Purge::new(cx.hub, &cx.session.client, cx.session.db, slots, target);
-    Ok(Box::new(RunningPurge { purge: Arc::new(purge), table_version, began_ms: cx.now_ms }))
+    Ok(Box::new(RunningPurge {
+        purge: Arc::new(purge),
+        table_version,
+        began_ms: cx.now_ms,
+        is_audited: false,
+    }))
 }
 
 /// Replies with the number of removed keys. It includes those of slots that are not covered, because no other node
 /// will find them.
 fn finish(cx: &mut Cx<'_>, args: Args<'_>, running: RunningPurge) -> Result<(), Error> {
-    let RunningPurge { purge, table_version, began_ms } = running;
+    let RunningPurge { purge, table_version, began_ms, .. } = running;
     cx.data.dirty += purge.removed();
     // Another client may have removed a matching key, and a failover must not bring that back either.
     acks::note_all_writes(cx.hub, &mut cx.session.replicated_writes);

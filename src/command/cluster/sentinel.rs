@@ -1,15 +1,20 @@
-//! SENTINEL: the subcommands with which clients find a master. The master is a gateway, which `hub::cluster::sentinel`
+//! SENTINEL: the subcommands with which clients find a master, and monitors watch it. The master is a gateway, which `hub::cluster::sentinel`
 //! chooses.
 //!
 //! The command exists on the Sentinel port only. `acl::check` keeps other commands off that port.
 
+use crate::base::glob;
+use crate::base::num::parse_i64;
+use crate::cluster::id::NodeId;
 use crate::cluster::slot_table::Member;
 use crate::command::admin::introspect::help_row;
-use crate::command::cluster::is_leased;
+use crate::command::cluster::{is_leased, my_id};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ALLOW_BUSY, LOADING, NOSCRIPT, STALE};
+use crate::command::core::spec::rules::SentinelRule;
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
+use crate::command::data::elements::checked_pattern;
 use crate::hub::clients::flag;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -48,18 +53,59 @@ const SUBCOMMANDS: &[Spec] = &[
         .deprecated("5.0.0", "`SENTINEL REPLICAS`")
         .reply(Shape::Array(&FIELDS))
         .finish(),
-    help_row("6.2.0", CommandGroup::Cluster, 0),
+    named_row("ckquorum", check_quorum)
+        .summary("Checks that the cluster has the quorum to name another master.")
+        .reply(Shape::Simple)
+        .finish(),
+    row("myid", own_id).arity(2).summary("Returns the ID of this node.").reply(Shape::Bulk).finish(),
+    row("is-master-down-by-addr", is_master_down)
+        .arity(6)
+        .args(&[Arg::string("ip"), Arg::integer("port"), Arg::integer("current-epoch"), Arg::string("runid")])
+        .summary("Says whether this node cannot confirm the master with this address. It never casts a vote.")
+        .reply(Shape::Tuple(&[Shape::Integer, Shape::Bulk, Shape::Integer]))
+        .finish(),
+    row("info-cache", info_cache)
+        .arity(-3)
+        .args(&[Arg::string("master-name").multiple()])
+        .summary("Returns the name of the master with an empty entry, because no INFO is cached.")
+        .reply(Shape::Array(&Shape::Any))
+        .finish(),
+    row("pending-scripts", pending_scripts)
+        .arity(2)
+        .summary("Returns an empty list, because a failover runs no scripts.")
+        .reply(Shape::Array(&Shape::Any))
+        .finish(),
+    row("config", config)
+        .arity(-4)
+        .args(&[Arg::pattern("parameter").token("GET").multiple()])
+        .secret_args(|args, at| at > 2 && !args[2].eq_ignore_ascii_case(b"get"))
+        .summary("Returns the address that this node announces. SET is not supported.")
+        .reply(FIELDS)
+        .finish(),
+    refused_row("failover", refuse_failover),
+    refused_row("monitor", refuse_change),
+    refused_row("remove", refuse_change),
+    refused_row("reset", refuse_change),
+    refused_row("set", refuse_change),
+    refused_row("flushconfig", refuse_change),
+    refused_row("debug", refuse_change),
+    refused_row("simulate-failure", refuse_failover),
+    Spec { sentinel: SentinelRule::Discovery, ..help_row("6.2.0", CommandGroup::Cluster, 0) },
 ];
 
 const MASTER_NAME: &[Arg] = &[Arg::string("master-name")];
 const FIELDS: Shape = Shape::Map(&Shape::Bulk, &Shape::Bulk);
 const NO_REPLICAS: &str = "Returns an empty list, because no replica has all keys.";
 const NO_SUCH_MASTER: Error = Error::Fixed("ERR No such master with that name");
+const NOT_CONFIGURABLE: Error = Error::Fixed(
+    "ERR this port only names a gateway of its cluster, and has no settings to change; set sentinel-master-name and \
+    cluster-node-timeout in the configuration of the nodes",
+);
 
 const fn row(name: &'static str, handler: Handler) -> SpecBuilder {
     Spec::new(name, handler)
         .flags(NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Cluster)
         .since("2.8.4")
         .complexity("O(N), N the number of nodes.")
@@ -70,25 +116,54 @@ const fn named_row(name: &'static str, handler: Handler) -> SpecBuilder {
     row(name, handler).arity(3).args(MASTER_NAME)
 }
 
+/// The row of a subcommand that would change a Sentinel. Its arguments may include passwords.
+const fn refused_row(name: &'static str, handler: Handler) -> Spec {
+    const ANY: &[Arg] = &[Arg::string("argument").optional().multiple()];
+    row(name, handler)
+        .arity(-2)
+        .args(ANY)
+        .secret_args(|_, at| at > 1)
+        .summary("Not supported. Returns an error that names the alternative.")
+        .reply(Shape::Nothing)
+        .finish()
+}
+
+fn require_port(cx: &Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if cx.session.client.has(flag::SENTINEL_PORT) { Ok(()) } else { Err(Error::unknown_command(args)) }
+}
+
+fn is_master_name(cx: &Cx<'_>, name: &[u8]) -> bool {
+    name == cx.hub.config.load().sentinel_master_name.as_bytes()
+}
+
+/// Whether the master that this node has chosen last is the present one. Without a lease, its slot table may be outdated.
+pub fn knows_master(cx: &Cx<'_>) -> bool {
+    is_leased(cx) || cx.hub.cluster.router.is_stopped()
+}
+
 /// The master, unless the request has another name for it.
 ///
-/// A node without a lease may have an outdated slot table, so it knows no master. Clients then ask the next node, which
-/// some would not do after an error.
+/// A node that does not know the master names none. Clients then ask the next node, which some would not do after an
+/// error.
 fn find_master(cx: &Cx<'_>, args: Args<'_>) -> Result<Option<Member>, Error> {
-    if !cx.session.client.has(flag::SENTINEL_PORT) {
-        return Err(Error::unknown_command(args));
-    }
-    let is_meant =
-        args.get(2).is_none_or(|name| name == cx.hub.config.load().sentinel_master_name.as_bytes());
-    let is_current = is_leased(cx) || cx.hub.cluster.router.is_stopped();
-    Ok(cx.hub.sentinel.master().filter(|_| is_meant && is_current))
+    require_port(cx, args)?;
+    let is_meant = args.get(2).is_none_or(|name| is_master_name(cx, name));
+    Ok(cx.hub.sentinel.master().filter(|_| is_meant && knows_master(cx)))
 }
 
 /// The other members that have a Sentinel port and are present.
-fn other_sentinels(cx: &Cx<'_>) -> Vec<Member> {
+pub fn other_sentinels(cx: &Cx<'_>) -> Vec<Member> {
     let view = cx.hub.cluster.router.view();
     let others = view.table.members.iter().filter(|member| member.id != view.node_id);
     others.filter(|member| member.is_present() && member.client_address.sentinel_port != 0).cloned().collect()
+}
+
+/// Writes the reply to ROLE.
+pub fn write_role(cx: &mut Cx<'_>) {
+    cx.reply.array(2);
+    cx.reply.bulk_str("sentinel");
+    cx.reply.array(1);
+    cx.reply.bulk_str(&cx.hub.config.load().sentinel_master_name);
 }
 
 fn master_address(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
@@ -141,6 +216,103 @@ fn replicas(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// The voters of the cluster decide a failover, whether or not they have a Sentinel port.
+fn check_quorum(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    if !is_master_name(cx, &args[2]) {
+        return Err(NO_SUCH_MASTER);
+    }
+    let status = cx.hub.cluster.status();
+    let is_reachable = |id: &NodeId| *id == status.node_id || status.reachable.contains(id);
+    let votes =
+        status.voters.iter().filter(|id| is_reachable(id) && !status.unable_to_vote.contains(id)).count();
+    let usable = other_sentinels(cx).iter().filter(|member| is_reachable(&member.id)).count() + 1;
+    if !is_leased(cx) || votes * 2 <= status.voters.len() {
+        return Err(Error::Custom(format!(
+            "NOQUORUM {usable} usable Sentinels. This node does not reach a majority of its cluster; run larder cluster status"
+        )));
+    }
+    cx.reply
+        .simple(&format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached"));
+    Ok(())
+}
+
+fn own_id(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    cx.reply.bulk_display(my_id(cx.hub, &cx.hub.cluster.router.view()));
+    Ok(())
+}
+
+fn is_master_down(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    let port = parse_i64(&args[3]).ok_or(Error::NotAnInteger)?;
+    parse_i64(&args[4]).ok_or(Error::NotAnInteger)?;
+    let is_meant = cx.hub.sentinel.master().is_some_and(|Member { client_address, .. }| {
+        client_address.name_or_host().as_bytes() == &args[2] && i64::from(client_address.gateway_port) == port
+    });
+    let is_down = is_meant && !knows_master(cx);
+    cx.reply.array(3);
+    cx.reply.integer(i64::from(is_down));
+    cx.reply.bulk_str("*");
+    cx.reply.integer(0);
+    Ok(())
+}
+
+fn info_cache(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    let Some(name) = args.iter().skip(2).find(|name| is_master_name(cx, name)) else {
+        cx.reply.array(0);
+        return Ok(());
+    };
+    cx.reply.array(2);
+    cx.reply.bulk(name);
+    // One server, with the age of its INFO and no text.
+    cx.reply.array(1);
+    cx.reply.array(2);
+    cx.reply.integer(0);
+    cx.reply.null();
+    Ok(())
+}
+
+fn pending_scripts(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    cx.reply.array(0);
+    Ok(())
+}
+
+fn config(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    if !args[2].eq_ignore_ascii_case(b"get") {
+        return Err(NOT_CONFIGURABLE);
+    }
+    let patterns: Vec<&[u8]> = args.iter().skip(3).map(checked_pattern).collect::<Result<_, _>>()?;
+    let view = cx.hub.cluster.router.view();
+    let address = view.table.member(view.node_id).map(|own| own.client_address.clone()).unwrap_or_default();
+    let has_hostname = if address.hostname.is_empty() { "no" } else { "yes" };
+    let port = address.sentinel_port.to_string();
+    let mut fields = vec![
+        ("resolve-hostnames", has_hostname),
+        ("announce-hostnames", has_hostname),
+        ("announce-ip", address.name_or_host()),
+        ("announce-port", port.as_str()),
+    ];
+    fields.retain(|(name, _)| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes(), true)));
+    write_fields(cx.reply, &fields);
+    Ok(())
+}
+
+fn refuse_failover(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    Err(Error::Fixed(
+        "ERR the cluster chooses the master; to make it name another one, restart or drain the master's node",
+    ))
+}
+
+fn refuse_change(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    require_port(cx, args)?;
+    Err(NOT_CONFIGURABLE)
+}
+
 fn write_master(cx: &mut Cx<'_>, master: &Member) {
     let name = cx.hub.config.load().sentinel_master_name.clone();
     let fields = [
@@ -150,6 +322,7 @@ fn write_master(cx: &mut Cx<'_>, master: &Member) {
         ("runid", &master.id.to_string()),
         ("flags", "master"),
         ("role-reported", "master"),
+        ("down-after-milliseconds", &cx.hub.config.load().cluster_node_timeout.to_string()),
         ("num-slaves", "0"),
         ("num-other-sentinels", &other_sentinels(cx).len().to_string()),
         // The answer of one node is enough, because the cluster has agreed on it.

@@ -33,7 +33,6 @@ pub struct Command {
 pub struct CommandTable {
     entries: Vec<Command>,
     index: NameIndex,
-    top_level_count: usize,
 }
 
 static TABLE: OnceLock<CommandTable> = OnceLock::new();
@@ -74,10 +73,8 @@ fn container(_: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 impl CommandTable {
     fn build(families: &[&'static [Spec]]) -> Self {
         let mut entries = Vec::new();
-        let mut top_level_count = 0;
         for spec in families.iter().copied().flatten() {
             let parent = entries.len();
-            top_level_count += 1;
             push(&mut entries, spec, None, spec.name.to_owned());
             for sub in spec.subcommands {
                 let full_name = format!("{}|{}", spec.name, sub.name);
@@ -85,17 +82,12 @@ impl CommandTable {
             }
         }
         let index = NameIndex::build(&entries);
-        Self { entries, index, top_level_count }
+        Self { entries, index }
     }
 
     /// Returns the number of commands and subcommands. All IDs are below it.
     pub fn count(&self) -> usize {
         self.entries.len()
-    }
-
-    /// Returns the number of commands without subcommands, as COMMAND COUNT does.
-    pub fn command_count(&self) -> usize {
-        self.top_level_count
     }
 
     /// Returns all commands by ID. Subcommands follow their container.

@@ -129,6 +129,10 @@ pub struct Proposal {
     pub outcome: AdminOutcome,
     /// Number of the settings that the command sets or removes.
     pub entries: usize,
+    /// ID of the command.
+    pub command: usize,
+    /// The audit log has its beginning.
+    pub is_audited: bool,
 }
 
 /// A purge for whose end a command waits.
@@ -139,6 +143,8 @@ pub struct RunningPurge {
     pub table_version: Option<u64>,
     /// Unix time.
     pub began_ms: u64,
+    /// The audit log has its beginning.
+    pub is_audited: bool,
 }
 
 /// The user of a session.
@@ -274,6 +280,12 @@ impl Session {
     /// The database in which the session starts, and for which the number 0 stands.
     pub fn default_database(&self, config: &Config) -> usize {
         if self.via_gateway() { config.gateway_default_database as usize } else { 0 }
+    }
+
+    /// Forgets the proposal or the purge of a request that has failed, so that no later request takes its outcome.
+    pub fn abandon_request(&mut self) {
+        self.login.proposal = None;
+        self.purge = None;
     }
 
     /// Selects an existing database.

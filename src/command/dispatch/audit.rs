@@ -1,58 +1,100 @@
-//! Writes administrative commands, flushes and changes of functions to the audit log.
+//! Writes commands to the audit log, by the [`AuditRule`] of their rows.
+
+use std::mem::replace;
 
 use crate::command::core::context::Cx;
+use crate::command::core::keys;
 use crate::command::core::registry::Command;
-use crate::command::core::spec::flags::{ADMIN, WRITE};
-use crate::command::core::spec::{CommandGroup, category};
-use crate::command::dispatch::{redact, route};
+use crate::command::core::spec::rules::AuditRule;
+use crate::command::dispatch::redact;
 use crate::hub::security::audit::AuditEvent;
 use crate::resp::args::Args;
 
-/// Arguments of a command in the audit log, and the bytes of each. Changes of users and parameters have no limit.
+/// Arguments of a command in the audit log, and the bytes of each. Settings have no limit.
 const AUDIT_ARGS_MAX: usize = 32;
 const AUDIT_ARG_MAX_BYTES: usize = 128;
+
+/// How far a command has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Began,
+    Ran,
+    Failed,
+}
 
 /// Logs a command that has run, if the audit log covers it.
 #[inline]
 pub fn record(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
-    if command.spec.categories & (category::DANGEROUS | category::SCRIPTING) != 0 {
-        record_if_audited(cx, command, args, has_failed);
+    if command.spec.audit != AuditRule::Never {
+        write(cx, command, args, if has_failed { Stage::Failed } else { Stage::Ran });
+    }
+}
+
+/// Logs a command that waits for its purge or proposal, once. These take effect also if the client leaves before the reply.
+#[cold]
+pub fn record_beginning(cx: &mut Cx<'_>, args: Args<'_>) {
+    let of_purge = cx.session.purge.as_mut().map(|purge| &mut purge.is_audited);
+    let of_proposal = cx.session.login.proposal.as_mut().map(|proposal| &mut proposal.is_audited);
+    let command = cx.command;
+    if of_purge.or(of_proposal).is_some_and(|is_audited| !replace(is_audited, true)) {
+        write(cx, command, args, Stage::Began);
     }
 }
 
 #[cold]
-fn record_if_audited(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, has_failed: bool) {
-    let name = command.full_name.as_str();
-    let may_end_log = name == "config|set" && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"audit-log"));
+fn write(cx: &mut Cx<'_>, command: &Command, args: Args<'_>, stage: Stage) {
+    let rule = command.spec.audit;
+    let may_end_log =
+        rule == AuditRule::Settings && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"audit-log"));
     if !cx.worker.config().audit_log && !may_end_log {
         return;
     }
+    let verb = match stage {
+        Stage::Began => "began",
+        Stage::Ran => "ran",
+        Stage::Failed => "failed to run",
+    };
+    let is_limited = rule == AuditRule::Limited || stage == Stage::Failed;
+    let event = if is_limited { AuditEvent::MinorCommand } else { AuditEvent::Command };
+    let is_setting = rule == AuditRule::Settings && stage != Stage::Failed;
+    let request = if cx.hub.config.load().hide_user_data_from_log && !is_setting {
+        command.full_name.replace('|', " ").to_ascii_uppercase()
+    } else {
+        describe(command, args, is_setting)
+    };
+    cx.hub.security.audit.record(
+        true,
+        cx.now_ms,
+        &cx.session.client,
+        event,
+        format_args!("{verb} {request}"),
+    );
+}
+
+/// A request without its secrets and values. Valid settings are complete.
+fn describe(command: &Command, args: Args<'_>, is_setting: bool) -> String {
     let spec = command.spec;
-    let changes_functions = spec.group == CommandGroup::Scripting && spec.has(WRITE);
-    let is_major = spec.has(ADMIN) || route::changes_all_keys(command) || changes_functions;
-    if !is_major && name != "script|flush" {
-        return;
-    }
-    let event = if is_major && !has_failed { AuditEvent::Command } else { AuditEvent::MinorCommand };
-    let is_complete = !has_failed && ["acl|setuser", "acl|deluser", "config|set"].contains(&name);
+    let shown = if is_setting { args.len() } else { AUDIT_ARGS_MAX };
+    let mut key_positions = Vec::new();
+    // A request whose keys cannot be found has failed.
+    let _ = keys::for_each_key(spec, args, |at, _| key_positions.extend((at < shown).then_some(at)));
+    let may_be_value = |at: usize| spec.has_keys() && at > 0 && !key_positions.contains(&at);
     // The rules of a failed ACL SETUSER may include a password without its prefix.
-    let is_permission =
-        |arg: &[u8]| name == "acl|setuser" && !has_failed && !matches!(arg, [b'>' | b'<' | b'#' | b'!', ..]);
+    let has_valid_rules = is_setting && command.full_name.starts_with("acl|");
+    let is_permission = |arg: &[u8]| has_valid_rules && !matches!(arg, [b'>' | b'<' | b'#' | b'!', ..]);
     let word = |(at, arg): (usize, &[u8])| {
-        if redact::is_secret(spec, args, at) && !is_permission(arg) {
+        if may_be_value(at) || redact::is_secret(spec, args, at) && !is_permission(arg) {
             redact::REDACTED.to_owned()
-        } else if is_complete || arg.len() <= AUDIT_ARG_MAX_BYTES {
+        } else if is_setting || arg.len() <= AUDIT_ARG_MAX_BYTES {
             arg.escape_ascii().to_string()
         } else {
             let (shown, rest) = arg.split_at(AUDIT_ARG_MAX_BYTES);
             format!("{}... ({} more bytes)", shown.escape_ascii(), rest.len())
         }
     };
-    let shown = if is_complete { args.len() } else { AUDIT_ARGS_MAX };
     let mut words: Vec<String> = args.iter().enumerate().take(shown).map(word).collect();
     if args.len() > shown {
         words.push(format!("... ({} more arguments)", args.len() - shown));
     }
-    let line = format!("{} {}", if has_failed { "failed to run" } else { "ran" }, words.join(" "));
-    cx.hub.security.audit.record(true, cx.now_ms, &cx.session.client, event, line);
+    words.join(" ")
 }

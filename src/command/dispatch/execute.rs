@@ -201,9 +201,7 @@ fn reject(
     args: Args<'_>,
     error: Error,
 ) {
-    // The rejected request may be a retry. No later one must take its outcome.
-    session.login.proposal = None;
-    session.purge = None;
+    session.abandon_request();
     if let Some(command) = command {
         if let Some(row) = worker.state.stats.command(command.id) {
             row.reject();

@@ -97,6 +97,7 @@ pub fn run(
     // The reads of a command that has to wait count too, as they do for rules and prefixes.
     record_key_stats(&cx.worker.stats, cx.data.hits.get(), cx.data.misses.get(), cx.data.dirty);
     if cx.must_retry {
+        audit::record_beginning(&mut cx, *args);
         return CommandOutcome::Retry;
     }
     if cx.must_offload {
@@ -112,6 +113,7 @@ pub fn run(
         return CommandOutcome::Blocked;
     }
     if let Err(error) = &result {
+        cx.session.abandon_request();
         route::write_error(cx.hub, cx.session, cx.reply, error);
     }
     finish(&mut cx, command, args, started_ns, result.is_err());

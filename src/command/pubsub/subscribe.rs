@@ -7,7 +7,7 @@ use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{Flags, LOADING, NOSCRIPT, PUBSUB, STALE};
 use crate::command::core::spec::key_spec::{KeySpec, NOT_KEY};
-use crate::command::core::spec::rules::{ChannelArgs, GatewayRule};
+use crate::command::core::spec::rules::{ChannelArgs, GatewayRule, SentinelRule};
 use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder};
 use crate::command::data::elements::checked_pattern;
 use crate::command::dispatch::locks;
@@ -21,7 +21,7 @@ use crate::resp::shape::Shape;
 
 pub const COMMANDS: &[Spec] = &[
     row("subscribe", subscribe, -2, "2.0.0")
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .channels(ChannelArgs::All)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of channels.")
@@ -30,7 +30,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(SUBSCRIBED)
         .finish(),
     row("unsubscribe", unsubscribe, -1, "2.0.0")
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of channels.")
         .summary("Unsubscribes from channels, or from all without arguments.")
@@ -38,7 +38,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(UNSUBSCRIBED)
         .finish(),
     row("psubscribe", psubscribe, -2, "2.0.0")
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .channels(ChannelArgs::Patterns)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of patterns.")
@@ -47,7 +47,7 @@ pub const COMMANDS: &[Spec] = &[
         .reply(SUBSCRIBED)
         .finish(),
     row("punsubscribe", punsubscribe, -1, "2.0.0")
-        .for_sentinel_port()
+        .sentinel(SentinelRule::Discovery)
         .gateway(GatewayRule::ThisNode)
         .complexity("O(N), N the number of patterns.")
         .summary("Unsubscribes from patterns, or from all without arguments.")
@@ -71,6 +71,10 @@ pub const COMMANDS: &[Spec] = &[
         .finish(),
 ];
 
+/// Subscriptions of a client without a password, and the bytes of their names. All events of a Sentinel fit.
+const ANONYMOUS_SUBSCRIPTIONS_MAX: usize = 64;
+const ANONYMOUS_NAMES_MAX_BYTES: usize = 2048;
+
 const FLAGS: Flags = PUBSUB | NOSCRIPT | LOADING | STALE;
 const SHARD_CHANNELS: &[KeySpec] = &[KeySpec::range(1, -1, 1).flags(NOT_KEY)];
 const SUBSCRIBED: Shape = Shape::Push(&[Shape::Bulk, Shape::Bulk, Shape::Integer]);
@@ -80,12 +84,33 @@ const fn row(name: &'static str, handler: Handler, arity: i32, since: &'static s
     Spec::new(name, handler).arity(arity).flags(FLAGS).group(CommandGroup::PubSub).since(since)
 }
 
+/// Bounds the subscriptions of a client that uses the Sentinel port without a password.
+fn check_anonymous(cx: &Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    if cx.session.authenticated {
+        return Ok(());
+    }
+    let client = &cx.session.client;
+    let names = args.from_index(1);
+    let count: u32 = client.subscriptions.iter().map(|count| count.load(Ordering::Relaxed)).sum();
+    let bytes =
+        client.subscribed_bytes.load(Ordering::Relaxed) + names.iter().map(<[u8]>::len).sum::<usize>();
+    if count as usize + names.len() <= ANONYMOUS_SUBSCRIPTIONS_MAX && bytes <= ANONYMOUS_NAMES_MAX_BYTES {
+        return Ok(());
+    }
+    Err(Error::err(format_args!(
+        "a client without a password may have {ANONYMOUS_SUBSCRIPTIONS_MAX} subscriptions with names of \
+        {ANONYMOUS_NAMES_MAX_BYTES} bytes in all; send AUTH first"
+    )))
+}
+
 fn subscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    check_anonymous(cx, args)?;
     subscribe_to(cx, args, SubscriptionKind::Channel);
     Ok(())
 }
 
 fn psubscribe(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
+    check_anonymous(cx, args)?;
     for pattern in args.iter() {
         checked_pattern(pattern).map(drop)?;
     }

@@ -4,7 +4,7 @@ use crate::command::admin::introspect::help_row;
 use crate::command::core::context::{Cx, WorkerState};
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{ALLOW_BUSY, NOSCRIPT, STALE};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::command::core::spec::rules::{AuditRule, GatewayRule, NodeMerge};
 use crate::command::core::spec::{CommandGroup, Spec, category};
 use crate::command::scripting::eval::with_cache;
 use crate::command::scripting::interpreter_cache::{ScriptCache, parse_digest};
@@ -76,6 +76,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arity(-2)
         .flags(NOSCRIPT)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .audit(AuditRule::Limited)
         .group(CommandGroup::Scripting)
         .since("2.6.0")
         .gateway(GatewayRule::AllNodes(NodeMerge::AllOk))

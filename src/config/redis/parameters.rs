@@ -6,7 +6,7 @@ use crate::base::limits::DATABASES_MAX;
 use crate::config::param;
 
 /// Parameters that tune what Larder does not have, or does in another way. No client and no operator notices their
-/// absence.
+/// absence. A parameter for TLS or for privacy never belongs here.
 const WITHOUT_EFFECT: &[&str] = &[
     "active-defrag-*",
     "always-show-logo",
@@ -42,7 +42,6 @@ const WITHOUT_EFFECT: &[&str] = &[
     "events-per-io-thread",
     "extended-redis-compatibility",
     "hash-seed",
-    "hide-user-data-from-log",
     "ignore-warnings",
     "io-threads-*",
     "jemalloc-bg-thread",
@@ -82,10 +81,6 @@ const WITHOUT_EFFECT: &[&str] = &[
     "stream-idmp-*",
     "supervised",
     "syslog-*",
-    "tls-auto-reload-interval",
-    "tls-dh-params-file",
-    "tls-prefer-server-ciphers",
-    "tls-session-*",
     "use-exit-on-panic",
     "vset-*",
     "watchdog-period",
@@ -111,6 +106,8 @@ const fn lacking(
     Lacking { names, harmless, why }
 }
 
+const SESSIONS_RESUME: &str = "clients can always resume recent TLS sessions; turn that off in the clients";
+
 /// The server starts without these features, and warns.
 const WARNED: &[Lacking] = &[
     lacking(&["io-threads"], &["1"], "the server has a thread for each core; `threads` sets their number"),
@@ -122,6 +119,12 @@ const WARNED: &[Lacking] = &[
         &["no"],
         "writes go on after a failed snapshot; `larder status` shows one",
     ),
+    lacking(&["tls-auto-reload-interval"], &["0"], "changed certificates are always loaded within a second"),
+    lacking(&["tls-dh-params-file"], &[""], "keys are always exchanged by ECDHE; remove the parameter"),
+    lacking(&["tls-prefer-server-ciphers"], &["no"], "the client chooses among AES-GCM and ChaCha20"),
+    lacking(&["tls-session-caching"], &["yes"], SESSIONS_RESUME),
+    lacking(&["tls-session-cache-size"], &["20480"], SESSIONS_RESUME),
+    lacking(&["tls-session-cache-timeout"], &["300"], SESSIONS_RESUME),
     lacking(&["mptcp", "repl-mptcp"], &["no"], "the server uses plain TCP"),
     lacking(&["cluster-announce-human-nodename"], &[""], "`node-name` names a node"),
     lacking(
@@ -170,7 +173,8 @@ const REFUSED: &[Lacking] = &[
     lacking(
         &["rename-command"],
         &[],
-        "commands have fixed names; deny one with a rule, as in `user default on >PASSWORD ~* &* +@all -flushall`",
+        "commands have fixed names; deny one with a rule, as in `user default on >PASSWORD ~* &* +@all -flushall \
+         -flushdb -purge`",
     ),
     lacking(
         &["min-replicas-to-write", "min-slaves-to-write"],

@@ -245,17 +245,12 @@ impl Client {
 
     /// A client without a socket, for tests, scripts and internal commands.
     pub fn detached(now_ms: u64) -> Arc<Self> {
-        Arc::new(Self::new(
-            0,
-            NewClient {
-                peer: String::new(),
-                local: String::new(),
-                unix: false,
-                worker: 0,
-                descriptor: -1,
-                now_ms,
-            },
-        ))
+        Self::detached_between(String::new(), String::new(), now_ms)
+    }
+
+    /// As [`Self::detached`], with the addresses that the logs show.
+    pub fn detached_between(peer: String, local: String, now_ms: u64) -> Arc<Self> {
+        Arc::new(Self::new(0, NewClient { peer, local, unix: false, worker: 0, descriptor: -1, now_ms }))
     }
 
     /// All bits of [`flag`] that are set.

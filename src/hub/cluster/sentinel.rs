@@ -33,6 +33,12 @@ impl Hub {
         if client.has(flag::SENTINEL_PORT) { &self.sentinel.subscriptions } else { &self.pubsub }
     }
 
+    /// Whether this client may look for the master without a password. It still counts as unauthenticated, so the bounds
+    /// on its requests apply, and it makes room for others at `maxclients`.
+    pub fn allows_anonymous_discovery(&self, client: &Client) -> bool {
+        client.has(flag::SENTINEL_PORT) && self.config.load().sentinel_anonymous_discovery
+    }
+
     /// Chooses the master by a new slot table, and announces it if its address has changed.
     pub fn choose_sentinel_master(&self, table: &SlotTable) {
         let config = self.config.load();

@@ -28,10 +28,7 @@ pub struct EventLog {
 impl EventLog {
     /// Adds an event, and prints it in the server's log.
     pub fn record(&self, event: Event) {
-        match event.is_warning {
-            true => tracing::warn!("{event}"),
-            false => tracing::info!("{event}"),
-        }
+        print(&event);
         self.add(&event);
     }
 
@@ -119,7 +116,10 @@ impl Hub {
     fn record_unless_flood(&self, action: Action, details: impl FnOnce() -> String) {
         if self.events.flood_limit.lock().admit(action, self.monotonic_ms()) {
             let event = self.own_event(action.cause.kind(), |node| action.text(node));
-            self.events.record(Event { is_warning: action.cause.is_limit(), details: details(), ..event });
+            let bare = Event { is_warning: action.cause.is_limit(), ..event };
+            let event = Event { details: details(), ..bare.clone() };
+            print(if self.config.load().hide_user_data_from_log { &bare } else { &event });
+            self.events.add(&event);
         }
     }
 
@@ -146,6 +146,13 @@ impl Hub {
 
     fn monotonic_ms(&self) -> u64 {
         self.clock.mono_ns() / 1_000_000
+    }
+}
+
+fn print(event: &Event) {
+    match event.is_warning {
+        true => tracing::warn!("{event}"),
+        false => tracing::info!("{event}"),
     }
 }
 

@@ -22,9 +22,9 @@ pub enum AuditEvent {
     Authentication,
     /// A wrong password, or a denied command. Without `audit-log`, one line a second is written.
     Denial,
-    /// A command of little consequence: SCRIPT FLUSH, or one that has failed.
+    /// A command that applications may send often, such as PURGE TAG, or one that has failed.
     MinorCommand,
-    /// An administrative command, a flush of keys, or a change of functions. It is never omitted.
+    /// An administrative command, a flush or purge of keys, or a change of functions. It is never omitted.
     Command,
 }
 

@@ -29,7 +29,7 @@ impl DenialReason {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     pub reason: DenialReason,
-    /// `toplevel`, `multi` or `lua`.
+    /// `toplevel`, `multi`, `lua`, or `http` for the page.
     pub context: &'static str,
     /// The command, key or channel.
     pub object: String,

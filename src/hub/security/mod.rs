@@ -1,6 +1,7 @@
 //! State that decides who may do what, and the records of it. `config/guides/security.md` is the operator's guide.
 //!
 //! ```text
+//! entrance   who may connect
 //! user       one user: passwords and permissions
 //! users      all users of this node, local ones and those of the cluster
 //! denials    ACL LOG
@@ -12,6 +13,7 @@
 pub mod admission;
 pub mod audit;
 pub mod denials;
+pub mod entrance;
 pub mod reloads;
 pub mod user;
 pub mod users;

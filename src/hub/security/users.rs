@@ -121,7 +121,7 @@ impl Users {
     }
 
     /// Changes the users, and disconnects the clients that have lost their grounds. The client with the ID `caller` is
-    /// spared, so that it gets its reply.
+    /// spared, so that it gets its reply; its command applies [`must_disconnect`].
     pub fn change<T>(&self, clients: &Clients, caller: u64, change: impl FnOnce(&mut UserSources) -> T) -> T {
         let mut sources = self.sources.write();
         let before = sources.all();
@@ -150,8 +150,17 @@ impl Users {
     }
 }
 
-/// Disconnects the clients of deleted users, and subscribers whose user has lost a channel pattern. So it does with
-/// clients in broadcasting mode whose user has lost a key pattern, because they would miss invalidations of cached keys.
+/// Whether a client must be disconnected because its user has changed from `earlier` to `present`.
+///
+/// That holds if the user was deleted, and for a subscriber whose user has lost a channel pattern. It also holds in
+/// broadcasting mode after the loss of a key pattern, because the client would miss invalidations of cached keys.
+pub fn must_disconnect(client: &Client, earlier: &User, present: Option<&User>) -> bool {
+    present.is_none_or(|user| {
+        client.has(flag::PUBSUB) && !user.keeps_channels_of(earlier)
+            || client.has(flag::TRACKING_BCAST) && !user.keeps_keys_of(earlier)
+    })
+}
+
 fn disconnect_after_loss(clients: &Clients, caller: u64, before: &UserMap, after: &UserMap) {
     let keeps_patterns = |(name, earlier): (&String, &Arc<User>)| {
         after.get(name).is_some_and(|user| user.keeps_channels_of(earlier) && user.keeps_keys_of(earlier))
@@ -161,15 +170,8 @@ fn disconnect_after_loss(clients: &Clients, caller: u64, before: &UserMap, after
     }
     for client in clients.list().iter().filter(|client| client.id != caller) {
         let name = client.user_name();
-        let has_lost = match (before.get(&name), after.get(&name)) {
-            (None, _) => false,
-            (Some(_), None) => true,
-            (Some(earlier), Some(user)) => {
-                client.has(flag::PUBSUB) && !user.keeps_channels_of(earlier)
-                    || client.has(flag::TRACKING_BCAST) && !user.keeps_keys_of(earlier)
-            }
-        };
-        if has_lost {
+        let present = after.get(&name).map(Arc::as_ref);
+        if before.get(&name).is_some_and(|earlier| must_disconnect(client, earlier, present)) {
             client.kill();
         }
     }

@@ -250,7 +250,12 @@ impl ChangeStream<'_> {
             let mut keys = FieldTtlKeys::default();
             keys.add(&key.name);
             let Link { hub, receiver, .. } = self.link;
-            hub.persistence.check_version(receiver.version, &keys, hub.clock.wall_ms())?;
+            hub.persistence.check_version(
+                receiver.version,
+                &keys,
+                &hub.config.load(),
+                hub.clock.wall_ms(),
+            )?;
         }
         value_dump::close_body(&mut key.value);
         let expires_at_ms = key.expires_at_ms.unwrap_or(0).to_string();

@@ -8,7 +8,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -42,7 +42,7 @@ use crate::config::tls::TlsConfigs;
 use crate::hub::security::admission::Admission;
 use crate::server::net::listener::{self, BoundListener};
 use crate::server::net::page;
-use crate::server::net::viewer::{Refusal, Viewer};
+use crate::server::net::viewer::{HttpPeer, Refusal, Viewer};
 
 /// Renders the metrics. Called for each request to `/metrics`, one at a time.
 pub type MetricsRenderer = Arc<dyn Fn() -> String + Send + Sync>;
@@ -194,7 +194,7 @@ pub async fn serve(listener: TcpListener, sources: HttpSources, shutdown: impl F
                 connections.spawn(async move {
                     tokio::select! {
                         biased;
-                        () = connection(stream, from.ip(), pages) => {}
+                        () = connection(stream, from, pages) => {}
                         _ = displaced => {}
                     }
                 });
@@ -243,21 +243,22 @@ impl Pages {
 /// The other end of a connection.
 #[derive(Clone, Copy)]
 struct Peer {
-    address: IpAddr,
+    ends: HttpPeer,
     /// It has presented a certificate, or needs none.
     may_read: bool,
 }
 
-async fn connection(stream: TcpStream, address: IpAddr, pages: Pages) {
+async fn connection(stream: TcpStream, address: SocketAddr, pages: Pages) {
     let served = async {
+        let ends = HttpPeer { address, local: stream.local_addr()?, has_certificate: false };
         let tls = (pages.sources.tls)()
             .and_then(|tls| Some((tls.metrics.clone()?, tls.files.requires_certificate())));
         let Some((config, requires_certificate)) = tls else {
-            return respond(stream, &pages, Peer { address, may_read: true }).await;
+            return respond(stream, &pages, Peer { ends, may_read: true }).await;
         };
         let stream = TlsAcceptor::from(config).accept(stream).await?;
-        let may_read = !requires_certificate || stream.get_ref().1.peer_certificates().is_some();
-        respond(stream, &pages, Peer { address, may_read }).await
+        let ends = HttpPeer { has_certificate: stream.get_ref().1.peer_certificates().is_some(), ..ends };
+        respond(stream, &pages, Peer { ends, may_read: !requires_certificate || ends.has_certificate }).await
     };
     match timeout(Duration::from_millis(HTTP_CONNECTION_MAX_MS), served).await {
         Ok(Ok(())) => {}
@@ -291,7 +292,7 @@ async fn route(request: Request<Incoming>, pages: &Pages, peer: Peer) -> Respons
             response(StatusCode::FORBIDDEN, TEXT, "present a client certificate\n")
         }
         "/metrics" => pages.metrics().await,
-        "/overview.json" => pages.overview(Viewer::of(peer.address, request.headers())).await,
+        "/overview.json" => pages.overview(Viewer::of(peer.ends, request.headers())).await,
         "/healthz" => response(StatusCode::OK, TEXT, "alive\n"),
         "/readyz" => match (pages.sources.readiness)() {
             Ok(()) => response(StatusCode::OK, TEXT, "ready\n"),

@@ -25,12 +25,12 @@ use tracing::{debug, warn};
 
 use crate::base::limits::{ACCEPT_BACKOFF_MS, ADMIN_CLIENTS_MAX, GATEWAY_LINKS_MAX};
 use crate::config::Config;
-use crate::config::choices::ClientAuth;
 use crate::config::types::BindAddress;
 use crate::hub::Hub;
 use crate::hub::clients::{Client, NewClient, flag};
 use crate::hub::cluster::links::Link;
 use crate::hub::security::admission::displace_stranger;
+use crate::hub::security::entrance;
 use crate::resp::error::code_of;
 use crate::server::connection::transfer::MovedConnection;
 use crate::server::net::link::LinkSocket;
@@ -403,9 +403,7 @@ impl Acceptor {
     async fn admit(&mut self, connection: IncomingConnection) {
         let config = self.hub.config.load();
         let tls = self.tls_config();
-        let needs_certificate = tls.is_some() && config.tls_auth_clients == ClientAuth::Yes;
-        let is_open = || !needs_certificate && self.hub.security.users.default_user().is_open();
-        if config.protected_mode && !connection.is_local && is_open() {
+        if !self.hub.passes_protected_mode(connection.is_local, tls.is_some()) {
             return self.reject(connection, PROTECTED_MODE_DENIED);
         }
         let worker = self.least_loaded();
@@ -559,7 +557,7 @@ impl IncomingConnection {
             is_unix: false,
             peer: peer.to_string(),
             local,
-            is_local: peer.ip().to_canonical().is_loopback(),
+            is_local: entrance::is_local(peer.ip()),
         })
     }
 

@@ -1,6 +1,6 @@
 //! The facts about a viewer of the page that an HTTP request gives.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,9 +8,19 @@ use hyper::header::{AUTHORIZATION, HOST};
 use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode};
 
+/// The ends of a connection to the HTTP port.
+#[derive(Clone, Copy)]
+pub struct HttpPeer {
+    pub address: SocketAddr,
+    /// The address of this server.
+    pub local: SocketAddr,
+    /// It has presented a valid client certificate.
+    pub has_certificate: bool,
+}
+
 /// The sender of a request.
 pub struct Viewer {
-    pub address: IpAddr,
+    pub peer: HttpPeer,
     /// The request names this server by a name other than `localhost`, and not by an IP address.
     pub uses_dns_name: bool,
     pub login: Option<Login>,
@@ -29,6 +39,10 @@ pub enum Refusal {
     WrongPassword,
     #[error("this user needs the permission to run OVERVIEW and to read all keys")]
     NoPermission,
+    #[error(
+        "names are shown only where the client port would admit you; see bind, protected-mode and tls-auth-clients"
+    )]
+    NoClientPort,
     #[error("too many wrong passwords; wait a few seconds")]
     TooManyAttempts,
 }
@@ -37,21 +51,21 @@ impl Refusal {
     /// The status of the response.
     pub fn status(self) -> StatusCode {
         match self {
-            Self::WrongPassword | Self::NoPermission => StatusCode::UNAUTHORIZED,
+            Self::WrongPassword | Self::NoPermission | Self::NoClientPort => StatusCode::UNAUTHORIZED,
             Self::TooManyAttempts => StatusCode::TOO_MANY_REQUESTS,
         }
     }
 }
 
 impl Viewer {
-    /// Reads the headers of a request from this address. Credentials of another scheme, such as a proxy's, are ignored.
-    pub fn of(address: IpAddr, headers: &HeaderMap) -> Self {
+    /// Reads the headers of a request from this peer. Credentials of another scheme, such as a proxy's, are ignored.
+    pub fn of(peer: HttpPeer, headers: &HeaderMap) -> Self {
         let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let is_literal = host.is_some_and(|host| {
             let name = host.host().trim_matches(['[', ']']);
             name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
         });
-        Self { address, uses_dns_name: !is_literal, login: login(headers) }
+        Self { peer, uses_dns_name: !is_literal, login: login(headers) }
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::base::text::counted;
+
 /// Keys that are named, and the bytes of a name that are shown.
 const NAMES_MAX: usize = 10;
 const NAME_MAX_BYTES: usize = 100;
@@ -29,6 +31,14 @@ impl FieldTtlKeys {
         self.count += count;
         let room = NAMES_MAX - self.names.len();
         self.names.extend(keys.take(room).map(quoted));
+    }
+
+    /// The text for the log, which may have to be without names.
+    pub fn for_log(&self, hides_names: bool) -> String {
+        if hides_names {
+            return format!("hash fields have a TTL in {}", counted(self.count as u64, "key"));
+        }
+        self.to_string()
     }
 
     pub(super) fn merge(&mut self, other: Self) {

@@ -7,12 +7,14 @@ mod health;
 mod larder;
 mod persistence;
 mod sections;
+mod sentinel;
 
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{LOADING, STALE};
-use crate::command::core::spec::rules::{GatewayRule, NodeMerge};
+use crate::command::core::spec::rules::{GatewayRule, NodeMerge, SentinelRule};
 use crate::command::core::spec::{CommandGroup, Spec, category};
+use crate::hub::clients::flag;
 use crate::metrics::workers::Totals;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
@@ -25,6 +27,7 @@ pub const COMMANDS: &[Spec] = &[Spec::new("info", info)
     .flags(LOADING | STALE)
     .categories(category::DANGEROUS)
     .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
+    .sentinel(SentinelRule::Discovery)
     .group(CommandGroup::Server)
     .since("1.0.0")
     .gateway(GatewayRule::AllNodes(NodeMerge::Keyspace))
@@ -178,11 +181,23 @@ fn info(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     } else {
         (requested.is_empty() || is("default")).then_some(SectionVisibility::Always)
     };
-    let totals = Totals::of(cx.hub.stats.threads());
-    let (recent, removals) = cx.hub.stats.baseline.since(&totals, cx.data.removal_stats());
-    let mut context = InfoContext { cx, totals, since_reset: recent, removals };
+    let is_sentinel = cx.session.client.has(flag::SENTINEL_PORT);
+    let sections = if is_sentinel { sentinel::SECTIONS } else { SECTIONS };
+    let mut context = InfoContext {
+        cx,
+        totals: Totals::default(),
+        since_reset: Totals::default(),
+        removals: RemovalStats::default(),
+    };
+    // The Sentinel port shows no counters, and its clients must not lock the shards to collect them.
+    if !is_sentinel {
+        let hub = context.cx.hub;
+        context.totals = Totals::of(hub.stats.threads());
+        (context.since_reset, context.removals) =
+            hub.stats.baseline.since(&context.totals, context.cx.data.removal_stats());
+    }
     let mut text = InfoText::default();
-    for section in SECTIONS {
+    for section in sections {
         if !(most.is_some_and(|most| section.visibility <= most) || is(section.name)) {
             continue;
         }

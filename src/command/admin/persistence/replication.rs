@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::num::parse_i64;
-use crate::command::cluster::own_replicas;
+use crate::command::cluster::{own_replicas, sentinel};
 use crate::command::core::context::Cx;
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::flags::{
     ADMIN, ALLOW_BUSY, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE,
 };
+use crate::command::core::spec::rules::SentinelRule;
 use crate::command::core::spec::{CommandGroup, Spec, SpecBuilder, category};
+use crate::hub::clients::flag;
 use crate::hub::persistence::{ImportPhase, Restriction, SnapshotReceiver};
 use crate::rdb::version::RdbVersion;
 use crate::resp::args::Args;
@@ -31,6 +33,7 @@ pub const COMMANDS: &[Spec] = &[
         .arity(1)
         .flags(NOSCRIPT | LOADING | STALE | FAST)
         .categories(category::ADMIN | category::DANGEROUS)
+        .sentinel(SentinelRule::Discovery)
         .group(CommandGroup::Server)
         .since("2.8.12")
         .complexity("O(1).")
@@ -125,6 +128,10 @@ pub fn replicas(cx: &Cx<'_>) -> (Vec<ReplicaLine>, u64) {
 }
 
 fn role(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
+    if cx.session.client.has(flag::SENTINEL_PORT) {
+        sentinel::write_role(cx);
+        return Ok(());
+    }
     let primary = cx.hub.persistence.status().primary.clone();
     if let Some(primary) = primary {
         cx.reply.array(5);
@@ -279,8 +286,9 @@ fn sync(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
             }
             None if is_replica => {
                 tracing::warn!(
-                    "the replica {} must be Redis 7.4 or later, because {field_ttl_keys}",
-                    client.peer
+                    "the replica {} must be Redis 7.4 or later, because {}",
+                    client.peer,
+                    field_ttl_keys.for_log(cx.hub.config.load().hide_user_data_from_log)
                 );
             }
             _ => {}

@@ -2,12 +2,15 @@
 
 use crate::command::core::spec::arg::Arg;
 use crate::command::core::spec::category::{self, Categories};
-use crate::command::core::spec::flags::{ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, PUBSUB, READONLY, WRITE};
+use crate::command::core::spec::flags::{
+    ADMIN, BLOCKING, FAST, Flags, MOVABLEKEYS, NO_AUTH, PUBSUB, READONLY, WRITE,
+};
 use crate::command::core::spec::key_spec::{
     BeginSearch, FindKeys, INCOMPLETE, KeySpec, NOT_KEY, VARIABLE_FLAGS,
 };
 use crate::command::core::spec::rules::{
-    AckRule, BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder, TimeoutArg,
+    AckRule, AuditRule, BlockingRule, GatewayRule, MultiRule, ScriptSource, SecretFinder, SentinelRule,
+    TimeoutArg,
 };
 use crate::command::core::spec::{CommandGroup, Handler, KeyFinder, LegacyKeys, Spec};
 use crate::hub::clients::blocked::WaitKind;
@@ -64,7 +67,8 @@ impl SpecBuilder {
                 hidden_keys: None,
                 written_prefix: None,
                 for_subscribers: false,
-                for_sentinel_port: false,
+                sentinel: SentinelRule::Unknown,
+                audit: AuditRule::Never,
                 runs_while_joining: false,
                 all_shards: false,
                 shares_locks: false,
@@ -245,9 +249,15 @@ impl SpecBuilder {
         self
     }
 
-    /// Allows the command on the Sentinel port, for every user.
-    pub const fn for_sentinel_port(mut self) -> Self {
-        self.spec.for_sentinel_port = true;
+    /// Makes the Sentinel port serve the command.
+    pub const fn sentinel(mut self, rule: SentinelRule) -> Self {
+        self.spec.sentinel = rule;
+        self
+    }
+
+    /// Sets the rule for the audit log, in place of the one that flags and categories imply.
+    pub const fn audit(mut self, rule: AuditRule) -> Self {
+        self.spec.audit = rule;
         self
     }
 
@@ -323,6 +333,10 @@ impl SpecBuilder {
         row.all_shards |= matches!(row.group, CommandGroup::Server | CommandGroup::Cluster);
         row.multi = multi_rule(&row, self.multi);
         row.gateway = gateway_rule(&row, self.gateway);
+        row.audit = audit_rule(&row);
+        if row.has(NO_AUTH) {
+            row.sentinel = SentinelRule::Discovery;
+        }
         check_rules(&row);
         row
     }
@@ -334,6 +348,19 @@ const fn multi_rule(row: &Spec, given: Option<MultiRule>) -> MultiRule {
         Some(rule) => rule,
         None if is_required => panic!("a command on transactions needs .multi(…)"),
         None => MultiRule::Queue,
+    }
+}
+
+/// A row can choose how it is audited, but cannot opt out.
+const fn audit_rule(row: &Spec) -> AuditRule {
+    if !matches!(row.audit, AuditRule::Never) {
+        row.audit
+    } else if row.has(ADMIN) || row.has(WRITE) && !row.has_keys() {
+        AuditRule::Always
+    } else if row.has(WRITE) && row.categories & category::DANGEROUS != 0 {
+        AuditRule::Limited
+    } else {
+        AuditRule::Never
     }
 }
 

@@ -225,8 +225,8 @@ pub struct Spec {
     pub channels: Option<rules::ChannelArgs>,
     /// RESP2 clients may send the command while they are subscribed.
     pub for_subscribers: bool,
-    /// The Sentinel port serves the command. It also serves all that need no authentication.
-    pub for_sentinel_port: bool,
+    pub sentinel: rules::SentinelRule,
+    pub audit: rules::AuditRule,
     /// Operators need the command at a cluster node that cannot confirm their permissions, for lack of a quorum.
     pub runs_while_joining: bool,
     /// Accesses all shards although it has no keys. A transaction must then lock them all.

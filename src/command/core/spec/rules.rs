@@ -177,3 +177,25 @@ pub enum ChannelArgs {
     /// All are patterns, which the user must have literally.
     Patterns,
 }
+
+/// Treatment of a command on the Sentinel port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SentinelRule {
+    Unknown,
+    /// It needs the same permission as on the client port.
+    ByPermission,
+    /// Every user may run it, and with `sentinel-anonymous-discovery` also a client without a password. So it must show
+    /// no more than the addresses of the nodes, and change no more than its own connection.
+    Discovery,
+}
+
+/// Treatment of a command in the audit log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditRule {
+    Never,
+    /// Applications may send it often, so a rate limit applies.
+    Limited,
+    Always,
+    /// As `Always`, and the arguments are never shortened. They are settings, and no data of users.
+    Settings,
+}

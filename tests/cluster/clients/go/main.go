@@ -1,5 +1,5 @@
 // The clients go-redis, rueidis and redigo with redisc, all at once and with their defaults: clients CLUSTER SINGLE...,
-// each as HOST:PORT. availability.rs describes the phases, and sentinel.rs those of: clients sentinel PORTS.
+// each as HOST:PORT. availability.rs describes the phases, and sentinel.rs those of: clients [anonymous-]sentinel PORTS.
 package main
 
 import (
@@ -125,8 +125,8 @@ func goRedisClient(r goredis.Cmdable) client {
 }
 
 // rueidis recognizes a cluster by the server's answers.
-func rueidisClient(address string) client {
-	r, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address}})
+func rueidisClient(option rueidis.ClientOption) client {
+	r, err := rueidis.NewClient(option)
 	if err != nil {
 		log.Fatalf("rueidis: %v", err)
 	}
@@ -168,29 +168,41 @@ func redigo(address string, cluster bool) client {
 }
 
 func connect(address string, cluster bool) []client {
-	return []client{goRedis(address, cluster), rueidisClient(address), redigo(address, cluster)}
+	option := rueidis.ClientOption{InitAddress: []string{address}}
+	return []client{goRedis(address, cluster), rueidisClient(option), redigo(address, cluster)}
 }
 
-func throughSentinel(addresses string) {
-	c := goRedisClient(goredis.NewFailoverClient(&goredis.FailoverOptions{
-		MasterName:       "mymaster",
-		SentinelAddrs:    strings.Split(addresses, ","),
-		Password:         "secret",
-		SentinelPassword: "secret",
-	}))
-	c.must(0, c.fill(sample))
+func throughSentinel(addresses []string, sentinelPassword string) {
+	clients := []client{
+		goRedisClient(goredis.NewFailoverClient(&goredis.FailoverOptions{
+			MasterName:       "mymaster",
+			SentinelAddrs:    addresses,
+			Password:         "secret",
+			SentinelPassword: sentinelPassword,
+		})),
+		rueidisClient(rueidis.ClientOption{
+			InitAddress: addresses,
+			Password:    "secret",
+			Sentinel:    rueidis.SentinelOption{MasterSet: "mymaster", Password: sentinelPassword},
+		}),
+	}
+	for _, c := range clients {
+		c.must(0, c.fill(sample))
+	}
 	fmt.Println("filled")
 	_, _ = io.Copy(io.Discard, os.Stdin)
 	now := time.Now()
 	inputEnded.Store(&now)
-	for !c.recovers() {
+	for _, c := range clients {
+		for !c.recovers() {
+		}
 	}
-	fmt.Println("go-redis: ok")
+	fmt.Println("go: ok")
 }
 
 func main() {
-	if os.Args[1] == "sentinel" {
-		throughSentinel(os.Args[2])
+	if password, ok := map[string]string{"sentinel": "secret", "anonymous-sentinel": ""}[os.Args[1]]; ok {
+		throughSentinel(strings.Split(os.Args[2], ","), password)
 		return
 	}
 	for _, address := range os.Args[2:] {

@@ -1,0 +1,60 @@
+//! INFO on the Sentinel port. It needs no permission, so it has nothing about the keys and the clients of other ports.
+
+use crate::base::version::{LARDER_VERSION, REDIS_VERSION};
+use crate::command::admin::info::sections::zeros;
+use crate::command::admin::info::{InfoContext, InfoSection, InfoText, SectionVisibility};
+use crate::command::cluster::sentinel::{knows_master, other_sentinels};
+use crate::hub::clients::flag;
+
+pub(super) const SECTIONS: &[InfoSection] = &[
+    InfoSection { name: "server", title: "Server", visibility: SectionVisibility::Always, write: server },
+    InfoSection { name: "clients", title: "Clients", visibility: SectionVisibility::Always, write: clients },
+    InfoSection {
+        name: "sentinel",
+        title: "Sentinel",
+        visibility: SectionVisibility::Always,
+        write: sentinel,
+    },
+];
+
+fn server(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let hub = context.cx.hub;
+    let uptime_seconds = context.cx.now_ms.saturating_sub(hub.process.started_ms) / 1000;
+    text.field("redis_version", REDIS_VERSION);
+    text.field("larder_version", LARDER_VERSION);
+    text.field("redis_mode", "sentinel");
+    text.field("run_id", &hub.process.run_id);
+    text.field("tcp_port", context.cx.worker.config().sentinel_port);
+    text.field("uptime_in_seconds", uptime_seconds);
+    text.field("uptime_in_days", uptime_seconds / 86_400);
+}
+
+fn clients(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let mut clients = context.cx.hub.clients.list();
+    clients.retain(|client| client.has(flag::SENTINEL_PORT));
+    text.field("connected_clients", clients.len());
+    text.field("blocked_clients", 0);
+    text.field("pubsub_clients", clients.iter().filter(|client| client.has(flag::PUBSUB)).count());
+}
+
+fn sentinel(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
+    let cx = &*context.cx;
+    let master = cx.hub.sentinel.master();
+    text.field("sentinel_masters", usize::from(master.is_some()));
+    text.field("sentinel_tilt", 0);
+    text.field("sentinel_tilt_since_seconds", -1);
+    zeros(
+        text,
+        &["sentinel_running_scripts", "sentinel_scripts_queue_length", "sentinel_simulate_failure_flags"],
+    );
+    let Some(master) = master else { return };
+    let line = format!(
+        "name={},status={},address={}:{},slaves=0,sentinels={}",
+        cx.hub.config.load().sentinel_master_name,
+        if knows_master(cx) { "ok" } else { "sdown" },
+        master.client_address.name_or_host(),
+        master.client_address.gateway_port,
+        other_sentinels(cx).len() + 1
+    );
+    text.field("master0", line);
+}
