@@ -214,10 +214,10 @@ impl WorkerContext {
         }
     }
 
-    /// Checks one of [`CLIENT_CHECK_SLICES`] parts of the connections. Closes those that are idle, closing,
+    /// Checks the next `count` connections. Closes those that are idle, closing,
     /// unauthenticated or over their output limit for too long. Returns the time until which those connections need no
     /// further check, unless they are polled.
-    fn enforce_client_limits(&self, now_ms: u64) -> u64 {
+    fn enforce_client_limits(&self, count: usize, now_ms: u64) -> u64 {
         let config = self.hub.config.load();
         let timeout_ms = config.timeout.saturating_mul(1000);
         let auth_ms = config.auth_timeout * 1000;
@@ -225,7 +225,7 @@ impl WorkerContext {
         let limits = &config.client_output_buffer_limit;
         let mut connections = self.connections.borrow_mut();
         let mut due_ms = u64::MAX;
-        for _ in 0..connections.len().div_ceil(CLIENT_CHECK_SLICES) {
+        for _ in 0..count.min(connections.len()) {
             let Some(entry) = connections.pop_front() else { break };
             let Some(slot) = entry.upgrade() else { continue };
             let client = &slot.client;
@@ -277,9 +277,12 @@ async fn run_client_checks(context: Rc<WorkerContext>) {
         }
         context.thread.is_active.set(false);
         let mut rest = Rest { until_ms: u64::MAX, config_version: hub.config.version() };
+        // The list shrinks as closed connections leave it. A share of the remainder would never reach its end, and the
+        // worker would rest without knowing the deadlines there.
+        let count = context.connections.borrow().len().div_ceil(CLIENT_CHECK_SLICES);
         for _ in 0..CLIENT_CHECK_SLICES {
             sleep(Duration::from_millis(CLIENT_CHECK_PERIOD_MS)).await;
-            rest.until_ms = rest.until_ms.min(context.enforce_client_limits(hub.clock.wall_ms()));
+            rest.until_ms = rest.until_ms.min(context.enforce_client_limits(count, hub.clock.wall_ms()));
             context.end_remaining_subscriptions().await;
         }
         balancer.balance(&context);

@@ -114,6 +114,15 @@ fn a_connection_must_authenticate_in_time_and_guesses_slowly() {
 }
 
 #[test]
+fn a_stranger_times_out_also_after_many_closed_connections() {
+    let server = Server::start(&["--threads", "1", "--requirepass", "secret", "--auth-timeout", "1"]);
+    for _ in 0..500 {
+        server.connect().check("QUIT", "OK");
+    }
+    assert!(server.connect().is_closed_by_server());
+}
+
+#[test]
 fn guesses_that_must_wait_stay_in_the_socket() {
     let server = Server::start(&["--threads", "1", "--requirepass", "secret", "--auth-timeout", "0"]);
     let mut observer = server.connect();
