@@ -3,6 +3,7 @@
 //!
 //! A worker counts at most `CODES_MAX` codes separately; others count as `ERRORSTATS_OVERFLOW`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use crate::base::lock::Mutex;
@@ -20,6 +21,7 @@ pub struct ErrorCounts {
 impl ErrorCounts {
     /// Counts error replies with this code.
     pub(super) fn add(&self, code: &str, replies: u64) {
+        let code = &*printable(code);
         let mut counts = self.counts.lock();
         if let Some(count) = counts.get_mut(code) {
             *count += replies;
@@ -44,4 +46,11 @@ impl ErrorCounts {
     pub fn reset(&self) {
         self.counts.lock().clear();
     }
+}
+
+/// The code with `_` for all but letters, digits and `-`. Scripts choose their codes, which reach terminals and the parsers of
+/// INFO.
+fn printable(code: &str) -> Cow<'_, str> {
+    let is_foreign = |c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '_';
+    if code.contains(is_foreign) { code.replace(is_foreign, "_").into() } else { code.into() }
 }

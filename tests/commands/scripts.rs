@@ -313,7 +313,7 @@ fn scripts_cannot_add_lines_to_info_or_the_log() {
     let mut client = server.connect();
     client.check("CONFIG RESETSTAT", "OK");
     let long = format!("{} x", "L".repeat(31));
-    for line in ["A\nrole:slave b", "LOCK:HELD#1 by x", "NOSPACE", &long] {
+    for line in ["A\nrole:slave b", "LOCK:HELD#1 by x", "NOSPACE", "\x1b]52;c;\u{9b}-\x07 x", &long] {
         eval(&mut client, "return {err = ARGV[1]}", &[], &[line]);
         eval(&mut client, "error({err = ARGV[1]})", &[], &[line]);
     }
@@ -326,6 +326,7 @@ fn scripts_cannot_add_lines_to_info_or_the_log() {
         "errorstat_LOCK_HELD_1:count=2",
         // The position behind an error that a script raises ends the code.
         "errorstat_NOSPACE:count=1",
+        "errorstat___52_c__-_:count=2",
     ];
     assert_eq!(lines, expected);
     eval(&mut client, "redis.log(redis.LOG_WARNING, 'one\\nERROR two')", &[], &[]);

@@ -265,8 +265,6 @@ pub(super) fn commandstats(text: &mut InfoText, context: &mut InfoContext<'_, '_
 
 pub(super) fn errorstats(text: &mut InfoText, context: &mut InfoContext<'_, '_>) {
     for (code, count) in ErrorCounts::sum(context.cx.hub.stats.threads().map(|stats| &stats.errors)) {
-        // Scripts choose their codes, and clients split the lines at these characters.
-        let code = code.replace(['#', ':', '\r', '\n'], "_");
         text.field(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
