@@ -59,3 +59,32 @@ fn frequent_commands_do_not_allocate() {
         assert_eq!(allocated.get() - before, 0, "bytes allocated by {RUNS} times {request:?}");
     }
 }
+
+/// A copy of all libraries, or a list of them, would show in the bytes.
+#[test]
+fn changes_of_a_library_do_not_cost_more_beside_many_others() {
+    let mut server = EmbeddedServer::new(Config::default());
+    let allocated = tikv_jemalloc_ctl::thread::allocatedp::read().expect("jemalloc counts for each thread");
+    let mut round = |number: usize| {
+        let function = format!("f{number}");
+        let source = format!("#!lua name=l{number}\nredis.register_function('{function}', function() end)");
+        let requests: [&[&str]; 6] = [
+            &["FUNCTION", "LOAD", &source],
+            &["FUNCTION", "DELETE", &format!("l{number}")],
+            &["FUNCTION", "LOAD", &source],
+            &["FUNCTION", "LOAD", "REPLACE", &source],
+            &["FCALL", &function, "0"],
+            &["FCALL", "f0", "0"],
+        ];
+        let before = allocated.get();
+        for request in requests {
+            assert!(!server.run(&OwnedArgs::from_slices(request)), "{request:?} failed");
+        }
+        allocated.get() - before
+    };
+    let bytes: Vec<u64> = (0..500).map(&mut round).collect();
+    // The least of some rounds leaves out those in which a table grows.
+    let early = bytes[..20].iter().min().expect("rounds");
+    let late = bytes[480..].iter().min().expect("rounds");
+    assert!(*late < 2 * early, "{early} bytes at first, and {late} bytes at last");
+}

@@ -1,12 +1,12 @@
 //! Function libraries of this node: FUNCTION LOAD adds them, and FCALL finds functions by name.
 //!
 //! Only the source code is shared. Each thread loads a library into its own interpreter when it first needs it. A
-//! library's unique id shows whether the loaded one is current. Changes replace the whole set, so readers see the
-//! state before or after a change.
+//! library's unique id shows whether the loaded one is current. Readers see the set before or after a change. A change
+//! copies the set only while a reader holds it, so readers do not keep it.
 //!
-//! All libraries take at most [`LIBRARIES_MAX_BYTES`]. The lock is a leaf, held while the set is copied.
+//! All libraries take at most [`LIBRARIES_MAX_BYTES`]. The lock is a leaf, held while the set changes.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -72,10 +72,9 @@ pub enum RestorePolicy {
     Replace,
 }
 
-/// An immutable set of all libraries.
+/// The set of all libraries.
 #[derive(Clone, Debug, Default)]
 pub struct LibrarySet {
-    version: u64,
     by_name: BTreeMap<String, Arc<Library>>,
     /// Library and index in it, by the function's name in lower case.
     functions: HashMap<String, (Arc<Library>, usize), RandomState>,
@@ -83,11 +82,6 @@ pub struct LibrarySet {
 }
 
 impl LibrarySet {
-    /// Number of changes up to this set.
-    pub fn version(&self) -> u64 {
-        self.version
-    }
-
     /// The library with the function of this name, ignoring case, and the function's index in it.
     pub fn find(&self, name: &[u8]) -> Option<(&Arc<Library>, usize)> {
         let name = std::str::from_utf8(name).ok()?;
@@ -133,48 +127,57 @@ impl LibrarySet {
         self.by_name.get(name)
     }
 
-    /// This set after the addition of libraries.
+    /// Checks whether libraries can be added. The time depends only on these, and on those that they replace.
     ///
     /// # Errors
     /// See [`LibraryError`].
-    pub fn with(&self, libraries: &[Arc<Library>], policy: RestorePolicy) -> Result<Self, LibraryError> {
-        let mut changed = match policy {
-            RestorePolicy::Flush => Self { version: self.version, ..Self::default() },
-            RestorePolicy::Append | RestorePolicy::Replace => self.clone(),
-        };
-        for library in libraries {
-            if changed.contains(&library.name) && policy != RestorePolicy::Replace {
-                return Err(LibraryError::Library(library.name.clone()));
+    pub fn check(&self, libraries: &[Arc<Library>], policy: RestorePolicy) -> Result<(), LibraryError> {
+        let empty = Self::default();
+        let kept = if policy == RestorePolicy::Flush { &empty } else { self };
+        let mut bytes = kept.bytes;
+        let mut replaced = HashSet::new();
+        for old in libraries.iter().filter_map(|library| kept.get(&library.name)) {
+            if policy == RestorePolicy::Append {
+                return Err(LibraryError::Library(old.name.clone()));
             }
-            changed.remove(&library.name);
+            if replaced.insert(old.id) {
+                bytes -= old.bytes();
+            }
         }
+        let mut names = HashSet::new();
         for library in libraries {
-            changed.insert(Arc::clone(library))?;
+            bytes += library.bytes();
+            if bytes > LIBRARIES_MAX_BYTES {
+                return Err(LibraryError::TooLarge);
+            }
+            for function in &library.functions {
+                let name = function.name.to_ascii_lowercase();
+                let is_taken =
+                    kept.functions.get(&name).is_some_and(|(other, _)| !replaced.contains(&other.id));
+                if is_taken || !names.insert(name) {
+                    return Err(LibraryError::Function(function.name.clone()));
+                }
+            }
         }
-        Ok(changed)
+        Ok(())
     }
 
     fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
-        self.functions.retain(|_, (other, _)| other.id != library.id);
-        self.bytes = self.bytes.saturating_sub(library.bytes());
+        for function in &library.functions {
+            self.functions.remove(&function.name.to_ascii_lowercase());
+        }
+        self.bytes -= library.bytes();
         true
     }
 
-    fn insert(&mut self, library: Arc<Library>) -> Result<(), LibraryError> {
-        let bytes = self.bytes + library.bytes();
-        if bytes > LIBRARIES_MAX_BYTES {
-            return Err(LibraryError::TooLarge);
-        }
+    /// Adds a library that has passed [`Self::check`].
+    fn insert(&mut self, library: &Arc<Library>) {
         for (at, function) in library.functions.iter().enumerate() {
-            let name = function.name.to_ascii_lowercase();
-            if self.functions.insert(name, (Arc::clone(&library), at)).is_some() {
-                return Err(LibraryError::Function(function.name.clone()));
-            }
+            self.functions.insert(function.name.to_ascii_lowercase(), (Arc::clone(library), at));
         }
-        self.bytes = bytes;
-        self.by_name.insert(library.name.clone(), library);
-        Ok(())
+        self.bytes += library.bytes();
+        self.by_name.insert(library.name.clone(), Arc::clone(library));
     }
 }
 
@@ -209,6 +212,7 @@ pub struct FunctionLibraries {
     pub foreign_changes: ForeignChanges,
     current: Mutex<Arc<LibrarySet>>,
     version: AtomicU64,
+    removals: AtomicU64,
     last_library_id: AtomicU64,
     interpreter_bytes: AtomicI64,
 }
@@ -220,7 +224,13 @@ impl FunctionLibraries {
         self.version.load(Ordering::Relaxed)
     }
 
-    /// The current set of libraries.
+    /// Number of the changes that may have removed a library; one relaxed load. Other changes leave loaded libraries current.
+    #[inline]
+    pub fn removals(&self) -> u64 {
+        self.removals.load(Ordering::Relaxed)
+    }
+
+    /// The current set of libraries. Each change copies the set while the result exists.
     pub fn current(&self) -> Arc<LibrarySet> {
         Arc::clone(&self.current.lock())
     }
@@ -253,8 +263,20 @@ impl FunctionLibraries {
     /// See [`LibraryError`]; the libraries are unchanged.
     pub fn add(&self, libraries: &[Arc<Library>], policy: RestorePolicy) -> Result<(), LibraryError> {
         let mut current = self.current.lock();
-        let changed = current.with(libraries, policy)?;
-        self.publish(&mut current, changed);
+        current.check(libraries, policy)?;
+        let mut has_removed = policy == RestorePolicy::Flush;
+        if has_removed {
+            *current = Arc::default();
+        }
+        let set = Arc::make_mut(&mut current);
+        // A function may move from a replaced library to another one, so all removals come first.
+        for library in libraries {
+            has_removed |= set.remove(&library.name);
+        }
+        for library in libraries {
+            set.insert(library);
+        }
+        self.count_change(has_removed);
         Ok(())
     }
 
@@ -265,17 +287,16 @@ impl FunctionLibraries {
         if !current.contains(name) {
             return false;
         }
-        let mut changed = LibrarySet::clone(&current);
-        changed.remove(name);
-        self.publish(&mut current, changed);
+        Arc::make_mut(&mut current).remove(name);
+        self.count_change(true);
         true
     }
 
     /// Removes all libraries.
     pub fn flush(&self) {
         let mut current = self.current.lock();
-        let changed = LibrarySet { version: current.version, ..LibrarySet::default() };
-        self.publish(&mut current, changed);
+        *current = Arc::default();
+        self.count_change(true);
     }
 
     /// Records that the interpreters use `change_bytes` more memory, or less if it is negative.
@@ -288,10 +309,10 @@ impl FunctionLibraries {
         self.interpreter_bytes.load(Ordering::Relaxed).max(0) as u64
     }
 
-    fn publish(&self, current: &mut Arc<LibrarySet>, mut changed: LibrarySet) {
-        changed.version += 1;
-        self.version.store(changed.version, Ordering::Relaxed);
-        *current = Arc::new(changed);
+    /// Call with the lock held, so that a thread that sees the new counts also gets the new set.
+    fn count_change(&self, has_removed: bool) {
+        self.version.fetch_add(1, Ordering::Relaxed);
+        self.removals.fetch_add(u64::from(has_removed), Ordering::Relaxed);
     }
 }
 
@@ -336,7 +357,7 @@ mod tests {
         assert!(now.find(b"g").is_none());
         assert!(!all.delete(b"two") && all.delete(b"one"));
         let now = all.current();
-        assert_eq!((now.len(), now.functions(), now.bytes(), now.version()), (0, 0, 0, all.version()));
+        assert_eq!((now.len(), now.functions(), now.bytes(), all.version(), all.removals()), (0, 0, 0, 3, 2));
     }
 
     #[test]

@@ -190,8 +190,8 @@ impl ChangeStream<'_> {
             if hub.cluster.router.served() != self.slots {
                 return Err(io::Error::other("the slots of this node have changed"));
             }
-            let libraries = hub.scripting.functions.current();
-            if std::mem::replace(&mut self.functions, libraries.version()) != self.functions {
+            if std::mem::replace(&mut self.functions, hub.scripting.functions.version()) != self.functions {
+                let libraries = hub.scripting.functions.current();
                 let payload = function_dump::write(libraries.iter().map(|library| &*library.source));
                 push_command(&mut self.commands, &[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]);
             }

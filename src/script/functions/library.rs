@@ -4,7 +4,8 @@
 //! functions see all globals when they run later. The engine therefore replaces the globals during loading
 //! and always restores them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
+use std::collections::HashSet;
 use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, Table, Value, Variadic};
@@ -46,10 +47,18 @@ pub struct RegisteredFunction {
 /// The registered functions of all libraries.
 struct RegisteredFunctions {
     functions: RefCell<CodeTable>,
-    /// Functions that the loading library has registered so far; `None` if no library is loading.
-    loading: RefCell<Option<Vec<RegisteredFunction>>>,
-    /// Bytes of the names and descriptions in `loading`.
-    text_bytes: Cell<usize>,
+    /// `None` if no library is loading.
+    loading: RefCell<Option<LoadingLibrary>>,
+}
+
+/// The functions that a loading library has registered so far.
+#[derive(Default)]
+struct LoadingLibrary {
+    functions: Vec<RegisteredFunction>,
+    /// Their names in lower case, because names are case-insensitive.
+    names: HashSet<String>,
+    /// Bytes of their names and descriptions.
+    text_bytes: usize,
 }
 
 /// An interpreter for functions, with its loaded libraries.
@@ -99,10 +108,9 @@ impl FunctionInterpreter {
         let compiled = self.engine.compile_named(code, SOURCE);
         let compiled =
             compiled.map_err(|error| LibraryError(format!("Error compiling function: {error}")))?;
-        self.registry.loading.replace(Some(Vec::new()));
-        self.registry.text_bytes.set(0);
+        self.registry.loading.replace(Some(LoadingLibrary::default()));
         let outcome = self.engine.run_with_globals(&self.load_globals, host, &compiled);
-        let registered = self.registry.loading.take().unwrap_or_default();
+        let registered = self.registry.loading.take().unwrap_or_default().functions;
         if let Err(failure) = outcome {
             self.unregister(registered.iter().map(|function| function.number));
             let line = String::from_utf8_lossy(&failure.line);
@@ -134,8 +142,7 @@ type Apis = [(&'static str, Table); 2];
 /// Creates the function registry and the reduced tables. `full` is the table `redis` of running functions.
 fn prepare(lua: &Lua, full: &Table) -> Result<(Rc<RegisteredFunctions>, Apis), Error> {
     let functions = RefCell::new(CodeTable::new(lua)?);
-    let registry =
-        Rc::new(RegisteredFunctions { functions, loading: RefCell::new(None), text_bytes: Cell::new(0) });
+    let registry = Rc::new(RegisteredFunctions { functions, loading: RefCell::new(None) });
     let api = |name: &'static str| {
         let api = lua.create_table()?;
         for shared in LOAD_TIME_API {
@@ -161,7 +168,7 @@ struct RegisterCall<'a> {
 impl RegisterCall<'_> {
     fn register(&self, registry: &RegisteredFunctions, args: &[Value]) -> Result<(), Error> {
         let mut loading = registry.loading.borrow_mut();
-        let Some(registered) = loading.as_mut() else {
+        let Some(library) = loading.as_mut() else {
             return Err(self.refuse("@ can only be called on FUNCTION LOAD command"));
         };
         let FunctionDraft { name, description, flags, function } = match args {
@@ -175,19 +182,19 @@ impl RegisterCall<'_> {
             _ => return Err(self.refuse("wrong number of arguments to @")),
         };
         let name = header::checked_name(&name).map_err(RaisedError::err)?;
-        // Function names are case-insensitive.
-        if registered.iter().any(|other| other.name.eq_ignore_ascii_case(&name)) {
+        if library.names.contains(&name.to_ascii_lowercase()) {
             return Err(RaisedError::err("Function already exists in the library"));
         }
-        if registered.len() >= FUNCTIONS_MAX {
+        if library.functions.len() >= FUNCTIONS_MAX {
             return Err(RaisedError::err("Library exceeds the limit of 100000 functions"));
         }
-        registry.text_bytes.update(|bytes| bytes + name.len() + description.as_ref().map_or(0, Vec::len));
-        if registry.text_bytes.get() > TEXTS_MAX_BYTES {
+        library.text_bytes += name.len() + description.as_ref().map_or(0, Vec::len);
+        if library.text_bytes > TEXTS_MAX_BYTES {
             return Err(RaisedError::err("Library exceeds the limit of 4 MB for names and descriptions"));
         }
         let number = registry.functions.borrow_mut().add(CompiledCode::from_function(function))?;
-        registered.push(RegisteredFunction { number, name, description, flags });
+        library.names.insert(name.to_ascii_lowercase());
+        library.functions.push(RegisteredFunction { number, name, description, flags });
         Ok(())
     }
 

@@ -1,20 +1,18 @@
 //! FUNCTION DUMP and FUNCTION RESTORE. The payload format is Redis's, so libraries can move between Redis and
 //! Larder.
 //!
-//! RESTORE loads every library of the payload before it registers any: it restores all or none.
+//! RESTORE runs every library of the payload before it registers any: it restores all or none.
 
 use std::collections::HashSet;
 
 use crate::command::core::context::Cx;
-use crate::command::scripting::function::interpreter_cache::FunctionCache;
-use crate::command::scripting::function::manage::{conflict_error, library, with_cache};
+use crate::command::scripting::function::manage::{conflict_error, with_cache};
 use crate::command::scripting::function::shared;
 use crate::hub::scripting::functions::{Library, LibraryError, RestorePolicy};
 use crate::rdb::expansion;
 use crate::rdb::function_dump::{self, InvalidFunctionDump};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
-use crate::script::functions::library::RegisteredFunction;
 
 /// FUNCTION DUMP. Never fails.
 pub fn dump(cx: &mut Cx<'_>, _: Args<'_>) -> Result<(), Error> {
@@ -43,23 +41,12 @@ pub fn restore(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
-    with_cache(cx, |cx, cache| {
-        let mut loaded = Vec::new();
-        let outcome = load_all(cx, cache, &sources, &mut loaded).and_then(|new| {
-            cx.hub
-                .scripting
-                .functions
-                .restore(new, policy)
-                .map_err(|conflict| conflict_error(conflict, false))
-        });
-        for (number, registered) in &loaded {
-            match outcome {
-                Ok(()) => cache.commit_loaded(*number, registered),
-                Err(_) => cache.discard_loaded(registered),
-            }
-        }
-        outcome
-    })?;
+    let libraries = describe_all(cx, &sources)?;
+    cx.hub
+        .scripting
+        .functions
+        .restore(libraries, policy)
+        .map_err(|conflict| conflict_error(conflict, false))?;
     cx.reply.ok();
     Ok(())
 }
@@ -85,21 +72,13 @@ fn refusal_error(error: InvalidFunctionDump) -> Error {
     })
 }
 
-/// Loads libraries whose names, and whose functions' names, must be unique. `loaded` collects the registered
-/// functions by library ID, also on failure, so that the caller can unload them.
-pub(super) fn load_all(
-    cx: &mut Cx<'_>,
-    cache: &mut FunctionCache,
-    sources: &[Vec<u8>],
-    loaded: &mut Vec<(u64, Vec<RegisteredFunction>)>,
-) -> Result<Vec<Library>, Error> {
+/// Runs libraries to learn their functions. Their names, and those of their functions, must be unique.
+pub(super) fn describe_all(cx: &mut Cx<'_>, sources: &[Vec<u8>]) -> Result<Vec<Library>, Error> {
     let mut all = Vec::with_capacity(sources.len());
     let mut names = HashSet::new();
     let mut functions = HashSet::new();
     for source in sources {
-        let (name, registered) = cache.load(cx, source)?;
-        let new = library(cx, name, source, &registered);
-        loaded.push((new.id, registered));
+        let new = with_cache(cx, |cx, cache| cache.describe(cx, source))?;
         if !names.insert(new.name.clone()) {
             return Err(conflict_error(LibraryError::Library(new.name), true));
         }

@@ -2,7 +2,7 @@
 //!
 //! The interpreter is created when the worker first needs a library. A library is loaded on the first call of
 //! one of its functions, and unloaded when a later look-up finds it deleted. A tainted interpreter is
-//! replaced, and its libraries are loaded again on demand.
+//! replaced, and its libraries are loaded again on demand. FUNCTION LOAD runs a library only to learn its functions.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use crate::command::core::context::Cx;
 use crate::command::scripting::host::log_line;
 use crate::command::scripting::interpreter_cache::{ReportedMemory, failure_to_error};
 use crate::hub::Hub;
-use crate::hub::scripting::functions::{Function, Library, LibrarySet};
+use crate::hub::scripting::functions::{Function, Library};
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::reply::{Proto, Reply};
@@ -42,16 +42,21 @@ impl LoadedFunction {
 /// The error for an unknown function.
 pub const NOT_FOUND: Error = Error::Fixed("ERR Function not found");
 
-/// Numbers of a library's functions, in order of registration.
-type FunctionNumbers = Vec<i64>;
+/// A library in the interpreter.
+struct LoadedLibrary {
+    name: String,
+    /// Numbers of its functions, in order of registration.
+    numbers: Vec<i64>,
+}
 
 /// A worker's interpreter for functions and its loaded libraries.
 #[derive(Default)]
 pub struct FunctionCache {
     interpreter: Option<FunctionInterpreter>,
-    libraries: Arc<LibrarySet>,
+    /// The node's count of removals at the last look-up.
+    removals: u64,
     /// Loaded libraries by library ID.
-    loaded: HashMap<u64, FunctionNumbers, RandomState>,
+    loaded: HashMap<u64, LoadedLibrary, RandomState>,
     /// The functions that were called, by name. A call so changes no reference count that the workers share.
     called: HashMap<Vec<u8>, Rc<LoadedFunction>, RandomState>,
     reported_memory: ReportedMemory,
@@ -65,10 +70,8 @@ impl FunctionCache {
     /// # Errors
     /// The function is unknown, or its library fails to load.
     pub fn find(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<Rc<LoadedFunction>, Error> {
-        self.refresh_libraries(cx);
-        if self.interpreter.as_mut().is_some_and(|old| old.engine().is_tainted()) {
-            self.clear();
-        }
+        self.clear_if_tainted();
+        self.unload_removed(cx.hub);
         if let Some(function) = self.called.get(name) {
             return Ok(Rc::clone(function));
         }
@@ -78,15 +81,14 @@ impl FunctionCache {
     }
 
     fn find_in_libraries(&mut self, cx: &mut Cx<'_>, name: &[u8]) -> Result<LoadedFunction, Error> {
-        let (library, at) = self.libraries.find(name).ok_or(NOT_FOUND)?;
-        let library = Arc::clone(library);
-        // First of all, since a new interpreter clears `loaded`.
-        self.interpreter(cx)?;
+        let found =
+            cx.hub.scripting.functions.current().find(name).map(|(library, at)| (Arc::clone(library), at));
+        let (library, at) = found.ok_or(NOT_FOUND)?;
         if !self.loaded.contains_key(&library.id) {
             let registered = self.load(cx, &library.source)?.1;
             let is_same =
                 registered.iter().map(|one| &one.name).eq(library.functions.iter().map(|one| &one.name));
-            let numbers = registered.iter().map(|function| function.number).collect();
+            let numbers = registered.iter().map(|function| function.number);
             if !is_same {
                 // A library must register the same functions on every worker.
                 self.unload(numbers);
@@ -95,43 +97,49 @@ impl FunctionCache {
                     library.name
                 )));
             }
-            self.loaded.insert(library.id, numbers);
+            self.loaded
+                .insert(library.id, LoadedLibrary { name: library.name.clone(), numbers: numbers.collect() });
         }
-        let number = self.loaded.get(&library.id).and_then(|numbers| numbers.get(at).copied());
+        let number = self.loaded.get(&library.id).and_then(|loaded| loaded.numbers.get(at).copied());
         Ok(LoadedFunction { library, index: at, number: number.ok_or(NOT_FOUND)? })
     }
 
     /// Unloads libraries that the node no longer has.
-    fn refresh_libraries(&mut self, cx: &Cx<'_>) {
-        if self.libraries.version() == cx.hub.scripting.functions.version() {
+    fn unload_removed(&mut self, hub: &Hub) {
+        let removals = hub.scripting.functions.removals();
+        if self.removals == removals {
             return;
         }
-        self.libraries = cx.hub.scripting.functions.current();
+        self.removals = removals;
         self.called.clear();
-        let current: Vec<u64> = self.libraries.iter().map(|library| library.id).collect();
-        let deleted: Vec<u64> =
-            self.loaded.keys().filter(|number| !current.contains(number)).copied().collect();
-        for number in deleted {
-            let numbers = self.loaded.remove(&number).unwrap_or_default();
-            self.unload(numbers);
-        }
+        let current = hub.scripting.functions.current();
+        let removed: Vec<i64> = self
+            .loaded
+            .extract_if(|id, loaded| current.get(&loaded.name).is_none_or(|library| library.id != *id))
+            .flat_map(|(_, loaded)| loaded.numbers)
+            .collect();
+        self.unload(removed.into_iter());
     }
 
-    fn unload(&mut self, numbers: FunctionNumbers) {
+    fn unload(&mut self, numbers: impl Iterator<Item = i64>) {
         if let Some(interpreter) = &mut self.interpreter {
-            interpreter.unregister(numbers.into_iter());
+            interpreter.unregister(numbers);
         }
     }
 
-    /// The interpreter, created if there is none or it is tainted.
+    /// Drops a tainted interpreter. Call only where no number of a function is in use: the next one gives them to others.
+    fn clear_if_tainted(&mut self) {
+        if self.interpreter.as_mut().is_some_and(|old| old.engine().is_tainted()) {
+            self.clear();
+        }
+    }
+
+    /// The interpreter, created if there is none.
     ///
     /// # Errors
     /// Out of memory.
     pub fn interpreter(&mut self, cx: &mut Cx<'_>) -> Result<&mut FunctionInterpreter, Error> {
         let limit_bytes = cx.worker.config().lua_memory_limit as usize;
-        if self.interpreter.as_mut().is_some_and(|old| old.engine().is_tainted()) {
-            self.clear();
-        }
         if self.interpreter.is_none() {
             let version = cx.worker.config().redis_version;
             self.interpreter =
@@ -142,16 +150,28 @@ impl FunctionCache {
         Ok(interpreter)
     }
 
-    /// Loads a library, which the node need not know yet. Returns its name and the functions that it
-    /// registered.
+    /// Runs a new library to learn its functions. It does not stay loaded.
     ///
     /// # Errors
     /// The header is invalid, or the code fails to compile or run.
-    pub fn load(
-        &mut self,
-        cx: &mut Cx<'_>,
-        source: &[u8],
-    ) -> Result<(String, Vec<RegisteredFunction>), Error> {
+    pub fn describe(&mut self, cx: &mut Cx<'_>, source: &[u8]) -> Result<Library, Error> {
+        self.clear_if_tainted();
+        let (name, registered) = self.load(cx, source)?;
+        self.unload(registered.iter().map(|function| function.number));
+        let functions = registered
+            .into_iter()
+            .map(|RegisteredFunction { name, description, flags, .. }| Function { name, description, flags })
+            .collect();
+        Ok(Library {
+            id: cx.hub.scripting.functions.next_library_id(),
+            name,
+            source: source.into(),
+            functions,
+        })
+    }
+
+    /// Loads a library. Returns its name and the functions that it registered.
+    fn load(&mut self, cx: &mut Cx<'_>, source: &[u8]) -> Result<(String, Vec<RegisteredFunction>), Error> {
         let library = header::parse(source).map_err(Error::err)?;
         if !library.engine.eq_ignore_ascii_case("lua") {
             return Err(Error::err(format_args!("Engine '{}' not found", library.engine)));
@@ -161,16 +181,6 @@ impl FunctionCache {
         let mut host = LoadHost { clock, deadline_ns };
         let registered = self.interpreter(cx)?.load(&mut host, library.code).map_err(Error::err)?;
         Ok((library.name, registered))
-    }
-
-    /// Keeps a loaded library whose registration with the node succeeded, under its library ID.
-    pub fn commit_loaded(&mut self, number: u64, registered: &[RegisteredFunction]) {
-        self.loaded.insert(number, registered.iter().map(|function| function.number).collect());
-    }
-
-    /// Unloads a library whose registration with the node failed.
-    pub fn discard_loaded(&mut self, registered: &[RegisteredFunction]) {
-        self.unload(registered.iter().map(|function| function.number).collect());
     }
 
     /// Reports the interpreter's memory to the hub. Call after every run.

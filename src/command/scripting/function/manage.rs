@@ -9,13 +9,12 @@ use crate::command::core::spec::{CommandGroup, Handler, Spec, SpecBuilder, categ
 use crate::command::scripting::function::interpreter_cache::FunctionCache;
 use crate::command::scripting::function::{dump, list, shared};
 use crate::hub::Hub;
-use crate::hub::scripting::functions::{Function, Library, LibraryError, RestorePolicy};
+use crate::hub::scripting::functions::{LibraryError, RestorePolicy};
 use crate::hub::scripting::running::ScriptKind;
 use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 use crate::script::functions::header;
-use crate::script::functions::library::RegisteredFunction;
 
 /// FUNCTION and its subcommands.
 pub const COMMANDS: &[Spec] = &[Spec::container("function", SUBCOMMANDS)
@@ -116,17 +115,6 @@ const fn row(name: &'static str, handler: Handler, arity: i32, flags: Flags) -> 
         .since("7.0.0")
 }
 
-/// Builds the shared description of a library from the functions that it registered on this worker.
-pub fn library(cx: &Cx<'_>, name: String, source: &[u8], registered: &[RegisteredFunction]) -> Library {
-    let function = |registered: &RegisteredFunction| Function {
-        name: registered.name.clone(),
-        description: registered.description.clone(),
-        flags: registered.flags,
-    };
-    let functions = registered.iter().map(function).collect();
-    Library { id: cx.hub.scripting.functions.next_library_id(), name, source: source.into(), functions }
-}
-
 /// The error for a library that was refused. FUNCTION LOAD quotes the library's name; FUNCTION RESTORE does
 /// not.
 pub fn conflict_error(conflict: LibraryError, quotes: bool) -> Error {
@@ -176,20 +164,9 @@ fn load(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     {
         return Err(conflict_error(LibraryError::Library(name.name), true));
     }
-    let name = with_cache(cx, |cx, cache| {
-        let (name, registered) = cache.load(cx, source)?;
-        let library = library(cx, name.clone(), source, &registered);
-        let library_id = library.id;
-        match cx.hub.scripting.functions.load(library, replaces) {
-            Ok(()) => cache.commit_loaded(library_id, &registered),
-            Err(conflict) => {
-                cache.discard_loaded(&registered);
-                return Err(conflict_error(conflict, true));
-            }
-        }
-        Ok(name)
-    })?;
-    cx.reply.bulk(name.as_bytes());
+    let library = with_cache(cx, |cx, cache| cache.describe(cx, source))?;
+    cx.hub.scripting.functions.load(library, replaces).map_err(|conflict| conflict_error(conflict, true))?;
+    cx.reply.bulk(name.name.as_bytes());
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 //! All but the first node then find the work done. So the first such command on the client port succeeds if another
 //! node has made exactly this change. Gateways get each command once, and make no exception.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -13,8 +14,8 @@ use tracing::error;
 use crate::cluster::slot_table::settings::AgreedSettings;
 use crate::command::agreed::{self, Entries, LIBRARIES};
 use crate::command::core::context::Cx;
-use crate::command::scripting::function::dump::load_all;
-use crate::command::scripting::function::manage::{LIBRARY_NOT_FOUND, conflict_error, with_cache};
+use crate::command::scripting::function::dump::describe_all;
+use crate::command::scripting::function::manage::{LIBRARY_NOT_FOUND, conflict_error};
 use crate::hub::Hub;
 use crate::hub::scripting::functions::{Function, Library, LibraryError, RestorePolicy};
 use crate::resp::error::Error;
@@ -59,7 +60,7 @@ pub fn install(hub: &Hub, agreed: &AgreedSettings) {
 /// A library fails to load or is in conflict with another, or the cluster cannot change.
 pub fn add(cx: &mut Cx<'_>, sources: &[Vec<u8>], policy: RestorePolicy, quotes: bool) -> Result<bool, Error> {
     let plan = |cx: &mut Cx<'_>| {
-        let libraries = describe(cx, sources)?;
+        let libraries: Vec<_> = describe_all(cx, sources)?.into_iter().map(Arc::new).collect();
         plan_addition(cx, &libraries, policy).map_err(|conflict| conflict_error(conflict, quotes))
     };
     if agreed::change(cx, LIBRARIES, plan)?.is_none() {
@@ -99,18 +100,6 @@ fn may_repeat(cx: &Cx<'_>, name: &str) -> bool {
     !cx.session.via_gateway() && cx.hub.scripting.functions.foreign_changes.contains(name)
 }
 
-/// Runs the libraries to learn their functions. They do not stay loaded, because [`install`] gives them their ids.
-fn describe(cx: &mut Cx<'_>, sources: &[Vec<u8>]) -> Result<Vec<Arc<Library>>, Error> {
-    with_cache(cx, |cx, cache| {
-        let mut loaded = Vec::new();
-        let libraries = load_all(cx, cache, sources, &mut loaded);
-        for (_, registered) in &loaded {
-            cache.discard_loaded(registered);
-        }
-        Ok(libraries?.into_iter().map(Arc::new).collect())
-    })
-}
-
 fn plan_addition(
     cx: &Cx<'_>,
     libraries: &[Arc<Library>],
@@ -123,13 +112,14 @@ fn plan_addition(
     };
     let mut new = libraries.to_vec();
     new.retain(|library| policy != RestorePolicy::Append || !is_repeated(library));
-    let changed = current.with(&new, policy)?;
+    current.check(&new, policy)?;
     let mut entries: Entries =
         new.iter().map(|library| (library.name.clone(), Some(encode(library)))).collect();
     if policy == RestorePolicy::Flush {
         let view = cx.hub.cluster.router.view();
         let names = view.table.settings_of(LIBRARIES).entries.keys();
-        entries.extend(names.filter(|name| !changed.contains(name)).map(|name| (name.clone(), None)));
+        let kept: HashSet<&String> = new.iter().map(|library| &library.name).collect();
+        entries.extend(names.filter(|name| !kept.contains(name)).map(|name| (name.clone(), None)));
     }
     Ok(entries)
 }
