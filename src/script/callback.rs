@@ -10,7 +10,9 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{Error, FromLuaMulti, Function, IntoLuaMulti, Lua};
+use mlua::{Error, FromLuaMulti, Function, IntoLuaMulti, Lua, MultiValue};
+
+use crate::script::c_api::{self, ExcessArguments};
 
 /// Stack levels from which a call counts as near the nesting limit, which is 200 calls through C.
 const DEEP_LEVELS: usize = 100;
@@ -27,7 +29,7 @@ pub struct Collector {
     overlooked_max_bytes: Cell<usize>,
 }
 
-/// Creates a Lua function that calls `body`.
+/// Creates a Lua function that calls `body`. It takes up to 7,950 arguments.
 ///
 /// # Errors
 /// Out of memory.
@@ -35,8 +37,28 @@ pub fn create<A: FromLuaMulti, R: IntoLuaMulti>(
     lua: &Lua,
     body: impl Fn(&Lua, A) -> Result<R, Error> + 'static,
 ) -> Result<Function, Error> {
+    create_guarded(lua, ExcessArguments::Refuse, body)
+}
+
+/// Creates a Lua function whose arguments are a command of any length. `body` must pass them to
+/// [`stage`](crate::script::convert::call_arguments::stage).
+///
+/// # Errors
+/// Out of memory.
+pub fn create_for_command<R: IntoLuaMulti>(
+    lua: &Lua,
+    body: impl Fn(&Lua, MultiValue) -> Result<R, Error> + 'static,
+) -> Result<Function, Error> {
+    create_guarded(lua, ExcessArguments::List, body)
+}
+
+fn create_guarded<A: FromLuaMulti, R: IntoLuaMulti>(
+    lua: &Lua,
+    excess: ExcessArguments,
+    body: impl Fn(&Lua, A) -> Result<R, Error> + 'static,
+) -> Result<Function, Error> {
     let collector = Collector::of(lua);
-    lua.create_function(move |lua, args: A| {
+    let callback = lua.create_function(move |lua, args: A| {
         let used_bytes = collector.stop_if_deep(lua);
         // After an error the collector stays stopped, because mlua allocates a traceback. The function that catches the
         // error restarts it.
@@ -46,7 +68,8 @@ pub fn create<A: FromLuaMulti, R: IntoLuaMulti>(
         }
         collector.catch_up(lua);
         Ok(results)
-    })
+    })?;
+    c_api::guard(lua, &callback, excess)
 }
 
 impl Collector {

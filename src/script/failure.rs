@@ -18,8 +18,8 @@ pub enum RaisedError {
         /// A command has returned it.
         from_command: bool,
     },
-    /// Ends the script; scripts cannot catch it.
-    Stop(Cow<'static, str>),
+    /// Ends the script; scripts cannot catch it. The bridge keeps the reason.
+    Stop,
 }
 
 impl fmt::Display for RaisedError {
@@ -28,7 +28,7 @@ impl fmt::Display for RaisedError {
             Self::Text(text) | Self::Reply { line: text, .. } => {
                 formatter.write_str(&String::from_utf8_lossy(text))
             }
-            Self::Stop(error) => formatter.write_str(error),
+            Self::Stop => formatter.write_str("the script was stopped"),
         }
     }
 }

@@ -29,13 +29,15 @@ pub trait Host {
     /// The script must end; `reply` is then unused.
     fn call(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), ScriptAbort>;
 
-    /// Checks whether the script must end. Called every
-    /// [`HOOK_INSTRUCTIONS`](crate::script::engine::HOOK_INSTRUCTIONS) instructions, and by long-running
+    /// Checks whether the script must end. The hook calls it at its [`pace`](crate::script::pace), and so do long-running
     /// library functions.
     ///
     /// # Errors
     /// The script must end.
     fn checkpoint(&mut self) -> Result<(), ScriptAbort>;
+
+    /// The monotonic time. The hook reads it every few instructions.
+    fn now_ns(&self) -> u64;
 
     /// Logs a line for `redis.log`.
     fn log(&mut self, level: ScriptLogLevel, message: &[u8]);

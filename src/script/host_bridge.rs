@@ -6,10 +6,11 @@
 //! and no new functions for each run, which would cost as much as a whole command.
 
 use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use mlua::state::{GcIncParams, GcMode};
-use mlua::{Error, HookTriggers, Lua, Value, VmState};
+use mlua::{Error, Lua, Value};
 use scoped_tls_hkt::scoped_thread_local;
 
 use crate::resp::args::{Args, Range32};
@@ -19,6 +20,7 @@ use crate::script::engine::SMALL_HEAP_BYTES;
 use crate::script::failure::{self, CaughtError, RaisedError};
 use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
 use crate::script::lib::drand48::Drand48;
+use crate::script::pace;
 
 /// Largest capacity of a buffer that is kept for the next run, in bytes.
 const KEPT_BUFFER_MAX_BYTES: usize = 64 << 10;
@@ -36,11 +38,31 @@ const HEAP_BYTES_PER_REPLY_BYTE: usize = 96;
 /// Largest error, with its traceback, that a script can catch. An error leaks if its finalizer runs at the nesting limit.
 const CAUGHT_ERROR_MAX_BYTES: usize = 64 << 10;
 const LONG_ERROR: &str = "ERR Script raised an error of more than 64 KB: use shorter names";
+const PANICKED: &str = "ERR Error running script, internal error";
 
 scoped_thread_local!(
     /// The host of this thread's current run.
     static mut HOST: for<'a> &'a mut (dyn Host + 'a)
 );
+
+/// The time of this thread's host; `None` outside of a run.
+#[inline]
+pub fn now_ns() -> Option<u64> {
+    HOST.is_set().then(|| HOST.with(|host| host.now_ns()))
+}
+
+/// The checkpoint of the hook: returns whether the script must end. It neither uses Lua's stack nor panics. The interpreter must
+/// have its bridge as application data.
+pub fn must_stop(lua: &Lua) -> bool {
+    let Some(bridge) = lua.app_data_ref::<Rc<HostBridge>>() else { return true };
+    match catch_unwind(AssertUnwindSafe(|| bridge.checkpoint(lua))) {
+        Ok(outcome) => outcome.is_err(),
+        Err(_) => {
+            bridge.abort(ScriptAbort { error: PANICKED.into() });
+            true
+        }
+    }
+}
 
 /// A command's arguments on their way to the host.
 #[derive(Debug, Default)]
@@ -87,6 +109,7 @@ pub struct HostBridge {
     pub collector: Rc<Collector>,
     /// The protocol that `redis.setresp` chose, for replies to the script and for its return value.
     pub proto: Cell<Proto>,
+    /// The reason for which the script must end.
     abort: RefCell<Option<ScriptAbort>>,
     /// Memory limit of the interpreter, libraries included.
     pub limit_bytes: Cell<usize>,
@@ -118,14 +141,14 @@ impl HostBridge {
     pub fn with_host_lent<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
         self.proto.set(Proto::Resp2);
         self.random.set(None);
-        self.abort.take();
         self.caught.take();
         self.is_open.set(true);
+        pace::start(host.now_ns());
         HOST.set(host, run)
     }
 
-    /// Ends a run and frees large buffers. Returns whether the host stopped the script.
-    pub fn close(&self) -> bool {
+    /// Ends a run and frees large buffers. Returns the reason if the script was stopped.
+    pub fn close(&self) -> Option<ScriptAbort> {
         self.is_open.set(false);
         let mut request = self.request.borrow_mut();
         if request.bytes.capacity() > KEPT_BUFFER_MAX_BYTES
@@ -137,7 +160,7 @@ impl HostBridge {
         if reply.capacity() > KEPT_BUFFER_MAX_BYTES {
             *reply = Vec::new();
         }
-        self.abort.borrow().is_some()
+        self.abort.take()
     }
 
     /// Whether a script is running.
@@ -150,11 +173,10 @@ impl HostBridge {
     /// # Errors
     /// No script is running, or the script must end.
     fn with_host<R>(
-        self: &Rc<Self>,
-        lua: &Lua,
+        &self,
         request: impl FnOnce(&mut dyn Host) -> Result<R, ScriptAbort>,
     ) -> Result<R, Error> {
-        self.check_aborted(lua)?;
+        self.check_aborted()?;
         // A host never runs scripts itself; if it did, they would find no host.
         if !self.is_open.replace(false) {
             return Err(RaisedError::err("redis.call/pcall can only be called inside a script invocation"));
@@ -162,9 +184,8 @@ impl HostBridge {
         let outcome = HOST.with(|host| request(host));
         self.is_open.set(true);
         outcome.map_err(|stop| {
-            let ended = self.abort_error(lua, &stop);
-            self.abort.borrow_mut().get_or_insert(stop);
-            ended
+            self.abort(stop);
+            RaisedError::Stop.into()
         })
     }
 
@@ -172,8 +193,8 @@ impl HostBridge {
     ///
     /// # Errors
     /// No script is running, or the script must end.
-    pub fn call(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
-        self.with_host(lua, |host| {
+    pub fn call(&self) -> Result<(), Error> {
+        self.with_host(|host| {
             let mut reply = self.reply.borrow_mut();
             reply.clear();
             host.call(self.request.borrow().args(), &mut reply)
@@ -185,16 +206,16 @@ impl HostBridge {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub fn may_call(self: &Rc<Self>, lua: &Lua) -> Result<Option<bool>, Error> {
-        self.with_host(lua, |host| Ok(host.may_call(self.request.borrow().args())))
+    pub fn may_call(&self) -> Result<Option<bool>, Error> {
+        self.with_host(|host| Ok(host.may_call(self.request.borrow().args())))
     }
 
     /// Logs a line through the host.
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub fn log(self: &Rc<Self>, lua: &Lua, level: ScriptLogLevel, line: &[u8]) -> Result<(), Error> {
-        self.with_host(lua, |host| {
+    pub fn log(&self, level: ScriptLogLevel, line: &[u8]) -> Result<(), Error> {
+        self.with_host(|host| {
             host.log(level, line);
             Ok(())
         })
@@ -204,8 +225,8 @@ impl HostBridge {
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub fn set_resp(self: &Rc<Self>, lua: &Lua, proto: Proto) -> Result<(), Error> {
-        self.with_host(lua, |host| {
+    pub fn set_resp(&self, proto: Proto) -> Result<(), Error> {
+        self.with_host(|host| {
             self.proto.set(proto);
             host.set_resp(proto);
             Ok(())
@@ -217,10 +238,10 @@ impl HostBridge {
     ///
     /// # Errors
     /// The script must end.
-    pub fn next_random(self: &Rc<Self>, lua: &Lua) -> Result<f64, Error> {
+    pub fn next_random(&self) -> Result<f64, Error> {
         let mut random = match self.random.get() {
             Some(random) => random,
-            None if self.is_open() => Drand48::new(self.with_host(lua, |host| Ok(host.entropy()))?),
+            None if self.is_open() => Drand48::new(self.with_host(|host| Ok(host.entropy()))?),
             None => Drand48::new(0),
         };
         let fraction = random.next_fraction();
@@ -272,58 +293,35 @@ impl HostBridge {
     ///
     /// # Errors
     /// The script must end.
-    pub fn checkpoint(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
+    pub fn checkpoint(&self, lua: &Lua) -> Result<(), Error> {
+        // After a panic the host stays closed until the run ends.
         if !self.is_open() {
-            return Ok(());
+            return self.check_aborted();
         }
         if self.has_long_gc_pause.get() && lua.used_memory() > SMALL_HEAP_BYTES * 2 {
             self.set_long_gc_pause(lua, false);
         }
-        self.with_host(lua, |host| host.checkpoint())
+        self.with_host(|host| host.checkpoint())
     }
 
-    /// Counts the memory that an error has outside of the heap. A very long error ends the script.
+    /// Counts the memory that a caught error has outside of the heap. A very long error ends the script.
     pub fn count_error(&self, error: &Value) {
         let Value::Error(error) = error else { return };
         let bytes = failure::size_of_error(error);
         if bytes <= CAUGHT_ERROR_MAX_BYTES {
             return self.collector.add_overlooked(bytes);
         }
-        self.abort.borrow_mut().get_or_insert(ScriptAbort { error: LONG_ERROR.into() });
+        self.abort(ScriptAbort { error: LONG_ERROR.into() });
         self.collector.add_overlooked(usize::MAX);
     }
 
-    /// Fails if the host has stopped the script.
-    ///
-    /// # Errors
-    /// The script must end. From then on every instruction fails, so a loop that catches errors ends, too.
-    fn check_aborted(self: &Rc<Self>, lua: &Lua) -> Result<(), Error> {
-        match &*self.abort.borrow() {
-            None => Ok(()),
-            Some(stop) => Err(self.abort_error(lua, stop)),
-        }
+    /// Ends the script. The first reason counts.
+    fn abort(&self, stop: ScriptAbort) {
+        self.abort.borrow_mut().get_or_insert(stop);
     }
 
-    /// The error that ends the script.
-    #[cold]
-    fn abort_error(self: &Rc<Self>, lua: &Lua, stop: &ScriptAbort) -> Error {
-        match self.set_hook(lua, 1) {
-            Ok(()) => RaisedError::Stop(stop.error.clone()).into(),
-            Err(error) => error,
-        }
-    }
-
-    /// Calls [`Self::checkpoint`] every `instructions` instructions, in the running coroutine and those that
-    /// it creates.
-    ///
-    /// # Errors
-    /// Out of memory.
-    pub fn set_hook(self: &Rc<Self>, lua: &Lua, instructions: u32) -> Result<(), Error> {
-        let bridge = Rc::clone(self);
-        let triggers = HookTriggers::new().every_nth_instruction(instructions);
-        lua.set_global_hook(triggers, move |lua, _| {
-            bridge.checkpoint(lua)?;
-            Ok(VmState::Continue)
-        })
+    /// Fails if the script was stopped. All that catches errors makes a checkpoint first, so a stop cannot be caught.
+    fn check_aborted(&self) -> Result<(), Error> {
+        if self.abort.borrow().is_some() { Err(RaisedError::Stop.into()) } else { Ok(()) }
     }
 }

@@ -53,22 +53,31 @@ function coroutines.resume(...)
   return after_resume(raw_resume(...))
 end
 
--- Each coroutine counts its instructions from zero, so short ones would never reach the hook.
-local function check_coroutine(name, f)
+-- Each coroutine counts its own instructions, so many short ones would never reach the hook. Therefore a coroutine makes a
+-- checkpoint whenever it gets or passes on the control.
+local function checked(...)
+  checkpoint()
+  return ...
+end
+
+local function coroutine_body(name, f)
   if type(f) ~= 'function' then
     fail("bad argument #1 to '" .. name .. "' (Lua function expected)")
   end
   before_coroutine()
+  return function(...) return checked(f(checked(...))) end
 end
 
 function coroutines.create(f)
-  check_coroutine('create', f)
-  return raw_coroutine.create(f)
+  return raw_coroutine.create(coroutine_body('create', f))
 end
 
 function coroutines.wrap(f)
-  check_coroutine('wrap', f)
-  return raw_coroutine.wrap(f)
+  return raw_coroutine.wrap(coroutine_body('wrap', f))
+end
+
+function coroutines.yield(...)
+  return checked(raw_coroutine.yield(checked(...)))
 end
 
 -- Sets t[at] to t[at + step] from first to last, without metamethods.
@@ -159,6 +168,13 @@ end
 -- A call has room for 8,000 arguments and results. C counts them in 32 bits and would miss an overflow.
 local room = 8000
 
+-- Converts a position as C does: it drops the fraction, and keeps the lowest 32 of 64 bits.
+local function to_int(number)
+  if not (number > -2^63 and number < 2^63) then return 0 end
+  local bits = modf(number) % 2^32
+  return bits > int_max and bits - 2^32 or bits
+end
+
 function globals.unpack(t, i, j)
   if type(t) ~= 'table' then bad_type('unpack', 1, 'table', t) end
   if i == nil and j == nil then
@@ -167,11 +183,14 @@ function globals.unpack(t, i, j)
   end
   local first, last = tonumber(i == nil and 1 or i), tonumber(j == nil and #t or j)
   if not first or not last then bad_type('unpack', first and 3 or 2, 'number', t, i, j) end
+  first, last = to_int(first), to_int(last)
   if first > last then return end
-  if not (last - first < room - 3 and first > -int_max and last < int_max) then
-    fail('too many results to unpack')
-  end
-  return raw_unpack(t, first, last)
+  if last - first >= room - 3 then fail('too many results to unpack') end
+  if first >= -int_max and last < int_max then return raw_unpack(t, first, last) end
+  -- The loop in C would overflow at the ends of its integers.
+  local moved = {}
+  for at = first, last do moved[at - first + 1] = rawget(t, at) end
+  return raw_unpack(moved, 1, last - first + 1)
 end
 
 -- Joins the pieces of a chunk that a function supplies.

@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use mlua::{Error, Function, Lua, Table, Value, Variadic};
 
-use crate::script::callback;
 use crate::script::failure::RaisedError;
 use crate::script::host_bridge::HostBridge;
+use crate::script::{c_api, callback};
 
 /// Redis's error for a write to a read-only table.
 const READ_ONLY: &str = "Attempt to modify a readonly table";
@@ -159,45 +159,40 @@ pub fn type_name(value: &Value) -> &'static str {
 }
 
 /// Two converters for errors that scripts catch: the first returns what `pcall` returns, the second the error
-/// value itself.
+/// value itself. Each error must pass one of them on its way to a script, because mlua's errors are userdata.
 ///
 /// # Errors
 /// Out of memory.
 pub fn create_catchers(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<(Function, Function), Error> {
     let own = Rc::clone(bridge);
-    let text = callback::create(lua, move |lua, value: Value| {
-        own.count_error(&value);
-        own.checkpoint(lua)?;
-        match value {
-            Value::Error(error) => match RaisedError::find(&error) {
-                Some(RaisedError::Stop(_)) => Err(*error),
-                Some(RaisedError::Text(text) | RaisedError::Reply { line: text, .. }) => {
-                    lua.create_string(text).map(Value::String)
-                }
-                None => lua.create_string(first_line(&error)).map(Value::String),
-            },
-            Value::Table(table) => Ok(match table.raw_get::<Value>("err")? {
-                text @ (Value::String(_) | Value::Number(_) | Value::Integer(_)) => text,
-                _ => Value::Table(table),
-            }),
-            other => Ok(other),
-        }
+    let text = callback::create(lua, move |lua, error: Value| {
+        let value = caught_value(lua, &own, error)?;
+        let Value::Table(table) = &value else { return Ok(value) };
+        Ok(match table.raw_get::<Value>("err")? {
+            text @ (Value::String(_) | Value::Number(_) | Value::Integer(_)) => text,
+            _ => value,
+        })
     })?;
     let own = Rc::clone(bridge);
-    let value = callback::create(lua, move |lua, value: Value| {
-        own.count_error(&value);
-        own.checkpoint(lua)?;
-        let Value::Error(error) = value else { return Ok(value) };
-        match RaisedError::find(&error) {
-            Some(RaisedError::Stop(_)) => Err(*error),
-            Some(RaisedError::Text(text)) => lua.create_string(text).map(Value::String),
-            Some(RaisedError::Reply { line, from_command }) => {
-                error_table(lua, line, *from_command).map(Value::Table)
-            }
-            None => lua.create_string(first_line(&error)).map(Value::String),
-        }
-    })?;
+    let value = callback::create(lua, move |lua, error: Value| caught_value(lua, &own, error))?;
     Ok((text, value))
+}
+
+/// The string or table that Redis would raise in the place of an error of mlua. Other errors are the script's own values.
+///
+/// # Errors
+/// The script must end, or is out of memory.
+fn caught_value(lua: &Lua, bridge: &HostBridge, value: Value) -> Result<Value, Error> {
+    bridge.count_error(&value);
+    bridge.checkpoint(lua)?;
+    let Value::Error(error) = value else { return Ok(value) };
+    match RaisedError::find(&error) {
+        Some(RaisedError::Text(text)) => lua.create_string(text).map(Value::String),
+        Some(RaisedError::Reply { line, from_command }) => {
+            error_table(lua, line, *from_command).map(Value::Table)
+        }
+        Some(RaisedError::Stop) | None => lua.create_string(first_line(&error)).map(Value::String),
+    }
 }
 
 /// The table that represents an error reply in scripts.
@@ -226,7 +221,7 @@ pub fn full_message(mut error: &Error) -> String {
     match error {
         Error::RuntimeError(text) | Error::MemoryError(text) => text.clone(),
         Error::SyntaxError { message, .. } => message.clone(),
-        Error::StackError => "too many arguments or results: pass up to 7950 at a time".to_owned(),
+        Error::StackError => c_api::TOO_MANY_VALUES.to_string_lossy().into_owned(),
         other => other.to_string(),
     }
 }

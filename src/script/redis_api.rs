@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use mlua::{Error, Lua, LuaString, Table, Value, Variadic};
+use mlua::{Error, Lua, LuaString, MultiValue, Table, Value, Variadic};
 use sha1::{Digest, Sha1};
 
 use crate::base::version::RedisVersion;
 use crate::resp::reply::Proto;
 use crate::script::callback;
-use crate::script::convert::call_arguments::StagedCommand;
+use crate::script::convert::call_arguments;
 use crate::script::convert::resp_to_lua::{self, CommonStrings, LuaReply};
 use crate::script::failure::RaisedError;
 use crate::script::host::ScriptLogLevel;
@@ -53,20 +53,18 @@ pub fn add_version(api: &Table, version: RedisVersion) -> Result<(), Error> {
 }
 
 fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), Error> {
-    lua.set_app_data(Rc::clone(bridge));
     let common = Rc::new(CommonStrings::new(lua)?);
     let own = Rc::clone(bridge);
     let strings = Rc::clone(&common);
-    let call = callback::create(lua, move |lua, staged: StagedCommand| {
-        match command(lua, &own, &strings, staged)? {
+    let call =
+        callback::create_for_command(lua, move |lua, values| match command(lua, &own, &strings, &values)? {
             LuaReply::Value(value) => Ok(value),
             LuaReply::Error(line) => Err(RaisedError::Reply { line, from_command: true }.into()),
-        }
-    })?;
+        })?;
     api.raw_set("call", call)?;
     let own = Rc::clone(bridge);
-    let pcall = callback::create(lua, move |lua, staged: StagedCommand| {
-        let table = match command(lua, &own, &common, staged) {
+    let pcall = callback::create_for_command(lua, move |lua, values| {
+        let table = match command(lua, &own, &common, &values) {
             Ok(LuaReply::Value(value)) => return Ok(value),
             Ok(LuaReply::Error(line)) => error_table(lua, &line, true)?,
             Err(error) => match RaisedError::find(&error) {
@@ -78,9 +76,9 @@ fn add_commands(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
     })?;
     api.raw_set("pcall", pcall)?;
     let own = Rc::clone(bridge);
-    let may_call = callback::create(lua, move |lua, staged: StagedCommand| {
-        staged.0?;
-        match own.may_call(lua)? {
+    let may_call = callback::create_for_command(lua, move |_, values| {
+        call_arguments::stage(&own, &values)?;
+        match own.may_call()? {
             Some(allowed) => Ok(allowed),
             None => Err(RaisedError::err("Invalid command passed to redis.acl_check_cmd()")),
         }
@@ -93,10 +91,10 @@ fn command(
     lua: &Lua,
     bridge: &Rc<HostBridge>,
     common: &CommonStrings,
-    staged: StagedCommand,
+    values: &MultiValue,
 ) -> Result<LuaReply, Error> {
-    staged.0?;
-    bridge.call(lua)?;
+    call_arguments::stage(bridge, values)?;
+    bridge.call()?;
     let reply = bridge.reply.borrow();
     bridge.with_room(lua, reply.len(), || resp_to_lua::read_reply(lua, &reply, common))
 }
@@ -113,7 +111,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             3 => Proto::Resp3,
             _ => return Err(RaisedError::err("RESP version must be 2 or 3.")),
         };
-        own.set_resp(lua, proto)
+        own.set_resp(proto)
     })?;
     api.raw_set("setresp", set_resp)?;
     let set_repl = callback::create(lua, |lua, args: Variadic<Value>| {
@@ -145,7 +143,7 @@ fn add_settings(lua: &Lua, bridge: &Rc<HostBridge>, api: &Table) -> Result<(), E
             _ => return Err(RaisedError::err("Invalid log level.")),
         };
         let line = log_line(lua, words)?;
-        if own.is_open() { own.log(lua, level, &line) } else { Ok(()) }
+        if own.is_open() { own.log(level, &line) } else { Ok(()) }
     })?;
     api.raw_set("log", log)
 }

@@ -6,10 +6,9 @@
 
 use std::rc::Rc;
 
-use mlua::chunk::{Chunk, ChunkMode};
+use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaString, Table, Value, Variadic};
 
-use crate::script::bytecode;
 use crate::script::callback::{self, Collector};
 use crate::script::failure::{RaisedError, SANDBOX_SOURCE};
 use crate::script::host_bridge::HostBridge;
@@ -42,25 +41,10 @@ const MATH: &[&str] = &[
     "huge", "ldexp", "log", "log10", "mod", "modf", "pi", "pow", "rad", "sin", "sinh", "sqrt", "tan", "tanh",
 ];
 /// Members of `coroutine` taken from Lua unchanged.
-const COROUTINE: &[&str] = &["running", "status", "yield"];
+const COROUTINE: &[&str] = &["running", "status"];
 
 /// The part of the sandbox that must be written in Lua.
 const PRELUDE: &str = include_str!("prelude.lua");
-
-/// The prelude's functions that raise errors of their own.
-const FAILING_LUA_FUNCTIONS: &[&str] = &[
-    "coroutine",
-    "foreach",
-    "gfind",
-    "gmatch",
-    "gsub",
-    "insert",
-    "load",
-    "remove",
-    "sort",
-    "unpack",
-    "xpcall",
-];
 
 /// Longest name of a chunk. Errors copy the name, and Lua shows only 60 bytes of it.
 const CHUNK_NAME_MAX_BYTES: usize = 256;
@@ -143,9 +127,9 @@ fn hidden_functions(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Table, Error> 
     let own = Rc::clone(bridge);
     let checkpoint = callback::create(lua, move |lua, ()| own.checkpoint(lua))?;
     let own = Rc::clone(bridge);
-    let before_coroutine = callback::create(lua, move |lua, ()| {
+    let before_coroutine = callback::create(lua, move |_, ()| {
         own.collector.has_coroutines.set(true);
-        own.checkpoint(lua)
+        Ok(())
     })?;
     lua.create_table_from([
         ("caught_text", caught_text),
@@ -290,7 +274,7 @@ pub fn integer(
 fn random(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Vec<(&'static str, Function)>, Error> {
     let own = Rc::clone(bridge);
     let next = callback::create(lua, move |lua, args: Variadic<Value>| {
-        let fraction = own.next_random(lua)?;
+        let fraction = own.next_random()?;
         let (low, high) = match args.len() {
             0 => return Ok(fraction),
             1 => (1, integer(lua, &args, 0, "random", None)?),
@@ -353,11 +337,9 @@ pub fn compile(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Res
     if timed_compile::is_needed(source) {
         return without_collector(lua, || timed_compile::compile(lua, environment, source, name));
     }
-    load_chunk(lua, environment, lua.load(source).set_name(name).set_mode(ChunkMode::Text))
-}
-
-fn load_chunk(lua: &Lua, environment: &Table, chunk: Chunk<'_>) -> Result<Function, Error> {
-    without_collector(lua, || chunk.set_environment(environment.clone()).into_function())
+    let chunk =
+        lua.load(source).set_name(name).set_mode(ChunkMode::Text).set_environment(environment.clone());
+    without_collector(lua, || chunk.into_function())
 }
 
 fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
@@ -365,25 +347,6 @@ fn without_collector<T>(lua: &Lua, compile: impl FnOnce() -> T) -> T {
     let function = compile();
     Collector::of(lua).run(lua, Lua::gc_restart);
     function
-}
-
-/// Compiles a script. Unlike [`compile`], it keeps the script on the stack while a last call `return f(…)` runs.
-/// Otherwise errors of the sandbox's Lua functions would not say which line called them.
-///
-/// # Errors
-/// As [`compile`].
-pub fn compile_script(lua: &Lua, environment: &Table, source: &[u8], name: &str) -> Result<Function, Error> {
-    let function = compile(lua, environment, source, name)?;
-    if !FAILING_LUA_FUNCTIONS.iter().any(|name| memchr::memmem::find(source, name.as_bytes()).is_some()) {
-        return Ok(function);
-    }
-    let mut code = function.dump(false);
-    if bytecode::replace_tail_calls(&mut code) != Some(true) {
-        return Ok(function);
-    }
-    // The original differs only in the texts of errors.
-    let changed = load_chunk(lua, environment, lua.load(&code[..]).set_mode(ChunkMode::Binary));
-    Ok(changed.unwrap_or(function))
 }
 
 /// The string argument at `index`; numbers are converted.

@@ -275,6 +275,33 @@ fn long_argument_lists_are_supported() {
     assert_eq!(eval(&mut client, "return select('#', unpack(KEYS))", &["x"; 7999], &[]), "7999");
 }
 
+#[test]
+fn unpack_takes_its_positions_as_in_redis() {
+    let cases = [
+        ("-2^31, -2^31", r#"[1, "least"]"#),
+        ("2^31, 2^31", r#"[1, "least"]"#),
+        ("2^31 - 1, 2^31 - 1", r#"[1, "most"]"#),
+        ("2^32 + 1, 2^32 + 2", "[2, 1, 2]"),
+        ("0, 1", r#"[2, "zero", 1]"#),
+        ("1.7, 1.2", "[1, 1]"),
+        ("1, 2^31", "[0]"),
+    ];
+    for server in [Some(Server::start(&[])), Server::start_redis(&[])].into_iter().flatten() {
+        let mut client = server.connect();
+        for (range, expected) in cases {
+            let source = format!(
+                "local t = {{1, 2, 3, [0] = 'zero', [-2^31] = 'least', [2^31 - 1] = 'most'}} \
+                return {{select('#', unpack(t, {range})), unpack(t, {range})}}"
+            );
+            assert_eq!(eval(&mut client, &source, &[], &[]), expected, "{range}");
+        }
+        for range in ["-2^31, 2^31 - 1", "0, 2^31 - 1", "1, 7998"] {
+            let reply = eval(&mut client, &format!("return unpack({{}}, {range})"), &[], &[]);
+            assert!(reply.contains("too many results to unpack"), "{range}: {reply}");
+        }
+    }
+}
+
 /// Arguments that every function of a script takes.
 const ARGUMENTS: usize = 7950;
 

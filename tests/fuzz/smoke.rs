@@ -1,7 +1,7 @@
 //! A short run of the fuzz targets without libFuzzer. It mutates seeds and known words at random.
 //! `tests/fuzz/run` finds more, as it follows the coverage, but takes ten minutes to build.
 //!
-//! `LARDER_TEST_SEED` changes the inputs. A failure prints its input.
+//! `LARDER_TEST_SEED` changes the inputs, and `LARDER_FUZZ_TARGET` selects one target. A failure prints its input.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -73,7 +73,8 @@ fn mutate(input: &mut Vec<u8>, rng: &mut Rng, known: &[Vec<u8>]) {
 
 #[test]
 fn no_input_violates_a_guarantee() {
-    for (name, run) in targets::ALL {
+    let chosen = std::env::var("LARDER_FUZZ_TARGET").ok();
+    for (name, run) in targets::ALL.iter().filter(|(name, _)| chosen.as_ref().is_none_or(|one| one == name)) {
         let mut rng = Rng::seeded(support::nightly::seed());
         let mut known = corpus(name);
         known.push(Vec::new());

@@ -9,6 +9,7 @@ mod links;
 mod page;
 mod restarts;
 mod rotation;
+mod sandbox;
 mod scripts;
 mod secrets;
 #[path = "../support/mod.rs"]

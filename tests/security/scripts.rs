@@ -70,6 +70,13 @@ fn slow_instructions_can_be_killed() {
     ]);
 }
 
+/// Each addition converts 16 MB of digits. The script is too short for a hook that only counts instructions.
+#[test]
+fn a_few_slow_instructions_can_be_killed() {
+    let sums = "sum = s + s ".repeat(300);
+    assert_can_be_killed(&[&format!("local s, sum = ('1'):rep(2^23) {sums}")]);
+}
+
 #[test]
 fn conversions_of_many_long_arguments_can_be_killed() {
     for function in ["math.max", "math.min", "string.char", "bit.bor"] {

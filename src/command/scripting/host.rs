@@ -352,6 +352,10 @@ impl Host for ScriptHost<'_, '_, '_> {
         }
     }
 
+    fn now_ns(&self) -> u64 {
+        self.cx.worker.clock.mono_ns()
+    }
+
     fn log(&mut self, level: ScriptLogLevel, message: &[u8]) {
         log_line("script", level, message);
     }

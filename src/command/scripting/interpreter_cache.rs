@@ -179,7 +179,7 @@ impl ScriptCache {
         limit_bytes: usize,
         script: impl FnOnce() -> Arc<Script>,
     ) -> Result<Rc<CompiledScript>, Error> {
-        if self.engine(hub, limit_bytes)?.scripts.count() >= COMPILED_MAX {
+        if self.engine(hub, limit_bytes)?.scripts.added() >= COMPILED_MAX {
             self.clear(hub);
         }
         if body.len() >= LONG_SCRIPT_BYTES {

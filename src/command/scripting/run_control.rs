@@ -79,7 +79,7 @@ pub struct ScriptRun<'a> {
     checkpoints: u32,
     /// Elapsed time at the last check, or else at the first checkpoint.
     checked_ns: Option<u64>,
-    /// Set at the first check: from then on SCRIPT KILL can find the script.
+    /// Set at the first check, or at a restart: from then on SCRIPT KILL can find the script.
     registration: Option<Arc<RunningScript>>,
     has_written: bool,
     /// Earlier commands of the transaction may have written.
@@ -116,7 +116,7 @@ impl<'a> ScriptRun<'a> {
         // MONITOR shows the script once it has its turn, and before the commands that it runs.
         run::feed_monitors_always(cx, args);
         // The previous command read the clock when it ended.
-        Ok(Self {
+        let mut script_run = Self {
             kind,
             name,
             args,
@@ -130,7 +130,12 @@ impl<'a> ScriptRun<'a> {
             next_release_ns: 0,
             is_restartable,
             turn,
-        })
+        };
+        // A restarted script is known to be long, and its first check may be far. SCRIPT KILL must find it from the start.
+        if cx.session.run_mode == RunMode::Offloaded {
+            script_run.register(cx);
+        }
+        Ok(script_run)
     }
 
     fn has_turn(&self) -> bool {

@@ -1,11 +1,7 @@
 //! Compiled scripts and functions by number.
 
-use std::collections::HashMap;
-
-use ahash::RandomState;
 use mlua::{Error, Lua, Table, Value};
 
-use crate::script::convert::keys_argv::VisibleTables;
 use crate::script::engine::CompiledCode;
 
 /// Functions that Rust code refers to. The first ones that an application uses get a place each.
@@ -15,7 +11,6 @@ const REFERRED_MAX: usize = 8;
 /// call need these references. Only the functions that ran last have one, which saves them the look-up.
 pub struct CodeTable {
     functions: Table,
-    visible_tables: HashMap<i64, VisibleTables, RandomState>,
     next: i64,
     /// Each function has one possible place, by its number.
     recent: [Option<(i64, CompiledCode)>; REFERRED_MAX],
@@ -27,12 +22,7 @@ impl CodeTable {
     /// # Errors
     /// Out of memory.
     pub fn new(lua: &Lua) -> Result<Self, Error> {
-        Ok(Self {
-            functions: lua.create_table()?,
-            visible_tables: HashMap::default(),
-            next: 0,
-            recent: Default::default(),
-        })
+        Ok(Self { functions: lua.create_table()?, next: 0, recent: Default::default() })
     }
 
     /// Adds code and returns its number.
@@ -42,7 +32,6 @@ impl CodeTable {
     pub fn add(&mut self, code: CompiledCode) -> Result<i64, Error> {
         self.next += 1;
         self.functions.raw_set(self.next, code.function)?;
-        self.visible_tables.insert(self.next, code.visible_tables);
         Ok(self.next)
     }
 
@@ -54,8 +43,7 @@ impl CodeTable {
         {
             return Some(code.clone());
         }
-        let visible_tables = *self.visible_tables.get(&number)?;
-        let code = CompiledCode { function: self.functions.raw_get(number).ok()?, visible_tables };
+        let code = CompiledCode { function: self.functions.raw_get(number).ok()? };
         *place = Some((number, code.clone()));
         Some(code)
     }
@@ -63,13 +51,12 @@ impl CodeTable {
     /// Removes the code with this number.
     pub fn remove(&mut self, number: i64) {
         self.recent[number as usize % REFERRED_MAX] = None;
-        self.visible_tables.remove(&number);
         // Setting a field to nil allocates nothing, so it cannot fail.
         let _ = self.functions.raw_set(number, Value::Nil);
     }
 
-    /// The number of functions.
-    pub fn count(&self) -> usize {
-        self.visible_tables.len()
+    /// The number of functions, including removed ones.
+    pub fn added(&self) -> usize {
+        self.next as usize
     }
 }

@@ -9,25 +9,22 @@ pub mod code_table;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};
+use mlua::{Error, Function, IntoLua, Lua, LuaOptions, StdLib, Table, Value};
 
 use crate::resp::args::Args;
 use crate::resp::reply::{Proto, Reply};
+use crate::script::c_api;
 use crate::script::callback::{self, Collector};
-use crate::script::convert::keys_argv::{self, KeysArgv, VisibleTables};
+use crate::script::convert::keys_argv;
 use crate::script::convert::lua_to_resp::{self, PassOn};
 use crate::script::engine::code_table::CodeTable;
 use crate::script::failure::{self, CaughtError, Failure, RaisedError};
-use crate::script::host::Host;
+use crate::script::host::{Host, ScriptAbort};
 use crate::script::host_bridge::HostBridge;
 use crate::script::lib;
 use crate::script::readonly_tables;
 use crate::script::redis_api;
 use crate::script::sandbox::{self, Sandbox, SandboxParts};
-
-/// Instructions between two checks whether the script must end. One instruction can take milliseconds, on a long string
-/// or a large table.
-pub const HOOK_INSTRUCTIONS: u32 = 200;
 
 /// Texts that Lua creates outside of a protected call (`resume_error` and `luaD_seterrorobj` in `ldo.c`). It would end the
 /// process if the memory limit refused them. They need no allocation while the registry holds them.
@@ -59,26 +56,18 @@ pub struct CompileError(pub String);
 #[derive(Clone, Debug)]
 pub struct CompiledCode {
     function: Function,
-    visible_tables: VisibleTables,
 }
 
 impl CompiledCode {
-    /// The outcome of compiling `source`.
-    fn of(function: Result<Function, Error>, source: &[u8]) -> Result<Self, CompileError> {
-        let function = function.map_err(|error| CompileError(readonly_tables::full_message(&error)))?;
-        Ok(Self { function, visible_tables: VisibleTables::from_source(source) })
-    }
-
     /// Source and line where a library defines the function; `None` for a script.
     fn definition(&self) -> Option<(String, usize)> {
         let info = self.function.info();
         info.source.filter(|source| source.starts_with('@')).zip(info.line_defined.filter(|line| *line > 0))
     }
 
-    /// Wraps a function that a library registered.
+    /// Wraps a compiled chunk, or a function that a library registered.
     pub fn from_function(function: Function) -> Self {
-        let visible_tables = VisibleTables::from_function(&function);
-        Self { function, visible_tables }
+        Self { function }
     }
 }
 
@@ -122,8 +111,7 @@ pub struct Engine {
     error_handler: Function,
     /// The `cjson` settings that scripts can change; reset after each run.
     cjson_settings: Option<lib::cjson::DefaultSettings>,
-    /// Only with [`LuaEnvironment::Scripts`].
-    keys_argv: Option<KeysArgv>,
+    environment: LuaEnvironment,
     /// Compiled scripts that the engine's owner wants to run again.
     pub scripts: CodeTable,
     limit_bytes: usize,
@@ -143,7 +131,7 @@ impl Engine {
         limit_bytes: usize,
         extend: impl FnOnce(&Lua, &Table) -> Result<(), Error>,
     ) -> Result<Self, Failure> {
-        Self::build(environment, limit_bytes, extend).map_err(|error| failure_outside_script("", &error))
+        Self::build(environment, limit_bytes, extend).map_err(|error| failure_outside_script(&error))
     }
 
     fn build(
@@ -155,6 +143,7 @@ impl Engine {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
         lua.set_named_registry_value("unprotected texts", lua.create_sequence_from(UNPROTECTED_TEXTS)?)?;
         let bridge = Rc::new(HostBridge::new(Collector::of(&lua)));
+        lua.set_app_data(Rc::clone(&bridge));
         let api = redis_api::table(&lua, &bridge, environment == LuaEnvironment::Functions)?;
         extend(&lua, &api)?;
         let error_handler = create_error_handler(&lua, &bridge)?;
@@ -167,10 +156,6 @@ impl Engine {
         let cjson_settings = lib::cjson::default_settings(&lua);
         let parts = SandboxParts { bridge: &bridge, api: &api, libraries };
         let sandbox = sandbox::build(&lua, parts)?;
-        let keys_argv = match environment {
-            LuaEnvironment::Scripts => Some(KeysArgv::new(&lua, &sandbox.globals)?),
-            LuaEnvironment::Functions => None,
-        };
         let scripts = CodeTable::new(&lua)?;
         lua.gc_collect()?;
         let base_bytes = lua.used_memory();
@@ -180,7 +165,7 @@ impl Engine {
         lib::limit_output(&lua, limit_bytes);
         let own = Rc::clone(&bridge);
         lib::set_interrupt_check(&lua, move |lua| own.checkpoint(lua));
-        bridge.set_hook(&lua, HOOK_INSTRUCTIONS)?;
+        c_api::set_hook(&lua)?;
         bridge.set_long_gc_pause(&lua, true);
         Ok(Self {
             lua,
@@ -188,7 +173,7 @@ impl Engine {
             sandbox,
             error_handler,
             cjson_settings,
-            keys_argv,
+            environment,
             scripts,
             limit_bytes,
             base_bytes,
@@ -201,8 +186,7 @@ impl Engine {
     /// # Errors
     /// The source does not compile; the text says where and why.
     pub fn compile(&self, source: &[u8]) -> Result<CompiledCode, CompileError> {
-        let globals = &self.sandbox.readonly_globals;
-        CompiledCode::of(sandbox::compile_script(&self.lua, globals, source, SCRIPT_SOURCE), source)
+        self.compile_named(source, SCRIPT_SOURCE)
     }
 
     /// Compiles a script's source and adds the code to [`Self::scripts`]. Returns its number there.
@@ -219,7 +203,9 @@ impl Engine {
     /// # Errors
     /// As [`Self::compile`].
     pub fn compile_named(&self, source: &[u8], name: &str) -> Result<CompiledCode, CompileError> {
-        CompiledCode::of(sandbox::compile(&self.lua, &self.sandbox.readonly_globals, source, name), source)
+        sandbox::compile(&self.lua, &self.sandbox.readonly_globals, source, name)
+            .map(CompiledCode::from_function)
+            .map_err(|error| CompileError(readonly_tables::full_message(&error)))
     }
 
     /// Creates globals that consist of these tables only, by name.
@@ -257,7 +243,7 @@ impl Engine {
         let none = Args::new(&[], &[]);
         let result = match replaced {
             Ok(()) => self.run(host, code, RunInput { name: "", keys: none, argv: none }),
-            Err(error) => Err(failure_outside_script("", &error)),
+            Err(error) => Err(failure_outside_script(&error)),
         };
         self.tainted |= shown.raw_set("__index", &self.sandbox.globals).is_err();
         result.map(drop)
@@ -274,15 +260,16 @@ impl Engine {
         run: RunInput<'_>,
     ) -> Result<ReturnValue, Failure> {
         let outcome = catch_unwind(AssertUnwindSafe(|| self.call_function(host, function, run)));
-        let stopped = self.bridge.close();
+        let stop = self.bridge.close();
+        let stopped = stop.is_some();
         let mut result = match outcome {
             Ok(Ok((true, value))) if !stopped => Ok(ReturnValue {
                 value,
                 proto: self.bridge.proto.get(),
                 flatten: self.sandbox.flatten.clone(),
             }),
-            Ok(Ok((_, value))) => Err(self.failure(run.name, function, &value)),
-            Ok(Err(error)) => Err(failure_outside_script(run.name, &error)),
+            Ok(Ok((_, value))) => Err(self.failure(run.name, function, &value, stop)),
+            Ok(Err(error)) => Err(self.failure(run.name, function, &Value::Error(Box::new(error)), stop)),
             Err(_) => {
                 self.tainted = true;
                 Err(Failure::new(format!("ERR Error running script {}, internal error", run.name)))
@@ -294,42 +281,50 @@ impl Engine {
             failure.stopped = stopped;
             failure.explain_memory();
         }
-        self.clean_up(stopped);
+        self.clean_up();
         result
     }
 
     fn call_function(
-        &mut self,
+        &self,
         host: &mut dyn Host,
-        function: &CompiledCode,
+        code: &CompiledCode,
         run: RunInput<'_>,
     ) -> Result<(bool, Value), Error> {
         let Self { lua, bridge, sandbox, error_handler, .. } = self;
         // The request bounds the memory of `KEYS` and `ARGV`. Without a limit mlua creates them without
         // protected calls, and cannot fail. If an error returns before the limit is set again, `run` sets it.
         lua.set_memory_limit(0)?;
-        let Some(keys_argv) = &mut self.keys_argv else {
-            let (keys, argv) = keys_argv::function_tables(lua, function.visible_tables, run.keys, run.argv)?;
+        let keys = keys_argv::sequence(lua, run.keys)?;
+        let argv = keys_argv::sequence(lua, run.argv)?;
+        if self.environment == LuaEnvironment::Functions {
             lua.set_memory_limit(bridge.limit_bytes.get())?;
-            return bridge.with_host_lent(host, || {
-                sandbox.run.call((&function.function, &*error_handler, keys, argv))
-            });
-        };
-        keys_argv.fill(lua, function.visible_tables, run.keys, run.argv)?;
+            return bridge
+                .with_host_lent(host, || sandbox.run.call((&code.function, error_handler, keys, argv)));
+        }
+        self.set_keys_argv(keys, argv)?;
         lua.set_memory_limit(bridge.limit_bytes.get())?;
-        bridge.with_host_lent(host, || sandbox.run.call((&function.function, &*error_handler)))
+        bridge.with_host_lent(host, || sandbox.run.call((&code.function, error_handler)))
     }
 
-    /// The failure for the error value that ended a script.
-    fn failure(&self, name: &str, code: &CompiledCode, value: &Value) -> Failure {
-        match self.bridge.caught.take() {
-            Some(mut caught) => {
+    fn set_keys_argv<T: IntoLua>(&self, keys: T, argv: T) -> Result<(), Error> {
+        self.sandbox.globals.raw_set("KEYS", keys)?;
+        self.sandbox.globals.raw_set("ARGV", argv)
+    }
+
+    /// The failure for the error value that ended a script. The reason for a stop replaces that value.
+    fn failure(&self, name: &str, code: &CompiledCode, value: &Value, stop: Option<ScriptAbort>) -> Failure {
+        let stop_line = stop.map(|stop| stop.error.as_bytes().to_vec());
+        match (self.bridge.caught.take(), stop_line) {
+            (Some(mut caught), stop_line) => {
+                caught.line = stop_line.unwrap_or(caught.line);
                 // A last call `return f(…)` removes a function from the stack.
                 caught.position = caught.position.or_else(|| code.definition());
                 caught.into_failure(name)
             }
+            (None, Some(stop_line)) => Failure::new(stop_line),
             // The error handler did not run or failed itself: out of memory, or an error in the handler.
-            None => {
+            (None, None) => {
                 let message = match value {
                     Value::String(text) => text.to_string_lossy(),
                     Value::Error(error) => readonly_tables::first_line(error),
@@ -341,15 +336,13 @@ impl Engine {
     }
 
     /// Restores the interpreter's settings, and collects garbage if the heap is large.
-    fn clean_up(&mut self, stopped: bool) {
+    fn clean_up(&mut self) {
         if let Some(setting) = &self.cjson_settings {
             setting.reset();
         }
-        if stopped && self.bridge.set_hook(&self.lua, HOOK_INSTRUCTIONS).is_err() {
-            self.tainted = true;
-        }
         // Only a function can keep a coroutine for a later run.
-        if self.keys_argv.is_some() {
+        let runs_scripts = self.environment == LuaEnvironment::Scripts;
+        if runs_scripts {
             self.bridge.collector.has_coroutines.set(false);
         }
         self.bridge.collector.catch_up(&self.lua);
@@ -361,8 +354,8 @@ impl Engine {
         if used_bytes <= limit {
             return;
         }
-        let is_renewed = self.keys_argv.as_mut().is_none_or(|one| one.renew(&self.lua).is_ok());
-        if !is_renewed || self.lua.gc_collect().is_err() || self.lua.used_memory() > limit {
+        let is_released = !runs_scripts || self.set_keys_argv(Value::Nil, Value::Nil).is_ok();
+        if !is_released || self.lua.gc_collect().is_err() || self.lua.used_memory() > limit {
             self.tainted = true;
         }
     }
@@ -395,27 +388,24 @@ impl Engine {
 }
 
 /// The failure for an error outside of the script's own code.
-fn failure_outside_script(name: &str, error: &Error) -> Failure {
-    match RaisedError::find(error) {
-        Some(RaisedError::Reply { line, from_command }) => {
-            Failure { line: line.clone(), from_command: *from_command, stopped: false }
-        }
-        Some(RaisedError::Stop(error)) => Failure::new(error.as_bytes()),
-        _ => Failure::new(format!("ERR Error running script {name}, {}", readonly_tables::first_line(error))),
-    }
+fn failure_outside_script(error: &Error) -> Failure {
+    Failure::new(format!("ERR Error running script, {}", readonly_tables::first_line(error)))
 }
 
 /// Creates the error handler, which records the error's line and position before the stack is unwound.
 fn create_error_handler(lua: &Lua, bridge: &Rc<HostBridge>) -> Result<Function, Error> {
     let bridge = Rc::clone(bridge);
     callback::create(lua, move |lua, value: Value| {
-        bridge.count_error(&value);
+        if let Value::Error(error) = &value {
+            bridge.collector.add_overlooked(failure::size_of_error(error));
+        }
         let (line, from_command) = match value {
             Value::Error(error) => match RaisedError::find(&error) {
                 Some(RaisedError::Text(text)) => ([b"ERR ", &text[..]].concat(), false),
                 Some(RaisedError::Reply { line, from_command }) => (line.clone(), *from_command),
-                Some(RaisedError::Stop(error)) => (error.as_bytes().to_vec(), false),
-                None => (format!("ERR {}", readonly_tables::first_line(&error)).into_bytes(), false),
+                Some(RaisedError::Stop) | None => {
+                    (format!("ERR {}", readonly_tables::first_line(&error)).into_bytes(), false)
+                }
             },
             Value::Table(table) => match table.raw_get::<Value>("err")? {
                 Value::String(line) => {

@@ -5,6 +5,7 @@ use crate::resp::reply::{Proto, Reply};
 use crate::script::engine::{Engine, LuaEnvironment, RunInput};
 use crate::script::failure::Failure;
 use crate::script::host::{Host, ScriptAbort, ScriptLogLevel};
+use std::cell::Cell;
 use std::io::IoSlice;
 
 /// Memory limit of the engines.
@@ -17,6 +18,9 @@ struct MockHost {
     logged: Vec<(ScriptLogLevel, Vec<u8>)>,
     checkpoints_left: Option<u32>,
     resp3: bool,
+    /// The time that passes between two readings of the clock.
+    tick_ns: u64,
+    readings: Cell<u64>,
 }
 
 impl Host for MockHost {
@@ -46,6 +50,11 @@ impl Host for MockHost {
             }
             None => Ok(()),
         }
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.readings.update(|readings| readings + 1);
+        self.readings.get() * self.tick_ns
     }
 
     fn log(&mut self, level: ScriptLogLevel, message: &[u8]) {
@@ -180,15 +189,11 @@ fn errors_say_where() {
             "!ERR user_script:1: bad argument #2 to 'setmetatable' (nil or table expected)",
         ),
         ("local x = unpack({}, 1, 1e8)", "!ERR user_script:1: too many results to unpack"),
-        ("return unpack({}, 1, 1e8)", "!ERR user_script:1: too many results to unpack"),
-        ("return unpack({}, -2^31, 2^31 - 1)", "!ERR user_script:1: too many results to unpack"),
-        (
-            "local function f(t) return unpack(t) end return f(nil)",
-            "!ERR user_script:1: bad argument #1 to 'unpack' (table expected, got nil)",
-        ),
-        ("return ('x'):gsub('[', '')", "!ERR user_script:1: malformed pattern (missing ']')"),
-        ("return ('x'):gsub('(', {})", "!ERR user_script:1: unfinished capture"),
-        ("return table.insert({}, 1, 2, 3)", "!ERR user_script:1: wrong number of arguments to 'insert'"),
+        ("unpack({}, -2^31, 2^31 - 1)", "!ERR user_script:1: too many results to unpack"),
+        ("unpack(nil)", "!ERR user_script:1: bad argument #1 to 'unpack' (table expected, got nil)"),
+        ("local _ = ('x'):gsub('[', '')", "!ERR user_script:1: malformed pattern (missing ']')"),
+        ("local _ = ('x'):gsub('(', {})", "!ERR user_script:1: unfinished capture"),
+        ("table.insert({}, 1, 2, 3)", "!ERR user_script:1: wrong number of arguments to 'insert'"),
         ("local function f() return f() + 1 end return f()", "!ERR user_script:1: stack overflow"),
         ("redis.log(1)", "!ERR redis.log() requires two arguments or more."),
         ("redis.log(9, 'x')", "!ERR Invalid log level."),
@@ -265,12 +270,11 @@ fn replaced_functions_behave_as_in_lua() {
     }
 }
 
+/// Lua removes the caller of a last call from the stack, unless it calls a C function.
 #[test]
-fn errors_of_a_last_call_name_its_line() {
-    assert_eq!(
-        run("local t = nil\n\nreturn unpack(t)\n"),
-        "!ERR user_script:3: bad argument #1 to 'unpack' (table expected, got nil) script: sha, on @user_script:3."
-    );
+fn a_last_call_has_a_line_unless_it_calls_the_prelude() {
+    assert_eq!(run("\n\nreturn redis.call('foo')"), "!ERR no such thing script: sha, on @user_script:3.");
+    assert_eq!(run("\n\nreturn unpack(nil)"), "!ERR bad argument #1 to 'unpack' (table expected, got nil)");
 }
 
 #[test]
@@ -449,6 +453,18 @@ fn a_stop_cannot_be_caught() {
     }
 }
 
+/// The line of a stop shows how many instructions have passed, since each line has one.
+#[test]
+fn slow_instructions_reach_a_checkpoint_one_by_one() {
+    let source = format!("local x = 1\n{}", "x = x + x\n".repeat(1000));
+    for (tick_ns, line) in [(0, 800), (100_000_000, 23)] {
+        let mut host = MockHost { checkpoints_left: Some(3), tick_ns, ..MockHost::default() };
+        let failure = run_on(&mut engine(), &mut host, &source, Proto::Resp2).expect_err("a stop");
+        let expected = format!("ERR killed script: sha, on @user_script:{line}.");
+        assert_eq!(String::from_utf8_lossy(&failure.line), expected);
+    }
+}
+
 fn is_stop(line: &str) -> bool {
     ["ERR killed", "ERR stopped", "ERR the script's calls"].iter().any(|start| line.starts_with(start))
 }
@@ -490,23 +506,4 @@ fn keys_and_argv_can_be_returned_and_are_reset() {
     assert_eq!(reply("return {KEYS, ARGV}"), Ok("*2|*2|$2|k1|$2|k2|*1|$2|a1|".to_owned()));
     assert_eq!(reply("KEYS[3] = 'x' KEYS.a = 'b' return KEYS"), Ok("*3|$2|k1|$2|k2|$1|x|".to_owned()));
     assert_eq!(reply("return {#KEYS, KEYS.a or 'none'}"), Ok("*2|:2|$4|none|".to_owned()));
-}
-
-#[test]
-fn keys_and_argv_are_filled_for_indirect_access() {
-    let mut engine = engine();
-    let mut reply = |source| run_on(&mut engine, &mut MockHost::default(), source, Proto::Resp2);
-    let both = Ok("*2|$2|k1|$2|a1|".to_owned());
-    assert_eq!(reply("ARGV[1] = 'left' ARGV[2] = 'over' KEYS[1] = 'left' return 1"), Ok(":1|".to_owned()));
-    // The next script sees neither table, so both keep their content. Later scripts must not see it.
-    assert_eq!(reply("return 2"), Ok(":2|".to_owned()));
-    assert_eq!(reply("return {_G['KE' .. 'YS'][1], _G['AR' .. 'GV'][1]}"), both);
-    assert_eq!(reply("ARGV[1] = 'left' return KEYS[1]"), Ok("$2|k1|".to_owned()));
-    assert_eq!(reply("return {KEYS[1], loadstring('return AR' .. 'GV[1]')()}"), both);
-    assert_eq!(
-        reply("setmetatable(ARGV, {__index = function() return 'left' end}) return 1"),
-        Ok(":1|".to_owned())
-    );
-    assert_eq!(reply("return KEYS[1]"), Ok("$2|k1|".to_owned()));
-    assert_eq!(reply("return {ARGV[1], tostring(ARGV[2]), #ARGV}"), Ok("*3|$2|a1|$3|nil|:1|".to_owned()));
 }

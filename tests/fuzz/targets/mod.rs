@@ -10,6 +10,7 @@ mod rdb_file;
 mod replication_stream;
 mod reply;
 mod request;
+mod sandbox;
 mod scripts;
 mod text;
 mod tls;
@@ -31,6 +32,7 @@ pub const ALL: &[Target] = &[
     ("rdb_file", rdb_file::run),
     ("replication_stream", replication_stream::run),
     ("scripts", scripts::run),
+    ("sandbox", sandbox::run),
     ("acl", acl::run),
     ("tls", tls::run),
 ];

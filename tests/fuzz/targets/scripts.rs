@@ -81,6 +81,10 @@ impl Host for RecordingHost {
         Ok(())
     }
 
+    fn now_ns(&self) -> u64 {
+        0
+    }
+
     fn log(&mut self, _: ScriptLogLevel, _: &[u8]) {}
 
     fn set_resp(&mut self, _: Proto) {}

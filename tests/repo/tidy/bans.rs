@@ -51,10 +51,16 @@ const BANS: &[Ban] = &[
         instead: "use script::callback::create, which is safe at Lua's nesting limit",
     },
     Ban {
+        words: &["set_global_hook", "HookTriggers"],
+        within: &["src/"],
+        except: &[],
+        instead: "use the hook of script::c_api, because mlua's hooks show its userdata to scripts",
+    },
+    Ban {
         words: &["unsafe"],
         within: &["src/", "tests/"],
-        except: &["src/store/cpu.rs", "src/script/convert/call_arguments.rs", "src/lib.rs"],
-        instead: "it needs a measured gain, a stated invariant, a fuzz target and an exception here",
+        except: &["src/store/cpu.rs", "src/script/c_api.rs", "src/lib.rs"],
+        instead: "it needs a measured gain or another real need, a stated invariant, a fuzz target and an exception here",
     },
     Ban {
         words: &["todo!", "unimplemented!", "dbg!"],

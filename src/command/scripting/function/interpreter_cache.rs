@@ -212,11 +212,15 @@ impl Host for LoadHost {
     }
 
     fn checkpoint(&mut self) -> Result<(), ScriptAbort> {
-        if self.clock.mono_ns() < self.deadline_ns {
+        if self.now_ns() < self.deadline_ns {
             Ok(())
         } else {
             Err(ScriptAbort { error: "ERR FUNCTION LOAD timeout".into() })
         }
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.clock.mono_ns()
     }
 
     fn log(&mut self, level: ScriptLogLevel, message: &[u8]) {
