@@ -7,7 +7,7 @@
 use crate::store::collections::{EditOutcome, KeyOutcome};
 use crate::store::db::Db;
 use crate::store::entry::{self, EntryKind};
-use crate::store::expiry::ExpiryIndex;
+use crate::store::expiry::{ExpiryIndex, Selection};
 use crate::store::memory::arena::{Arena, Handle};
 use crate::store::memory::object::ObjectTable;
 use crate::store::observe::events::KeyEvent;
@@ -16,6 +16,14 @@ use crate::store::value::{Collection, PackedEncoding, Value};
 
 /// Hashes that one slice visits at most.
 const HASHES_PER_SLICE: usize = 16;
+
+/// Result of one step of the search for a hash with expired fields.
+enum Search {
+    Found(Handle),
+    /// The step has found none, but the next one may.
+    Continues,
+    Ended,
+}
 
 /// When the first field of an entry's hash expires, in Unix ms; `None` if no field does.
 #[inline(always)]
@@ -85,11 +93,41 @@ impl Db {
 
     /// Removes about `max` expired fields at most, and keys whose last field expired. Returns whether more remain.
     pub fn expire_fields(&mut self, now_ms: u64, max: usize) -> bool {
+        self.expire_found_fields(now_ms, max, |db| {
+            let expiry_of = |handle| db.next_field_expiry_ms(handle).unwrap_or(0);
+            db.field_expiry.first_expired(now_ms, expiry_of).map_or(Search::Ended, Search::Found)
+        })
+    }
+
+    /// As [`Db::expire_fields`], but keeps fields in followed slots until `delay_ms` after their expiration.
+    pub(in crate::store) fn expire_fields_by_role(&mut self, now_ms: u64, delay_ms: u64, max: usize) -> bool {
+        self.expire_fields(now_ms.saturating_sub(delay_ms), max)
+            || self.expire_found_fields(now_ms, max, |db| db.search_own_hash(now_ms))
+    }
+
+    /// Looks for a hash with an expired field outside the followed slots, in one set of the index.
+    fn search_own_hash(&mut self, now_ms: u64) -> Search {
+        let is_own = |&handle: &Handle| {
+            self.next_field_expiry_ms(handle).is_some_and(|expires_at_ms| expires_at_ms <= now_ms)
+                && !self.is_handle_followed(handle)
+        };
+        let Selection { bound, next, .. } = self.field_expiry.selection(now_ms);
+        if let Some(handle) = self.field_expiry.sets.get(&bound).and_then(|set| set.iter().find(is_own)) {
+            return Search::Found(handle);
+        }
+        let Some(next) = next else { return Search::Ended };
+        self.field_expiry.selected_from = next;
+        Search::Continues
+    }
+
+    fn expire_found_fields(&mut self, now_ms: u64, max: usize, search: impl Fn(&mut Self) -> Search) -> bool {
         let mut left = max;
         for _ in 0..HASHES_PER_SLICE {
-            let Self { arena, objects, field_expiry, .. } = &*self;
-            let expiry_of = |handle| next_field_expiry_ms(arena, objects, handle).unwrap_or(0);
-            let Some(handle) = field_expiry.first_expired(now_ms, expiry_of) else { return false };
+            let handle = match search(self) {
+                Search::Found(handle) => handle,
+                Search::Continues => return true,
+                Search::Ended => return false,
+            };
             let removed = self.expire_fields_of(handle, now_ms, left);
             left = left.saturating_sub(removed);
             // Without room for the edited entry, the next slice tries again.

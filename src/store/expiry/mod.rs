@@ -49,10 +49,19 @@ pub struct ExpiryIndex {
     latest_ms: u64,
     /// Number of entries inserted for `latest_ms`: an estimate of those for the next millisecond.
     latest_count: usize,
-    /// Where [`ExpiryIndex::take_selected`] continues.
+    /// Where the search for the expired entries of own slots continues, as in [`ExpiryIndex::take_selected`].
     selected_from: Bound,
     len: usize,
     set_bytes: usize,
+}
+
+/// The place at which a search among the expired entries continues.
+struct Selection {
+    from: Bound,
+    /// Bound of the set at that place.
+    bound: Bound,
+    /// Bound of the following set, if that may have expired entries.
+    next: Option<Bound>,
 }
 
 const FIRST: Bound = (0, Handle::from_bits(0));
@@ -223,10 +232,7 @@ impl ExpiryIndex {
         expired: &mut Vec<Handle>,
         is_selected: impl Fn(Handle) -> bool,
     ) -> bool {
-        // The clock may have been set back.
-        let from = if self.selected_from.0 > now_ms { FIRST } else { self.selected_from };
-        let bound = self.bound_of(from);
-        let next = self.sets.range((Excluded(bound), Unbounded)).next().map(|(&next, _)| next);
+        let Selection { from, bound, next } = self.selection(now_ms);
         let Some(set) = self.sets.get_mut(&bound) else { return false };
         let before = expired.len();
         set.retain(|handle| {
@@ -241,9 +247,16 @@ impl ExpiryIndex {
         if taken > 0 {
             self.shrink(bound);
         }
-        let next = next.filter(|&(expires_at_ms, _)| expires_at_ms <= now_ms);
         self.selected_from = if taken == max { from } else { next.unwrap_or(from) };
         taken == max || next.is_some()
+    }
+
+    fn selection(&self, now_ms: u64) -> Selection {
+        // The clock may have been set back.
+        let from = if self.selected_from.0 > now_ms { FIRST } else { self.selected_from };
+        let bound = self.bound_of(from);
+        let next = self.sets.range((Excluded(bound), Unbounded)).next().map(|(&next, _)| next);
+        Selection { from, bound, next: next.filter(|&(expires_at_ms, _)| expires_at_ms <= now_ms) }
     }
 
     /// The entries of the first non-empty set, if any of them may have expired by `now_ms`.

@@ -520,9 +520,7 @@ impl Keyspace {
             if db.follows_any() {
                 let delay_ms = self.roles.note_copies(shard);
                 removals |= expire && db.expire_by_role(now_ms, delay_ms, EXPIRED_PER_SLICE);
-                // There are few hashes with such fields, so all of them are late.
-                let late_ms = now_ms.saturating_sub(delay_ms);
-                removals |= expire && db.expire_fields(late_ms, FIELDS_PER_SLICE);
+                removals |= expire && db.expire_fields_by_role(now_ms, delay_ms, FIELDS_PER_SLICE);
             } else if expire {
                 removals |= db.expire(now_ms, EXPIRED_PER_SLICE) == EXPIRED_PER_SLICE;
                 removals |= db.expire_fields(now_ms, FIELDS_PER_SLICE);

@@ -5,6 +5,7 @@ mod blocking;
 mod caching;
 mod coverage;
 mod databases;
+mod field_expiry;
 mod fills;
 mod limits;
 mod order;
