@@ -342,6 +342,12 @@ impl Db {
         entry::expires_at_ms(self.arena.cell(handle), self.expiry_origin_ms)
     }
 
+    /// Sets the access clock of an entry, and leaves its frequency as it is.
+    pub fn reset_idle_time(&mut self, found: Found, now_ms: u64) {
+        let handle = self.handle(found);
+        entry::set_access_clock(self.arena.cell_mut(handle), access_clock(now_ms));
+    }
+
     /// Seconds since the last access. The 16-bit access clock wraps after 18 hours.
     pub fn idle_seconds(&self, found: Found, now_ms: u64) -> u64 {
         self.idle_seconds_at(self.handle(found), now_ms)

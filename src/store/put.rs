@@ -214,8 +214,11 @@ impl Db {
         let result = if content.bytes(self.expiry_origin_ms) <= CELL_BYTES_MAX {
             self.write_entry(key, Some(found), &content, None)
         } else {
-            // Only a string can fill a cell.
-            self.put_object(key, Some(found), Value::Str(Bytes::copy_from_slice(&scratch)), metadata, 0)
+            // Only a string can fill a cell. Its move into an object is no access.
+            let value = Value::Str(Bytes::copy_from_slice(&scratch));
+            self.write_object(key, value, metadata, |db, content| {
+                db.write_entry(key, Some(found), content, None)
+            })
         };
         self.scratch = scratch;
         result
@@ -271,13 +274,24 @@ impl Db {
         metadata: Metadata<'_>,
         now_ms: u64,
     ) -> Result<(), ArenaFull> {
+        self.write_object(key, value, metadata, |db, content| db.replace_value(key, found, content, now_ms))
+    }
+
+    /// Makes a value an object, and calls `write` with the entry that refers to it.
+    fn write_object(
+        &mut self,
+        key: &Key<'_>,
+        value: Value,
+        metadata: Metadata<'_>,
+        write: impl FnOnce(&mut Self, &EntryContent<'_>) -> Result<(), ArenaFull>,
+    ) -> Result<(), ArenaFull> {
         let own_key = (key.bytes.len() > INLINE_KEY_MAX).then(|| key.bytes.into());
         self.has_changed = true;
         let number = self.objects.insert(Object { key: own_key, value, spare_bytes: 0 });
         let payload = number.to_le_bytes();
         let content =
             EntryContent { kind: EntryKind::Object, key: stored_key(key), payload: &payload, metadata };
-        let result = self.replace_value(key, found, &content, now_ms);
+        let result = write(self, &content);
         if result.is_err() {
             self.objects.remove(number);
         }

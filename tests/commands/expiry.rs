@@ -146,3 +146,28 @@ fn expired_keys_are_removed_in_the_background() {
         wait_until("all keys are removed", || client.line("DBSIZE").integer() == 0);
     });
 }
+
+#[test]
+fn a_new_expiration_resets_the_idle_time_unless_the_client_touches_no_keys() {
+    both_protocols(&[], |_, client| {
+        // With a TTL, some of these strings no longer fit into their entry.
+        for length in (16_360..16_390).chain([1]) {
+            client.check(&format!("SET k {}", "v".repeat(length)), "OK");
+            client.check_all(
+                "
+                DEBUG ADVANCE-CLOCK 5000 => OK
+                CLIENT NO-TOUCH on       => OK
+                EXPIRE k 100             => 1
+                OBJECT IDLETIME k        => 5
+                CLIENT NO-TOUCH off      => OK
+                EXPIRE k 200 NX          => 0
+                OBJECT IDLETIME k        => 0
+                DEBUG ADVANCE-CLOCK 5000 => OK
+                PERSIST k                => 1
+                OBJECT IDLETIME k        => 0
+                ",
+            );
+            client.check("STRLEN k", &length.to_string());
+        }
+    });
+}

@@ -260,3 +260,20 @@ fn scan_all(client: &mut Client, options: &str) -> HashSet<String> {
     }
     panic!("SCAN {options} does not end");
 }
+
+#[test]
+fn touch_is_the_one_read_that_counts_after_client_no_touch() {
+    check(
+        r#"
+        MSET a 1 b 2 c 3                                           => OK
+        CLIENT NO-TOUCH on                                         => OK
+        DEBUG ADVANCE-CLOCK 3000                                   => OK
+        TOUCH a none                                               => 1
+        EVAL "redis.call('touch', 'b') return redis.call('get', 'c')" 0 => "3"
+        OBJECT IDLETIME a                                          => 0
+        OBJECT IDLETIME b                                          => 0
+        OBJECT IDLETIME c                                          => 3
+        CLIENT NO-TOUCH off                                        => OK
+        "#,
+    );
+}

@@ -303,6 +303,15 @@ impl<'a> Data<'a> {
         self.read(key, |entry| entry.found)
     }
 
+    /// As [`Data::get`], and counts an access also after CLIENT NO-TOUCH.
+    pub fn get_touching(&mut self, key: &Key<'_>) -> Option<Found> {
+        let mode = self.read_mode;
+        self.read_mode &= !read_mode::NO_TOUCH;
+        let found = self.get(key);
+        self.read_mode = mode;
+        found
+    }
+
     /// As [`Data::get`], and passes the entry to `with`.
     #[inline(always)]
     pub fn read<R>(&mut self, key: &Key<'_>, with: impl FnOnce(ReadEntry<'_>) -> R) -> Option<R> {
@@ -446,6 +455,17 @@ impl<'a> Data<'a> {
             db.remove_stale(key);
         }
         found
+    }
+
+    /// As [`Data::find_for_update`], to change the key's expiration. This resets its idle time, as in Redis. It does not
+    /// protect the key from eviction, because many clients send EXPIRE after each write.
+    pub fn find_for_expiry(&mut self, key: &Key<'_>) -> Option<Found> {
+        let found = self.find_for_update(key)?;
+        if self.read_mode & read_mode::NO_TOUCH == 0 {
+            let now_ms = self.now_ms;
+            self.db(key).reset_idle_time(found, now_ms);
+        }
+        Some(found)
     }
 
     /// Finds a key. Counts neither a hit or miss nor an access.

@@ -195,6 +195,11 @@ impl ExpireCondition {
         true
     }
 
+    /// Whether more than one option is set.
+    pub(super) fn has_several(self) -> bool {
+        [self.nx, self.xx, self.gt, self.lt].into_iter().filter(|&is_set| is_set).count() > 1
+    }
+
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let mut condition = Self::default();
         for option in args.iter() {
@@ -248,7 +253,7 @@ fn set_expiry(cx: &mut Cx<'_>, args: Args<'_>, command: &'static str, unit: Expi
     if expires_at_ms <= cx.data.now_ms() as i64 {
         cx.record_deletion(&key);
     }
-    let Some(found) = cx.data.find_for_update(&key) else {
+    let Some(found) = cx.data.find_for_expiry(&key) else {
         cx.reply.integer(0);
         return Ok(());
     };
@@ -310,7 +315,7 @@ fn reply_expiry(cx: &mut Cx<'_>, args: Args<'_>, convert: impl Fn(u64, u64) -> u
 
 fn persist(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let key = cx.data.key(&args[1]);
-    let found = cx.data.find_for_update(&key);
+    let found = cx.data.find_for_expiry(&key);
     let db = cx.data.db(&key);
     let Some(found) = found.filter(|&found| db.expires_at_ms(found).is_some()) else {
         cx.reply.integer(0);

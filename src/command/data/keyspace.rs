@@ -176,7 +176,7 @@ fn touch(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let mut present = 0;
     for bytes in args.from_index(1).iter() {
         let key = cx.data.key(bytes);
-        present += i64::from(cx.data.get(&key).is_some());
+        present += i64::from(cx.data.get_touching(&key).is_some());
     }
     cx.reply.integer(present);
     Ok(())
