@@ -30,7 +30,8 @@ impl From<MalformedValue> for InvalidDump {
     }
 }
 
-/// Encodes a value as a DUMP payload. Redis 7.0 and Valkey can restore it; a hash with field TTLs needs Redis 7.4.
+/// Encodes a value as a DUMP payload. Redis 7.0 and Valkey can restore it. A stream with consumers needs Redis 7.2,
+/// and a hash with field TTLs Redis 7.4.
 pub fn write(value: ValueRef<'_>) -> Vec<u8> {
     let mut payload = body(value);
     close_body(&mut payload);
@@ -40,7 +41,10 @@ pub fn write(value: ValueRef<'_>) -> Vec<u8> {
 /// Encodes a value without the footer, which [`close_body`] appends.
 pub fn body(value: ValueRef<'_>) -> Vec<u8> {
     let mut payload = Vec::new();
-    rdb::encode(value, Dialect::Redis, &mut payload);
+    // The format of Redis 7.0 lacks the time at which a consumer was last active. Nodes use that of Redis 7.2.
+    let has_consumers = matches!(value, ValueRef::Stream(stream) if stream.groups().any(|(_, group)| group.consumers_len() > 0));
+    let dialect = if has_consumers { Dialect::Internal } else { Dialect::Redis };
+    rdb::encode(value, dialect, &mut payload);
     payload
 }
 

@@ -24,7 +24,7 @@ fn xgroup_creates_and_deletes_groups_and_consumers() {
         XGROUP CREATE s j 0 MKSTREAM MKSTREAM MKSTREAM MKSTREAM => -ERR unknown subcommand or wrong number of arguments for 'CREATE'. Try XGROUP HELP.
         XGROUP CREATE s j -            => -ERR Invalid stream ID specified as stream command argument
         XGROUP CREATE s j              => -ERR wrong number of arguments for 'xgroup|create' command
-        XINFO GROUPS s                 => [["name", "g", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", nil, "lag", 0], ["name", "h", "consumers", 0, "pending", 0, "last-delivered-id", "5-1", "entries-read", 3, "lag", 0], ["name", "i", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", nil, "lag", 0]]
+        XINFO GROUPS s                 => [["name", "g", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", nil, "lag", 0], ["name", "h", "consumers", 0, "pending", 0, "last-delivered-id", "5-1", "entries-read", 0, "lag", 0], ["name", "i", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", nil, "lag", 0]]
         XGROUP SETID s h 7             => OK
         XGROUP SETID s h $ ENTRIESREAD 9 => OK
         XGROUP SETID s i +             => OK
@@ -34,7 +34,7 @@ fn xgroup_creates_and_deletes_groups_and_consumers() {
         XGROUP SETID s nope 0          => -NOGROUP No such consumer group 'nope' for key name 's'
         XGROUP SETID none g 0          => -ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.
         XGROUP SETID s i               => -ERR wrong number of arguments for 'xgroup|setid' command
-        XINFO GROUPS s                 => [["name", "g", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", nil, "lag", 0], ["name", "h", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", 9, "lag", 0], ["name", "i", "consumers", 0, "pending", 0, "last-delivered-id", "18446744073709551615-18446744073709551615", "entries-read", nil, "lag", 0]]
+        XINFO GROUPS s                 => [["name", "g", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", nil, "lag", 0], ["name", "h", "consumers", 0, "pending", 0, "last-delivered-id", "0-0", "entries-read", 0, "lag", 0], ["name", "i", "consumers", 0, "pending", 0, "last-delivered-id", "18446744073709551615-18446744073709551615", "entries-read", nil, "lag", 0]]
         XGROUP CREATECONSUMER s g bob  => 1
         XGROUP CREATECONSUMER s g alice => 1
         XGROUP CREATECONSUMER s g bob  => 0
@@ -388,4 +388,40 @@ fn xreadgroup_aborts_no_transaction() {
         EXEC                           => nil
         "#,
     );
+}
+
+#[test]
+fn the_lag_of_a_group_is_never_negative() {
+    check(
+        r#"
+        XADD s 1-0 a 1                        => "1-0"
+        XADD s 2-0 a 1                        => "2-0"
+        XGROUP CREATE s g 1-0 ENTRIESREAD 100 => OK
+        XINFO GROUPS s                        => [["name", "g", "consumers", 0, "pending", 0, "last-delivered-id", "1-0", "entries-read", 2, "lag", 0]]
+        XADD s 3-0 a 1                        => "3-0"
+        XGROUP SETID s g 2-0 ENTRIESREAD 100  => OK
+        XINFO GROUPS s                        => [["name", "g", "consumers", 0, "pending", 0, "last-delivered-id", "2-0", "entries-read", 3, "lag", 0]]
+        XREADGROUP GROUP g c NOACK STREAMS s > => [["s", [["3-0", ["a", "1"]]]]]
+        XINFO GROUPS s                        => [["name", "g", "consumers", 1, "pending", 0, "last-delivered-id", "3-0", "entries-read", 4, "lag", 0]]
+        "#,
+    );
+}
+
+#[test]
+fn a_restored_consumer_keeps_the_time_of_its_last_read() {
+    let server = Server::start_with_stopped_clock(&[]);
+    let mut client = server.connect();
+    check_all(
+        &mut client,
+        r#"
+        XADD s 1-0 a 1                     => "1-0"
+        XGROUP CREATE s g 0                => OK
+        XREADGROUP GROUP g c STREAMS s >   => [["s", [["1-0", ["a", "1"]]]]]
+        DEBUG ADVANCE-CLOCK 500            => OK
+        XREADGROUP GROUP g c STREAMS s >   => nil
+        "#,
+    );
+    let Frame::Bulk(payload) = client.line("DUMP s") else { panic!("no payload") };
+    assert_eq!(client.cmd(&[&b"RESTORE"[..], b"copy", b"0", &payload]).to_string(), "OK");
+    client.check("XINFO CONSUMERS copy g", r#"[["name", "c", "pending", 1, "idle", 0, "inactive", 500]]"#);
 }

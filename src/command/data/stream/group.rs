@@ -15,7 +15,7 @@ use crate::resp::args::Args;
 use crate::resp::error::Error;
 use crate::resp::shape::Shape;
 use crate::store::collections::EditOutcome;
-use crate::store::value::stream::{self, Stream, StreamId};
+use crate::store::value::stream::{self, Stream, StreamMeta};
 
 /// Rows of the command table.
 pub const COMMANDS: &[Spec] = &[Spec::container("xgroup", SUBCOMMANDS)
@@ -94,6 +94,13 @@ struct XgroupOptions {
     entries_read: Option<u64>,
 }
 
+impl XgroupOptions {
+    /// The number after ENTRIESREAD. A group cannot have read more entries than were ever added.
+    fn entries_read_of(&self, meta: &StreamMeta) -> Option<u64> {
+        self.entries_read.map(|entries_read| entries_read.min(meta.entries_added))
+    }
+}
+
 fn parse_options(args: Args<'_>, creates: bool) -> Result<XgroupOptions, Error> {
     let mut options = XgroupOptions { create: CreateMissing::No, entries_read: None };
     let mut words = args.from_index(5).iter();
@@ -139,13 +146,13 @@ fn edit<R>(
 fn edit_group<R>(
     cx: &mut Cx<'_>,
     args: Args<'_>,
-    edit_it: impl FnOnce(&mut stream::ConsumerGroup, StreamId) -> EditOutcome<Result<R, Error>>,
+    edit_it: impl FnOnce(&mut stream::ConsumerGroup, &StreamMeta) -> EditOutcome<Result<R, Error>>,
 ) -> Result<R, Error> {
     let key = &args[2];
     let group = &args[3];
     edit(cx, args, CreateMissing::No, |stream| {
         stream
-            .edit_group(group, |log, group| edit_it(group, log.meta().last_id))
+            .edit_group(group, |log, group| edit_it(group, log.meta()))
             .unwrap_or_else(|| EditOutcome::unchanged(Err(no_group(group, key))))
     })
 }
@@ -162,12 +169,13 @@ fn create(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
         if args.len() > CREATE_ARGS_MAX {
             return EditOutcome::unchanged(Err(usage_error(args)));
         }
+        let meta = stream.entries().meta();
         let last_id = match &args[4] {
-            b"$" => Ok(stream.entries().meta().last_id),
+            b"$" => Ok(meta.last_id),
             text => parse_id(text),
         };
         let group = match last_id {
-            Ok(last_id) => stream::ConsumerGroup::new(last_id, options.entries_read),
+            Ok(last_id) => stream::ConsumerGroup::new(last_id, options.entries_read_of(meta)),
             Err(error) => return EditOutcome::unchanged(Err(error)),
         };
         if stream.add_group(&args[3], group) {
@@ -183,15 +191,15 @@ fn create(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
 
 fn setid(cx: &mut Cx<'_>, args: Args<'_>) -> Result<(), Error> {
     let options = parse_options(args, false)?;
-    edit_group(cx, args, |group, stream_last_id| {
+    edit_group(cx, args, |group, meta| {
         if args.len() != 5 && args.len() != 7 {
             return EditOutcome::unchanged(Err(usage_error(args)));
         }
         let last_id = match &args[4] {
-            b"$" => Ok(stream_last_id),
+            b"$" => Ok(meta.last_id),
             text => parse_any_id(text, 0),
         };
-        let outcome = last_id.map(|last_id| group.set_last_id(last_id, options.entries_read));
+        let outcome = last_id.map(|last_id| group.set_last_id(last_id, options.entries_read_of(meta)));
         EditOutcome::changed_if(outcome.is_ok(), outcome)
     })?;
     record_change(cx, args, "xgroup-setid");

@@ -203,7 +203,8 @@ impl Stream {
             Some(entries_read) if !self.entries.has_gap_from(group.last_id()) => entries_read,
             _ => self.entries.count_up_to(group.last_id())?,
         };
-        Some((entries_added as i64).wrapping_sub(entries_read as i64))
+        // After a wrong ENTRIESREAD or ENTRIESADDED, the group may count more entries than the stream.
+        i64::try_from(entries_added.saturating_sub(entries_read)).ok()
     }
 
     /// Number of nodes that Redis's radix tree would need, as XINFO STREAM reports. Exact up to 4096 listpack
